@@ -35,7 +35,7 @@ free_port() {
 }
 
 # Runs the examples of a page: the blocks of one language behind a line `<!-- tried by .ci/run -->`, one after the other in one
-# program. A comment in them shows what is printed; `…` stands for what differs each time.
+# binary. A comment in them shows what is printed; `…` stands for what differs each time.
 try_examples() { # PAGE [LANGUAGE COMMAND...]
     local page=$1 language=${2:-sh} examples printed=$scratch/printed expected
     local command=("${@:3}")
@@ -57,7 +57,7 @@ blocks() { # PAGE LANGUAGE
          shown' "$root/$1"
 }
 
-# Runs a Rust example as a program with the dependencies that its page names.
+# Runs a Rust example as a binary with the dependencies that its page names.
 run_rust() { # PAGE FILE
     rust_package "$1" "$2" src/main.rs
     cargo run --quiet --manifest-path "$package/Cargo.toml"

@@ -114,13 +114,13 @@ install_python() { # NAME FOLDER
     }
 }
 
-# Puts a program on the path, from conda-forge if it is missing.
-provide_conda() { # PROGRAM [PACKAGE]
+# Puts a binary on the path, from conda-forge if it is missing.
+provide_conda() { # BINARY [PACKAGE]
     PATH=$PATH:$shared/conda-$1/bin
     locked conda install_conda "$1" "${2:-$1}"
 }
 
-install_conda() { # PROGRAM PACKAGE
+install_conda() { # BINARY PACKAGE
     command -v "$1" >/dev/null || {
         command -v micromamba >/dev/null \
             && micromamba create --quiet --yes --prefix "$shared/conda-$1" --channel conda-forge "$2"

@@ -1,6 +1,6 @@
 # The time limits of tests, for .ci/run and .ci/cargo-runner. They only end what hangs, and assert no speed.
 
-# How long a Rust test program may be silent, in seconds. A test that waits for an event gives up after three minutes by itself.
+# How long a Rust test binary may be silent, in seconds. A test that waits for an event gives up after three minutes by itself.
 : "${TROUPE_TEST_TIME_LIMIT:=600}"
 
 # Kills a process and all that descend from it.

@@ -204,7 +204,7 @@ class Section:
     def gateway(self, arguments, **in_report):
         """Runs the load generator. `in_report` replaces some of `SIZES`, except with `--smallest`."""
         sizes = {name: self.size(name) for name in SIZES} | ({} if self.options.smallest else in_report)
-        command = [self.options.benchmarks["gateway"], "--program", self.options.program, *shlex.split(arguments)]
+        command = [self.options.benchmarks["gateway"], "--binary", self.options.binary, *shlex.split(arguments)]
         return self.run(command + [f"--{name}={value}" for name, value in sizes.items()])
 
     def run(self, command):
@@ -231,7 +231,7 @@ PAGES |= dict.fromkeys(["growth", "scale"], "scale.md")
 def parse_options():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("sections", nargs="*", metavar="SECTION", help=f"only these of: {', '.join(PAGES)}")
-    parser.add_argument("--program", type=Path, help="this `troupe`, with `k2v-cli` beside it, instead of a release's")
+    parser.add_argument("--binary", type=Path, help="this `troupe`, with `k2v-cli` beside it, instead of a release's")
     parser.add_argument(
         "--benchmarks",
         type=Path,
@@ -250,9 +250,9 @@ def parse_options():
     for name in options.sections:
         if name not in PAGES:
             parser.error(f"there is no section {name!r}. The sections are: {', '.join(PAGES)}")
-    options.program = (options.program or build_program()).resolve()
-    is_packaged = options.program.is_relative_to(STAGING)
-    options.build = "as packaged" if is_packaged else f"profile `{options.program.parent.name}`"
+    options.binary = (options.binary or build_binary()).resolve()
+    is_packaged = options.binary.is_relative_to(STAGING)
+    options.build = "as packaged" if is_packaged else f"profile `{options.binary.parent.name}`"
     if options.benchmarks:
         needed = {"scale" if name == "scale" else "gateway" for name in options.sections or PAGES}
         options.benchmarks = {name: newest(options.benchmarks, name) for name in needed}
@@ -263,9 +263,9 @@ def parse_options():
     return options
 
 
-def build_program():
-    """The program of a release. `cargo bench` builds a `troupe` too, but without a profile and without jemalloc."""
-    subprocess.run([ROOT / "deploy/release.sh", "programs"], check=True)
+def build_binary():
+    """The binary of a release. `cargo bench` builds a `troupe` too, but without a profile and without jemalloc."""
+    subprocess.run([ROOT / "deploy/release.sh", "binaries"], check=True)
     return STAGING / subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip() / "troupe"
 
 
@@ -276,7 +276,7 @@ def build_benchmarks():
 
 
 def build_application():
-    """The Rust client in a program of its own, compiled as its users compile theirs."""
+    """The Rust client in a binary of its own, compiled as its users compile theirs."""
     command = "cargo build --locked --profile application --package troupe-bench-application"
     subprocess.run(command.split(), cwd=ROOT, check=True)
     return BUILT / "application/bench-application"
@@ -290,8 +290,8 @@ def newest(folder, name):
 
 
 def origin(options):
-    """The program's commit and build, and the machine."""
-    version = subprocess.run([options.program, "--version"], check=True, capture_output=True, text=True).stdout
+    """The binary's commit and build, and the machine."""
+    version = subprocess.run([options.binary, "--version"], check=True, capture_output=True, text=True).stdout
     commit = re.search(r"commit ([^)]+)", version)
     model = re.search(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
     processor = " ".join(model[1].split()[:3]) if model else os.uname().machine
@@ -334,7 +334,7 @@ def measure(name, options, page):
 def main():
     options = parse_options()
     # Cargo sets this for the benchmarks that it runs.
-    os.environ["CARGO_BIN_EXE_troupe"] = str(options.program)
+    os.environ["CARGO_BIN_EXE_troupe"] = str(options.binary)
     OUTPUT.mkdir(parents=True, exist_ok=True)
     pages = ROOT / "docs/design"
     plot = ROOT / "docs/images/throughput.svg"

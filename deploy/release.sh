@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Makes the files of a release in target/artefacts, and publishes nothing. docs/how-to/install.md lists them.
 #
-#   deploy/release.sh             everything: `programs`, then `packages`
-#   deploy/release.sh programs    compiles both programs into target/staging/amd64 or arm64
-#   deploy/release.sh packages    makes all files from the staged programs, and compiles nothing
+#   deploy/release.sh             everything: `binaries`, then `packages`
+#   deploy/release.sh binaries    compiles both binaries into target/staging/amd64 or arm64
+#   deploy/release.sh packages    makes all files from the staged binaries, and compiles nothing
 #   deploy/release.sh STEP...     repeats steps of `packages`, such as `debs checksums`
 #
 # It runs on Debian or Ubuntu, and needs cargo, make, micromamba, buildah and mmdebstrap. It installs its other tools into
@@ -29,10 +29,10 @@ PATH=$staging/tools/bin:$PATH
 
 main() {
     local step
-    [ $# -gt 0 ] || { require buildah mmdebstrap && set -- programs packages; }
+    [ $# -gt 0 ] || { require buildah mmdebstrap && set -- binaries packages; }
     for step; do
-        [[ " programs packages ${package_steps[*]} " == *" $step "* ]] \
-            || fail "there is no step \`$step\`. The steps are: programs packages ${package_steps[*]}"
+        [[ " binaries packages ${package_steps[*]} " == *" $step "* ]] \
+            || fail "there is no step \`$step\`. The steps are: binaries packages ${package_steps[*]}"
     done
     require cargo make micromamba dpkg
     host=$(dpkg --print-architecture)
@@ -43,7 +43,7 @@ main() {
     run "$@"
 }
 
-programs() {
+binaries() {
     local arch commit compiled gcc
     commit=$(current_commit)
     rm -rf "$staging"/{amd64,arm64}
@@ -52,7 +52,7 @@ programs() {
             train
             compile "$arch" "-Cprofile-use=$staging/troupe.profdata"
         else
-            echo "note: the programs for $arch are built without profile-guided optimisation"
+            echo "note: the binaries for $arch are built without profile-guided optimisation"
             compile "$arch"
         fi
         check_portable "$gcc-objdump" "$compiled"/{troupe,k2v-cli}
@@ -105,7 +105,7 @@ debs() {
     done
 }
 
-# The last stage of deploy/Dockerfile, on a base of a few Debian packages. No program runs in it, so any machine builds it for
+# The last stage of deploy/Dockerfile, on a base of a few Debian packages. No binary runs in it, so any machine builds it for
 # any architecture.
 images() {
     local arch context buildah=(buildah --root "$scratch/storage" --runroot "$scratch/run" --storage-driver vfs)
@@ -157,27 +157,27 @@ run() { # STEP...
     local step
     for step; do
         echo "--- $step"
-        [ "$step" = programs ] || [ -d "$staging/$host" ] || fail "no programs are staged: run \`deploy/release.sh programs\`"
+        [ "$step" = binaries ] || [ -d "$staging/$host" ] || fail "no binaries are staged: run \`deploy/release.sh binaries\`"
         mkdir -p "$out"
         "$step"
     done
 }
 
-# Part of `programs`. Sets $compiled to the programs' folder, and $gcc to the prefix of their C tools.
+# Part of `binaries`. Sets $compiled to the binaries' folder, and $gcc to the prefix of their C tools.
 compile() { # ARCHITECTURE [RUSTFLAG...]
     local target=${cpu[$1]}-unknown-linux-gnu
     compiled=$built/$target/dist gcc=$staging/tools/bin/${cpu[$1]}-conda-linux-gnu
-    TROUPE_COMMIT=$commit build_programs "$target" "$gcc" "${*:2}" --profile dist
+    TROUPE_COMMIT=$commit build_binaries "$target" "$gcc" "${*:2}" --profile dist
     [ "$(current_commit)" = "$commit" ] || fail "the source changed during the build of $commit: start again"
 }
 
-# Part of `programs`: records which code the benchmark runs. All other code is optimised for size, so the benchmark
+# Part of `binaries`: records which code the benchmark runs. All other code is optimised for size, so the benchmark
 # runs the common calls on one node and on three, and also fills a node and makes backups.
 train() {
     compile "$host" -Cprofile-generate
     rm -rf "$staging/counts"
     LLVM_PROFILE_FILE=$staging/counts/%m.profraw cargo test --profile checked --locked --bench gateway -- \
-        --program "$compiled/troupe" --no-disk-probe --cluster 3 --pipelines 32 \
+        --binary "$compiled/troupe" --no-disk-probe --cluster 3 --pipelines 32 \
         --only read,insert,create,set,random,batch,scatter,range,poll-item,poll-range,counter,queue,refill,backup \
         --seconds 0.5 --rounds 1 --partitions 200 --claimed 1000 --span 1 --rest 1 \
         --refill-items 20000 --backup-items 20000 --partition-items 100 >/dev/null
@@ -232,7 +232,7 @@ staged_commit() {
 
 # Man pages, completions, licences, and the files that the guides use. zsh looks into one folder under /usr, and into another under /usr/local.
 write_share() { # FOLDER ZSH-FOLDER
-    local name program file
+    local name binary file
     install -D -m 644 -t "$1/doc/troupe" LICENSE "$out/NOTICES.txt"
     # They keep the paths that the guides name. The compose files lose their `build`, which needs the source.
     for file in deploy/{docker-compose*.yml,garage.toml,prometheus/*,grafana/*} examples/shell/*.sh; do
@@ -242,11 +242,11 @@ write_share() { # FOLDER ZSH-FOLDER
     sed -i '/^ *build:$/,/^ *dockerfile:/d' "$1"/troupe/deploy/*.yml
     mkdir -p "$1"/{man/man1,bash-completion/completions,fish/vendor_completions.d,"zsh/$2"}
     for name in troupe k2v-cli; do
-        program=$staging/$host/$name
-        "$program" man "$1/man/man1" >/dev/null
-        "$program" completions bash >"$1/bash-completion/completions/$name"
-        "$program" completions fish >"$1/fish/vendor_completions.d/$name.fish"
-        "$program" completions zsh >"$1/zsh/$2/_$name"
+        binary=$staging/$host/$name
+        "$binary" man "$1/man/man1" >/dev/null
+        "$binary" completions bash >"$1/bash-completion/completions/$name"
+        "$binary" completions fish >"$1/fish/vendor_completions.d/$name.fish"
+        "$binary" completions zsh >"$1/zsh/$2/_$name"
     done
     chmod 644 "$1"/man/man1/*
     gzip -9n "$1"/man/man1/*
@@ -256,7 +256,7 @@ compress() { # FOLDER-IN-SCRATCH
     tar --directory "$scratch" --owner root --group root --sort name --create --gzip --file "$out/$1.tar.gz" "$1"
 }
 
-require() { # PROGRAM...
+require() { # BINARY...
     local name
     for name; do
         command -v "$name" >/dev/null || fail "\`$name\` is missing: install it, and start again"

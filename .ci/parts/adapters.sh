@@ -8,16 +8,16 @@ adapters() {
         skip "the Python adapters" "pip cannot get their libraries here"
         return
     fi
-    program
+    binaries
     cd "$scratch/adapters"
     "$python" -m pip install --quiet --no-index --no-build-isolation "$source[django,key-value,langgraph,limits]"
     "$python" -m mypy --config-file "$source/pyproject.toml" "$source/src"
-    start_node "$scratch/dev" "$programs/troupe" dev
+    start_node "$scratch/dev" "$binaries/troupe" dev
     eval "$(grep '^export ' "$node_output")"
     try_examples docs/how-to/adapters.md py "$python"
     stop_node
     # The suites of Django and `limits` look at the clock, so they run apart from the heavy tests.
-    "$python" "$root/tests/clients/python_js/cluster.py" "$programs/troupe" \
+    "$python" "$root/tests/clients/python_js/cluster.py" "$binaries/troupe" \
         "PYTHONPATH=django-suite $python -m pytest test_django.py" \
         "PYTHONPATH=limits-suite $python -m pytest test_limits.py"
     suites=("$python -m pytest --capture=no test_langgraph.py test_key_value.py test_urls.py")
@@ -26,7 +26,7 @@ adapters() {
     else
         skip "examples/everyday" "apt cannot install Redis"
     fi
-    "$python" "$root/tests/clients/python_js/cluster.py" "$programs/troupe" "${suites[@]}"
+    "$python" "$root/tests/clients/python_js/cluster.py" "$binaries/troupe" "${suites[@]}"
 }
 
 # Part of `adapters`: unpacks the tests, and nothing else, of the source distributions.

@@ -10,12 +10,12 @@ find_changed_files() {
 }
 
 # Prints the parts that test a file most directly. A file may match several lines.
-# The engine has no line: `changed_tests` has the simulator's quick seeds, and `seeds` would compile the engine a second time.
+# The engine has no line: `changed_tests` has the simulator's quick seeds, and `simulator_sample` would compile the engine a second time.
 parts_for() { # FILE
     case $1 in
         *.rs | *Cargo.toml | Cargo.lock) echo lints docs ;;&
         *Cargo.toml | Cargo.lock | deny.toml) echo licences one_build ;;&
-        actors/engine/tests/nodes/*) echo seeds ;;&
+        actors/engine/tests/simulator/*) echo simulator_sample ;;&
         src/admin/* | src/backup/* | src/cli/* | src/garage/* | src/node/* | tests/cluster/*) echo cluster ;;&
         src/admin/console/* | tests/console/* | tests/clients/python_js/launcher.py) echo console ;;&
         src/gateway/http/sigv4/* | tests/clients/signers/* | docs/how-to/clients.md) echo signers ;;&
@@ -23,8 +23,8 @@ parts_for() { # FILE
         client/rust/* | client/cli/* | client/copy/* | tests/rust_client/* | tests/vectors/*) echo rust_client ;;&
         client/python/* | client/javascript/* | examples/notes/* | tests/clients/python_js/* | tests/clients/groups/* | tests/vectors/*) echo clients ;;&
         # What several suites share. `changed_tests` has the quick tests among its users.
-        tests/support/harness/* | tests/support/intruder/*) echo cluster rust_client slow_tests ;;&
-        tests/support/kit/* | tests/support/engines/*) echo seeds slow_tests ;;&
+        tests/support/harness/* | tests/support/hostile_peer/*) echo cluster rust_client slow_tests ;;&
+        tests/support/fakes/* | tests/support/in_memory_cluster/*) echo simulator_sample slow_tests ;;&
         tests/support/features/*) echo one_build ;;&
         tests/clients/python_js/proxy.py | tests/clients/python_js/cluster.py | tests/clients/python_js/behaviours/*) echo rust_client ;;&
         tests/clients/python_js/scripted/*) echo slow_tests ;;&
@@ -34,7 +34,7 @@ parts_for() { # FILE
         docs/how-to/test-application.md | src/cli/dev.rs | deploy/image.toml) echo fixtures ;;&
         docs/how-to/monitor.md) echo metrics ;;&
         docs/*) echo book ;;&
-        *.md) ! grep -qs 'tried by .ci/run' "$1" || echo first_command $(grep -qsE '^```(py|mjs)$' "$1" && echo clients) ;;
+        *.md) ! grep -qs 'tried by .ci/run' "$1" || echo doc_examples $(grep -qsE '^```(py|mjs)$' "$1" && echo clients) ;;
     esac
 }
 

@@ -5,8 +5,8 @@
 clients() {
     local suites=() version
     version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)
-    program
-    PATH=$programs:$PATH
+    binaries
+    PATH=$binaries:$PATH
     export PYTHONDONTWRITEBYTECODE=1
     # In a copy, so that the tests can import only what is installed.
     cp -r --parents client/{python,javascript}/tests tests/{clients/python_js,vectors} docs/how-to/{tls,own-application}.md "$scratch"
@@ -17,7 +17,7 @@ clients() {
     javascript_client
     group_guide
     stop_node
-    [ ${#suites[@]} -eq 0 ] || python3 tests/clients/python_js/cluster.py "$programs/troupe" "${suites[@]}"
+    [ ${#suites[@]} -eq 0 ] || python3 tests/clients/python_js/cluster.py "$binaries/troupe" "${suites[@]}"
 }
 
 # Part of `clients`: adds to its $suites.
@@ -105,7 +105,7 @@ javascript_client() {
     fi
     if provide chromium && provide_python console; then
         # The simulation only computes, and the other two mostly wait.
-        simulate_local_copies node_modules/troupe-k2v stories 1:60 2:60 3:60 6:60 >simulation.log 2>&1 &
+        simulate_local_copies node_modules/troupe-k2v scenarios 1:60 2:60 3:60 6:60 >simulation.log 2>&1 &
         simulation=$!
         running+=("$simulation")
         notes_in_processes
@@ -127,7 +127,7 @@ prepare_account_guide() { # JAVASCRIPT-PACKAGE
     for language in py sh text; do
         blocks docs/how-to/delete-account.md "$language" >"$folder/$language"
     done
-    follow_guide=(env "PYTHONPATH=$root/client/python/src" "$python" -B "$script" "$programs/troupe" "$1" "$folder")
+    follow_guide=(env "PYTHONPATH=$root/client/python/src" "$python" -B "$script" "$binaries/troupe" "$1" "$folder")
 }
 
 # In the long tier: that guide once more, and a hundred accounts that are deleted beside their writers.
@@ -136,7 +136,7 @@ deleted_accounts() {
         skip "accounts that are deleted beside their writers" "Chromium or Playwright cannot be installed here"
         return
     fi
-    program
+    binaries
     prepare_account_guide client/javascript
     "${follow_guide[@]}" 100
 }
@@ -167,8 +167,8 @@ sign_in() {
         skip "signing in with OpenID Connect" "pip cannot install Canaille here"
         return
     fi
-    program
-    start_node "$scratch/dev" "$programs/troupe" dev
+    binaries
+    start_node "$scratch/dev" "$binaries/troupe" dev
     eval "$(grep '^export ' "$node_output")"
     blocks docs/how-to/groups.md py,backend >"$scratch/backend.py"
     PYTHONPATH=$scratch:$root/client/python/src "$python" -B tests/clients/groups/sign_in.py
@@ -196,18 +196,18 @@ notes_in_containers() {
     PYTHONPATH=$root/tests/clients/python_js "$python" -B -m notes compose "$root/examples/notes"
 }
 
-# In the long tier: the stories of tests/clients/python_js/local_copy, and its game from five new seeds, on one node and again on three.
+# In the long tier: the scenarios of tests/clients/python_js/local_copy, and its random run from five new seeds, on one node and again on three.
 # The simulation plays it from a hundred.
 local_copies() {
     if ! provide chromium nodejs || ! provide_python console; then
         skip "LocalCopy under random faults" "Chromium, Node.js or Playwright cannot be installed here"
         return
     fi
-    program
+    binaries
     draw_seed TROUPE_TEST_SEED
     simulate_local_copies client/javascript $(seq "$TROUPE_TEST_SEED" $((TROUPE_TEST_SEED + 99)))
-    try_local_copies client/javascript 1 stories $(seq "$TROUPE_TEST_SEED" $((TROUPE_TEST_SEED + 4)))
-    try_local_copies client/javascript 3 stories $(seq $((TROUPE_TEST_SEED + 5)) $((TROUPE_TEST_SEED + 9)))
+    try_local_copies client/javascript 1 scenarios $(seq "$TROUPE_TEST_SEED" $((TROUPE_TEST_SEED + 4)))
+    try_local_copies client/javascript 3 scenarios $(seq $((TROUPE_TEST_SEED + 5)) $((TROUPE_TEST_SEED + 9)))
 }
 
 # The order of Python's sets must not vary either.
@@ -216,20 +216,20 @@ simulate_local_copies() { # JAVASCRIPT-PACKAGE TRIAL...
 }
 
 try_local_copies() { # JAVASCRIPT-PACKAGE NODES TRIAL...
-    PYTHONPATH=$root/tests/clients/python_js:$root/client/python/src "$python" -B -m local_copy "$programs/troupe" "$@"
+    PYTHONPATH=$root/tests/clients/python_js:$root/client/python/src "$python" -B -m local_copy "$binaries/troupe" "$@"
 }
 
 # The web console, over plain HTTP and in Chromium.
 console() {
-    program
-    export TROUPE_TEST_PROGRAM=$programs/troupe PYTHONDONTWRITEBYTECODE=1
+    binaries
+    export TROUPE_TEST_BINARY=$binaries/troupe PYTHONDONTWRITEBYTECODE=1
     python3 -m unittest discover --start-directory tests/console --pattern test_http.py
     if ! provide chromium curl || ! provide_python console; then
         skip "the console in a browser" "Chromium or Playwright cannot be installed here"
         return
     fi
     # The commands that the console offers to copy are run, too.
-    PATH=$programs:$(dirname "$python"):$PATH PYTHONPATH=$root/client/python/src \
+    PATH=$binaries:$(dirname "$python"):$PATH PYTHONPATH=$root/client/python/src \
         "$python" -m unittest discover --start-directory tests/console --pattern test_browser.py
 }
 
@@ -240,8 +240,8 @@ openapi() {
         skip "openapi-python-client and schemathesis" "pip cannot install them here"
         return
     fi
-    program
-    start_node "$folder" "$programs/troupe" dev
+    binaries
+    start_node "$folder" "$binaries/troupe" dev
     eval "$(grep '^export ' "$node_output")"
     admin=$(sed -nE 's,^# Admin API: http://([^ ]+).*,\1,p' "$node_output")
     cd "$folder"

@@ -4,7 +4,7 @@
 deployment() {
     local unit=$scratch/troupe.service
     if provide systemd; then
-        # The program is not installed here.
+        # The binary is not installed here.
         sed 's|^ExecStart=[^ ]*|ExecStart=/bin/true|' deploy/troupe.service >"$unit"
         systemd-analyze verify "$unit" >"$scratch/output" 2>&1 || fail "deploy/troupe.service: $(cat "$scratch/output")"
         ! grep "$unit" "$scratch/output" || fail "deploy/troupe.service holds something that systemd does not know"
@@ -32,9 +32,9 @@ metrics() {
     fi
     promtool check rules deploy/prometheus/alerts.yml
     promtool test rules tests/deploy/prometheus/*.yml
-    program
+    binaries
     (cd "$scratch" && try_examples docs/how-to/monitor.md)
-    TROUPE_ADMIN__METRICS_TOKEN=$(cat "$scratch/troupe-token") start_node "$folder" "$programs/troupe" dev
+    TROUPE_ADMIN__METRICS_TOKEN=$(cat "$scratch/troupe-token") start_node "$folder" "$binaries/troupe" dev
     curl --silent --show-error --fail --unix-socket "$folder/troupe-dev/admin.sock" http://node/metrics >"$scratch/scraped"
     try_dashboard "$folder"
     stop_node
@@ -104,6 +104,6 @@ proxies() {
     else
         skip "the recipe for traefik" "Debian has no package, and micromamba is missing or cannot install it"
     fi
-    program
-    tests/deploy/proxies/check.sh "$programs/troupe" "$programs/k2v-cli" "${proxies[@]}"
+    binaries
+    tests/deploy/proxies/check.sh "$binaries/troupe" "$binaries/k2v-cli" "${proxies[@]}"
 }

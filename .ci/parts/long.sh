@@ -3,7 +3,7 @@
 # The black-box and cluster tests once more, with the times that the book promises, and with the one test that waits for a
 # minute. They need a calm machine.
 timed() {
-    program
+    binaries
     select_ignored
     TROUPE_TEST_TIMED=1 cargo test --workspace --no-fail-fast --test blackbox --test cluster \
         -- --include-ignored --test-threads 12 "${skips[@]}"
@@ -12,7 +12,7 @@ timed() {
 # The store for tower-sessions against three nodes, with the tests that come in that crate.
 tower_sessions() {
     local crate
-    program
+    binaries
     cp Cargo.lock tests/clients/tower_sessions/suite.rs "$scratch"
     sed "s|\.\./\.\./\.\.|$root|" tests/clients/tower_sessions/Cargo.toml >"$scratch/Cargo.toml"
     cd "$scratch"
@@ -20,13 +20,13 @@ tower_sessions() {
     cp "$(dirname "$crate")/tests/common/mod.rs" upstream.rs
     export CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0
     cargo test --no-run
-    python3 -B "$root/tests/clients/python_js/cluster.py" "$programs/troupe" "cargo test"
+    python3 -B "$root/tests/clients/python_js/cluster.py" "$binaries/troupe" "cargo test"
 }
 
 # All of what `cargo test` tries a sample of: every fixed seed, every interleaving, crashes, and damaged bytes.
 simulator() {
     export TROUPE_TEST_WHOLE=1 PROPTEST_CASES=256
-    "${searches[@]}" --test nodes --test exhaustive --test replicas --test crash --test faults -- --include-ignored --skip fresh_seeds
+    "${searches[@]}" --test simulator --test exhaustive --test replicas --test crash --test faults -- --include-ignored --skip fresh_seeds
     cargo test --profile checked --package troupe-control --package troupe-membership --lib
 }
 
@@ -42,15 +42,15 @@ mutations() {
 }
 
 # The simulator, the property tests and the model of the protocol on new seeds. Each prints how to replay a failure.
-fresh_seeds() {
+simulator_random() {
     draw_seed TROUPE_TEST_SEED
     export TROUPE_TEST_WHOLE=1 PROPTEST_CASES=256 PROPTEST_RNG_SEED=$TROUPE_TEST_SEED
-    TROUPE_SIM_SECONDS=30 "${searches[@]}" --test nodes -- --include-ignored --nocapture fresh_seeds
+    TROUPE_SIM_SECONDS=30 "${searches[@]}" --test simulator -- --include-ignored --nocapture fresh_seeds
     cargo test --workspace --exclude troupe-control --exclude troupe-membership --lib
     PROPTEST_CASES=2000 cargo test --package troupe-causality --lib
     PROPTEST_CASES=2000 cargo test --package troupe-store --lib journal::recovery
     PROPTEST_CASES=64 cargo test --workspace --test transport --test client
-    program
+    binaries
     cargo test --workspace --test blackbox -- --include-ignored model:: pipeline::random
     # The behaviours of the Rust client again, with even a lone call in a pipeline.
     TROUPE_TEST_PIPELINED=1 rust_behaviours
@@ -91,22 +91,22 @@ takeovers() {
 # The suite fails on a machine that cannot run it. This reports that as a skip.
 run_torture() { # WHAT [FILTER]
     local why
-    [ -n "${TROUPE_TEST_PROGRAM:-}" ] || program
+    [ -n "${TROUPE_TEST_BINARY:-}" ] || binaries
     ! cargo test --workspace --test torture "${@:2}" -- --nocapture 2>&1 | tee "$scratch/torture" || return 0
     why=$(sed -n 's/^this machine cannot run the suite: //p' "$scratch/torture")
     [ -n "$why" ] && skip "$1" "$why"
 }
 
 # Rare faults, and faults that last for minutes. The surge and the new users take all processors, so each runs alone.
-long_tail() {
+rare_faults() {
     local ignored=(--include-ignored)
-    program
+    binaries
     if ! provide_machine; then
         skip "snapshots of a machine's memory" "they need x86-64, and QEMU, BusyBox and a kernel from apt"
         ignored=()
     fi
-    cargo test --workspace --test long_tail -- --nocapture --skip surge:: --skip new_users:: --skip architectures:: "${ignored[@]}"
-    cargo test --workspace --test long_tail -- --nocapture --test-threads 1 surge:: new_users::
+    cargo test --workspace --test rare_faults -- --nocapture --skip surge:: --skip new_users:: --skip architectures:: "${ignored[@]}"
+    cargo test --workspace --test rare_faults -- --nocapture --test-threads 1 surge:: new_users::
 }
 
 fuzzing() {
@@ -129,7 +129,7 @@ fuzzing() {
 benchmarks() {
     local why
     local gateway=(cargo test --workspace --bench gateway -- --seconds 0.05 --rounds 1 --rest 0.1 --partitions 10 --no-disk-probe)
-    program
+    binaries
     cargo test --workspace --no-run --bench gateway --bench committer --bench neighbours --bench scale
     cargo build --workspace --bin bench-application
     # The benchmark installs etcd, NATS, Redis and PostgreSQL itself, with apt.
@@ -137,7 +137,7 @@ benchmarks() {
     provide_conda garage || true
     # These clients stand for older ones. Without them, the benchmark cannot package its own either, and skips them.
     { provide nodejs npm && client/package.sh "$scratch/older" python javascript; } || true
-    benches/report.py --smallest --program "$programs/troupe" --benchmarks "$built/debug/deps" \
+    benches/report.py --smallest --binary "$binaries/troupe" --benchmarks "$built/debug/deps" \
         --application "$built/debug/bench-application" --against-clients "$scratch/older" | tee "$scratch/report"
     while IFS= read -r why; do
         skip "the benchmark of ${why%%: *}" "${why#*: }"
@@ -148,7 +148,7 @@ benchmarks() {
     "${gateway[@]}" --only cold,refill --span 0.1 --partition-items 1 --cold-items 2000 --refill-items 2000
     "${gateway[@]}" --only users --attack-percent 1 --span 0.1
     "${gateway[@]}" --only users --attack-percent 1 --span 0.1 --cluster 3 --attacks conditions
-    "${gateway[@]}" --program "$programs/troupe" --against "$programs/troupe" --stored 1000 --only random
+    "${gateway[@]}" --binary "$binaries/troupe" --against "$binaries/troupe" --stored 1000 --only random
     cargo test --workspace --bench committer -- --milliseconds 10
     cargo test --workspace --bench committer -- --milliseconds 10 --sizes 10000
     cargo test --workspace --bench committer -- --partitions 1000

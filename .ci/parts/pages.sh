@@ -17,7 +17,7 @@ book() {
 }
 
 # The README's first command as a newcomer runs it, in an empty folder; then what the README says to do with it.
-first_command() {
+doc_examples() {
     local command="cargo run -- dev" folder=$scratch/folder
     grep -qxF "$command" README.md || fail "README.md does not hold the line \`$command\`"
     cargo build
@@ -48,8 +48,8 @@ first_command() {
 # Stock signers of other languages, and the page that shows how to use them.
 signers() {
     local folder=$scratch/signers scripts=$root/tests/clients/signers
-    program
-    start_node "$folder" "$programs/troupe" dev
+    binaries
+    start_node "$folder" "$binaries/troupe" dev
     eval "$(grep '^export ' "$node_output")"
     use_endpoint_list
     cd "$folder"
@@ -74,8 +74,8 @@ signers() {
 # The fixtures of the guide for testing an application, each under its own test runner, with tests that pass and tests that crash.
 fixtures() {
     local crash page=docs/how-to/test-application.md
-    program
-    PATH=$programs:$PATH
+    binaries
+    PATH=$binaries:$PATH
     cd "$scratch"
 
     blocks "$page" rust >shop.rs
@@ -137,7 +137,7 @@ try_crash() { # COMMAND...
     cat >"$folder/troupe" <<END
 #!/bin/sh
 [ "\$1" != dev ] || echo \$\$ >"$folder/id"
-exec "$programs/troupe" "\$@"
+exec "$binaries/troupe" "\$@"
 END
     chmod +x "$folder/troupe"
 

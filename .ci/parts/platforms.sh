@@ -4,14 +4,14 @@ cross_folder=$(realpath -m "$built/cross")
 
 # The black-box tests of each call of K2V.
 calls=(
-    items:: poll_item:: insert_batch:: conditions:: transact:: request_ids:: pipeline:: read_batch:: delete_batch:: take::
+    items:: poll_item:: insert_batch:: conditions:: transact:: idempotency_keys:: pipeline:: read_batch:: delete_batch:: take::
     poll_range:: index:: watch:: expiry:: signatures:: temporary_credentials:: revoke:: cors::
 )
 
-# The programs for arm64 under QEMU: alone, in a cluster with this machine's, and on the same data folder.
+# The binaries for arm64 under QEMU: alone, in a cluster with this machine's, and on the same data folder.
 arm64() {
-    local name arm64_programs
-    provide_cross_toolchain "the programs for arm64" || return 0
+    local name arm64_binaries
+    provide_cross_toolchain "the binaries for arm64" || return 0
     provide_cross qemu "qemu-execve-aarch64 10.*" "sysroot_linux-aarch64 $glibc.*"
     # QEMU looks for libraries in one folder, and the compiler keeps this one elsewhere.
     cp "$cross"/lib/gcc/aarch64-conda-linux-gnu/*/libgcc_s.so.1 "$cross_folder/qemu/aarch64-conda-linux-gnu/sysroot/lib64"
@@ -20,7 +20,7 @@ arm64() {
     # The processor is that of a Raspberry Pi 4, which lacks the instructions of later ones.
     for name in troupe k2v-cli; do
         printf '#!/bin/sh\nexec "%s" -cpu cortex-a72 -L "%s" "%s" "$@"\n' "$cross_folder/qemu/bin/qemu-execve-aarch64" \
-            "$cross_folder/qemu/aarch64-conda-linux-gnu/sysroot" "$arm64_programs/$name" >"$scratch/$name"
+            "$cross_folder/qemu/aarch64-conda-linux-gnu/sysroot" "$arm64_binaries/$name" >"$scratch/$name"
         chmod +x "$scratch/$name"
     done
     # QEMU has this machine's pages, so a jemalloc that would abort on larger ones shows only in its own report.
@@ -29,20 +29,20 @@ arm64() {
 
     tests/platforms/first-steps.sh "$scratch"
     # Emulation is slow, so more threads would only wait.
-    TROUPE_TEST_PROGRAM=$scratch/troupe cargo test --workspace --test blackbox -- --test-threads 4 "${calls[@]}"
-    TROUPE_TEST_OTHER_ARCHITECTURE=$scratch/troupe cargo test --workspace --test long_tail -- --ignored architectures::
+    TROUPE_TEST_BINARY=$scratch/troupe cargo test --workspace --test blackbox -- --test-threads 4 "${calls[@]}"
+    TROUPE_TEST_OTHER_ARCHITECTURE=$scratch/troupe cargo test --workspace --test rare_faults -- --ignored architectures::
 }
 
-# Part of `arm64`. Sets $arm64_programs to the folder of both programs.
+# Part of `arm64`. Sets $arm64_binaries to the folder of both binaries.
 build_for_arm64() {
     local target=aarch64-unknown-linux-gnu gcc=$cross/bin/aarch64-conda-linux-gnu
-    arm64_programs=$built/staging/arm64
-    [ -z "${TROUPE_TEST_STAGED:-}" ] || [ ! -d "$arm64_programs" ] || return 0
+    arm64_binaries=$built/staging/arm64
+    [ -z "${TROUPE_TEST_STAGED:-}" ] || [ ! -d "$arm64_binaries" ] || return 0
 
-    skip "optimised programs for arm64" "only \`deploy/release.sh programs\` makes them: see TROUPE_TEST_STAGED"
-    arm64_programs=$cross_folder/build/$target/debug
-    with_cross_toolchain build_programs "$target" "$gcc" "" -Zbuild-std
-    check_portable "$gcc-objdump" "$arm64_programs"/{troupe,k2v-cli}
+    skip "optimised binaries for arm64" "only \`deploy/release.sh binaries\` makes them: see TROUPE_TEST_STAGED"
+    arm64_binaries=$cross_folder/build/$target/debug
+    with_cross_toolchain build_binaries "$target" "$gcc" "" -Zbuild-std
+    check_portable "$gcc-objdump" "$arm64_binaries"/{troupe,k2v-cli}
 }
 
 # That the workspace compiles for macOS, without warnings. Nothing is linked, because that needs Apple's SDK.
@@ -60,13 +60,13 @@ macos() {
 # The black-box tests on the code that macOS runs in place of Linux's own calls.
 portable() {
     local folder=$scratch/portable/debug
-    # It shares the tests' dependencies, and leaves their program in its place.
+    # It shares the tests' dependencies, and leaves their binary in its place.
     CARGO_BUILD_BUILD_DIR=$built cargo build --features portable --target-dir "$scratch/portable"
     tests/platforms/first-steps.sh "$folder" | tee "$scratch/output"
     grep -q 'runs the portable code' "$scratch/output" || fail "the feature \`portable\` did not select the portable code"
     # Only Linux can refuse a new client and still accept a handshake in progress, and only it tells what a process has read from
     # the disk. docs/how-to/install.md states both limits.
-    TROUPE_TEST_PROGRAM=$folder/troupe cargo test --workspace --test blackbox -- \
+    TROUPE_TEST_BINARY=$folder/troupe cargo test --workspace --test blackbox -- \
         --skip who_connects_while_a_node_stops_is_served_or_refused --skip every_metric_that_the_dashboard_and_the_alerts_name_exists
 }
 

@@ -1,4 +1,4 @@
-# The files that deploy/release.sh makes, tried as a user would. They hold the programs of the part `program`, and stay in
+# The files that deploy/release.sh makes, tried as a user would. They hold the binaries of the part `binaries`, and stay in
 # target/trial/artefacts. With TROUPE_TEST_STAGED=1 they are those of a release, in target/artefacts.
 
 release() {
@@ -30,7 +30,7 @@ check_documents() {
     for name in actix-web gimli indicatif lmdb-master-sys; do
         grep -q "^pkg:cargo/$name@" "$scratch/crates" || fail "the SBOM lacks $name"
     done
-    ! grep -E '/(proptest|windows-sys)@' "$scratch/crates" || fail "the SBOM names crates that are not in the programs"
+    ! grep -E '/(proptest|windows-sys)@' "$scratch/crates" || fail "the SBOM names crates that are not in the binaries"
 }
 
 # Part of `release`: the package, the chart and the workflows.
@@ -84,22 +84,22 @@ provide_release() { # WHAT-IS-SKIPPED
         skip "$1" "this needs a container engine, micromamba, buildah and mmdebstrap"
         return 1
     fi
-    program || fail "the programs do not build"
+    binaries || fail "the binaries do not build"
     release_folder=$built
     if [ -z "${TROUPE_TEST_STAGED:-}" ]; then
         if dpkg --compare-versions "$(getconf GNU_LIBC_VERSION | cut -d ' ' -f 2)" gt 2.36; then
-            skip "$1" "this machine's programs do not run on Debian 12: run \`deploy/release.sh programs\`, and set TROUPE_TEST_STAGED=1"
+            skip "$1" "this machine's binaries do not run on Debian 12: run \`deploy/release.sh binaries\`, and set TROUPE_TEST_STAGED=1"
             return 1
         fi
         release_folder=$built/trial
         export TROUPE_TEST_DEBIAN=bookworm
-        once stage stage_programs || fail "the programs cannot be staged"
+        once stage stage_binaries || fail "the binaries cannot be staged"
     fi
     artefacts=$release_folder/artefacts
     CARGO_TARGET_DIR=$release_folder once packages deploy/release.sh packages || fail "\`deploy/release.sh packages\` failed"
 }
 
-stage_programs() {
-    skip "Debian 11 and glibc 2.28" "only the programs of \`deploy/release.sh\` run there: see TROUPE_TEST_STAGED"
-    install -D --strip -t "$release_folder/staging/$(dpkg --print-architecture)" "$programs"/{troupe,k2v-cli}
+stage_binaries() {
+    skip "Debian 11 and glibc 2.28" "only the binaries of \`deploy/release.sh\` run there: see TROUPE_TEST_STAGED"
+    install -D --strip -t "$release_folder/staging/$(dpkg --print-architecture)" "$binaries"/{troupe,k2v-cli}
 }

@@ -35,21 +35,21 @@ docs() {
     RUSTDOCFLAGS="-D warnings" cargo doc --profile checked --workspace --no-deps --all-features
 }
 
-# What the README's two commands build, and the test programs that run only by name.
+# What the README's two commands build, and the test binaries that run only by name.
 build() {
     once build cargo test --workspace --lib --bins --test '*' --no-run
 }
 
-# Sets $programs to the folder of both programs, optimised and with assertions, and has the tests of processes start them.
-# With TROUPE_TEST_STAGED=1, these are the programs that `deploy/release.sh programs` has made.
-program() {
+# Sets $binaries to the folder of both binaries, optimised and with assertions, and has the tests of processes start them.
+# With TROUPE_TEST_STAGED=1, these are the binaries that `deploy/release.sh binaries` has made.
+binaries() {
     if [ -n "${TROUPE_TEST_STAGED:-}" ]; then
-        programs=$built/staging/$(dpkg --print-architecture)
+        binaries=$built/staging/$(dpkg --print-architecture)
     else
-        programs=$built/checked
-        once program cargo build --profile checked --features jemalloc
+        binaries=$built/checked
+        once binaries cargo build --profile checked --features jemalloc
     fi
-    export TROUPE_TEST_PROGRAM=$programs/troupe
+    export TROUPE_TEST_BINARY=$binaries/troupe
 }
 
 # The README's second command, as a stranger runs it.
@@ -65,25 +65,25 @@ tests() {
     fi
 
     build
-    unshare --mount .ci/as-stranger "$scratch" $command --no-fail-fast 2>&1 | tee "$scratch/output"
+    unshare --mount .ci/as-new-user "$scratch" $command --no-fail-fast 2>&1 | tee "$scratch/output"
     rm -rf "$scratch/target"
-    # Most crates depend on these two. The programs name their commit, so git alone can make them stale.
+    # Most crates depend on these two. The binaries name their commit, so git alone can make them stale.
     ! grep -E '^ *Compiling (libc|troupe-base) ' "$scratch/output" \
         || fail "the stranger has built the above a second time"
 }
 
 # The tests that this command ignores, because they are slow or need something.
 slow_tests() {
-    program
+    binaries
     select_ignored "a minute"
-    # A fifth of the rounds, because `seeds` has polls and crashes too. `timed` runs all of them.
+    # A fifth of the rounds, because `simulator_sample` has polls and crashes too. `timed` runs all of them.
     export TROUPE_TEST_POLL_ROUNDS=4000 TROUPE_TEST_FOLLOWED_WRITES=2000 TROUPE_TEST_KILLS=10
     cargo test --workspace --tests --no-fail-fast -- --ignored "${skips[@]}"
 }
 
-# A fixed sample of the simulator's seeds. It links the optimised libraries that `program` has built.
-seeds() {
-    cargo test --profile checked --package troupe-engine --test nodes -- --ignored sample::
+# A fixed sample of the simulator's seeds. It links the optimised libraries that `binaries` has built.
+simulator_sample() {
+    cargo test --profile checked --package troupe-engine --test simulator -- --ignored sample::
 }
 
 mutations_apply() {
@@ -93,7 +93,7 @@ mutations_apply() {
 }
 
 cluster() {
-    program
+    binaries
     select_ignored "a minute"
     # A cluster also needs a permit, which keeps the machine from being overloaded.
     cargo test --workspace --test cluster -- --include-ignored --test-threads 16 "${skips[@]}"
@@ -101,7 +101,7 @@ cluster() {
 
 rust_client() {
     local behaviours
-    program
+    binaries
     select_ignored
     # They mostly wait.
     rust_behaviours >"$scratch/behaviours.log" 2>&1 &
@@ -111,9 +111,9 @@ rust_client() {
     wait "$behaviours" || { cat "$scratch/behaviours.log"; false; }
 }
 
-# Part of `rust_client`: the stories of tests/clients/python_js/behaviours, for the Rust library.
+# Part of `rust_client`: the scenarios of tests/clients/python_js/behaviours, for the Rust library.
 rust_behaviours() {
-    python3 -B tests/clients/python_js/cluster.py "$programs/troupe" \
+    python3 -B tests/clients/python_js/cluster.py "$binaries/troupe" \
         "cargo test --workspace --test client -- --ignored behaviours::"
 }
 
@@ -129,7 +129,7 @@ one_build() {
     ! sort -u "$scratch/others" | grep -vxFf "$scratch/workspace" \
         || fail "the above are built twice: in tests/support/features/Cargo.toml, ask for the features that \`cargo tree --workspace\` shows"
     cargo tree --locked --edges no-dev --no-default-features --features jemalloc --format '{f}' >"$scratch/packaged"
-    ! grep -E 'portable|test-util' "$scratch/packaged" || fail "the packaged programs have features of the tests"
+    ! grep -E 'portable|test-util' "$scratch/packaged" || fail "the packaged binaries have features of the tests"
 }
 
 features_of() { # CARGO-TREE-ARGUMENT...
@@ -141,7 +141,7 @@ features_of() { # CARGO-TREE-ARGUMENT...
 select_ignored() { # [NEED-THAT-IS-LEFT-TO-THE-LONG-TIER]
     local need needs name names
     skips=()
-    grep -rhA1 --include='*.rs' --exclude-dir={long_tail,torture} '^ *#\[ignore = "\(needs\|long\)' actors client src tests \
+    grep -rhA1 --include='*.rs' --exclude-dir={rare_faults,torture} '^ *#\[ignore = "\(needs\|long\)' actors client src tests \
         | awk -F '"' '/#\[ignore/ { need = $2 ~ /^long/ ? "long" : substr($2, 7) } sub(/.*fn /, "") { sub(/\(.*/, ""); print need ":" $0 }' >"$scratch/ignored"
     mapfile -t needs < <(cut -d: -f1 "$scratch/ignored" | sort -u)
     for need in "${needs[@]}"; do

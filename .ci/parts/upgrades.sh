@@ -4,7 +4,7 @@ upgrades() {
     local release next=$built/next-version/debug/troupe
     provide iproute2 e2fsprogs || true # The torture suite names what it lacks.
     draw_seed TROUPE_TORTURE_SEED
-    program
+    binaries
     build_next_version
     release=$(sed '/^#/d' .ci/last-release)
     if [ -n "$release" ]; then
@@ -15,10 +15,10 @@ upgrades() {
         (cd "$scratch/source" && cargo build --locked --bin troupe --target-dir "$built/last-release")
     fi
 
-    upgrade_under_load rehearsal "$programs/troupe" "$next"
-    TROUPE_TORTURE_SCENARIOS=upgrade TROUPE_TORTURE_NEW_PROGRAM=$next cut_at_flushes "power cuts during an upgrade"
+    upgrade_under_load rehearsal "$binaries/troupe" "$next"
+    TROUPE_TORTURE_SCENARIOS=upgrade TROUPE_TORTURE_NEW_BINARY=$next cut_at_flushes "power cuts during an upgrade"
     if [ -n "$release" ]; then
-        upgrade_under_load upgrade "$built/last-release/debug/troupe" "$programs/troupe"
+        upgrade_under_load upgrade "$built/last-release/debug/troupe" "$binaries/troupe"
     else
         skip "the upgrade from the last release" ".ci/last-release names no commit"
     fi
@@ -36,7 +36,7 @@ build_next_version() (
     cargo test --locked --package troupe-causality --lib never_change
 )
 
-upgrade_under_load() { # MODE OLD_PROGRAM NEW_PROGRAM
-    TROUPE_TORTURE_MODE=$1 TROUPE_TEST_PROGRAM=$2 TROUPE_TORTURE_NEW_PROGRAM=$3 \
+upgrade_under_load() { # MODE OLD_BINARY NEW_BINARY
+    TROUPE_TORTURE_MODE=$1 TROUPE_TEST_BINARY=$2 TROUPE_TORTURE_NEW_BINARY=$3 \
         run_torture "an upgrade under load" keeps_its_promises
 }

@@ -23,7 +23,7 @@ python_under_wine() (
         skip "the Python client on Windows" "this needs x86-64, micromamba and Wine"
         return
     fi
-    program
+    binaries
 
     CONDA_OVERRIDE_WIN=10 locked conda micromamba create --quiet --yes --prefix "$home" --platform win-64 --no-pyc \
         --channel conda-forge python=3.11
@@ -45,7 +45,7 @@ END
     TROUPE_TEST_DUMP_AT=0 "$python" -c 'import time; time.sleep(5)' | grep -F 'most recent call first' \
         || fail "a suite that times out under Wine would not print its stacks"
     add_python_suites "$python"
-    python3 -B tests/clients/python_js/cluster.py "$programs/troupe" "${suites[@]}"
+    python3 -B tests/clients/python_js/cluster.py "$binaries/troupe" "${suites[@]}"
 )
 
 # Starts a Windows 10 in $scratch. Its processes end with the calling shell.

@@ -1,4 +1,4 @@
-# The gate for each change. For a tag, by hand, and once a week, also the programs of a release, and the long tier with them.
+# The gate for each change. For a tag, by hand, and once a week, also the binaries of a release, and the long tier with them.
 # On macOS, the README's first command, and a newcomer's first steps with it.
 # The advisories each day, because they appear without any change here.
 name: CI
@@ -61,7 +61,7 @@ jobs:
           key: ${{ steps.cache.outputs.cache-primary-key }}
       - id: long
         if: startsWith(github.ref, 'refs/tags/') || github.event_name == 'workflow_dispatch' || github.event_name == 'schedule'
-        run: sudo --preserve-env env "PATH=$PATH" sh -c 'deploy/release.sh programs && TROUPE_TEST_STAGED=1 .ci/run long'
+        run: sudo --preserve-env env "PATH=$PATH" sh -c 'deploy/release.sh binaries && TROUPE_TEST_STAGED=1 .ci/run long'
       - if: steps.long.outcome == 'success'
         uses: actions/upload-artifact@v4
         with:

@@ -10,7 +10,7 @@ use super::pace::Pace;
 use super::progress::AntiEntropyProgress;
 use super::schedule::Comparisons;
 use crate::catch_up::ShardTask;
-use crate::round::{ResponseLimits, respond};
+use crate::repair::{ResponseLimits, respond};
 use crate::stored::StoredReplica;
 use actix::prelude::*;
 use arc_swap::ArcSwap;
@@ -48,7 +48,7 @@ pub struct AntiEntropyParts {
     /// The source of the current layout.
     pub layout: CurrentLayout,
     /// Returns the peers that have voided the acknowledgements of this node's earlier incarnations.
-    pub voided_by: Arc<dyn Fn() -> BTreeSet<NodeId> + Send + Sync>,
+    pub invalidated_by: Arc<dyn Fn() -> BTreeSet<NodeId> + Send + Sync>,
     /// Called once a second with the layout version that replicas catch up to, and the local shards
     /// that have reached it.
     pub on_synced: Arc<dyn Fn(u64, ShardSet) + Send + Sync>,
@@ -234,8 +234,8 @@ impl StreamHandler<IncomingRequest> for AntiEntropyActor {
 }
 
 impl StreamHandler<TaskResult> for AntiEntropyActor {
-    fn handle(&mut self, outcome: TaskResult, _: &mut Context<Self>) {
-        match outcome {
+    fn handle(&mut self, result: TaskResult, _: &mut Context<Self>) {
+        match result {
             TaskResult::Event(event) => self.resume(*event),
             TaskResult::ComparisonsWanted(answer) => _ = answer.send(self.core.comparisons()),
             TaskResult::Delivered(shard) => {
@@ -253,7 +253,7 @@ impl StreamHandler<TaskResult> for AntiEntropyActor {
 impl StreamHandler<StatusChanged> for AntiEntropyActor {
     fn handle(&mut self, _: StatusChanged, _: &mut Context<Self>) {
         self.step(Event::StatusChanged);
-        self.check_voided();
+        self.check_invalidated();
     }
 }
 
@@ -284,7 +284,7 @@ impl AntiEntropyActor {
     }
 
     fn tick(&mut self, context: &mut Context<Self>) {
-        self.pace.note_requests();
+        self.pace.record_requests();
         self.check_layout();
         self.check_links();
         self.tick_core();
@@ -305,19 +305,19 @@ impl AntiEntropyActor {
         };
         if self.last_tick_ms >= self.progress.load().now_ms + interval_ms {
             self.publish_progress();
-            self.check_voided();
+            self.check_invalidated();
             self.has_news = false;
             self.report_synced();
             // Drop the requests of peers that disconnected or timed out.
             self.responders.retain(|_, answer| !answer.is_closed());
         }
 
-        let pause_ms = if is_idle {
+        let delay_ms = if is_idle {
             ANTI_ENTROPY_IDLE_TICK_MS
         } else {
             ANTI_ENTROPY_TICK_MS
         };
-        context.run_later(Duration::from_millis(pause_ms), AntiEntropyActor::tick);
+        context.run_later(Duration::from_millis(delay_ms), AntiEntropyActor::tick);
     }
 
     fn publish_progress(&self) {
@@ -363,9 +363,9 @@ impl AntiEntropyActor {
         }
     }
 
-    fn check_voided(&mut self) {
-        for peer in (self.parts.voided_by)() {
-            self.step(Event::Voided { peer });
+    fn check_invalidated(&mut self) {
+        for peer in (self.parts.invalidated_by)() {
+            self.step(Event::Invalidated { peer });
         }
     }
 
@@ -411,8 +411,8 @@ impl AntiEntropyActor {
                 states,
                 ..
             } => self.merge(merge, shard, states),
-            Effect::RoundStored { shard, end } => {
-                let next = self.notifier.round_ended(shard, end);
+            Effect::RepairStored { shard, end } => {
+                let next = self.notifier.repair_ended(shard, end);
                 self.notify(shard, next);
             }
             Effect::Transition { shard, transition } => {
@@ -527,7 +527,7 @@ impl AntiEntropyActor {
             AntiEntropyRequest::Copy(..) => ANTI_ENTROPY_KEYS_MAX,
             AntiEntropyRequest::Fetch(_, keys) => keys.len(),
             AntiEntropyRequest::List(..)
-            | AntiEntropyRequest::Outcomes(..)
+            | AntiEntropyRequest::IdempotencyRecords(..)
             | AntiEntropyRequest::Digests(..)
             | AntiEntropyRequest::Compare(..)
             | AntiEntropyRequest::Push(..)
@@ -576,11 +576,11 @@ impl AntiEntropyActor {
         let shards = self.parts.shards.clone();
         let pace = Rc::clone(&self.pace);
         self.spawn(async move {
-            let outcome = pace
+            let result = pace
                 .merge(states, async |chunk| shards.merge(shard, chunk).await)
                 .await
                 .into();
-            Event::Merged { merge, outcome }.into()
+            Event::Merged { merge, result }.into()
         });
     }
 }
@@ -588,7 +588,7 @@ impl AntiEntropyActor {
 /// Delivers updates to a shard. Errors are ignored: they only mean that the shard has stopped.
 async fn deliver(shards: &Shards, shard: ShardIndex, updates: PendingUpdates) {
     for end in updates.ends.into_values() {
-        let _ = shards.round_is_stored(shard, end).await;
+        let _ = shards.repair_is_stored(shard, end).await;
     }
     for transition in updates.transitions {
         let _ = shards.transition(shard, transition).await;

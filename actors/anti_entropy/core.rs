@@ -2,25 +2,26 @@
 //! what peers are answered.
 
 use super::event::{
-    AntiEntropyView, AskId, CompareNow, Effect, Event, IncomingId, MergeId, MergeOutcome,
+    AntiEntropyView, AskId, CompareNow, Effect, Event, IncomingId, MergeId, MergeResult,
 };
 use super::limits::{AntiEntropyLimits, Throttle};
-use super::progress::{AntiEntropyProgress, FillProgress, RoundFailure};
-use super::round_queue::{
-    ComparisonStart, RequestPurpose, RoundWait, Rounds, RunningRound, SentComparison,
+use super::progress::{AntiEntropyProgress, FillProgress, RepairFailure};
+use super::repair_queue::{
+    ComparisonStart, RepairWait, Repairs, RequestPurpose, RunningRepair, SentComparison,
 };
 use super::schedule::{Comparisons, FinishedComparison, ReplicaPair, Schedule, Urgency};
 use crate::catch_up::{CatchUp, Counterpart, ShardTask, ShardView};
 use crate::message::{
-    AntiEntropyRequest, AntiEntropyResponse, ClockDigest, ComparisonSide, ExpectedSides, RoundStart,
+    AntiEntropyRequest, AntiEntropyResponse, ClockDigest, ComparisonSide, ExpectedSides,
+    RepairStart,
 };
+use crate::repair::{Repair, RepairInput, RepairOutput};
 use crate::replica::LocalReplica;
-use crate::round::{Round, RoundInput, RoundOutput};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{ANTI_ENTROPY_COPY_PAGES, ANTI_ENTROPY_PUSHES_MAX};
 use troupe_causality::Context;
-use troupe_shard::{PeerSide, Register, ReplicaStatus, RoundEnd, States};
+use troupe_shard::{PeerSide, Register, RepairEnd, ReplicaStatus, States};
 use troupe_store::StoreError;
 
 /// The state machine of anti-entropy on one node.
@@ -33,7 +34,7 @@ pub(crate) struct AntiEntropyCore {
     moment: u64,
     shards: BTreeMap<ShardIndex, TrackedShard>,
     schedule: Schedule,
-    rounds: Rounds,
+    repairs: Repairs,
     throttle: Throttle,
     /// Peers' pushes that are being merged.
     pushes: BTreeMap<MergeId, (IncomingId, ShardIndex)>,
@@ -45,7 +46,7 @@ pub(crate) struct AntiEntropyCore {
     acked_at: BTreeMap<u64, u64>,
     /// For each peer, the moment since which it has voided the acknowledgements from before this
     /// node's last data loss.
-    voided_at: BTreeMap<NodeId, u64>,
+    invalidated_at: BTreeMap<NodeId, u64>,
     /// For each shard that was incomplete since the node last had none: the most items that a peer
     /// reported.
     to_fill: BTreeMap<ShardIndex, u64>,
@@ -95,14 +96,14 @@ impl AntiEntropyCore {
             moment: 0,
             shards,
             schedule: Schedule::new(limits),
-            rounds: Rounds::default(),
+            repairs: Repairs::default(),
             throttle: Throttle::new(limits.rate),
             pushes: BTreeMap::new(),
             next_id: 0,
             progress: AntiEntropyProgress::default(),
             full: BTreeMap::new(),
             acked_at: BTreeMap::new(),
-            voided_at: BTreeMap::new(),
+            invalidated_at: BTreeMap::new(),
             to_fill: BTreeMap::new(),
         }
     }
@@ -121,12 +122,12 @@ impl AntiEntropyCore {
             Event::Layout(view) => {
                 self.layout_changed(view, &mut effects);
                 self.follow_shards(replica, &mut effects);
-                self.abort_stale_rounds(now_ms);
+                self.abort_stale_repairs(now_ms);
             }
             Event::Link { peer, is_up } => self.schedule.link(peer, is_up),
             Event::Answered { ask, answer, bytes } => {
                 self.answered(now_ms, ask, answer, bytes, replica, &mut effects);
-                self.begin_rounds(now_ms, replica, &mut effects);
+                self.begin_repairs(now_ms, replica, &mut effects);
             }
             Event::Asked {
                 request,
@@ -135,13 +136,15 @@ impl AntiEntropyCore {
             } => {
                 self.asked(now_ms, request, from, question, replica, &mut effects);
             }
-            Event::Merged { merge, outcome } => {
-                self.merged(now_ms, merge, outcome, replica, &mut effects);
-                self.begin_rounds(now_ms, replica, &mut effects);
+            Event::Merged { merge, result } => {
+                self.merged(now_ms, merge, result, replica, &mut effects);
+                self.begin_repairs(now_ms, replica, &mut effects);
             }
             Event::Removed(shard) => self.removed(shard, replica, &mut effects),
             Event::StatusChanged => self.follow_shards(replica, &mut effects),
-            Event::Voided { peer } => _ = self.voided_at.entry(peer).or_insert(self.moment),
+            Event::Invalidated { peer } => {
+                _ = self.invalidated_at.entry(peer).or_insert(self.moment)
+            }
             Event::Rate(rate) => self.throttle.set_rate(rate),
             Event::CompareNow(what) => self.compare_now(what),
         }
@@ -157,8 +160,8 @@ impl AntiEntropyCore {
         let (never_compared, oldest) = self.schedule.ages();
         AntiEntropyProgress {
             now_ms,
-            waiting: self.rounds.waiting(),
-            running: self.rounds.running.len(),
+            waiting: self.repairs.waiting(),
+            running: self.repairs.running.len(),
             throttled_ms: self.throttle.owed_ms(now_ms),
             held: count(|shard| shard.catch_up.task() != ShardTask::NotHeld),
             receiving: count(|shard| urgency(Some(shard)) == Urgency::Receiving),
@@ -187,10 +190,10 @@ impl AntiEntropyCore {
     /// Whether no [`Event::Tick`] up to `until_ms` would have an effect, unless another event comes
     /// first.
     pub(crate) fn is_idle_until(&self, until_ms: u64) -> bool {
-        let Rounds { running, asks, .. } = &self.rounds;
+        let Repairs { running, asks, .. } = &self.repairs;
         running.is_empty()
             && asks.is_empty()
-            && self.rounds.waiting() == 0
+            && self.repairs.waiting() == 0
             && until_ms < self.schedule.quiet_until_ms()
     }
 
@@ -207,14 +210,14 @@ impl AntiEntropyCore {
 
     fn assert_invariants(&self) {
         debug_assert!(
-            self.rounds.running.len() <= self.limits.running_max,
+            self.repairs.running.len() <= self.limits.running_max,
             "the running rounds are bounded"
         );
         debug_assert!(
             self.pushes.len() <= ANTI_ENTROPY_PUSHES_MAX,
             "the pushes that are being merged are bounded"
         );
-        self.rounds.assert_invariants();
+        self.repairs.assert_invariants();
     }
 }
 
@@ -282,10 +285,10 @@ impl AntiEntropyCore {
     fn compare_now(&mut self, what: CompareNow) {
         if what == CompareNow::Restart {
             // The next tick aborts them as timed out.
-            self.rounds
+            self.repairs
                 .running
                 .values_mut()
-                .for_each(|round| round.deadline_ms = 0);
+                .for_each(|repair| repair.deadline_ms = 0);
         }
         let is_catching_up = |shard| {
             self.shards.get(&shard).is_some_and(|held| {
@@ -341,7 +344,7 @@ impl AntiEntropyCore {
         }
 
         if has_new_loss {
-            self.voided_at.clear();
+            self.invalidated_at.clear();
             self.schedule.compare_now(|_| true);
         }
     }
@@ -371,10 +374,10 @@ impl AntiEntropyCore {
             writer: summary.writer,
             committed: summary.committed,
             // The shard may not have received `Transition::Gained` yet.
-            is_complete: summary.may_vote && held.catch_up.task() != ShardTask::Receive,
+            is_in_sync: summary.may_vote && held.catch_up.task() != ShardTask::Receive,
             digest: summary.digest,
             learned: summary.learned,
-            under_way: summary.under_way,
+            in_progress: summary.in_progress,
             finished: summary.finished,
             items: replica.items(shard),
             // A replica with a full disk starts no rounds, so its peers must not wait for that.
@@ -387,7 +390,7 @@ impl AntiEntropyCore {
     /// replica still needs a comparison with the same peer, which may count soon.
     fn compared(
         &mut self,
-        outcome: &FinishedComparison,
+        result: &FinishedComparison,
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
     ) -> Result<bool, StoreError> {
@@ -397,7 +400,7 @@ impl AntiEntropyCore {
             ref theirs,
             began,
             is_answer,
-        } = outcome;
+        } = result;
         let ReplicaPair { shard: index, peer } = pair;
         debug_assert!(
             !is_answer || began < self.moment,
@@ -405,17 +408,16 @@ impl AntiEntropyCore {
         );
 
         // An idle node does not wake its shards.
-        if urgency(self.shards.get(&index)) == Urgency::Routine
-            && self.schedule.is_repeated(outcome)
+        if urgency(self.shards.get(&index)) == Urgency::Routine && self.schedule.is_repeated(result)
         {
-            self.schedule.caught_up(outcome);
+            self.schedule.caught_up(result);
             return Ok(false);
         }
         // A replica that has changed its writer id meanwhile may have lost what was compared.
         if replica.summary(index)?.writer != own.writer {
             return Ok(self.awaits(pair));
         }
-        self.schedule.caught_up(outcome);
+        self.schedule.caught_up(result);
         let Some(shard) = self.shards.get_mut(&index) else {
             return Ok(false);
         };
@@ -426,7 +428,7 @@ impl AntiEntropyCore {
             ShardTask::Receive | ShardTask::Maintain(_) => {
                 shard.catch_up.target().and_then(acked_at)
             }
-            ShardTask::Recover(_) => self.voided_at.get(&peer).copied(),
+            ShardTask::Recover(_) => self.invalidated_at.get(&peer).copied(),
             ShardTask::NotHeld | ShardTask::Remove => None,
         };
 
@@ -434,19 +436,19 @@ impl AntiEntropyCore {
             .register
             .as_deref()
             .filter(|register| register.is_of(index));
-        effects.push(Effect::RoundStored {
+        effects.push(Effect::RepairStored {
             shard: index,
-            end: round_end(outcome, &shard.peers, register),
+            end: repair_end(result, &shard.peers, register),
         });
 
         // An incomplete replica also needs the peer's clock: only the clock covers collected
         // tombstones. A replica that catches up needs the peer's register: a proposal may be chosen
         // and not be in any row yet.
-        let has_all = (own.is_complete || theirs.clock.is_some()) && register.is_some();
+        let has_all = (own.is_in_sync || theirs.clock.is_some()) && register.is_some();
         let counts_since = since.filter(|_| is_answer && has_all);
         let with = Counterpart {
             peer,
-            is_complete: theirs.is_complete,
+            is_in_sync: theirs.is_in_sync,
             began,
         };
         let transition = shard
@@ -506,7 +508,7 @@ impl AntiEntropyCore {
                 expected,
                 moment: self.moment,
             };
-            self.rounds.asks.insert(ask, RequestPurpose::Compare(sent));
+            self.repairs.asks.insert(ask, RequestPurpose::Compare(sent));
             self.schedule.asked(peer, true);
             effects.push(Effect::Ask {
                 ask,
@@ -557,7 +559,7 @@ impl AntiEntropyCore {
                 (moment, theirs)
             }
             // Without an answer that fits the request, the comparison of every shard has failed.
-            Some(_) | None => (RoundStart::default(), vec![None; sides.len()]),
+            Some(_) | None => (RepairStart::default(), vec![None; sides.len()]),
         };
 
         for ((shard, own), theirs) in sides.into_iter().zip(theirs) {
@@ -566,14 +568,14 @@ impl AntiEntropyCore {
                 self.schedule.failed(pair, now_ms);
                 continue;
             };
-            if !own.is_complete {
+            if !own.is_in_sync {
                 let items = self.to_fill.entry(shard).or_default();
                 *items = theirs.items.max(*items);
             }
 
             // Outcomes are copied only from a peer that is awaited. Without the register, a
             // comparison does not count.
-            if !self.awaits(pair) && theirs.outcomes_upto_ms.take().is_some() {
+            if !self.awaits(pair) && theirs.idempotency_records_upto_ms.take().is_some() {
                 theirs.register = None;
             }
 
@@ -585,12 +587,12 @@ impl AntiEntropyCore {
                 own_moment: moment,
                 their_moment,
             };
-            if start.theirs.outcomes_upto_ms.is_some() {
+            if start.theirs.idempotency_records_upto_ms.is_some() {
                 // No digest covers outcomes, so they need a round even between equal replicas.
-                self.schedule.needs_round(pair);
-                self.rounds.wait(urgency(self.shards.get(&shard)), start);
+                self.schedule.needs_repair(pair);
+                self.repairs.wait(urgency(self.shards.get(&shard)), start);
             } else if is_equal {
-                self.record_equal(now_ms, &start.outcome(), replica, effects);
+                self.record_equal(now_ms, &start.result(), replica, effects);
             } else {
                 self.differs(now_ms, start);
             }
@@ -613,7 +615,7 @@ impl AntiEntropyCore {
         if peer_will_fetch && !is_awaited {
             self.schedule.left_to_peer(start.pair, now_ms);
         } else if self.schedule.found_different(start.pair, now_ms) {
-            self.rounds
+            self.repairs
                 .wait(urgency(self.shards.get(&start.pair.shard)), start);
         }
     }
@@ -622,19 +624,19 @@ impl AntiEntropyCore {
     fn record_equal(
         &mut self,
         now_ms: u64,
-        outcome: &FinishedComparison,
+        result: &FinishedComparison,
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
     ) {
-        let is_awaited = self.compared(outcome, replica, effects);
+        let is_awaited = self.compared(result, replica, effects);
         if is_awaited.is_ok() {
             self.progress.comparisons += 1;
-            self.schedule.found_equal(outcome, now_ms);
+            self.schedule.found_equal(result, now_ms);
         }
 
         // After a read error, or a comparison that did not count, the next one is due soon.
         if is_awaited.unwrap_or(true) {
-            self.schedule.failed(outcome.pair, now_ms);
+            self.schedule.failed(result.pair, now_ms);
         }
     }
 
@@ -670,31 +672,35 @@ impl AntiEntropyCore {
             proposal_bytes += register.as_ref().map_or(0, Register::bytes);
 
             // A register is sent only together with the time up to which outcomes are to be copied.
-            let with_outcomes =
-                |register| Some((Box::new(register), replica.newest_outcome_ms(shard).ok()?));
-            let (register, newest_ms) = register.and_then(with_outcomes).unzip();
-            let outcomes_upto_ms = newest_ms.flatten();
+            let with_idempotency_records = |register| {
+                Some((
+                    Box::new(register),
+                    replica.newest_idempotency_record_ms(shard).ok()?,
+                ))
+            };
+            let (register, newest_ms) = register.and_then(with_idempotency_records).unzip();
+            let idempotency_records_upto_ms = newest_ms.flatten();
             sides.push(Some(ComparisonSide {
                 clock,
                 register,
-                outcomes_upto_ms,
+                idempotency_records_upto_ms,
                 ..own.clone()
             }));
 
             let pair = ReplicaPair { shard, peer: from };
             if own.digest == theirs.digest {
                 // Both hold the same live dots, so each has every dot that the other has committed.
-                let outcome = FinishedComparison {
+                let result = FinishedComparison {
                     pair,
                     own,
                     theirs,
                     began: moment,
                     is_answer: false,
                 };
-                self.record_equal(now_ms, &outcome, replica, effects);
-            } else if own.is_complete && own.fetches_from(&theirs) {
+                self.record_equal(now_ms, &result, replica, effects);
+            } else if own.is_in_sync && own.fetches_from(&theirs) {
                 self.schedule.left_to_this_node(pair);
-            } else if own.is_complete && !self.full.contains_key(&from) {
+            } else if own.is_in_sync && !self.full.contains_key(&from) {
                 self.schedule.left_to_peer(pair, now_ms);
             }
         }
@@ -702,7 +708,7 @@ impl AntiEntropyCore {
         if let Some(expected) = expected {
             sides.extend(self.unless_expected(expected, from, replica));
         }
-        let began = RoundStart {
+        let began = RepairStart {
             boot: self.boot,
             moment,
         };
@@ -734,9 +740,9 @@ impl AntiEntropyCore {
 impl AntiEntropyCore {
     /// Starts the comparisons that are due and advances the rounds.
     fn tick(&mut self, now_ms: u64, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
-        self.abort_stale_rounds(now_ms);
+        self.abort_stale_repairs(now_ms);
         let is_filled = |shard: &ShardIndex| urgency(self.shards.get(shard)) == Urgency::Routine;
-        if self.rounds.waiting() == 0 && self.to_fill.keys().all(is_filled) {
+        if self.repairs.waiting() == 0 && self.to_fill.keys().all(is_filled) {
             self.to_fill.clear();
         }
 
@@ -747,40 +753,40 @@ impl AntiEntropyCore {
         }
 
         self.resume(now_ms, replica, effects);
-        self.begin_rounds(now_ms, replica, effects);
+        self.begin_repairs(now_ms, replica, effects);
     }
 
     /// Aborts rounds that timed out, and those of shards that this node or the peer no longer
     /// holds.
-    fn abort_stale_rounds(&mut self, now_ms: u64) {
+    fn abort_stale_repairs(&mut self, now_ms: u64) {
         let is_held = |pair: &ReplicaPair| {
             self.shards
                 .get(&pair.shard)
                 .is_some_and(|held| held.serves(pair.peer))
         };
-        let is_stale = |(pair, running): &(&ReplicaPair, &RunningRound)| {
+        let is_stale = |(pair, running): &(&ReplicaPair, &RunningRepair)| {
             running.deadline_ms <= now_ms || !is_held(pair)
         };
         let stale: Vec<ReplicaPair> = self
-            .rounds
+            .repairs
             .running
             .iter()
             .filter(is_stale)
             .map(|(pair, _)| *pair)
             .collect();
 
-        let unheld = self.rounds.drop_waiting(is_held);
+        let unheld = self.repairs.drop_waiting(is_held);
         for pair in stale.into_iter().chain(unheld) {
             self.abort(now_ms, pair);
         }
     }
 
     fn abort(&mut self, now_ms: u64, pair: ReplicaPair) {
-        if self.rounds.running.remove(&pair).is_some() {
+        if self.repairs.running.remove(&pair).is_some() {
             self.progress.failures += 1;
             self.progress.consecutive_failures += 1;
             let ReplicaPair { shard, peer } = pair;
-            self.progress.last_failure = Some(RoundFailure {
+            self.progress.last_failure = Some(RepairFailure {
                 shard,
                 peer,
                 at_ms: now_ms,
@@ -799,7 +805,7 @@ impl AntiEntropyCore {
     /// `node` refused states because its disk is full: backs off from it.
     fn disk_is_full(&mut self, now_ms: u64, node: NodeId) {
         self.full
-            .insert(node, now_ms.saturating_add(self.limits.full_pause_ms));
+            .insert(node, now_ms.saturating_add(self.limits.full_backoff_ms));
     }
 
     /// `node` stored states. If its disk was full before, the shards that it missed are compared
@@ -811,13 +817,18 @@ impl AntiEntropyCore {
         }
     }
 
-    fn begin_rounds(&mut self, now_ms: u64, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
-        while self.may_begin_round(now_ms)
-            && let Some(start) = self.rounds.next()
+    fn begin_repairs(
+        &mut self,
+        now_ms: u64,
+        replica: &dyn LocalReplica,
+        effects: &mut Vec<Effect>,
+    ) {
+        while self.may_begin_repair(now_ms)
+            && let Some(start) = self.repairs.next()
         {
             let pair = start.pair;
             debug_assert!(
-                self.rounds
+                self.repairs
                     .running
                     .keys()
                     .all(|running| running.shard != pair.shard),
@@ -829,9 +840,9 @@ impl AntiEntropyCore {
                 items: replica.items(pair.shard),
                 ..start.own.clone()
             };
-            let mut round = Round::new(pair.shard, &own, &start.theirs, self.limits.answers);
+            let mut repair = Repair::new(pair.shard, &own, &start.theirs, self.limits.answers);
             if !self.has_disk_space(now_ms, pair.peer) {
-                round.stop_pushing();
+                repair.stop_pushing();
             }
 
             // A single round probes whether a disk has space again, so the pause begins anew for
@@ -839,27 +850,27 @@ impl AntiEntropyCore {
             for node in [pair.peer, self.me] {
                 if self.full.contains_key(&node) && self.has_disk_space(now_ms, node) {
                     self.disk_is_full(now_ms, node);
-                    round.begin_with_one();
+                    repair.begin_with_one();
                 }
             }
 
-            let first = RoundOutput::Ask(round.opening_request());
-            let running = RunningRound {
+            let first = RepairOutput::Ask(repair.opening_request());
+            let running = RunningRepair {
                 start,
-                round,
+                repair,
                 // `run_output` replaces this.
-                waiting: RoundWait::Pause { until_ms: u64::MAX },
+                waiting: RepairWait::Pause { until_ms: u64::MAX },
                 pages: BTreeSet::new(),
                 deadline_ms: self.deadline_ms(now_ms),
             };
-            self.rounds.running.insert(pair, running);
+            self.repairs.running.insert(pair, running);
             self.run_output(now_ms, pair, first, effects);
         }
     }
 
-    fn may_begin_round(&self, now_ms: u64) -> bool {
+    fn may_begin_repair(&self, now_ms: u64) -> bool {
         self.has_free_slot()
-            && self.rounds.running.len() < self.limits.running_max
+            && self.repairs.running.len() < self.limits.running_max
             && self.throttle.is_free(now_ms)
             && self.has_disk_space(now_ms, self.me)
     }
@@ -868,32 +879,32 @@ impl AntiEntropyCore {
     /// is mostly its pause.
     fn has_free_slot(&self) -> bool {
         let is_active =
-            |running: &&RunningRound| !matches!(running.waiting, RoundWait::Pause { .. });
-        self.rounds.running.values().filter(is_active).count() < self.limits.rounds_max
+            |running: &&RunningRepair| !matches!(running.waiting, RepairWait::Pause { .. });
+        self.repairs.running.values().filter(is_active).count() < self.limits.repairs_max
     }
 
     /// Resumes rounds whose pause is over or that are no longer throttled.
     fn resume(&mut self, now_ms: u64, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
-        let pairs: Vec<ReplicaPair> = self.rounds.running.keys().copied().collect();
+        let pairs: Vec<ReplicaPair> = self.repairs.running.keys().copied().collect();
         for pair in pairs {
             let is_free = self.throttle.is_free(now_ms);
             let has_slot = self.has_free_slot();
-            let Some(running) = self.rounds.running.get_mut(&pair) else {
+            let Some(running) = self.repairs.running.get_mut(&pair) else {
                 continue;
             };
             match &running.waiting {
-                RoundWait::Pause { until_ms } if *until_ms <= now_ms && has_slot => {
-                    self.step_round(now_ms, pair, RoundInput::Paused, replica, effects);
+                RepairWait::Pause { until_ms } if *until_ms <= now_ms && has_slot => {
+                    self.step_repair(now_ms, pair, RepairInput::Paused, replica, effects);
                 }
-                RoundWait::Throttled(question) if is_free => {
+                RepairWait::Throttled(question) if is_free => {
                     let question = (**question).clone();
                     self.ask(now_ms, pair, question, effects);
                 }
-                RoundWait::Pause { .. }
-                | RoundWait::Throttled(_)
-                | RoundWait::Response(_)
-                | RoundWait::Merge(_)
-                | RoundWait::Pages(_) => {}
+                RepairWait::Pause { .. }
+                | RepairWait::Throttled(_)
+                | RepairWait::Response(_)
+                | RepairWait::Merge(_)
+                | RepairWait::Pages(_) => {}
             }
         }
     }
@@ -909,14 +920,14 @@ impl AntiEntropyCore {
         effects: &mut Vec<Effect>,
     ) {
         self.progress.bytes += bytes;
-        match self.rounds.asks.remove(&ask) {
+        match self.repairs.asks.remove(&ask) {
             Some(RequestPurpose::Compare(sent)) => {
                 self.compared_with(now_ms, sent, answer, replica, effects);
             }
-            Some(RequestPurpose::Round(pair)) => {
+            Some(RequestPurpose::Repair(pair)) => {
                 self.throttle.spend(now_ms, bytes);
-                let is_awaited = self.rounds.running.get(&pair).is_some_and(
-                    |running| matches!(running.waiting, RoundWait::Response(awaited) if awaited == ask),
+                let is_awaited = self.repairs.running.get(&pair).is_some_and(
+                    |running| matches!(running.waiting, RepairWait::Response(awaited) if awaited == ask),
                 );
 
                 // A late answer still tells the state of the peer's disk.
@@ -928,8 +939,8 @@ impl AntiEntropyCore {
 
                 match answer {
                     Some(answer) if is_awaited => {
-                        let input = RoundInput::Answered(answer);
-                        self.step_round(now_ms, pair, input, replica, effects);
+                        let input = RepairInput::Answered(answer);
+                        self.step_repair(now_ms, pair, input, replica, effects);
                     }
                     None if is_awaited => self.abort(now_ms, pair),
                     // The round has ended, or a newer one has replaced it.
@@ -940,57 +951,57 @@ impl AntiEntropyCore {
         }
     }
 
-    fn round_merged(
+    fn repair_merged(
         &mut self,
         now_ms: u64,
         merge: MergeId,
-        outcome: MergeOutcome,
+        result: MergeResult,
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
     ) {
-        let Some(pair) = self.rounds.merges.remove(&merge) else {
+        let Some(pair) = self.repairs.merges.remove(&merge) else {
             return;
         };
-        let Some(running) = self.rounds.running.get_mut(&pair) else {
+        let Some(running) = self.repairs.running.get_mut(&pair) else {
             return;
         };
 
         // The merge may belong to an earlier round of the same pair.
         let is_page = running.pages.remove(&merge);
-        let is_awaited = matches!(running.waiting, RoundWait::Merge(awaited) if awaited == merge);
+        let is_awaited = matches!(running.waiting, RepairWait::Merge(awaited) if awaited == merge);
         if !is_page && !is_awaited {
             return;
         }
 
-        match outcome {
-            MergeOutcome::Stored if is_page => self.ask_after_pages(now_ms, pair, effects),
-            MergeOutcome::Stored => {
-                self.step_round(now_ms, pair, RoundInput::Merged, replica, effects);
+        match result {
+            MergeResult::Stored if is_page => self.ask_after_pages(now_ms, pair, effects),
+            MergeResult::Stored => {
+                self.step_repair(now_ms, pair, RepairInput::Merged, replica, effects);
             }
             // The round ends, but is not counted as a failure.
-            MergeOutcome::DiskFull => {
-                self.rounds.running.remove(&pair);
+            MergeResult::DiskFull => {
+                self.repairs.running.remove(&pair);
                 self.schedule.failed(pair, now_ms);
             }
-            MergeOutcome::Failed => self.abort(now_ms, pair),
+            MergeResult::Failed => self.abort(now_ms, pair),
         }
     }
 
-    fn step_round(
+    fn step_repair(
         &mut self,
         now_ms: u64,
         pair: ReplicaPair,
-        input: RoundInput,
+        input: RepairInput,
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
     ) {
         let deadline_ms = self.deadline_ms(now_ms);
-        let Some(running) = self.rounds.running.get_mut(&pair) else {
+        let Some(running) = self.repairs.running.get_mut(&pair) else {
             return;
         };
         running.deadline_ms = deadline_ms;
-        match running.round.step(input, replica) {
-            Ok(RoundOutput::Equal) => self.finish(now_ms, pair, replica, effects),
+        match running.repair.step(input, replica) {
+            Ok(RepairOutput::Equal) => self.finish(now_ms, pair, replica, effects),
             Ok(output) => self.run_output(now_ms, pair, output, effects),
             // The store may be readable at the next attempt.
             Err(StoreError::Unreadable(_) | StoreError::Corrupt { .. }) => self.abort(now_ms, pair),
@@ -1001,39 +1012,39 @@ impl AntiEntropyCore {
         &mut self,
         now_ms: u64,
         pair: ReplicaPair,
-        output: RoundOutput,
+        output: RepairOutput,
         effects: &mut Vec<Effect>,
     ) {
         let merge_id = MergeId(self.next_id());
-        let Some(running) = self.rounds.running.get_mut(&pair) else {
+        let Some(running) = self.repairs.running.get_mut(&pair) else {
             return;
         };
 
         match output {
-            RoundOutput::Ask(question) if self.throttle.is_free(now_ms) => {
+            RepairOutput::Ask(question) if self.throttle.is_free(now_ms) => {
                 self.ask(now_ms, pair, question, effects);
             }
-            RoundOutput::Ask(question) => {
-                running.waiting = RoundWait::Throttled(Box::new(question));
+            RepairOutput::Ask(question) => {
+                running.waiting = RepairWait::Throttled(Box::new(question));
             }
-            RoundOutput::Pause => {
+            RepairOutput::Pause => {
                 let until_ms = now_ms.saturating_add(self.limits.recheck_ms);
-                running.waiting = RoundWait::Pause { until_ms };
+                running.waiting = RepairWait::Pause { until_ms };
             }
-            RoundOutput::Merge(states) => {
-                running.waiting = RoundWait::Merge(merge_id);
+            RepairOutput::Merge(states) => {
+                running.waiting = RepairWait::Merge(merge_id);
                 self.merge(merge_id, pair, states, effects);
             }
-            RoundOutput::Store { page, next } => {
-                running.waiting = RoundWait::Pages(Box::new(next));
-                if !page.items.is_empty() || !page.outcomes.is_empty() {
+            RepairOutput::Store { page, next } => {
+                running.waiting = RepairWait::Pages(Box::new(next));
+                if !page.items.is_empty() || !page.idempotency_records.is_empty() {
                     running.pages.insert(merge_id);
                     self.merge(merge_id, pair, page, effects);
                 }
                 self.ask_after_pages(now_ms, pair, effects);
             }
-            // `Equal` never comes here: `step_round` has finished the round.
-            RoundOutput::Equal | RoundOutput::Abort => self.abort(now_ms, pair),
+            // `Equal` never comes here: `step_repair` has finished the round.
+            RepairOutput::Equal | RepairOutput::Abort => self.abort(now_ms, pair),
         }
     }
 
@@ -1044,7 +1055,7 @@ impl AntiEntropyCore {
         states: States,
         effects: &mut Vec<Effect>,
     ) {
-        self.rounds.merges.insert(merge, pair);
+        self.repairs.merges.insert(merge, pair);
         effects.push(Effect::Merge {
             merge,
             shard: pair.shard,
@@ -1055,20 +1066,20 @@ impl AntiEntropyCore {
 
     /// Sends the request that waits for copied pages, if few enough of them are still being merged.
     fn ask_after_pages(&mut self, now_ms: u64, pair: ReplicaPair, effects: &mut Vec<Effect>) {
-        let Some(RunningRound {
-            waiting: RoundWait::Pages(next),
+        let Some(RunningRepair {
+            waiting: RepairWait::Pages(next),
             pages,
             ..
-        }) = self.rounds.running.get(&pair)
+        }) = self.repairs.running.get(&pair)
         else {
             return;
         };
         let is_copy = matches!(
             **next,
-            AntiEntropyRequest::Copy(..) | AntiEntropyRequest::Outcomes(..)
+            AntiEntropyRequest::Copy(..) | AntiEntropyRequest::IdempotencyRecords(..)
         );
         if pages.is_empty() || (is_copy && pages.len() < ANTI_ENTROPY_COPY_PAGES) {
-            self.run_output(now_ms, pair, RoundOutput::Ask((**next).clone()), effects);
+            self.run_output(now_ms, pair, RepairOutput::Ask((**next).clone()), effects);
         }
     }
 
@@ -1081,10 +1092,10 @@ impl AntiEntropyCore {
     ) {
         let ask = AskId(self.next_id());
         let deadline_ms = self.deadline_ms(now_ms);
-        if let Some(running) = self.rounds.running.get_mut(&pair) {
-            running.waiting = RoundWait::Response(ask);
+        if let Some(running) = self.repairs.running.get_mut(&pair) {
+            running.waiting = RepairWait::Response(ask);
             running.deadline_ms = deadline_ms;
-            self.rounds.asks.insert(ask, RequestPurpose::Round(pair));
+            self.repairs.asks.insert(ask, RequestPurpose::Repair(pair));
             effects.push(Effect::Ask {
                 ask,
                 peer: pair.peer,
@@ -1101,12 +1112,12 @@ impl AntiEntropyCore {
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
     ) {
-        let Some(RunningRound {
+        let Some(RunningRepair {
             start,
-            round,
+            repair,
             pages,
             ..
-        }) = self.rounds.running.remove(&pair)
+        }) = self.repairs.running.remove(&pair)
         else {
             return;
         };
@@ -1115,25 +1126,25 @@ impl AntiEntropyCore {
             "the clock rises only once every copied page is durable"
         );
 
-        self.progress.rounds += 1;
+        self.progress.repairs += 1;
         self.progress.consecutive_failures = 0;
-        self.progress.items += round.items();
+        self.progress.items += repair.items();
 
-        if round.is_one_sided() {
+        if repair.is_one_sided() {
             // This replica has everything that the peer has. The reverse is not true, so the peer
             // gets no `Finish`.
-            return match self.compared(&start.outcome(), replica, effects) {
+            return match self.compared(&start.result(), replica, effects) {
                 Ok(false) => self
                     .schedule
-                    .postpone(pair, now_ms.saturating_add(self.limits.full_pause_ms)),
+                    .postpone(pair, now_ms.saturating_add(self.limits.full_backoff_ms)),
                 // Retry soon: this replica still needs a comparison that counts.
                 Ok(true) | Err(_) => self.schedule.failed(pair, now_ms),
             };
         }
 
-        self.record_equal(now_ms, &start.outcome(), replica, effects);
+        self.record_equal(now_ms, &start.result(), replica, effects);
         let ask = AskId(self.next_id());
-        self.rounds.asks.insert(ask, RequestPurpose::Finish);
+        self.repairs.asks.insert(ask, RequestPurpose::Finish);
         effects.push(Effect::Ask {
             ask,
             peer: pair.peer,
@@ -1186,20 +1197,20 @@ impl AntiEntropyCore {
                 asked,
             } => {
                 let pair = ReplicaPair { shard, peer: from };
-                let outcome = FinishedComparison {
+                let result = FinishedComparison {
                     pair,
                     own: asked,
                     theirs: asker,
                     began: began.moment,
                     is_answer: false,
                 };
-                self.finished(now_ms, began, &outcome, replica, effects)
+                self.finished(now_ms, began, &result, replica, effects)
             }
             AntiEntropyRequest::Segments(shard)
             | AntiEntropyRequest::List(shard, _)
             | AntiEntropyRequest::Digests(shard, _)
             | AntiEntropyRequest::Fetch(shard, _)
-            | AntiEntropyRequest::Outcomes(shard, _)
+            | AntiEntropyRequest::IdempotencyRecords(shard, _)
             | AntiEntropyRequest::Copy(shard, _) => {
                 if self.serves(shard, from) {
                     return effects.push(Effect::Read { request, question });
@@ -1216,23 +1227,23 @@ impl AntiEntropyCore {
         &mut self,
         now_ms: u64,
         merge: MergeId,
-        outcome: MergeOutcome,
+        result: MergeResult,
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
     ) {
-        match outcome {
-            MergeOutcome::Stored => self.disk_has_space(self.me),
-            MergeOutcome::DiskFull => self.disk_is_full(now_ms, self.me),
-            MergeOutcome::Failed => {}
+        match result {
+            MergeResult::Stored => self.disk_has_space(self.me),
+            MergeResult::DiskFull => self.disk_is_full(now_ms, self.me),
+            MergeResult::Failed => {}
         }
 
         let Some((request, shard)) = self.pushes.remove(&merge) else {
-            return self.round_merged(now_ms, merge, outcome, replica, effects);
+            return self.repair_merged(now_ms, merge, result, replica, effects);
         };
-        let answer = match (outcome, replica.summary(shard)) {
-            (MergeOutcome::Stored, Ok(summary)) => AntiEntropyResponse::Pushed(summary.writer),
-            (MergeOutcome::DiskFull, Ok(summary)) => AntiEntropyResponse::DiskFull(summary.writer),
-            (MergeOutcome::Failed, _) | (_, Err(_)) => AntiEntropyResponse::Declined,
+        let answer = match (result, replica.summary(shard)) {
+            (MergeResult::Stored, Ok(summary)) => AntiEntropyResponse::Pushed(summary.writer),
+            (MergeResult::DiskFull, Ok(summary)) => AntiEntropyResponse::DiskFull(summary.writer),
+            (MergeResult::Failed, _) | (_, Err(_)) => AntiEntropyResponse::Declined,
         };
         effects.push(Effect::Reply { request, answer });
     }
@@ -1242,19 +1253,19 @@ impl AntiEntropyCore {
     fn finished(
         &mut self,
         now_ms: u64,
-        began: RoundStart,
-        outcome: &FinishedComparison,
+        began: RepairStart,
+        result: &FinishedComparison,
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
     ) -> AntiEntropyResponse {
-        let ReplicaPair { shard, peer } = outcome.pair;
+        let ReplicaPair { shard, peer } = result.pair;
         let has_same_writer = replica
             .summary(shard)
-            .is_ok_and(|now| now.writer == outcome.own.writer);
+            .is_ok_and(|now| now.writer == result.own.writer);
         if began.boot != self.boot || !has_same_writer || !self.serves(shard, peer) {
             return AntiEntropyResponse::Declined;
         }
-        self.record_equal(now_ms, outcome, replica, effects);
+        self.record_equal(now_ms, result, replica, effects);
         AntiEntropyResponse::Finished
     }
 
@@ -1268,24 +1279,28 @@ impl AntiEntropyCore {
 
 /// What a comparison proves to the shard, whose other replicas are `others`. `register` is the
 /// peer's, if it has sent a valid one.
-fn round_end(
-    outcome: &FinishedComparison,
+fn repair_end(
+    result: &FinishedComparison,
     others: &BTreeSet<NodeId>,
     register: Option<&Register>,
-) -> RoundEnd {
-    let FinishedComparison { own, theirs, .. } = outcome;
-    RoundEnd {
+) -> RepairEnd {
+    let FinishedComparison { own, theirs, .. } = result;
+    RepairEnd {
         began: own.learned,
         side: PeerSide {
-            peer: outcome.pair.peer,
+            peer: result.pair.peer,
             writer: theirs.writer,
             committed: theirs.committed,
-            is_complete: theirs.is_complete,
+            is_in_sync: theirs.is_in_sync,
             finished: theirs.finished,
         },
         others: others.clone(),
-        under_way: own.under_way.union(&theirs.under_way).copied().collect(),
-        is_answer: outcome.is_answer,
+        in_progress: own
+            .in_progress
+            .union(&theirs.in_progress)
+            .copied()
+            .collect(),
+        is_answer: result.is_answer,
         clock: theirs.clock.clone().unwrap_or_default(),
         register: register.cloned().unwrap_or_default(),
     }
@@ -1299,7 +1314,7 @@ fn clock_for(
 ) -> Option<Context> {
     let read = || Some(replica.states(shard, &[], 0).ok()?.clock);
     match &asker.clock_digest {
-        _ if !asker.is_complete => read(),
+        _ if !asker.is_in_sync => read(),
         Some(digest) => {
             read().filter(|clock| ClockDigest::of(clock, digest.reached.clone()) != *digest)
         }

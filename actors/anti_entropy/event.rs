@@ -6,7 +6,7 @@ use crate::message::{AntiEntropyRequest, AntiEntropyResponse};
 use std::collections::BTreeMap;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_control::layout::Layout;
-use troupe_shard::{RoundEnd, States, Transition, WriteError};
+use troupe_shard::{RepairEnd, States, Transition, WriteError};
 
 /// Identifies an outgoing request within one run of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -21,7 +21,7 @@ pub(crate) struct IncomingId(pub u64);
 pub(crate) struct MergeId(pub u64);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum MergeOutcome {
+pub(crate) enum MergeResult {
     /// The states are durable.
     Stored,
     /// Nothing was merged, because the disk is full.
@@ -30,12 +30,12 @@ pub(crate) enum MergeOutcome {
     Failed,
 }
 
-impl From<Result<(), WriteError>> for MergeOutcome {
-    fn from(outcome: Result<(), WriteError>) -> MergeOutcome {
-        match outcome {
-            Ok(()) => MergeOutcome::Stored,
-            Err(WriteError::InsufficientStorage(_)) => MergeOutcome::DiskFull,
-            Err(_) => MergeOutcome::Failed,
+impl From<Result<(), WriteError>> for MergeResult {
+    fn from(result: Result<(), WriteError>) -> MergeResult {
+        match result {
+            Ok(()) => MergeResult::Stored,
+            Err(WriteError::InsufficientStorage(_)) => MergeResult::DiskFull,
+            Err(_) => MergeResult::Failed,
         }
     }
 }
@@ -71,17 +71,14 @@ pub(crate) enum Event {
         question: AntiEntropyRequest,
     },
     /// The result of [`Effect::Merge`].
-    Merged {
-        merge: MergeId,
-        outcome: MergeOutcome,
-    },
+    Merged { merge: MergeId, result: MergeResult },
     /// The result of [`Effect::Remove`]: the shard's rows and clock are gone.
     Removed(ShardIndex),
     /// At least one shard has published a new [`troupe_shard::ReplicaStatus`].
     StatusChanged,
     /// A peer has voided the acknowledgements from before this node's data loss. Comparisons with
     /// it count from now on.
-    Voided { peer: NodeId },
+    Invalidated { peer: NodeId },
     /// An operator changed the rate limit.
     Rate(Rate),
     /// An operator requested comparisons ahead of schedule.
@@ -125,12 +122,12 @@ pub(crate) enum Effect {
     /// Notify the shard that all differences from a peer are stored here. The shard raises its
     /// clock to what the peer had committed when the comparison began, and may close writer ids
     /// that have ended.
-    RoundStored {
+    RepairStored {
         shard: ShardIndex,
         /// What the comparison proves.
-        end: RoundEnd,
+        end: RepairEnd,
     },
-    /// Request a transition from the shard, after all earlier [`Effect::RoundStored`] and
+    /// Request a transition from the shard, after all earlier [`Effect::RepairStored`] and
     /// transitions for it.
     Transition {
         shard: ShardIndex,
@@ -189,7 +186,7 @@ impl AntiEntropyView {
 
         let held = shards
             .into_iter()
-            .filter(|shard| layout.is_holder(node, *shard));
+            .filter(|shard| layout.is_replica(node, *shard));
         let acked = layout
             .sync_version()
             .unwrap_or_else(|| layout.oldest_live());

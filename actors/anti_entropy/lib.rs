@@ -24,7 +24,7 @@
 //! |---|---|
 //! | `actor` | the actix actor, and the handle through which the rest of the node reaches it |
 //! | `core`, `schedule` | schedules and compares digests, and starts a round for each lasting difference |
-//! | `round` | repairs one shard with one peer |
+//! | `repair` | repairs one shard with one peer |
 //! | `catch_up` | tracks the comparisons that a replica needs after a layout change or data loss |
 //! | `pace` | lets reads and merges yield to clients |
 //! | `message` | what replicas send to each other |
@@ -38,9 +38,9 @@ mod message;
 mod notifier;
 mod pace;
 mod progress;
+mod repair;
+mod repair_queue;
 mod replica;
-mod round;
-mod round_queue;
 mod schedule;
 mod stored;
 #[cfg(test)]
@@ -52,9 +52,9 @@ pub use event::CompareNow;
 pub use limits::{AntiEntropyLimits, Rate};
 pub use message::{
     AntiEntropyRequest, AntiEntropyResponse, ClockDigest, ComparisonSide, CopiedPage,
-    ExpectedSides, ListedRows, MalformedAntiEntropyMessage, RoundStart, SpanListing,
+    ExpectedSides, ListedRows, MalformedAntiEntropyMessage, RepairStart, SpanListing,
 };
-pub use progress::{AntiEntropyProgress, FillProgress, PeerProgress, RoundFailure};
+pub use progress::{AntiEntropyProgress, FillProgress, PeerProgress, RepairFailure};
+pub use repair::{ResponseLimits, respond};
 pub use replica::{FetchedStates, LocalReplica, ShardSummary, Span};
-pub use round::{ResponseLimits, respond};
 pub use schedule::Comparisons;

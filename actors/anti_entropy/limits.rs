@@ -1,10 +1,10 @@
 //! Concurrency, timing and rate limits of anti-entropy.
 
-use crate::round::ResponseLimits;
+use crate::repair::ResponseLimits;
 use troupe_base::limits::{
-    ANTI_ENTROPY_ASK_MS, ANTI_ENTROPY_FULL_PAUSE_MS, ANTI_ENTROPY_INTERVAL_MS,
-    ANTI_ENTROPY_RECHECK_MS, ANTI_ENTROPY_RETRY_MS, ANTI_ENTROPY_ROUNDS_BEGUN_MAX,
-    ANTI_ENTROPY_ROUNDS_MAX, LINK_TIMEOUT_MS,
+    ANTI_ENTROPY_ASK_MS, ANTI_ENTROPY_FULL_BACKOFF_MS, ANTI_ENTROPY_INTERVAL_MS,
+    ANTI_ENTROPY_RECHECK_MS, ANTI_ENTROPY_REPAIRS_BEGUN_MAX, ANTI_ENTROPY_REPAIRS_MAX,
+    ANTI_ENTROPY_RETRY_MS, LINK_TIMEOUT_MS,
 };
 
 /// The limits of anti-entropy. Tests lower them so that every run reaches them.
@@ -17,11 +17,11 @@ pub struct AntiEntropyLimits {
     /// How long a difference must persist before it is repaired.
     pub recheck_ms: u64,
     /// How long a replica with a full disk is sent nothing.
-    pub full_pause_ms: u64,
+    pub full_backoff_ms: u64,
     /// The longest time that the transport takes to end a request, transit included.
     pub ask_ms: u64,
     /// Rounds that are active at the same time.
-    pub rounds_max: usize,
+    pub repairs_max: usize,
     /// Rounds that are active or paused for a recheck.
     pub running_max: usize,
     /// Size limits of one message.
@@ -36,10 +36,10 @@ impl Default for AntiEntropyLimits {
             interval_ms: ANTI_ENTROPY_INTERVAL_MS,
             retry_ms: ANTI_ENTROPY_RETRY_MS,
             recheck_ms: ANTI_ENTROPY_RECHECK_MS,
-            full_pause_ms: ANTI_ENTROPY_FULL_PAUSE_MS,
+            full_backoff_ms: ANTI_ENTROPY_FULL_BACKOFF_MS,
             ask_ms: ANTI_ENTROPY_ASK_MS + LINK_TIMEOUT_MS.end(),
-            rounds_max: ANTI_ENTROPY_ROUNDS_MAX,
-            running_max: ANTI_ENTROPY_ROUNDS_BEGUN_MAX,
+            repairs_max: ANTI_ENTROPY_REPAIRS_MAX,
+            running_max: ANTI_ENTROPY_REPAIRS_BEGUN_MAX,
             answers: ResponseLimits::default(),
             rate: Rate::UNLIMITED,
         }

@@ -24,7 +24,7 @@ use troupe_base::limits::{
 use troupe_causality::Context;
 use troupe_control::layout::ShardSet;
 use troupe_shard::{ItemState, Moment, Register, States};
-use troupe_store::outcomes::OutcomeSpan;
+use troupe_store::idempotency::IdempotencySpan;
 
 /// One replica's summary of a shard at the start of a comparison.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -34,13 +34,13 @@ pub struct ComparisonSide {
     /// The newest time of `writer` that was committed when the round began.
     pub committed: u64,
     /// Whether the replica is complete: it is neither being received nor recovering.
-    pub is_complete: bool,
+    pub is_in_sync: bool,
     /// The shard's digest, read after `committed`.
     pub digest: u64,
     /// The logical time of the replica's shard clock. Returned in [`AntiEntropyRequest::Finish`].
     pub learned: Moment,
     /// Writer ids with values in flight, here or elsewhere, that `digest` does not include.
-    pub under_way: BTreeSet<WriterId>,
+    pub in_progress: BTreeSet<WriterId>,
     /// Asks for the peer's clock, if that has another digest. It may cover more of an unreachable
     /// replica's dots.
     pub clock_digest: Option<ClockDigest>,
@@ -56,7 +56,7 @@ pub struct ComparisonSide {
     /// proves nothing.
     pub items: u64,
     /// Beside `register`, and read after it: the time of its newest request id, if it knows any.
-    pub outcomes_upto_ms: Option<u64>,
+    pub idempotency_records_upto_ms: Option<u64>,
     /// Whether it has been equal to no other replica since their links came up. This chooses who
     /// starts the round, and proves nothing.
     pub is_returning: bool,
@@ -66,7 +66,7 @@ impl ComparisonSide {
     /// Whether `other` leaves the round to this replica, which probably lacks more. If all its
     /// peers pushed, it would receive each item several times.
     pub(crate) fn fetches_from(&self, other: &ComparisonSide) -> bool {
-        other.is_complete && (!self.is_complete || (self.is_returning && !other.is_returning))
+        other.is_in_sync && (!self.is_in_sync || (self.is_returning && !other.is_returning))
     }
 
     /// `None` unless the replica is complete, has no values in flight, and is not catching up.
@@ -78,7 +78,7 @@ impl ComparisonSide {
             finished,
             ..
         } = *self;
-        let is_quiet = self.is_complete && self.under_way.is_empty() && !self.wants_register;
+        let is_quiet = self.is_in_sync && self.in_progress.is_empty() && !self.wants_register;
         is_quiet.then_some(QuietSide {
             writer,
             committed,
@@ -138,7 +138,7 @@ impl QuietSide {
             committed,
             digest,
             finished,
-            is_complete: true,
+            is_in_sync: true,
             ..ComparisonSide::default()
         }
     }
@@ -169,7 +169,7 @@ impl ExpectedSides {
 /// The start of a round in the responder's logical time. Returned in
 /// [`AntiEntropyRequest::Finish`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
-pub struct RoundStart {
+pub struct RepairStart {
     /// The run of the responder's process.
     pub boot: u64,
     /// The number of events that the responder had handled.
@@ -202,7 +202,7 @@ pub enum AntiEntropyRequest {
     /// All differences are merged and durable on both sides.
     Finish {
         shard: ShardIndex,
-        began: RoundStart,
+        began: RepairStart,
         /// The initiator's side at the start of the round.
         asker: ComparisonSide,
         /// The responder's side at the start of the round.
@@ -210,7 +210,7 @@ pub enum AntiEntropyRequest {
     },
     /// The states of all items in these spans, which ascend by segment.
     Copy(ShardIndex, Vec<Span>),
-    Outcomes(ShardIndex, OutcomeSpan),
+    IdempotencyRecords(ShardIndex, IdempotencySpan),
 }
 
 /// The response to a [`AntiEntropyRequest`].
@@ -218,7 +218,7 @@ pub enum AntiEntropyRequest {
 pub enum AntiEntropyResponse {
     /// To [`AntiEntropyRequest::Compare`]: the listed shards, and then the expected ones unless the
     /// hash is right. `None` for one that this node does not hold.
-    Compared(RoundStart, Vec<Option<ComparisonSide>>),
+    Compared(RepairStart, Vec<Option<ComparisonSide>>),
     /// To [`AntiEntropyRequest::Segments`].
     Segments(WriterId, Vec<u64>),
     /// To [`AntiEntropyRequest::List`]: as many spans as fit, in order, and at least a part of the
@@ -244,7 +244,7 @@ pub enum AntiEntropyResponse {
     Declined,
     /// To [`AntiEntropyRequest::Push`]: nothing was stored, because the disk is full.
     DiskFull(WriterId),
-    /// To [`AntiEntropyRequest::Copy`] and [`AntiEntropyRequest::Outcomes`].
+    /// To [`AntiEntropyRequest::Copy`] and [`AntiEntropyRequest::IdempotencyRecords`].
     Copied(WriterId, CopiedPage),
 }
 
@@ -316,7 +316,7 @@ impl AntiEntropyRequest {
             | AntiEntropyRequest::Fetch(shard, _)
             | AntiEntropyRequest::Push(shard, _)
             | AntiEntropyRequest::Copy(shard, _)
-            | AntiEntropyRequest::Outcomes(shard, _)
+            | AntiEntropyRequest::IdempotencyRecords(shard, _)
             | AntiEntropyRequest::Finish { shard, .. } => Some(*shard),
         }
     }
@@ -336,7 +336,7 @@ impl AntiEntropyRequest {
                 count <= SHARD_COUNT && sides.iter().all(|(shard, _)| is_shard(*shard))
             }
             AntiEntropyRequest::Segments(_) | AntiEntropyRequest::Finish { .. } => true,
-            AntiEntropyRequest::Outcomes(_, span) => {
+            AntiEntropyRequest::IdempotencyRecords(_, span) => {
                 span.after.is_none_or(|after| after.time_ms <= span.upto_ms)
             }
             AntiEntropyRequest::List(shard, spans) => {

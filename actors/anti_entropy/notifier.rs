@@ -9,13 +9,13 @@
 
 use std::collections::BTreeMap;
 use troupe_base::ids::{NodeId, ShardIndex};
-use troupe_shard::{RoundEnd, Transition};
+use troupe_shard::{RepairEnd, Transition};
 
 /// One batch of updates. The shard receives the rounds first.
 #[derive(Debug, Default)]
 pub(super) struct PendingUpdates {
     /// The last round with each peer.
-    pub(super) ends: BTreeMap<NodeId, RoundEnd>,
+    pub(super) ends: BTreeMap<NodeId, RepairEnd>,
     /// The last transition. An earlier `Gained` is kept before it, because it makes the shard
     /// change its writer id.
     pub(super) transitions: Vec<Transition>,
@@ -47,10 +47,10 @@ struct InFlightUpdate {
 
 impl ShardNotifier {
     /// Queues the result of a round whose merges are durable.
-    pub(super) fn round_ended(
+    pub(super) fn repair_ended(
         &mut self,
         shard: ShardIndex,
-        end: RoundEnd,
+        end: RepairEnd,
     ) -> Option<NotifierAction> {
         self.enqueue(shard, |next| {
             let peer = end.side.peer;
@@ -118,7 +118,7 @@ impl InFlightUpdate {
 
 /// Combines two rounds with the same peer. The clocks and the registers are joined. A round that
 /// this node initiated is preferred, because only it can close writer ids.
-fn merged(later: RoundEnd, earlier: RoundEnd) -> RoundEnd {
+fn merged(later: RepairEnd, earlier: RepairEnd) -> RepairEnd {
     let mut clock = later.clock.clone();
     clock.join(&earlier.clock);
     let mut register = later.register.clone();
@@ -129,7 +129,7 @@ fn merged(later: RoundEnd, earlier: RoundEnd) -> RoundEnd {
     } else {
         later
     };
-    RoundEnd {
+    RepairEnd {
         clock,
         register,
         others,
@@ -150,21 +150,21 @@ mod tests {
         ShardIndex::all().next().unwrap()
     }
 
-    fn end(peer: u8, committed: u64, is_answer: bool, seen: u64) -> RoundEnd {
+    fn end(peer: u8, committed: u64, is_answer: bool, seen: u64) -> RepairEnd {
         let side = PeerSide {
             peer: NodeId([peer; 32]),
             writer: WriterId(peer.into()),
             committed,
-            is_complete: true,
+            is_in_sync: true,
             finished: 0,
         };
         let clock = Context::from_ascending(vec![(WriterId(seen), 1)]).unwrap();
-        let (others, under_way) = Default::default();
-        RoundEnd {
+        let (others, in_progress) = Default::default();
+        RepairEnd {
             began: Moment::default(),
             side,
             others,
-            under_way,
+            in_progress,
             is_answer,
             clock,
             register: Default::default(),
@@ -208,7 +208,7 @@ mod tests {
     #[test]
     fn a_busy_shard_still_learns_that_it_was_gained() {
         let mut notifier = ShardNotifier::default();
-        delivered(notifier.round_ended(shard(), end(1, 3, true, 7)));
+        delivered(notifier.repair_ended(shard(), end(1, 3, true, 7)));
         for transition in [Transition::Gained, CAUGHT_UP, Transition::Gained, CAUGHT_UP] {
             assert!(notifier.transition(shard(), transition).is_none());
         }
@@ -236,10 +236,10 @@ mod tests {
     }
 
     #[test]
-    fn rounds_that_end_while_a_shard_is_busy_wait_as_one_for_each_replica() {
+    fn repairs_that_end_while_a_shard_is_busy_wait_as_one_for_each_replica() {
         let mut notifier = ShardNotifier::default();
         assert_eq!(
-            delivered(notifier.round_ended(shard(), end(1, 3, true, 7)))
+            delivered(notifier.repair_ended(shard(), end(1, 3, true, 7)))
                 .ends
                 .len(),
             1
@@ -247,12 +247,12 @@ mod tests {
         for (committed, is_answer, seen) in [(4, true, 7), (5, false, 8), (6, false, 9)] {
             assert!(
                 notifier
-                    .round_ended(shard(), end(1, committed, is_answer, seen))
+                    .repair_ended(shard(), end(1, committed, is_answer, seen))
                     .is_none()
             );
             assert!(
                 notifier
-                    .round_ended(shard(), end(2, committed, true, seen))
+                    .repair_ended(shard(), end(2, committed, true, seen))
                     .is_none()
             );
         }

@@ -42,7 +42,7 @@ impl Pace {
     }
 
     /// Call this at each tick, so that old requests are not taken for recent ones.
-    pub(super) fn note_requests(&self) {
+    pub(super) fn record_requests(&self) {
         let requests = (self.requests)();
         if requests != self.seen.get() {
             self.seen.set(requests);
@@ -53,14 +53,14 @@ impl Pace {
 
     /// Whether clients were served recently.
     fn has_clients(&self) -> bool {
-        self.note_requests();
+        self.record_requests();
         Instant::now() < self.yields_until.get()
     }
 
     /// Reads a page of about `items` states. It takes at most half of the permits, because it may
     /// wait for the disk.
     pub(super) async fn read<T>(&self, items: usize, read: impl Future<Output = T>) -> T {
-        self.step(items.min(ANTI_ENTROPY_CHUNK_ITEMS / 2), patience(), read)
+        self.step(items.min(ANTI_ENTROPY_CHUNK_ITEMS / 2), time_limit(), read)
             .await
     }
 
@@ -70,16 +70,16 @@ impl Pace {
         states: States,
         merge: impl AsyncFn(States) -> Result<(), WriteError>,
     ) -> Result<(), WriteError> {
-        let until = patience();
+        let until = time_limit();
         let States {
             clock,
             mut items,
-            outcomes,
+            idempotency_records,
         } = states;
-        if !outcomes.is_empty() {
+        if !idempotency_records.is_empty() {
             // They are appended, and read nothing.
             merge(States {
-                outcomes,
+                idempotency_records,
                 ..States::default()
             })
             .await?;
@@ -115,8 +115,8 @@ impl Pace {
         // If clients' requests ran beside the work, the permits stay taken for a while.
         let met = u32::try_from((self.requests)().wrapping_sub(before)).unwrap_or(u32::MAX);
         if met > 0 {
-            let rested =
-                patience().min(Instant::now() + began.elapsed() * met.min(ANTI_ENTROPY_RESTS_MAX));
+            let rested = time_limit()
+                .min(Instant::now() + began.elapsed() * met.min(ANTI_ENTROPY_RESTS_MAX));
             tokio::spawn(async move {
                 sleep_until(rested).await;
                 drop(held);
@@ -127,7 +127,7 @@ impl Pace {
 }
 
 /// Until when a page that arrives now yields.
-fn patience() -> Instant {
+fn time_limit() -> Instant {
     Instant::now() + Duration::from_millis(ANTI_ENTROPY_PAGE_YIELD_MS_MAX)
 }
 

@@ -12,13 +12,13 @@ pub struct AntiEntropyProgress {
     /// Comparisons that ended with equal replicas, since the start.
     pub comparisons: u64,
     /// Rounds that finished, since the start.
-    pub rounds: u64,
+    pub repairs: u64,
     /// Rounds that were aborted, since the start.
     pub failures: u64,
     /// Rounds that were aborted since the last one that finished.
     pub consecutive_failures: u64,
     /// The last aborted round.
-    pub last_failure: Option<RoundFailure>,
+    pub last_failure: Option<RepairFailure>,
     /// Items that rounds of this node repaired, since the start.
     pub items: u64,
     /// Bytes of requests and responses, since the start.
@@ -91,7 +91,7 @@ impl FillProgress {
 
 /// An aborted round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct RoundFailure {
+pub struct RepairFailure {
     pub shard: ShardIndex,
     /// The other replica.
     pub peer: NodeId,

@@ -7,7 +7,7 @@ use troupe_base::ids::{ItemKey, ShardIndex, WriterId};
 use troupe_causality::Context;
 use troupe_shard::{ItemState, Moment, Register, ReplicaStatus};
 use troupe_store::StoreError;
-use troupe_store::outcomes::{OutcomeSpan, Outcomes};
+use troupe_store::idempotency::{IdempotencyRecords, IdempotencySpan};
 use troupe_store::segments::Segment;
 
 /// A shard's commit position and digest.
@@ -25,7 +25,7 @@ pub struct ShardSummary {
     /// XOR of the digests of all items that hold a value or a tombstone.
     pub digest: u64,
     /// Writer ids with values in flight, here or elsewhere, that the digest does not include.
-    pub under_way: BTreeSet<WriterId>,
+    pub in_progress: BTreeSet<WriterId>,
     /// The conditional writes up to this time were finished before the digest was read.
     pub finished: u64,
 }
@@ -47,17 +47,17 @@ pub trait LocalReplica {
     /// A shard's register, with everything that it has promised or accepted.
     fn register(&self, shard: ShardIndex) -> Register;
 
-    /// See [`troupe_store::outcomes::newest_ms`].
-    fn newest_outcome_ms(&self, shard: ShardIndex) -> Result<Option<u64>, StoreError>;
+    /// See [`troupe_store::idempotency::newest_ms`].
+    fn newest_idempotency_record_ms(&self, shard: ShardIndex) -> Result<Option<u64>, StoreError>;
 
-    /// See [`troupe_store::outcomes::page`].
-    fn outcomes(
+    /// See [`troupe_store::idempotency::page`].
+    fn idempotency_records(
         &self,
         shard: ShardIndex,
-        span: OutcomeSpan,
+        span: IdempotencySpan,
         rows_max: usize,
         bytes_max: usize,
-    ) -> Result<(Outcomes, bool), StoreError>;
+    ) -> Result<(IdempotencyRecords, bool), StoreError>;
 
     /// A shard's summary. The commit position is read before the digest.
     fn summary(&self, shard: ShardIndex) -> Result<ShardSummary, StoreError>;

@@ -56,7 +56,7 @@ struct PairState {
     /// Whether they differed at the last comparison.
     is_suspect: bool,
     /// Whether a round is queued or running.
-    is_in_round: bool,
+    is_in_repair: bool,
     /// Whether they have been equal since the link last changed.
     is_in_step: bool,
     /// This node's side and the peer's at the last comparison, if that found them quiet and equal.
@@ -148,14 +148,14 @@ impl Schedule {
         (own.quiet() == Some(before) && own.clock_digest.is_none()).then_some(theirs)
     }
 
-    /// Whether `outcome` tells the shard nothing that the last comparison of the pair has not.
-    pub(super) fn is_repeated(&self, outcome: &FinishedComparison) -> bool {
-        self.comparisons.get(&outcome.pair).is_some_and(|last| {
+    /// Whether `result` tells the shard nothing that the last comparison of the pair has not.
+    pub(super) fn is_repeated(&self, result: &FinishedComparison) -> bool {
+        self.comparisons.get(&result.pair).is_some_and(|last| {
             let has_same_sides =
-                last.quiet_sides.is_some() && last.quiet_sides == outcome.quiet_sides();
+                last.quiet_sides.is_some() && last.quiet_sides == result.quiet_sides();
             has_same_sides
-                && last.asked_at == Some(outcome.own.learned)
-                && outcome.theirs.clock.is_none()
+                && last.asked_at == Some(result.own.learned)
+                && result.theirs.clock.is_none()
         })
     }
 
@@ -216,7 +216,7 @@ impl Schedule {
         let mut due: BTreeMap<NodeId, Vec<(Urgency, Option<u64>, ShardIndex)>> = BTreeMap::new();
         self.quiet_until_ms = u64::MAX;
         for (pair, comparison) in &self.comparisons {
-            if comparison.is_in_round {
+            if comparison.is_in_repair {
                 continue;
             }
             let Some(peer) = self.peers.get(&pair.peer).filter(|peer| peer.is_up) else {
@@ -263,13 +263,13 @@ impl Schedule {
     }
 
     /// Records when a comparison between complete replicas began. Only its initiator knows that.
-    pub(super) fn caught_up(&mut self, outcome: &FinishedComparison) {
-        let are_complete = outcome.own.is_complete && outcome.theirs.is_complete;
-        if outcome.is_answer
-            && are_complete
-            && let Some(comparison) = self.comparisons.get_mut(&outcome.pair)
+    pub(super) fn caught_up(&mut self, result: &FinishedComparison) {
+        let are_in_sync = result.own.is_in_sync && result.theirs.is_in_sync;
+        if result.is_answer
+            && are_in_sync
+            && let Some(comparison) = self.comparisons.get_mut(&result.pair)
         {
-            comparison.caught_up_to = outcome.began;
+            comparison.caught_up_to = result.began;
         }
     }
 
@@ -282,14 +282,14 @@ impl Schedule {
     }
 
     /// Records that the pair is equal.
-    pub(super) fn found_equal(&mut self, outcome: &FinishedComparison, now_ms: u64) {
+    pub(super) fn found_equal(&mut self, result: &FinishedComparison, now_ms: u64) {
         let FinishedComparison {
             pair,
             own,
             theirs,
             is_answer,
             ..
-        } = outcome;
+        } = result;
         let due_ms = now_ms.saturating_add(self.limits.interval_ms);
         if let Some(comparison) = self.changing().get_mut(pair) {
             let clocks_compared_at = own.clock_digest.as_ref().map(|_| own.committed);
@@ -297,7 +297,7 @@ impl Schedule {
                 due_ms,
                 compared_ms: Some(now_ms),
                 is_in_step: true,
-                quiet_sides: outcome.quiet_sides(),
+                quiet_sides: result.quiet_sides(),
                 asked_at: is_answer.then_some(own.learned),
                 peer_writer: Some(theirs.writer),
                 clocks_compared_at: clocks_compared_at.or(comparison.clocks_compared_at),
@@ -317,15 +317,15 @@ impl Schedule {
         let differed_before = comparison.is_suspect;
         comparison.is_suspect = true;
         comparison.due_ms = due_ms;
-        comparison.is_in_round |= differed_before;
+        comparison.is_in_repair |= differed_before;
         comparison.quiet_sides = None;
         differed_before
     }
 
     /// Records that a round is queued for the pair, whatever its digests are.
-    pub(super) fn needs_round(&mut self, pair: ReplicaPair) {
+    pub(super) fn needs_repair(&mut self, pair: ReplicaPair) {
         if let Some(comparison) = self.changing().get_mut(&pair) {
-            comparison.is_in_round = true;
+            comparison.is_in_repair = true;
             comparison.quiet_sides = None;
         }
     }
@@ -339,7 +339,7 @@ impl Schedule {
         if self
             .comparisons
             .get(&pair)
-            .is_some_and(|comparison| !comparison.is_in_round)
+            .is_some_and(|comparison| !comparison.is_in_repair)
         {
             self.postpone(pair, now_ms.saturating_add(self.limits.interval_ms));
         }
@@ -360,7 +360,7 @@ impl Schedule {
 
     pub(super) fn postpone(&mut self, pair: ReplicaPair, due_ms: u64) {
         if let Some(comparison) = self.changing().get_mut(&pair) {
-            comparison.is_in_round = false;
+            comparison.is_in_repair = false;
             comparison.due_ms = due_ms;
             comparison.quiet_sides = None;
         }
@@ -371,7 +371,7 @@ impl Schedule {
         let mut peers: BTreeMap<NodeId, PeerProgress> = BTreeMap::new();
         for (pair, comparison) in &self.comparisons {
             let peer = peers.entry(pair.peer).or_default();
-            let is_differing = comparison.is_suspect || comparison.is_in_round;
+            let is_differing = comparison.is_suspect || comparison.is_in_repair;
             peer.shards += 1;
             peer.differing += usize::from(is_differing);
             let is_fresh = comparison.compared_ms.is_some() && comparison.due_ms > now_ms;

@@ -6,10 +6,10 @@ use troupe_base::ids::{ItemKey, Partition, PartitionHash, ShardIndex, SortKey};
 use troupe_base::limits::SHARD_SEGMENTS;
 use troupe_causality::Context;
 use troupe_shard::{ItemState, Register, ReplicaStatus, StoredShards, View};
-use troupe_store::outcomes::{OutcomeSpan, Outcomes};
+use troupe_store::idempotency::{IdempotencyRecords, IdempotencySpan};
 use troupe_store::partition::item_digest;
 use troupe_store::segments::Segment;
-use troupe_store::{Snapshot, StoreError, StoredItem, outcomes};
+use troupe_store::{Snapshot, StoreError, StoredItem, idempotency};
 
 /// The [`LocalReplica`] of a node with real stores.
 pub(crate) struct StoredReplica<S> {
@@ -35,18 +35,18 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
         self.shards.register(shard)
     }
 
-    fn newest_outcome_ms(&self, shard: ShardIndex) -> Result<Option<u64>, StoreError> {
-        outcomes::newest_ms(&self.shards.store().snapshot()?, shard)
+    fn newest_idempotency_record_ms(&self, shard: ShardIndex) -> Result<Option<u64>, StoreError> {
+        idempotency::newest_ms(&self.shards.store().snapshot()?, shard)
     }
 
-    fn outcomes(
+    fn idempotency_records(
         &self,
         shard: ShardIndex,
-        span: OutcomeSpan,
+        span: IdempotencySpan,
         rows_max: usize,
         bytes_max: usize,
-    ) -> Result<(Outcomes, bool), StoreError> {
-        outcomes::page(
+    ) -> Result<(IdempotencyRecords, bool), StoreError> {
+        idempotency::page(
             &self.shards.store().snapshot()?,
             shard,
             span,
@@ -61,7 +61,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
 
         // Read before and after the view. A value that is no longer in flight is in the view, and
         // the second read finds the values of a writer id that ended meanwhile.
-        let mut under_way = self.shards.under_way(shard);
+        let mut in_progress = self.shards.in_progress(shard);
         let View {
             writer, committed, ..
         } = self.shards.view(shard)?;
@@ -69,7 +69,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
         // Read last: a commit updates the digests before the shard learns of it.
         let digest = self.reported_digest(shard, self.shards.store().digests().shard(shard));
         let may_vote = self.shards.may_vote(shard);
-        under_way.append(&mut self.shards.under_way(shard));
+        in_progress.append(&mut self.shards.in_progress(shard));
 
         Ok(ShardSummary {
             writer,
@@ -77,7 +77,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
             learned,
             may_vote,
             digest,
-            under_way,
+            in_progress,
             finished,
         })
     }

@@ -7,7 +7,7 @@
 //! | need | here |
 //! |---|---|
 //! | run passes | [`repeat`], or [`every`] if the pause is fixed |
-//! | leave time for clients | [`pause_for_share`] and [`pause_for_rate`]; within a pass, [`rest`] and [`Pace`] |
+//! | leave time for clients | [`delay_for_share`] and [`delay_for_rate`]; within a pass, [`rest`] and [`Pace`] |
 //! | report to operators | [`Progress`] |
 //! | end with the node | a job ends with its task; blocking work asks [`Stop`] |
 
@@ -57,19 +57,19 @@ pub async fn next_second() {
 }
 
 /// A pause that is `factor` times as long as the work since `began` took, up to [`REST_MS_MAX`].
-pub fn pause_for_share(began: Instant, factor: u32) -> Duration {
+pub fn delay_for_share(began: Instant, factor: u32) -> Duration {
     let took = monotonic_now().saturating_duration_since(began);
     (took * factor).min(Duration::from_millis(REST_MS_MAX))
 }
 
 /// The time that `bytes` take at a rate. A rate of zero counts as one.
-pub fn pause_for_rate(bytes: u64, bytes_per_s: u64) -> Duration {
+pub fn delay_for_rate(bytes: u64, bytes_per_s: u64) -> Duration {
     Duration::from_micros(bytes.saturating_mul(1_000_000) / bytes_per_s.max(1))
 }
 
-/// Sleeps for [`pause_for_share`].
+/// Sleeps for [`delay_for_share`].
 pub async fn rest(began: Instant, factor: u32) {
-    sleep(pause_for_share(began, factor)).await;
+    sleep(delay_for_share(began, factor)).await;
 }
 
 /// The counters of a job, which the job changes and reports read. Clones share them.
@@ -153,7 +153,7 @@ impl Pace {
         self.bytes += bytes as u64;
         loop {
             let owed =
-                pause_for_rate(self.bytes, bytes_per_s()).saturating_sub(self.began.elapsed());
+                delay_for_rate(self.bytes, bytes_per_s()).saturating_sub(self.began.elapsed());
             // Very short sleeps would overshoot.
             if owed < PAUSE_MAX / 10 {
                 return ControlFlow::Continue(());
@@ -194,10 +194,10 @@ mod tests {
         simulate_clocks(WallMs(0));
         let began = monotonic_now();
         sleep(Duration::from_secs(1)).await;
-        assert_eq!(pause_for_share(began, 3), Duration::from_secs(3));
+        assert_eq!(delay_for_share(began, 3), Duration::from_secs(3));
 
         sleep(Duration::from_secs(3600)).await;
-        assert_eq!(pause_for_share(began, 3).as_millis(), REST_MS_MAX.into());
+        assert_eq!(delay_for_share(began, 3).as_millis(), REST_MS_MAX.into());
     }
 
     #[tokio::test]
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_higher_rate_ends_the_pause_that_is_under_way() {
+    fn a_higher_rate_ends_the_pause_that_is_in_progress() {
         let rate = Cell::new(1);
         assert_eq!(
             Pace::default().spend(1 << 30, || rate.replace(u64::MAX), || true),

@@ -3,7 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`ids`] | a type for every key and id |
-//! | [`account`] | who causes a piece of work |
+//! | [`tenant`] | who causes a piece of work |
 //! | [`limits`] | most bounds of the engine, each with its reason |
 //! | [`mod@format`] | the version of all stored and sent formats |
 //! | [`clock`] | this machine's clocks |
@@ -30,7 +30,6 @@ compile_error!(
     "the server needs a 64-bit system: on a Raspberry Pi, install Raspberry Pi OS (64-bit)"
 );
 
-pub mod account;
 pub mod blocking;
 pub mod change_signal;
 pub mod clock;
@@ -45,6 +44,7 @@ pub mod platform;
 pub mod probation;
 pub mod process;
 pub mod request_context;
+pub mod tenant;
 pub mod wake;
 pub mod whole_file;
 

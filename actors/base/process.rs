@@ -80,10 +80,10 @@ impl PauseGuard {
         }
     }
 
-    /// Fails if `outcome` is a success that the client must not get. An error stands, because it
+    /// Fails if `result` is a success that the client must not get. An error stands, because it
     /// may tell the client that nothing was stored.
-    pub fn check<T, E>(self, outcome: &Result<T, E>) -> Result<(), MachinePaused> {
-        if outcome.is_ok() && pauses() != self.pauses_before {
+    pub fn check<T, E>(self, result: &Result<T, E>) -> Result<(), MachinePaused> {
+        if result.is_ok() && pauses() != self.pauses_before {
             return Err(MachinePaused);
         }
         Ok(())

@@ -5,11 +5,11 @@
 //! transport sends a [`RequestOrigin`] with each request to a peer, which serves it in a context of
 //! its own. A spawned task has no context unless it is given one.
 
-use crate::account::Account;
 use crate::clock::monotonic_now;
 use crate::ids::NodeId;
 use crate::limits::CORRELATION_IDS_MAX;
 use crate::lock;
+use crate::tenant::Tenant;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,26 +24,26 @@ tokio::task_local! {
 }
 
 /// Names the account of the current request. Only the first call counts.
-pub fn set_current_account(account: Account) {
-    let _ = CURRENT_REQUEST.try_with(|context| context.0.account.set(account));
+pub fn set_current_tenant(tenant: Tenant) {
+    let _ = CURRENT_REQUEST.try_with(|context| context.0.tenant.set(tenant));
 }
 
 /// Runs `work` on an account, outside the request that has caused it.
-pub fn on_account<F: Future>(
-    account: Option<Account>,
+pub fn for_tenant<F: Future>(
+    tenant: Option<Tenant>,
     work: F,
 ) -> impl Future<Output = F::Output> + use<F> {
     RequestContext::from(RequestOrigin {
-        account,
+        tenant,
         ..RequestOrigin::current()
     })
     .scope(work)
 }
 
 /// The account of the current request; `None` outside a client's request.
-pub fn current_account() -> Option<Account> {
+pub fn current_tenant() -> Option<Tenant> {
     CURRENT_REQUEST
-        .try_with(|context| context.0.account.get().copied())
+        .try_with(|context| context.0.tenant.get().copied())
         .ok()
         .flatten()
 }
@@ -66,7 +66,7 @@ pub fn set_current_traceparent(traceparent: &str) {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RequestOrigin {
     /// The account that the work is charged to.
-    pub account: Option<Account>,
+    pub tenant: Option<Tenant>,
     /// The clients' requests that it is done for.
     pub ids: CorrelationIds,
 }
@@ -78,7 +78,7 @@ pub struct RequestContext(Arc<SharedContext>);
 #[derive(Debug, Default)]
 struct SharedContext {
     ids: CorrelationIds,
-    account: OnceLock<Account>,
+    tenant: OnceLock<Tenant>,
     traceparent: OnceLock<Box<str>>,
     queue_us: AtomicU64,
     disk_us: AtomicU64,
@@ -117,18 +117,18 @@ impl RequestOrigin {
             .try_with(|context| context.ids().clone())
             .unwrap_or_default();
         RequestOrigin {
-            account: current_account(),
+            tenant: current_tenant(),
             ids,
         }
     }
 }
 
 impl From<RequestOrigin> for RequestContext {
-    fn from(RequestOrigin { account, ids }: RequestOrigin) -> RequestContext {
-        let account = account.map_or_else(OnceLock::new, OnceLock::from);
+    fn from(RequestOrigin { tenant, ids }: RequestOrigin) -> RequestContext {
+        let tenant = tenant.map_or_else(OnceLock::new, OnceLock::from);
         RequestContext(Arc::new(SharedContext {
             ids,
-            account,
+            tenant,
             ..SharedContext::default()
         }))
     }
@@ -138,7 +138,7 @@ impl RequestContext {
     /// The context of these requests, without an account so far.
     pub fn new(ids: impl Into<CorrelationIds>) -> RequestContext {
         RequestOrigin {
-            account: None,
+            tenant: None,
             ids: ids.into(),
         }
         .into()
@@ -222,8 +222,8 @@ impl TimedWrite {
     }
 
     /// The account of the write's request.
-    pub fn account(&self) -> Option<Account> {
-        self.context.0.account.get().copied()
+    pub fn tenant(&self) -> Option<Tenant> {
+        self.context.0.tenant.get().copied()
     }
 
     /// Records when the write's transaction began and ended.

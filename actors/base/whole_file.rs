@@ -97,7 +97,7 @@ pub fn create_dir(folder: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Err(io::Error::other(
             "its parent folder is missing: mount its disk, or create that folder",
         )),
-        outcome => outcome,
+        result => result,
     }
 }
 

@@ -8,8 +8,8 @@ use troupe_base::limits::MARKER_BYTES_MAX;
 
 /// The changes of a partition that a reader has seen.
 ///
-/// A pair `(writer, serial_number)` means that the reader has seen every change up to
-/// `serial_number` at the replica that owns `writer`, both its own writes and merged ones. A marker
+/// A pair `(writer, sequence_number)` means that the reader has seen every change up to
+/// `sequence_number` at the replica that owns `writer`, both its own writes and merged ones. A marker
 /// therefore has one pair for each contributing replica, regardless of the number of items and
 /// epochs. A replica that does not find the writer id in its history treats nothing as seen: the
 /// reader may get duplicates, but misses nothing.
@@ -33,7 +33,7 @@ impl SeenMarker {
         let stamp = self.seen[self.stamp_start()..].iter().copied();
         SeenMarker {
             seen: self
-                .serial_numbers()
+                .sequence_numbers()
                 .chain([(ISSUED, time.0)])
                 .chain(stamp)
                 .collect(),
@@ -80,7 +80,7 @@ impl SeenMarker {
     }
 
     /// The pairs of replicas.
-    pub fn serial_numbers(&self) -> impl Iterator<Item = (WriterId, u64)> {
+    pub fn sequence_numbers(&self) -> impl Iterator<Item = (WriterId, u64)> {
         self.seen[..self.stamp_start()]
             .iter()
             .copied()

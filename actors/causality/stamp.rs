@@ -86,9 +86,9 @@ impl Frontier {
     }
 
     /// How many more of its changes would have to be vouched for; 0 if it is contained.
-    pub fn missing(&self, is_vouched: impl Fn(StoreChange) -> bool) -> usize {
-        let vouched = self.changes.iter().filter(|(_, it)| is_vouched(*it));
-        usize::from(self.needed).saturating_sub(vouched.count())
+    pub fn missing(&self, is_covered: impl Fn(StoreChange) -> bool) -> usize {
+        let covered = self.changes.iter().filter(|(_, it)| is_covered(*it));
+        usize::from(self.needed).saturating_sub(covered.count())
     }
 
     /// Whether it certainly lies at or after `earlier`, at each node of that.
@@ -205,14 +205,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_marker_carries_a_stamp_beside_its_serial_numbers(
+        fn a_marker_carries_a_stamp_beside_its_sequence_numbers(
             read in frontier(), idle_since in prop::option::of(frontier()), issued in 0..LOW_48_BITS,
         ) {
             let stamp = HistoryStamp { read, idle_since, issued: WallMs(issued) };
             let plain = SeenMarker { seen: vec![(WriterId(1), 2)] };
 
             let mut marker = plain.stamped(&stamp).issued_at(WallMs(3));
-            prop_assert_eq!(marker.serial_numbers().count(), 1);
+            prop_assert_eq!(marker.sequence_numbers().count(), 1);
             prop_assert_eq!(marker.take_stamp(), Some(stamp));
             prop_assert_eq!(marker, plain.issued_at(WallMs(3)));
         }

@@ -389,12 +389,12 @@ impl Handler<SyncLinks> for ControlActor {
 impl ControlActor {
     fn schedule_tick(&mut self, context: &mut Context<Self>) {
         let is_quiet = self.core.is_quiet();
-        let pause_ms = if is_quiet {
+        let delay_ms = if is_quiet {
             CONTROL_EXCHANGE_MS
         } else {
             CONTROL_TICK_MS
         };
-        let tick = context.run_later(Duration::from_millis(pause_ms), |actor, context| {
+        let tick = context.run_later(Duration::from_millis(delay_ms), |actor, context| {
             actor.quiet_tick = None;
             actor.sync_links(context);
             if actor.shared.is_waking() {
@@ -491,14 +491,14 @@ impl ControlActor {
         raise_to: Option<FormatVersion>,
         context: &mut Context<Self>,
     ) {
-        let outcome = write_rows(self.committer.clone(), rows, grows, raise_to);
-        context.spawn(outcome.into_actor(self).map(|outcome, actor, context| {
-            if let Err(error) = &outcome {
+        let result = write_rows(self.committer.clone(), rows, grows, raise_to);
+        context.spawn(result.into_actor(self).map(|result, actor, context| {
+            if let Err(error) = &result {
                 log::error!("control: a change could not be made durable: {error}");
                 actor.report_start(Err(error.clone()));
             }
             actor.run(
-                outcome.map_or_else(Event::PersistFailed, |()| Event::Persisted),
+                result.map_or_else(Event::PersistFailed, |()| Event::Persisted),
                 context,
             );
         }));

@@ -204,7 +204,7 @@ pub enum Command {
     },
     /// Withdraws the versions that are not read yet: the next version repeats the one that is read.
     /// Staged changes are kept.
-    WithdrawLayout {
+    CancelLayout {
         /// The newest version, so that an operator withdraws only what they have seen.
         version: u64,
         /// The version that is read.
@@ -212,14 +212,14 @@ pub enum Command {
         /// Nodes that are dead. The change does not wait for those of them that lose their role.
         dead: Vec<NodeId>,
     },
-    /// Like [`Command::WithdrawLayout`] without dead nodes, and records the version for an alarm.
+    /// Like [`Command::CancelLayout`] without dead nodes, and records the version for an alarm.
     /// Nodes issue it themselves when writes wait for new nodes that are absent.
-    WithdrawStalledLayout {
+    CancelStalledLayout {
         version: u64,
         /// The version that is read.
         back_to: u64,
     },
-    /// Discards the staged changes, and the record of a [`Command::WithdrawStalledLayout`].
+    /// Discards the staged changes, and the record of a [`Command::CancelStalledLayout`].
     RevertLayout,
     /// Stops layout changes from waiting for dead nodes.
     SkipDeadNodes {
@@ -232,7 +232,7 @@ pub enum Command {
     },
     /// Makes the storage nodes of this layout version the voters. Nodes issue it themselves once
     /// every older version has retired.
-    MoveElectorate {
+    MoveVoterVersion {
         version: u64,
     },
     /// Has every node raise its store, after which the cluster uses the new format version. No
@@ -374,7 +374,7 @@ pub enum ControlError {
     #[error(
         "layout version {0} cannot be withdrawn: only the newest version can, until reads have moved to it. See `troupe layout history`"
     )]
-    NotUnderWay(u64),
+    NotInProgress(u64),
     #[error("there is no layout version {given}: the layout is at version {current}")]
     NoSuchLayoutVersion {
         /// The requested version.

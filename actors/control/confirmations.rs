@@ -33,7 +33,7 @@ struct UnconfirmedChange {
     held_by: BTreeSet<NodeId>,
     since_ms: u64,
     /// Ticks to skip before the decree is sent again.
-    pause_ticks: u32,
+    backoff_ticks: u32,
     /// For how many more ticks the other linked nodes are awaited once a majority holds it.
     straggler_ticks: u32,
 }
@@ -67,7 +67,7 @@ impl Confirmations {
             };
             let change = UnconfirmedChange {
                 request: pending.request(),
-                pause_ticks: decree.resend_pause_ticks(),
+                backoff_ticks: decree.resend_backoff_ticks(),
                 decree: Some(decree),
                 held_by: BTreeSet::new(),
                 since_ms: uptime_ms,
@@ -96,23 +96,23 @@ impl Confirmations {
             decree: None,
             held_by: BTreeSet::new(),
             since_ms: uptime_ms,
-            pause_ticks: 0,
+            backoff_ticks: 0,
             straggler_ticks: STRAGGLER_TICKS_MAX,
         };
         actions.extend(self.begin(durable, peers, change));
         actions
     }
 
-    /// Records that `holder` has applied a change, and answers the caller if that is enough.
+    /// Records that `replica` has applied a change, and answers the caller if that is enough.
     pub(super) fn on_held(
         &mut self,
         durable: &DurableState,
         peers: &KnownPeers,
-        holder: NodeId,
+        replica: NodeId,
         number: u64,
     ) -> Option<Action> {
         let change = self.unconfirmed.get_mut(&number)?;
-        change.held_by.insert(holder);
+        change.held_by.insert(replica);
         debug_assert!(
             change.held_by.contains(&durable.node()),
             "this node holds a change before any peer confirms it"
@@ -144,10 +144,10 @@ impl Confirmations {
                 return false;
             }
 
-            if change.pause_ticks > 0 {
-                change.pause_ticks -= 1;
+            if change.backoff_ticks > 0 {
+                change.backoff_ticks -= 1;
             } else if let Some(decree) = &change.decree {
-                change.pause_ticks = decree.resend_pause_ticks();
+                change.backoff_ticks = decree.resend_backoff_ticks();
                 let missing = peers.linked().difference(&change.held_by);
                 actions.extend(send_decree(decree, Some(*number), missing));
             }

@@ -26,7 +26,7 @@ pub(super) struct DurableState {
     /// The length of each row, by key.
     row_bytes: BTreeMap<Vec<u8>, usize>,
     /// The format versions that this program supports.
-    program: FormatRange,
+    build: FormatRange,
     /// The store has at least this format version.
     store_format: FormatVersion,
 }
@@ -51,7 +51,7 @@ impl Change {
         self.delta.layouts.is_empty()
             && self.delta.trackers.is_empty()
             && self.delta.incarnations.is_empty()
-            && self.delta.electorate == 0
+            && self.delta.voter_version == 0
             && self.delta.skipped.is_empty()
             && self.dropped.is_empty()
     }
@@ -70,17 +70,17 @@ impl DurableState {
                 .iter()
                 .map(|(key, value)| (key.clone(), value.len()))
                 .collect(),
-            program: SUPPORTED,
+            build: SUPPORTED,
             store_format: SUPPORTED.oldest,
             state,
         })
     }
 
     #[cfg(test)]
-    pub(super) fn of_program(self, program: FormatRange) -> DurableState {
+    pub(super) fn of_build(self, build: FormatRange) -> DurableState {
         DurableState {
-            program,
-            store_format: program.oldest,
+            build,
+            store_format: build.oldest,
             ..self
         }
     }
@@ -114,8 +114,8 @@ impl DurableState {
         &self.digests
     }
 
-    pub(super) fn program(&self) -> FormatRange {
-        self.program
+    pub(super) fn build(&self) -> FormatRange {
+        self.build
     }
 
     pub(super) fn store_format(&self) -> FormatVersion {
@@ -224,7 +224,7 @@ impl DurableState {
             .delta
             .format
             .active
-            .max(self.state.format.of_store(self.program));
+            .max(self.state.format.of_store(self.build));
         (due > self.store_format).then_some(due)
     }
 

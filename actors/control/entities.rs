@@ -303,25 +303,25 @@ impl Merge for ClusterFormat {
 impl ClusterFormat {
     /// The format of a new cluster. It reaches the newest version like any other, because its
     /// founders' programs may differ.
-    pub(super) fn founded_by(program: FormatRange) -> ClusterFormat {
+    pub(super) fn founded_by(build: FormatRange) -> ClusterFormat {
         ClusterFormat {
-            active: program.oldest,
-            target: program.newest,
+            active: build.oldest,
+            target: build.newest,
         }
     }
 
-    /// The format that `program` works with. A node that lacks the cluster's row writes the oldest
+    /// The format that `build` works with. A node that lacks the cluster's row writes the oldest
     /// version that it can.
-    pub(super) fn seen_by(mut self, program: FormatRange) -> ClusterFormat {
+    pub(super) fn seen_by(mut self, build: FormatRange) -> ClusterFormat {
         self.merge_with(&ClusterFormat {
-            active: program.oldest,
-            target: program.oldest,
+            active: build.oldest,
+            target: build.oldest,
         });
         self
     }
 
-    /// The version to which `program` raises its store.
-    pub(super) fn of_store(self, program: FormatRange) -> FormatVersion {
-        self.target.clamp(program.oldest, program.newest)
+    /// The version to which `build` raises its store.
+    pub(super) fn of_store(self, build: FormatRange) -> FormatVersion {
+        self.target.clamp(build.oldest, build.newest)
     }
 }

@@ -80,7 +80,7 @@ impl NewCluster {
 
         // Buckets and keys stay. All that describes the old cluster's nodes goes.
         let mut after = ControlState {
-            electorate: layout.number,
+            voter_version: layout.number,
             layouts: [(layout.number, Arc::new(layout))].into(),
             layout_signatures: Default::default(),
             staged_roles: Default::default(),

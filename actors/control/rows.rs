@@ -101,9 +101,9 @@ kinds! {
     CLOSING = 0x0f: closing,
     QUOTAS = 0x10: quotas,
     PROVISIONED = 0x11: provisioned,
-    ELECTORATE = 0x12: electorate,
+    VOTER_VERSION = 0x12: voter_version,
     LAYOUT_SIGNATURE = 0x13: layout_signatures,
-    WITHDRAWN = 0x14: withdrawn,
+    CANCELLED = 0x14: cancelled,
     IMPORTED = 0x15: imported,
     IMPORT_REVISION = 0x16: import_revision,
     KEY_LIMITS = 0x17: key_limits,
@@ -156,7 +156,7 @@ pub(super) fn is_public(key: &[u8]) -> bool {
         INCARNATION,
         TRACKER,
         SKIPPED,
-        ELECTORATE,
+        VOTER_VERSION,
         CLUSTER_FORMAT,
     ];
     key.first().is_some_and(|kind| PUBLIC.contains(kind))

@@ -199,12 +199,12 @@ pub struct ControlSnapshot {
     pub layout_history: Vec<Arc<LayoutVersion>>,
     /// The version that the nodes withdrew because its new nodes were absent, until an operator
     /// applies or reverts a change.
-    pub withdrawn_version: Option<u64>,
+    pub cancelled_version: Option<u64>,
     /// The storage nodes that vote on changes of the control plane.
     pub voters: BTreeSet<NodeId>,
     /// The layout version whose storage nodes are the voters. Versions from this one on are still
     /// needed.
-    pub electorate: u64,
+    pub voter_version: u64,
     pub format: ClusterFormat,
     /// The nodes that may read and write items and make operators' calls.
     pub trusted: Trusted,
@@ -356,9 +356,9 @@ impl ControlSnapshot {
             staged_parameters: state.staged_parameters(),
             cluster,
             layout_history,
-            withdrawn_version: state.withdrawn_version(),
+            cancelled_version: state.cancelled_version(),
             voters: state.voters(),
-            electorate: state.electorate,
+            voter_version: state.voter_version,
             format: state.format,
             trusted,
             deleted_buckets: state.deleted_buckets().collect(),

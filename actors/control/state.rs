@@ -58,7 +58,7 @@ pub struct ControlState {
     pub skipped: BTreeMap<NodeId, Skipped>,
     /// The layout version that the nodes withdrew by themselves, until an operator applies or
     /// reverts a change.
-    pub withdrawn: Option<Latest<Option<u64>>>,
+    pub cancelled: Option<Latest<Option<u64>>>,
     /// What has been provisioned and is never provisioned again: see
     /// [`Command::Provision`](super::Command::Provision).
     pub provisioned: BTreeSet<String>,
@@ -68,7 +68,7 @@ pub struct ControlState {
     pub import_revision: u64,
     /// The number of the layout version whose storage nodes vote on decrees; 0 before the first
     /// one.
-    pub electorate: u64,
+    pub voter_version: u64,
     pub format: ClusterFormat,
     /// See [`ControlSnapshot::backup_nodes`](crate::ControlSnapshot::backup_nodes).
     pub backup_nodes: Option<Latest<Option<BTreeSet<NodeId>>>>,
@@ -176,7 +176,7 @@ impl ControlState {
             self.layouts.values().cloned(),
             self.progress_of_all(),
             self.retired_below(),
-            self.electorate,
+            self.voter_version,
         )
     }
 
@@ -201,7 +201,7 @@ impl ControlState {
     /// version has drained, and nodes that it removes vote until then.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         self.layouts
-            .get(&self.electorate)
+            .get(&self.voter_version)
             .map(|version| version.storage_nodes())
             .unwrap_or_default()
     }
@@ -291,7 +291,7 @@ impl ControlState {
             .chain(closing)
             .chain(self.key_limits.values().map(Latest::timestamp))
             .chain(quotas)
-            .chain(self.withdrawn.iter().map(Latest::timestamp))
+            .chain(self.cancelled.iter().map(Latest::timestamp))
             .chain(self.backup_nodes.iter().map(Latest::timestamp))
     }
 }

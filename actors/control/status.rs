@@ -250,13 +250,13 @@ impl StatusTracker {
 
     /// Whether every live version has a mode that prefers availability, and this node is an
     /// established member. A new node is none until its version votes, because the voters rely on
-    /// it to stop when it is cut off (`newcomers.rs`).
+    /// it to stop when it is cut off (`joining_nodes.rs`).
     fn may_serve_cut_off(&self, durable: &DurableState) -> bool {
         let state = durable.state();
-        let is_member = state.layouts.contains_key(&state.electorate)
+        let is_member = state.layouts.contains_key(&state.voter_version)
             && state
                 .layouts
-                .range(state.electorate..)
+                .range(state.voter_version..)
                 .all(|(_, version)| version.roles.contains_key(&durable.node()));
         let has_state = self.has_joined() && durable.decided() > 0;
         let mut modes = durable
@@ -339,7 +339,7 @@ mod tests {
             .unwrap();
         let layouts = [(1, Arc::new(version))].into();
         let state = ControlState {
-            electorate: 1,
+            voter_version: 1,
             layouts,
             ..ControlState::default()
         };

@@ -36,18 +36,18 @@ impl Upgrade {
         self.peer_stores.remove(&peer);
     }
 
-    /// This node's next step towards the finalised version. `under_way` are the commands that it
+    /// This node's next step towards the finalised version. `in_progress` are the commands that it
     /// has not ended yet.
     pub(super) fn next_step<'c>(
         &self,
         durable: &DurableState,
-        mut under_way: impl Iterator<Item = &'c Command>,
+        mut in_progress: impl Iterator<Item = &'c Command>,
     ) -> Option<Action> {
         let ClusterFormat {
             active,
             target: version,
         } = durable.state().format;
-        if version <= active || !durable.program().contains(version) {
+        if version <= active || !durable.build().contains(version) {
             return None;
         }
         if durable.store_format() < version {
@@ -70,9 +70,9 @@ impl Upgrade {
             .map(|(peer, _)| *peer)
             .chain([durable.node()])
             .collect();
-        let is_under_way =
-            under_way.any(|command| matches!(command, Command::ActivateFormat { .. }));
-        let is_due = !is_under_way && are_all(durable.state(), durable.layout(), &raised);
+        let is_in_progress =
+            in_progress.any(|command| matches!(command, Command::ActivateFormat { .. }));
+        let is_due = !is_in_progress && are_all(durable.state(), durable.layout(), &raised);
         is_due.then(|| Action::Submit(Box::new(Command::ActivateFormat { version, raised })))
     }
 }

@@ -40,7 +40,7 @@ const PAUSES_MAX: usize = 10;
 const PAGE_ROWS: usize = 512;
 
 /// The pause after a pass that has failed. A peer's corrected clock is believed within it.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
+const RETRY_BACKOFF: Duration = Duration::from_secs(5);
 
 /// Further passes after a failure. They leave an operator five minutes to confirm the other nodes.
 const RETRIES_MAX: usize = 60;
@@ -73,7 +73,7 @@ impl Engine {
         };
         match self.control.change(command).await {
             Err(_) if is_recorded() => Ok(()),
-            outcome => outcome,
+            result => result,
         }
     }
 
@@ -114,16 +114,16 @@ enum FutureDateError {
 
 impl FutureDateSearch {
     async fn run(mut self) {
-        let mut outcome = self.pass().await;
+        let mut result = self.pass().await;
         for _ in 0..RETRIES_MAX {
-            if outcome.is_ok() {
+            if result.is_ok() {
                 break;
             }
-            sleep(RETRY_PAUSE).await;
-            outcome = self.pass().await;
+            sleep(RETRY_BACKOFF).await;
+            result = self.pass().await;
         }
 
-        match outcome {
+        match result {
             Ok(()) => log::info!(
                 "restarted {} times to live, delays and leases that were dated in the future",
                 self.restarted
@@ -138,19 +138,19 @@ impl FutureDateSearch {
     /// Returns the first error. A shard or a queue that fails holds up no other.
     async fn pass(&mut self) -> Result<(), FutureDateError> {
         // Jobs come first, because a job that moves takes its time to live along.
-        let mut outcome = Ok(());
+        let mut result = Ok(());
         for shard in ShardIndex::all() {
-            outcome = outcome.and(self.restart_queues(shard).await);
+            result = result.and(self.restart_queues(shard).await);
         }
 
         let mut schedule = ExpiryPass::new(WallMs(EXPIRY_UNIX_MS_MAX));
         loop {
             let began = monotonic_now();
             let Some(page) = self.read(|snapshot, _| schedule.next_page(snapshot))? else {
-                return outcome;
+                return result;
             };
             for (shard, rows) in page.rows {
-                outcome = outcome.and(self.restart_ttls(shard, rows).await);
+                result = result.and(self.restart_ttls(shard, rows).await);
             }
             job::rest(began, 1).await;
         }
@@ -165,7 +165,7 @@ impl FutureDateSearch {
         let items = self.read(|snapshot, now| restarted_items(snapshot, rows, now))?;
         let count = items.len();
         let node = self.engine.node;
-        if count == 0 || !self.engine.replicas.layout().is_holder(node, shard) {
+        if count == 0 || !self.engine.replicas.layout().is_replica(node, shard) {
             return Ok(());
         }
 
@@ -177,7 +177,7 @@ impl FutureDateSearch {
     }
 
     async fn restart_queues(&mut self, shard: ShardIndex) -> Result<(), FutureDateError> {
-        let mut outcome = Ok(());
+        let mut result = Ok(());
         let mut after = None;
         loop {
             let began = monotonic_now();
@@ -186,10 +186,10 @@ impl FutureDateSearch {
             job::rest(began, 1).await;
 
             for queue in queues {
-                outcome = outcome.and(self.restart_jobs(&queue).await);
+                result = result.and(self.restart_jobs(&queue).await);
             }
             if last.is_none() {
-                return outcome;
+                return result;
             }
             after = last;
         }

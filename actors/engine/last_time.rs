@@ -55,9 +55,9 @@ impl TimeSaver {
                 waited_ms += CHECK_INTERVAL_MS;
 
                 // After a step back, revocations need the highest time, also after a crash.
-                let is_set_back = clock.now().estimate.0 + CLOCK_JUMP_MS_MIN < time.highest.0;
-                let is_urgent =
-                    time.has_jumped_since(&saved) || (is_set_back && saved.highest < time.highest);
+                let is_moved_back = clock.now().estimate.0 + CLOCK_JUMP_MS_MIN < time.highest.0;
+                let is_urgent = time.has_jumped_since(&saved)
+                    || (is_moved_back && saved.highest < time.highest);
                 if waited_ms >= CLOCK_SAVE_INTERVAL_MS || is_urgent {
                     saved = time;
                     waited_ms = 0;

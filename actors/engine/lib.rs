@@ -32,6 +32,7 @@ use troupe_base::job::Progress;
 use troupe_causality::Timeline;
 use troupe_control::layout::{CurrentLayout, Incarnation, LayoutParameters};
 use troupe_control::{Control, ControlOptions, OnSnapshot, StartError};
+use troupe_data_plane::Replicas;
 use troupe_garbage_collection::expiries::{self, ExpiryProgress};
 use troupe_garbage_collection::tombstones::{self, CollectionProgress, CollectorParts};
 use troupe_integrity::data_loss::{self, DataLossStatus};
@@ -39,11 +40,10 @@ use troupe_integrity::{adoption, lost_revocations, store_identity};
 use troupe_membership::incarnation::IncarnationHandle;
 use troupe_membership::incarnation::actor::{CommitPositions, OpenedIncarnation};
 use troupe_membership::{About, MemberId, Membership};
-use troupe_replication::Replicas;
 use troupe_shard::{MergeServer, ShardLimits, ShardParts, Shards};
 use troupe_store::committer::CommitterHandle;
 use troupe_store::{Snapshot, Store, StoreError};
-use troupe_transactions::outcomes::keep_purging;
+use troupe_transactions::idempotency::keep_purging;
 use troupe_transport::{Peers, Services, Subsystem};
 
 /// A node's running actors. Cheap to clone.
@@ -191,11 +191,11 @@ impl Engine {
             current_layout(&control),
         );
 
-        let verdict = incarnation.handle();
+        let decision = incarnation.handle();
         let data_loss = DataLossStatus::new(
             Arc::clone(replicas.router()),
             control.clone(),
-            verdict.clone(),
+            decision.clone(),
         );
         let forwarding = data_loss
             .start(incarnation, Arc::clone(&peers), positions)
@@ -208,7 +208,7 @@ impl Engine {
         let (entropy, entropy_service) = start_entropy(
             replicas.clone(),
             control.clone(),
-            verdict,
+            decision,
             peers,
             rng.next_u64(),
             thread,
@@ -238,8 +238,8 @@ impl Engine {
         // What the node serves to its peers.
         let roles = control.clone();
         let committer = shards.committer().clone();
-        let holders = control.clone();
-        let holds = Arc::new(move |shard| holders.snapshot().layout.keeps(node, shard));
+        let replica_nodes = control.clone();
+        let holds = Arc::new(move |shard| replica_nodes.snapshot().layout.keeps(node, shard));
         let services = Services::default()
             .trusting(move |peer| roles.trusts(peer))
             .with_disk_health(move || committer.health())
@@ -345,7 +345,7 @@ fn start_entropy(
     thread: &ArbiterHandle,
 ) -> Result<(AntiEntropy, AntiEntropyService), StoreError> {
     let layout = current_layout(&control);
-    let voided_by = Arc::new(move || incarnation.status().answered.clone());
+    let invalidated_by = Arc::new(move || incarnation.status().answered.clone());
     let node = replicas.router().node();
     let shards = replicas.router().shards().clone();
 
@@ -372,7 +372,7 @@ fn start_entropy(
             shards,
             peers,
             layout,
-            voided_by,
+            invalidated_by,
             on_synced,
         },
         thread,

@@ -5,7 +5,7 @@
 //! extrapolated from the other shards.
 //!
 //! No write waits for this estimate. The limits of keys and users must withstand a burst, so
-//! [`troupe_replication::quota`] counts those before a write when room is short.
+//! [`troupe_data_plane::quota`] counts those before a write when room is short.
 
 use arc_swap::ArcSwap;
 use std::collections::BTreeMap;
@@ -15,8 +15,8 @@ use troupe_base::ids::{BucketId, NodeId, ShardIndex};
 use troupe_base::job;
 use troupe_base::limits::{QUOTA_ALLOWANCE_BYTES_MIN, SHARD_COUNT};
 use troupe_control::{self as control, Control, ControlSnapshot};
-use troupe_replication::{BucketCount, Replicas};
-use troupe_shard::{OutcomeLimits, Quota, QuotaLookup, QuotaOwner};
+use troupe_data_plane::{BucketCount, Replicas};
+use troupe_shard::{IdempotencyLimits, Quota, QuotaLookup, QuotaOwner};
 use troupe_store::Store;
 use troupe_store::totals::Growth;
 
@@ -90,9 +90,9 @@ impl QuotaTracker {
 
         let bucket = bytes_max.map(|max| max.max(QUOTA_ALLOWANCE_BYTES_MIN));
         Some(Quota {
-            outcomes: OutcomeLimits {
+            idempotency_records: IdempotencyLimits {
                 bucket,
-                ..quota.outcomes
+                ..quota.idempotency_records
             },
             ..quota
         })
@@ -171,7 +171,7 @@ fn with_quota(snapshot: &ControlSnapshot) -> impl Iterator<Item = BucketId> {
 fn copies(node: NodeId, control: &Control) -> usize {
     let layout = &control.snapshot().layout;
     ShardIndex::all()
-        .filter(|shard| layout.is_holder(node, *shard))
+        .filter(|shard| layout.is_replica(node, *shard))
         .count()
 }
 

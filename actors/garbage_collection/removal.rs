@@ -28,7 +28,7 @@ pub async fn remove(shards: Shards, shard: ShardIndex) {
         } else {
             Ok(Vec::new())
         };
-        let outcome = match page {
+        let result = match page {
             Ok(page) if is_drained && page.is_empty() => match shards.finish_removal(shard).await {
                 Ok(()) => return None,
                 Err(_) => return std::future::pending().await,
@@ -40,7 +40,7 @@ pub async fn remove(shards: Shards, shard: ShardIndex) {
             Err(error) => Err(error.to_string()),
         };
 
-        if let Err(error) = outcome {
+        if let Err(error) = result {
             log::warn!("shard {shard}: cannot remove its rows, retrying: {error}");
             return Some(Duration::from_millis(ANTI_ENTROPY_RETRY_MS));
         }

@@ -11,11 +11,11 @@ use troupe_base::limits::{
     ANTI_ENTROPY_REMOVED_ROWS, EXPIRY_STEP_BYTES, EXPIRY_STEP_ROWS, TOMBSTONE_STEP_ROWS,
 };
 use troupe_causality::{Context, Dot, Expiry, Item, Value};
-use troupe_shard::{Completeness, Moment, Register, ReplicaStatus, StoredShards, View};
+use troupe_shard::{Moment, Register, ReplicaStatus, StoredShards, SyncState, View};
 use troupe_store::{
-    Epoch, SerialNumber, ShardMeta, ShardState, Store, StoreError, StoreSnapshot, Write,
+    Epoch, SequenceNumber, ShardMeta, ShardState, Store, StoreError, StoreSnapshot, Write,
 };
-use troupe_test_kit::store::{MemoryStore, memory_store};
+use troupe_test_fakes::store::{MemoryStore, memory_store};
 
 const WRITER: WriterId = WriterId(1);
 
@@ -49,10 +49,10 @@ impl StoredShards for Shelf {
     }
 
     fn status(&self, _: ShardIndex) -> ReplicaStatus {
-        Completeness::new(ShardState::Live).status()
+        SyncState::new(ShardState::Live).status()
     }
 
-    fn under_way(&self, _: ShardIndex) -> BTreeSet<WriterId> {
+    fn in_progress(&self, _: ShardIndex) -> BTreeSet<WriterId> {
         BTreeSet::new()
     }
 
@@ -70,7 +70,7 @@ impl Shelf {
     fn new() -> Shelf {
         let store = memory_store(Epoch(1));
         let meta = ShardMeta {
-            collected_upto: SerialNumber(10),
+            collected_upto: SequenceNumber(10),
             ..ShardMeta::new(Epoch(1), vec![WRITER], 0)
         };
         Store::commit(
@@ -85,8 +85,8 @@ impl Shelf {
         Shelf(store)
     }
 
-    /// Stores `count` items that changed at `serial_number`, under keys that begin with it.
-    fn add(&self, partition: &Partition, serial_number: u64, count: usize, value: Value<'_>) {
+    /// Stores `count` items that changed at `sequence_number`, under keys that begin with it.
+    fn add(&self, partition: &Partition, sequence_number: u64, count: usize, value: Value<'_>) {
         let mut item = Item::empty();
         item.write(
             Dot {
@@ -97,11 +97,11 @@ impl Shelf {
             value,
         );
         let put = |number| {
-            let key = SortKey::new(&format!("{serial_number:02}/{number:04}")).unwrap();
+            let key = SortKey::new(&format!("{sequence_number:02}/{number:04}")).unwrap();
             Write::put_item(
                 partition.clone(),
                 key,
-                SerialNumber(serial_number),
+                SequenceNumber(sequence_number),
                 &Item::empty(),
                 &item,
             )
@@ -114,7 +114,7 @@ impl Shelf {
     /// For each page of a sweep up to serial number 20: how many rows it removes and keeps, and the
     /// next horizon.
     fn sweep(&self) -> Vec<(usize, u64, u64)> {
-        let mut sweep = Sweep::new(self, shard(), SerialNumber(20)).unwrap();
+        let mut sweep = Sweep::new(self, shard(), SequenceNumber(20)).unwrap();
         let mut pages = Vec::new();
         while pages.len() < 9 {
             let page = sweep.next_page(self).unwrap();
@@ -181,13 +181,13 @@ fn a_sweep_removes_the_tombstones_that_were_announced_and_announces_the_next() {
 }
 
 #[test]
-fn a_serial_number_that_is_years_ahead_is_old_a_delay_after_it_was_seen() {
+fn a_sequence_number_that_is_years_ahead_is_old_a_delay_after_it_was_seen() {
     let start = troupe_base::clock::monotonic_now();
     let at = |hours| start + std::time::Duration::from_hours(hours);
     let mut ages = TombstoneAges::default();
     let mut sweep = |hour: u64| {
         let upto = ages.old_upto(at(hour));
-        ages.note(SerialNumber(1000 + hour), at(hour + 24));
+        ages.note(SequenceNumber(1000 + hour), at(hour + 24));
         upto.0
     };
     assert_eq!(
@@ -266,7 +266,7 @@ fn the_due_values_of_other_users_overtake_those_that_fill_a_page() {
     shelf.add(&of_user("u/ann"), 1, 2, due(1_000, 1));
     shelf.add(&of_user("u/eve"), 1, EXPIRY_STEP_ROWS, due(3_000, 1));
     let page = ExpiryPass::new(WallMs(5_000))
-        .next_overtaking(&shelf.store().snapshot().unwrap())
+        .next_out_of_order(&shelf.store().snapshot().unwrap())
         .unwrap()
         .unwrap();
     assert_eq!(row_count(&page), 2);

@@ -154,8 +154,8 @@ async fn read_if_new(router: &Router, peer: NodeId, shards: ShardSet) -> Option<
         ..HistoryQuery::default()
     };
     let answer = router.history_of(peer, &query).await?;
-    let vouched = router.history().shards_with(answer.progress.last);
-    query.shards = answer.complete.without(&vouched);
+    let covered = router.history().shards_with(answer.progress.last);
+    query.shards = answer.complete.without(&covered);
     if query.shards.is_empty() {
         return None;
     }

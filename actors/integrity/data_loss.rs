@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::ids::{NodeId, ShardIndex};
-use troupe_base::limits::REQUEST_ID_AHEAD_MS_MAX;
+use troupe_base::limits::IDEMPOTENCY_KEY_AHEAD_MS_MAX;
 use troupe_base::lock;
 use troupe_base::process::used_shards;
 use troupe_control::layout::{Layout, ShardSet};
@@ -22,7 +22,7 @@ use troupe_quorum::router::Router;
 use troupe_shard::{PollError, Shards, Transition, Votes};
 use troupe_store::Write;
 use troupe_store::committer::{Owner, PersistError};
-use troupe_store::outcomes::{ForgottenIds, Outcomes};
+use troupe_store::idempotency::{ForgottenIds, IdempotencyRecords};
 use troupe_transport::Peers;
 
 /// The shortest time between two checks of this node's shards and peers. A layout change takes many
@@ -55,7 +55,7 @@ pub struct DataLossStatus {
 /// reveal a loss.
 pub fn may_vote(node: NodeId, control: Control, incarnation: IncarnationHandle) -> Votes {
     Arc::new(move |shard| {
-        incarnation.may_vote() || control.snapshot().layout.is_sole_holder(node, shard)
+        incarnation.may_vote() || control.snapshot().layout.is_sole_replica(node, shard)
     })
 }
 
@@ -100,7 +100,7 @@ impl DataLossStatus {
     /// Returns the shards that [`DataLossStatus::recovering_shards`] counts.
     fn recovering(&self) -> ShardSet {
         let snapshot = self.control.snapshot();
-        let is_held = |shard: &ShardIndex| snapshot.layout.is_holder(self.node, *shard);
+        let is_held = |shard: &ShardIndex| snapshot.layout.is_replica(self.node, *shard);
         ShardIndex::all()
             .filter(|shard| self.shards.status(*shard).is_recovering())
             .filter(is_held)
@@ -245,7 +245,7 @@ impl DataLossStatus {
         let damaged: ShardSet = ShardIndex::all().filter(has_lost_rows).collect();
         if !damaged.is_empty() {
             self.router.history().forget(&damaged).await?;
-            self.forget_request_ids(&damaged).await?;
+            self.forget_idempotency_keys(&damaged).await?;
         }
 
         self.incarnation.trust().await;
@@ -257,19 +257,19 @@ impl DataLossStatus {
     /// a retry is rejected instead of running a second time.
     ///
     /// The lost records were stored before the engine started, and an id is at most
-    /// [`REQUEST_ID_AHEAD_MS_MAX`] ahead of the clock. New ids are therefore rejected only until that
+    /// [`IDEMPOTENCY_KEY_AHEAD_MS_MAX`] ahead of the clock. New ids are therefore rejected only until that
     /// long after the start. The time of the start is derived from the present time, because the
     /// clock may have been set since.
-    async fn forget_request_ids(&self, shards: &ShardSet) -> Result<(), PersistError> {
+    async fn forget_idempotency_keys(&self, shards: &ShardSet) -> Result<(), PersistError> {
         let running = monotonic_now().saturating_duration_since(self.started);
         let now_ms = self.shards.time().now().highest.0;
         let started_ms = now_ms.saturating_sub(running.as_millis() as u64);
 
-        let forget = |shard| Write::Outcomes {
+        let forget = |shard| Write::IdempotencyRecords {
             shard,
-            added: Outcomes {
+            added: IdempotencyRecords {
                 recorded: Vec::new(),
-                forgotten: ForgottenIds::up_to(started_ms + REQUEST_ID_AHEAD_MS_MAX),
+                forgotten: ForgottenIds::up_to(started_ms + IDEMPOTENCY_KEY_AHEAD_MS_MAX),
             },
             purged: Vec::new(),
             grows: false,
@@ -393,12 +393,12 @@ fn held(
 ) -> impl Iterator<Item = (ShardIndex, BTreeSet<NodeId>)> + '_ {
     let mine = used_shards()
         .into_iter()
-        .filter(move |shard| layout.is_holder(node, *shard));
+        .filter(move |shard| layout.is_replica(node, *shard));
     mine.map(move |shard| {
         (
             shard,
             layout
-                .holders(shard)
+                .replica_nodes(shard)
                 .into_iter()
                 .filter(|other| *other != node)
                 .collect(),
@@ -420,7 +420,7 @@ fn notify_each<T: Future<Output = Result<(), PollError>> + Send + 'static>(
 }
 
 impl LocalShards for DataLossStatus {
-    fn void_acks(&self, peer: NodeId) -> BoxFuture<'static, ()> {
+    fn invalidate_acks(&self, peer: NodeId) -> BoxFuture<'static, ()> {
         let all = self.shards.clone();
         let layout = self.control.snapshot().layout.clone();
         let shared = held(self.node, &layout).filter(|(_, others)| others.contains(&peer));

@@ -72,12 +72,15 @@ async fn is_confirmed(router: &Router) -> bool {
     if layout.holds_any_alone(router.node()) {
         return false;
     }
-    let is_held = |shard: &ShardIndex| layout.is_holder(router.node(), *shard);
+    let is_held = |shard: &ShardIndex| layout.is_replica(router.node(), *shard);
     let mut query = HistoryQuery {
         shards: ShardIndex::all().filter(is_held).collect::<ShardSet>(),
         ..HistoryQuery::default()
     };
-    let replicas = query.shards.indexes().flat_map(|it| layout.holders(it));
+    let replicas = query
+        .shards
+        .indexes()
+        .flat_map(|it| layout.replica_nodes(it));
     let replicas: BTreeSet<NodeId> = replicas.collect();
     drop(layout);
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use troupe_base::clock::monotonic_now;
 use troupe_base::job::Stop;
-use troupe_base::limits::{PAGE_CHECK_BYTES_PER_S, PAGE_CHECK_PAUSE_FACTOR};
+use troupe_base::limits::{PAGE_CHECK_BYTES_PER_S, PAGE_CHECK_INTERVAL_FACTOR};
 use troupe_base::{blocking, job};
 use troupe_store::journalled::NodeStore;
 
@@ -25,8 +25,9 @@ pub(crate) async fn run(store: Arc<NodeStore>, stop: Stop) {
             Err(error) => return log::warn!("the check of the store's pages has ended: {error}"),
         };
 
-        let at_rate = job::pause_for_rate(step.next_offset - offset, PAGE_CHECK_BYTES_PER_S);
+        let at_rate = job::delay_for_rate(step.next_offset - offset, PAGE_CHECK_BYTES_PER_S);
         offset = step.next_offset;
-        tokio::time::sleep(at_rate.max(job::pause_for_share(began, PAGE_CHECK_PAUSE_FACTOR))).await;
+        tokio::time::sleep(at_rate.max(job::delay_for_share(began, PAGE_CHECK_INTERVAL_FACTOR)))
+            .await;
     }
 }

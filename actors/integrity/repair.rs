@@ -8,8 +8,8 @@
 //! verifies every page of the store. Damage ends the repair with an error, and makes the node
 //! salvage its store.
 
-use crate::audit::{AuditReport, AuditStep, PartitionAudit};
 use crate::page_check;
+use crate::recount::{PartitionRecount, RecountReport, RecountStep};
 use std::fmt;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -21,7 +21,7 @@ use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{PartitionHash, ShardIndex};
 use troupe_base::job::{Pace, Progress, Stop};
 use troupe_base::limits::{
-    AUDIT_STEP_BYTES, CHECKPOINT_STEP_ROWS, REPAIR_BYTES_PER_S, SHARD_COUNT,
+    CHECKPOINT_STEP_ROWS, RECOUNT_STEP_BYTES, REPAIR_BYTES_PER_S, SHARD_COUNT,
 };
 use troupe_base::lock;
 use troupe_base::{blocking, job, whole_file};
@@ -207,7 +207,7 @@ impl RepairsInner {
 
 /// The result of a step: the number of finished shards, `Break` if the repair was stopped, or an
 /// error message.
-type Outcome = Result<ControlFlow<(), usize>, String>;
+type StepResult = Result<ControlFlow<(), usize>, String>;
 
 /// One thread's work on a repair.
 struct RepairRun<'p> {
@@ -218,7 +218,7 @@ struct RepairRun<'p> {
     pace: Pace,
     /// The last shard that was marked as incomplete. This is needed only once for all of its
     /// partitions.
-    marked_incomplete: Option<ShardIndex>,
+    marked_out_of_sync: Option<ShardIndex>,
 }
 
 impl RepairRun<'_> {
@@ -228,7 +228,7 @@ impl RepairRun<'_> {
             run,
             copied: 0,
             pace: Pace::default(),
-            marked_incomplete: None,
+            marked_out_of_sync: None,
         }
     }
 
@@ -241,7 +241,7 @@ impl RepairRun<'_> {
                 let progress = self.shared.progress.lock();
                 (progress.shards, progress.kind)
             };
-            let outcome = match kind {
+            let result = match kind {
                 RepairKind::Compact => self.compact(),
                 RepairKind::Scrub => ShardIndex::new(done).map(|shard| self.scrub(shard)),
                 RepairKind::Recount => ShardIndex::new(done).map(|shard| self.shard(shard)),
@@ -252,7 +252,7 @@ impl RepairRun<'_> {
             if progress.run != self.run || progress.state != RepairState::Running {
                 return None;
             }
-            match outcome {
+            match result {
                 Some(Ok(ControlFlow::Continue(done))) => progress.shards = done,
                 // The node is stopping. The next start resumes the repair.
                 Some(Ok(ControlFlow::Break(()))) => return None,
@@ -292,7 +292,7 @@ impl RepairRun<'_> {
     }
 
     /// Runs one step of the compaction; `None` if it is finished.
-    fn compact(&mut self) -> Option<Outcome> {
+    fn compact(&mut self) -> Option<StepResult> {
         if self.copied == 0 {
             self.checkpoint();
         }
@@ -337,7 +337,7 @@ impl RepairRun<'_> {
 
     /// Recounts a shard, and verifies as large a share of the store's file. The pages are read in
     /// the order of the file, so they do not belong to that shard.
-    fn scrub(&mut self, shard: ShardIndex) -> Outcome {
+    fn scrub(&mut self, shard: ShardIndex) -> StepResult {
         let tree = self.shared.parts.store.tree();
         let share = |bytes: u64| bytes.div_ceil(SHARD_COUNT as u64) * (shard.index() as u64 + 1);
         loop {
@@ -361,7 +361,7 @@ impl RepairRun<'_> {
         }
     }
 
-    fn shard(&mut self, shard: ShardIndex) -> Outcome {
+    fn shard(&mut self, shard: ShardIndex) -> StepResult {
         let store = Arc::clone(&self.shared.parts.store);
         for partition in partitions(&store, shard).map_err(|error| error.to_string())? {
             if self.partition(&store, partition)?.is_break() {
@@ -387,15 +387,15 @@ impl RepairRun<'_> {
         partition: PartitionHash,
     ) -> Result<ControlFlow<()>, String> {
         let _guard = lock(&self.shared.partition_lock);
-        let audit = match self.audit(store, partition)? {
-            ControlFlow::Continue(Some(audit)) => audit,
+        let recount = match self.recount(store, partition)? {
+            ControlFlow::Continue(Some(recount)) => recount,
             ControlFlow::Continue(None) => return Ok(ControlFlow::Continue(())),
             ControlFlow::Break(()) => return Ok(ControlFlow::Break(())),
         };
 
-        if let Some(write) = audit.correction() {
-            if audit.lacks_rows() {
-                self.mark_incomplete(partition.shard())?;
+        if let Some(write) = recount.correction() {
+            if recount.lacks_rows() {
+                self.mark_out_of_sync(partition.shard())?;
             }
             self.correct(write).map_err(|error| error.to_string())?;
             self.shared.progress.lock().corrected += 1;
@@ -404,20 +404,20 @@ impl RepairRun<'_> {
     }
 
     /// Computes a partition's totals from its rows; `None` if it has no rows.
-    fn audit(
+    fn recount(
         &mut self,
         store: &NodeStore,
         partition: PartitionHash,
-    ) -> Result<ControlFlow<(), Option<AuditReport>>, String> {
+    ) -> Result<ControlFlow<(), Option<RecountReport>>, String> {
         // If writes keep interfering, the last attempt reads the partition at once and sleeps
         // afterwards.
-        for step_bytes in [AUDIT_STEP_BYTES, AUDIT_STEP_BYTES, usize::MAX] {
-            let mut audit = PartitionAudit::new(partition);
+        for step_bytes in [RECOUNT_STEP_BYTES, RECOUNT_STEP_BYTES, usize::MAX] {
+            let mut recount = PartitionRecount::new(partition);
             loop {
                 let step = store
                     .snapshot()
-                    .and_then(|snapshot| audit.step(&snapshot, step_bytes));
-                let AuditStep { bytes, is_done } = step.map_err(|error| error.to_string())?;
+                    .and_then(|snapshot| recount.step(&snapshot, step_bytes));
+                let RecountStep { bytes, is_done } = step.map_err(|error| error.to_string())?;
                 if self.spend(bytes).is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
@@ -426,8 +426,8 @@ impl RepairRun<'_> {
                 }
             }
 
-            if audit.is_consistent() {
-                return Ok(ControlFlow::Continue(audit.finish()));
+            if recount.is_consistent() {
+                return Ok(ControlFlow::Continue(recount.finish()));
             }
         }
         Ok(ControlFlow::Continue(None))
@@ -435,19 +435,19 @@ impl RepairRun<'_> {
 
     /// Marks a shard as incomplete. Rows that its clock covers may be missing, and other replicas
     /// would treat them as deleted.
-    fn mark_incomplete(&mut self, shard: ShardIndex) -> Result<(), String> {
+    fn mark_out_of_sync(&mut self, shard: ShardIndex) -> Result<(), String> {
         let RepairParts {
             control,
             shards,
             runtime,
             ..
         } = &self.shared.parts;
-        if self.marked_incomplete == Some(shard)
-            || control.snapshot().layout.holders(shard).len() <= 1
+        if self.marked_out_of_sync == Some(shard)
+            || control.snapshot().layout.replica_nodes(shard).len() <= 1
         {
             return Ok(());
         }
-        self.marked_incomplete = Some(shard);
+        self.marked_out_of_sync = Some(shard);
         log::warn!(
             "shard {} lacks rows: it is compared with its other replicas",
             shard.index()

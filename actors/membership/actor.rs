@@ -103,7 +103,7 @@ pub struct MembershipService {
 }
 
 impl MembershipService {
-    fn note_clock(&self, peer: NodeId, report: ClockReport) {
+    fn record_clock(&self, peer: NodeId, report: ClockReport) {
         let links = self.peers.links();
         let link = links.get(&peer);
         let source = ReportSource {
@@ -144,7 +144,7 @@ impl PeerService for MembershipService {
                     untrusted_ms,
                     monotonic_ms,
                 };
-                self.note_clock(from, report);
+                self.record_clock(from, report);
                 if packet.is_empty() {
                     return;
                 }

@@ -130,7 +130,7 @@ pub struct MembershipCore {
     /// [`PROBE_PERIOD`].
     stretch: f64,
     /// Until then every linked peer is known to run.
-    vouched_until: Duration,
+    confirmed_until: Duration,
     /// Until then no probe is put off, because a link or this node's clock has changed.
     probes_until: Duration,
     probed_at: Duration,
@@ -157,7 +157,7 @@ impl MembershipCore {
             announce_at: ANNOUNCE_INTERVAL,
             resumed_at: Duration::ZERO,
             stretch: 1.0,
-            vouched_until: Duration::ZERO,
+            confirmed_until: Duration::ZERO,
             probes_until: Duration::ZERO,
             probed_at: Duration::ZERO,
             own_clock_ms: None,
@@ -199,9 +199,9 @@ impl MembershipCore {
             has_rejoined: false,
         };
 
-        let outcome = match event {
+        let result = match event {
             Event::Links { silence, transit } => {
-                self.vouched_until = now.monotone + PONG_OVERDUE.saturating_sub(silence);
+                self.confirmed_until = now.monotone + PONG_OVERDUE.saturating_sub(silence);
                 self.stretch = transit.div_duration_f64(PROBE_PERIOD).max(1.0);
                 return Vec::new();
             }
@@ -233,14 +233,14 @@ impl MembershipCore {
                     let before = self.clocks_ahead_ms.insert(from, ahead_ms);
                     self.is_stale |= before.map(clock_steps) != Some(clock_steps(ahead_ms));
 
-                    let outcome = self.foca.handle_data(&packet, &mut runtime);
-                    if outcome.is_err() {
+                    let result = self.foca.handle_data(&packet, &mut runtime);
+                    if result.is_err() {
                         runtime.effects.push(Effect::Dropped {
                             from,
                             why: Dropped::Malformed,
                         });
                     }
-                    outcome
+                    result
                 }
             },
             Event::About { from, about } => {
@@ -263,7 +263,7 @@ impl MembershipCore {
         };
         // Except for unreadable packets, foca recovers from its errors by itself: a late probe
         // starts again.
-        drop(outcome);
+        drop(result);
 
         let is_announcement_due = now.monotone >= self.announce_at;
         if is_announcement_due {
@@ -319,7 +319,9 @@ impl MembershipCore {
                     MemberState::Down
                 }
         };
-        let until = self.vouched_until.min(self.probed_at + QUIET_PROBE_PERIOD);
+        let until = self
+            .confirmed_until
+            .min(self.probed_at + QUIET_PROBE_PERIOD);
         (self.probes_until..until).contains(&now) && self.members.iter().all(is_confirmed)
     }
 

@@ -43,7 +43,7 @@ pub fn read_repair<'a>(
         let shards = router.shards().clone();
         return Box::pin(async move {
             let merged = tokio::time::timeout(deadline, shards.merge(shard, states)).await;
-            merged.is_ok_and(|outcome| outcome.is_ok())
+            merged.is_ok_and(|result| result.is_ok())
         });
     }
 

@@ -11,7 +11,7 @@ use troupe_base::ids::{ItemKey, ShardIndex};
 use troupe_base::limits::CONDITIONAL_ITEMS_MAX;
 use troupe_causality::{Context, Item};
 use troupe_store::StoreError;
-use troupe_store::outcomes::{KnownOutcome, TransactionId};
+use troupe_store::idempotency::{IdempotencyState, TransactionId};
 
 /// A request of a leader. The order of the variants is the wire format.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -108,7 +108,7 @@ pub enum RegisterReply {
     /// The replica has promised the ballot.
     Promised(Box<RegisterPromise>),
     /// The replica has accepted the proposal, or the offer.
-    Accepted { is_complete: bool },
+    Accepted { is_in_sync: bool },
     /// A sole replica is a majority, so it has accepted and stored the proposal in one commit.
     Finished,
 }
@@ -116,7 +116,7 @@ pub enum RegisterReply {
 /// What a replica reports with its promise.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RegisterPromise {
-    pub is_complete: bool,
+    pub is_in_sync: bool,
     /// Its register, if that has a newer proposal than the finished one that the leader named.
     pub newer: Option<Register>,
     /// The newest time that the replica knows to be used. The leader mints above it.
@@ -128,7 +128,7 @@ pub struct RegisterPromise {
     /// The replica's shard clock; empty if no item needs it.
     pub clock: Context,
     /// What it knows about the first ids of the request, again as many as fit and at least one.
-    pub outcomes: Vec<KnownOutcome>,
+    pub idempotency_records: Vec<IdempotencyState>,
     /// Whether a range of the request may have a value, here or at a third replica, that the leader
     /// has not listed.
     pub has_unlisted_keys: bool,
@@ -141,11 +141,11 @@ impl RegisterPromise {
         register: Register,
         finished: ProposalId,
         finished_time: u64,
-        (items, outcomes): PromisedRows,
+        (items, idempotency_records): PromisedRows,
         clock: Context,
     ) -> RegisterPromise {
         RegisterPromise {
-            is_complete: true,
+            is_in_sync: true,
             newest_time: register.accepted.time.max(finished_time),
             newer: (register.accepted > finished).then_some(register),
             clock: if items.iter().any(Option::is_some) {
@@ -154,7 +154,7 @@ impl RegisterPromise {
                 Context::empty()
             },
             items,
-            outcomes,
+            idempotency_records,
             has_unlisted_keys: false,
         }
     }
@@ -162,31 +162,32 @@ impl RegisterPromise {
     /// Whether a leader that knows `finished` evaluates its group in the same way with this promise
     /// and without it.
     pub(super) fn tells_nothing_new(&self, finished: ProposalId) -> bool {
-        let is_new = |known: &KnownOutcome| *known != KnownOutcome::Unseen;
+        let is_new = |known: &IdempotencyState| *known != IdempotencyState::Unseen;
         let has_same_rows = self.items.iter().all(Option::is_none);
 
-        self.is_complete
+        self.is_in_sync
             && self.newer.is_none()
             && self.newest_time <= finished.time
             && has_same_rows
-            && !self.outcomes.iter().any(is_new)
+            && !self.idempotency_records.iter().any(is_new)
             && !self.has_unlisted_keys
     }
 }
 
 /// Looks up a request id in a snapshot. Uncommitted outcomes may be missing, because their proposal
 /// is not finished here.
-pub type ReadOutcome<'r> = &'r dyn Fn(TransactionId) -> Result<KnownOutcome, StoreError>;
+pub type ReadIdempotencyState<'r> =
+    &'r dyn Fn(TransactionId) -> Result<IdempotencyState, StoreError>;
 
-/// [`RegisterPromise::items`] and [`RegisterPromise::outcomes`].
-type PromisedRows = (Vec<Option<ByteBuf>>, Vec<KnownOutcome>);
+/// [`RegisterPromise::items`] and [`RegisterPromise::idempotency_records`].
+type PromisedRows = (Vec<Option<ByteBuf>>, Vec<IdempotencyState>);
 
 /// Reads what a leader has asked for. `read` applies [`ItemQuery::answer`] to an item.
 pub(super) fn read_for_leader(
     queries: &[ItemQuery],
     ids: &[TransactionId],
     bytes_max: usize,
-    read_outcome: ReadOutcome<'_>,
+    read_idempotency_state: ReadIdempotencyState<'_>,
     read: impl FnMut(&ItemQuery) -> Result<Option<ByteBuf>, StoreError>,
 ) -> Result<PromisedRows, StoreError> {
     let items = queries.iter().map(read);
@@ -194,9 +195,10 @@ pub(super) fn read_for_leader(
         item.as_ref().map_or(0, |encoded| encoded.len())
     })?;
 
-    let outcomes = ids.iter().copied().map(read_outcome);
-    let outcomes = first_within(outcomes, bytes_max, KnownOutcome::bytes)?;
-    Ok((items, outcomes))
+    let idempotency_records = ids.iter().copied().map(read_idempotency_state);
+    let idempotency_records =
+        first_within(idempotency_records, bytes_max, IdempotencyState::bytes)?;
+    Ok((items, idempotency_records))
 }
 
 /// As many rows as fit into `bytes_max`, and at least one.

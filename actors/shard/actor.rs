@@ -28,7 +28,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Poll, ready};
 use std::{fmt, task};
 use tokio::sync::{Notify, mpsc, oneshot};
-use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{ItemKey, NodeId, ShardIndex};
@@ -38,13 +37,14 @@ use troupe_base::limits::{
     SHARD_YIELD_MESSAGES, SMALL_WRITE_COST_MAX,
 };
 use troupe_base::request_context::TimedWrite;
+use troupe_base::tenant::Tenant;
 use troupe_store::committer::{
     Batch, CommitterHandle, CommitterPermit, Completion, OnPersisted, Owner, PersistError,
     Persisted,
 };
 use troupe_store::schedule::{ScheduleKey, still_scheduled};
 use troupe_store::totals::Growth;
-use troupe_store::{Snapshot, Store, Write, outcomes};
+use troupe_store::{Snapshot, Store, Write, idempotency};
 
 pub(super) struct ShardActor {
     shard: ShardIndex,
@@ -109,11 +109,11 @@ pub(super) struct ShardServices {
 
 impl ShardAddress {
     /// Never finds the mailbox full. A shard that has stopped needs no outcome.
-    fn send<M: Message<Result = ()> + Send + 'static>(&self, outcome: M)
+    fn send<M: Message<Result = ()> + Send + 'static>(&self, result: M)
     where
         ShardActor: Handler<M>,
     {
-        let _ = self.actor.try_send(outcome);
+        let _ = self.actor.try_send(result);
     }
 }
 
@@ -153,10 +153,10 @@ impl ActorFuture<ShardActor> for InboxTask {
                 return Poll::Ready(());
             };
 
-            let account = request.account();
+            let tenant = request.tenant();
             let before = shard.time_slice_bytes;
             shard.handle_request(*request);
-            self.0.charge(account, shard.time_slice_bytes - before);
+            self.0.charge(tenant, shard.time_slice_bytes - before);
             if shard.time_slice_bytes >= SHARD_YIELD_BYTES {
                 break;
             }
@@ -173,7 +173,7 @@ impl Handler<Persisted> for ShardActor {
     type Result = ();
 
     fn handle(&mut self, persisted: Persisted, _: &mut Context<Self>) {
-        self.persisted(persisted.batch, persisted.outcome);
+        self.persisted(persisted.batch, persisted.result);
         // The batch's committer capacity is released only now that the core has let go of its
         // states.
         drop(persisted.permit);
@@ -332,10 +332,10 @@ impl ShardActor {
             })
         });
 
-        let account = timing.as_ref().and_then(TimedWrite::account);
+        let tenant = timing.as_ref().and_then(TimedWrite::tenant);
         let bytes = staged.as_ref().map_or(0, Staged::bytes);
         let is_large_user_write =
-            bytes > SMALL_WRITE_COST_MAX && account.is_some_and(Account::is_user);
+            bytes > SMALL_WRITE_COST_MAX && tenant.is_some_and(Tenant::is_user);
         if is_large_user_write && self.is_half_full() {
             // Staging has done the work, so the user is charged for it.
             self.time_slice_bytes += bytes;
@@ -379,11 +379,11 @@ impl ShardActor {
     ) -> Result<(Staged, RegisterReply), WriteError> {
         let snapshot = self.services.store.snapshot()?;
         let shard = self.shard;
-        let outcome = &|id| outcomes::lookup(&snapshot, shard, id);
+        let result = &|id| idempotency::lookup(&snapshot, shard, id);
         let read = &mut |key: &ItemKey| snapshot.stored_item(key);
         let unlisted = HeadScan::new(&snapshot).unlisted(request.heads());
         self.core
-            .stage_register(now, request, is_sole, read, outcome, unlisted.as_deref())
+            .stage_register(now, request, is_sole, read, result, unlisted.as_deref())
     }
 
     fn stage_expiry(
@@ -486,7 +486,7 @@ impl ShardActor {
                 };
                 self.sender.send(merge, peers, &ids, &self.peer_answers);
             }
-            Effect::Answer { request, outcome } => self.answer(request, outcome, answered_by),
+            Effect::Answer { request, result } => self.answer(request, result, answered_by),
             Effect::ScheduleTick => {
                 let tick = self.sender.peer_tick();
                 self.send_to_self(async {
@@ -505,7 +505,7 @@ impl ShardActor {
     fn answer(
         &mut self,
         request: RequestId,
-        outcome: Result<(), WriteError>,
+        result: Result<(), WriteError>,
         answered_by: Option<NodeId>,
     ) {
         let Some(pending) = self.requests.remove(&request) else {
@@ -516,8 +516,8 @@ impl ShardActor {
         if let Some((timing, peer)) = pending.timing.zip(answered_by) {
             timing.decided_by(peer);
         }
-        let outcome = outcome.map(|()| pending.item_versions);
-        self.sender.answer(pending.answer, outcome);
+        let result = result.map(|()| pending.item_versions);
+        self.sender.answer(pending.answer, result);
     }
 
     fn persist(&mut self, batch: BatchId, fence: Fence, writes: Vec<Write>) {
@@ -538,14 +538,14 @@ impl ShardActor {
         self.sender.persist(batch);
     }
 
-    fn persisted(&mut self, batch: BatchId, outcome: Result<(), PersistError>) {
-        if outcome == Err(PersistError::Stopping) {
+    fn persisted(&mut self, batch: BatchId, result: Result<(), PersistError>) {
+        if result == Err(PersistError::Stopping) {
             // The disk will not remember the dots of this batch, so the writer ids of this epoch
             // must not be resumed.
             self.services.store.end_epoch();
         }
-        let is_durable = outcome.is_ok();
-        self.step(Event::Persisted { batch, outcome });
+        let is_durable = result.is_ok();
+        self.step(Event::Persisted { batch, result });
 
         let ended = self.storing.take_if(|(storing, _)| *storing == batch);
         if is_durable && let Some((_, proposal)) = ended {
@@ -597,6 +597,6 @@ impl ShardActor {
 }
 
 /// The caller may have hung up, which changes nothing for the shard.
-fn send<T>(answer: oneshot::Sender<T>, outcome: T) {
-    let _ = answer.send(outcome);
+fn send<T>(answer: oneshot::Sender<T>, result: T) {
+    let _ = answer.send(result);
 }

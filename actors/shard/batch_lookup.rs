@@ -100,8 +100,8 @@ mod tests {
     use std::collections::BTreeSet;
     use troupe_base::ids::{BucketId, Partition, PartitionKey, WriterId};
     use troupe_causality::{Context, Dot, Item, Value};
-    use troupe_store::{Epoch, SerialNumber, Store, Write};
-    use troupe_test_kit::store::memory_store;
+    use troupe_store::{Epoch, SequenceNumber, Store, Write};
+    use troupe_test_fakes::store::memory_store;
 
     fn partition(name: u8) -> Partition {
         Partition::new(
@@ -121,7 +121,7 @@ mod tests {
         Write::put_item(
             partition(of),
             sort_key,
-            SerialNumber(dot.time),
+            SequenceNumber(dot.time),
             &Item::empty(),
             &item,
         )

@@ -6,7 +6,7 @@
 //! answer. That spreads the cost of a message over all of them, at both ends.
 
 use super::message::{MergeAnswer, MergeRequest, MergedProposal};
-use super::request::{ReplyTo, WriteOutcome};
+use super::request::{ReplyTo, WriteResult};
 use super::short_clock::{self, Omitted};
 use super::{Acceptors, BatchId, States};
 use actix::{Message, Recipient};
@@ -28,7 +28,7 @@ use troupe_base::request_context::CorrelationIds;
 use troupe_base::request_context::RequestContext;
 use troupe_causality::Context;
 use troupe_store::committer::{Batch, CommitterHandle};
-use troupe_transport::{Link, OnOutcome, Peers, Subsystem, wait_for_peers};
+use troupe_transport::{Link, OnResult, Peers, Subsystem, wait_for_peers};
 
 /// Another replica has stored a batch, or has failed to.
 #[derive(Message)]
@@ -55,7 +55,7 @@ pub(super) struct BatchSender {
     peer_batches: RefCell<BTreeMap<NodeId, PeerBatch>>,
     committer: CommitterHandle,
     batches: RefCell<Vec<Batch>>,
-    replies: RefCell<Vec<(ReplyTo, WriteOutcome)>>,
+    replies: RefCell<Vec<(ReplyTo, WriteResult)>>,
     is_flush_scheduled: Cell<bool>,
 }
 
@@ -133,9 +133,9 @@ impl BatchSender {
 
     /// Queues an answer. Answers leave together, so that the thread which they wake can pass them
     /// on in one message.
-    pub(super) fn answer(self: &Rc<Self>, to: ReplyTo, outcome: WriteOutcome) {
+    pub(super) fn answer(self: &Rc<Self>, to: ReplyTo, result: WriteResult) {
         self.schedule_flush();
-        self.replies.borrow_mut().push((to, outcome));
+        self.replies.borrow_mut().push((to, result));
     }
 
     fn schedule_flush(self: &Rc<Self>) {
@@ -164,7 +164,7 @@ impl BatchSender {
         self.replies
             .take()
             .into_iter()
-            .for_each(|(to, outcome)| to.send(outcome));
+            .for_each(|(to, result)| to.send(result));
     }
 
     fn flush_committer(&self) {
@@ -304,8 +304,8 @@ impl MergeSender {
         let sender = Arc::clone(self);
         let runtime = Handle::current();
         let ids: CorrelationIds = merges.iter().flat_map(|merge| merge.ids.iter()).collect();
-        let on_outcome: OnOutcome = Box::new(move |outcome| {
-            let (_, answers) = outcome
+        let on_result: OnResult = Box::new(move |result| {
+            let (_, answers) = result
                 .ok()
                 .and_then(|body| MergeAnswer::decode_all(&body, merges.len()).ok())
                 .unwrap_or_default();
@@ -327,7 +327,7 @@ impl MergeSender {
         // durable.
         let _ = RequestContext::new(ids).enter(|| {
             self.peers
-                .ask(peer, link, Subsystem::Merge, body, deadline, on_outcome)
+                .ask(peer, link, Subsystem::Merge, body, deadline, on_result)
         });
     }
 

@@ -169,7 +169,7 @@ impl ChangeLogs {
             } => (delta.counters.entries < 0).then_some((partition, sort_key)),
             Write::PutShardMeta { .. }
             | Write::PutRegister { .. }
-            | Write::Outcomes { .. }
+            | Write::IdempotencyRecords { .. }
             | Write::PutControl { .. }
             | Write::EmptyChange
             | Write::PutAdoptedHistory(_)
@@ -303,7 +303,7 @@ mod tests {
     use futures_util::FutureExt;
     use troupe_base::ids::{Partition, WriterId};
     use troupe_causality::{Context, Dot, Item, Value};
-    use troupe_store::SerialNumber;
+    use troupe_store::SequenceNumber;
 
     const WATCHED: BucketId = BucketId([1; 32]);
 
@@ -321,7 +321,7 @@ mod tests {
         Write::put_item(
             partition,
             SortKey::new("s").unwrap(),
-            SerialNumber(1),
+            SequenceNumber(1),
             &Item::empty(),
             &item,
         )
@@ -375,7 +375,7 @@ mod tests {
             Write::put_item(
                 partition,
                 SortKey::new("s").unwrap(),
-                SerialNumber(2),
+                SequenceNumber(2),
                 &old,
                 &Item::empty(),
             )

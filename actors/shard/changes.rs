@@ -4,7 +4,7 @@ use super::dots::Dots;
 use std::collections::{BTreeSet, VecDeque};
 use troupe_base::ids::{ItemKey, PartitionHash, SortKey, WriterId};
 use troupe_causality::{Dot, SeenMarker};
-use troupe_store::SerialNumber;
+use troupe_store::SequenceNumber;
 use troupe_store::range::KeyRange;
 
 /// The answer to "what changed since this marker?".
@@ -35,18 +35,18 @@ pub enum Since {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Unseen {
     /// The reader has seen everything up to this serial number.
-    after: SerialNumber,
+    after: SequenceNumber,
 }
 
 impl Unseen {
     /// For a reader that has seen everything up to `after`.
     #[cfg(test)]
-    pub(super) fn after(after: SerialNumber) -> Unseen {
+    pub(super) fn after(after: SequenceNumber) -> Unseen {
         Unseen { after }
     }
 
     /// Whether the reader has not seen the row of this replica that changed at `changed`.
-    pub fn is_unseen(self, changed: SerialNumber) -> bool {
+    pub fn is_unseen(self, changed: SequenceNumber) -> bool {
         changed > self.after
     }
 }
@@ -114,11 +114,11 @@ impl RecentChanges {
         };
 
         // Only this replica's writer ids count, each as far as its history goes here.
-        let serial_number = |(writer, time): (WriterId, u64)| {
+        let sequence_number = |(writer, time): (WriterId, u64)| {
             let end = dots.end_of(writer)?;
             Some(time.min(end))
         };
-        let Some(after) = marker.serial_numbers().filter_map(serial_number).max() else {
+        let Some(after) = marker.sequence_numbers().filter_map(sequence_number).max() else {
             return Changes {
                 marker: reach,
                 since: Since::Everything,
@@ -135,7 +135,7 @@ impl RecentChanges {
             marker: reach,
             since,
             unseen: Some(Unseen {
-                after: SerialNumber(after),
+                after: SequenceNumber(after),
             }),
         }
     }
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_serial_number_continues_under_the_newest_writer_once_its_own_has_left_the_history() {
+    fn a_sequence_number_continues_under_the_newest_writer_once_its_own_has_left_the_history() {
         let recent = RecentChanges::new(
             Some(Dot {
                 writer: WriterId(1),
@@ -209,7 +209,7 @@ mod tests {
         assert_eq!(
             since(&marker).unseen,
             Some(Unseen {
-                after: SerialNumber(5)
+                after: SequenceNumber(5)
             })
         );
     }

@@ -27,7 +27,7 @@
 //!   crash could roll back the clock and keep the rows, and nothing would record what they had
 //!   overwritten.
 
-use super::RoundEnd;
+use super::RepairEnd;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, WriterId};
@@ -55,7 +55,7 @@ pub struct PeerSide {
     /// Every dot of `writer` up to this time was committed there.
     pub committed: u64,
     /// Whether it had everything that it ever acknowledged.
-    pub is_complete: bool,
+    pub is_in_sync: bool,
     /// It knew that the conditional writes up to this time are finished.
     pub finished: u64,
 }
@@ -241,7 +241,7 @@ impl ShardClock {
     }
 
     /// Records that everything that a round brought is stored here.
-    pub fn round_is_stored(&mut self, end: &RoundEnd) {
+    pub fn repair_is_stored(&mut self, end: &RepairEnd) {
         self.compared(end);
         self.cover_finished(end);
         // The round has brought everything that the other replica's clock covers.
@@ -254,10 +254,10 @@ impl ShardClock {
     }
 
     /// Covers the conditional writes up to the time that every other replica has shown as finished.
-    fn cover_finished(&mut self, end: &RoundEnd) {
-        let RoundEnd { side, others, .. } = end;
+    fn cover_finished(&mut self, end: &RepairEnd) {
+        let RepairEnd { side, others, .. } = end;
         self.finished_up_to(side.finished);
-        if !side.is_complete || side.finished == 0 {
+        if !side.is_in_sync || side.finished == 0 {
             return;
         }
 
@@ -291,12 +291,12 @@ impl ShardClock {
     }
 
     /// Takes in the peer's own dots, and counts the round towards ending and closing writer ids.
-    fn compared(&mut self, end: &RoundEnd) {
-        let &RoundEnd {
+    fn compared(&mut self, end: &RepairEnd) {
+        let &RepairEnd {
             began,
             side,
             ref others,
-            ref under_way,
+            ref in_progress,
             is_answer,
             ..
         } = end;
@@ -314,17 +314,18 @@ impl ShardClock {
         }
 
         let mut closed = Vec::new();
-        let is_at_rest = |writer: &WriterId| *writer != side.writer && !under_way.contains(writer);
+        let is_quiescent =
+            |writer: &WriterId| *writer != side.writer && !in_progress.contains(writer);
         for (&writer, open) in self
             .open
             .iter_mut()
-            .filter(|(writer, _)| is_at_rest(writer))
+            .filter(|(writer, _)| is_quiescent(writer))
         {
             let is_evidence = match open.ended {
                 // The writer id existed before the round, and the peer mints under another one.
                 None => open.first_seen <= began,
                 // The round has brought all values of the writer id that the peer has.
-                Some(ended) => side.is_complete && ended <= began,
+                Some(ended) => side.is_in_sync && ended <= began,
             };
             if is_evidence {
                 open.add(side.peer);

@@ -10,14 +10,14 @@
 //! 3. **Answer** ([`Event::Persisted`], [`Event::PeerAnswered`]). The request is answered once its
 //!    quorum is durable or can no longer be reached.
 
-use super::acceptor::{ReadOutcome, ShardAcceptor, read_for_leader};
+use super::acceptor::{ReadIdempotencyState, ShardAcceptor, read_for_leader};
 use super::changes::{Changes, RecentChanges};
-use super::completeness::{Completeness, ReplicaStatus, Transition};
 use super::dots::Dots;
 use super::in_flight::{InFlightBatch, InFlightBatches, Quorum, QuorumStatus};
 use super::overlay::{Overlay, decode_uncommitted};
 use super::pollers::Pollers;
 use super::staged::row_bytes;
+use super::sync_state::{ReplicaStatus, SyncState, Transition};
 use super::tombstones::{CollectionHorizon, may_collect};
 use super::write::{quota_charge, sorted_by_item};
 use super::{
@@ -40,7 +40,7 @@ use troupe_store::committer::PersistError;
 use troupe_store::range::KeyRange;
 use troupe_store::schedule::ScheduleKey;
 use troupe_store::totals::Growth;
-use troupe_store::{Epoch, SerialNumber, ShardMeta, ShardState, StoredItem, Write};
+use troupe_store::{Epoch, SequenceNumber, ShardMeta, ShardState, StoredItem, Write};
 
 /// The decisions of one shard.
 ///
@@ -53,7 +53,7 @@ pub struct ShardCore {
     limits: ShardLimits,
     dots: Dots,
     clock: ShardClock,
-    completeness: Completeness,
+    sync_state: SyncState,
     horizon: CollectionHorizon,
     acceptor: ShardAcceptor,
     /// The uncommitted batch in which a sole replica accepts and stores a proposal. Only its commit
@@ -88,7 +88,7 @@ impl ShardCore {
         let dots = Dots::open(shard, meta.as_ref(), epoch, limits, seed);
         let (stored, state, collected_upto) = match meta {
             Some(meta) => (meta.clock, meta.state, meta.collected_upto),
-            None => (Context::empty(), ShardState::Live, SerialNumber(0)),
+            None => (Context::empty(), ShardState::Live, SequenceNumber(0)),
         };
         let clock = ShardClock::open(
             stored,
@@ -104,7 +104,7 @@ impl ShardCore {
             limits,
             dots,
             clock,
-            completeness: Completeness::new(state),
+            sync_state: SyncState::new(state),
             horizon: CollectionHorizon::new(collected_upto, limits.tombstone_delay_ms),
             acceptor: ShardAcceptor::default(),
             unchosen: None,
@@ -131,11 +131,11 @@ impl ShardCore {
             Event::Submit { request, staged } => self.submit(request, staged, &mut effects),
             Event::Persisted {
                 batch,
-                outcome: Ok(()),
+                result: Ok(()),
             } => self.persisted(batch, &mut effects),
             Event::Persisted {
                 batch,
-                outcome: Err(error),
+                result: Err(error),
             } => self.refused(batch, &error, &mut effects),
             Event::StoreRow if self.has_row_to_store() => {
                 self.persist(Vec::new(), self.local_batch(), &mut effects);
@@ -157,13 +157,13 @@ impl ShardCore {
             }
 
             // A round with a copy that has since been removed proves nothing about this copy.
-            Event::RoundStored(end) if !self.clock.is_of_this_copy(end.began) => {}
-            Event::RoundStored(end) => {
+            Event::RepairStored(end) if !self.clock.is_of_this_copy(end.began) => {}
+            Event::RepairStored(end) => {
                 self.acceptor.copy(&end.register);
-                self.clock.round_is_stored(&end);
+                self.clock.repair_is_stored(&end);
             }
             Event::Transition(transition) => self.transition(transition),
-            Event::Distrusted => self.reset(Completeness::lose_clock),
+            Event::Distrusted => self.reset(SyncState::lose_clock),
 
             Event::AllowCollection {
                 upto,
@@ -179,7 +179,7 @@ impl ShardCore {
             }
             Event::Removed => {
                 self.acceptor.clear();
-                self.reset(Completeness::removed);
+                self.reset(SyncState::removed);
             }
 
             Event::Tick => self.tick(&mut effects),
@@ -283,7 +283,7 @@ impl ShardCore {
     fn is_row_dirty(&self) -> bool {
         self.dots.is_dirty()
             || self.clock.is_dirty()
-            || self.completeness.is_dirty()
+            || self.sync_state.is_dirty()
             || self.horizon.is_dirty()
     }
 
@@ -293,7 +293,7 @@ impl ShardCore {
 
     /// The writer ids with values in flight, ascending. No comparison sees these values yet, but
     /// some replica will store them.
-    pub fn under_way(&self) -> impl Iterator<Item = WriterId> {
+    pub fn in_progress(&self) -> impl Iterator<Item = WriterId> {
         self.in_flight.writers()
     }
 
@@ -305,7 +305,7 @@ impl ShardCore {
 
     /// Whether this replica is complete, and if not, why.
     pub fn status(&self) -> ReplicaStatus {
-        self.completeness.status()
+        self.sync_state.status()
     }
 
     /// A replica that has finished receiving the shard mints under a new writer id. A node that
@@ -314,7 +314,7 @@ impl ShardCore {
     /// that gave this node the shard. A `Clockless` replica may have been receiving the shard too.
     fn transition(&mut self, transition: Transition) {
         let before = self.status().state;
-        self.completeness.apply(transition);
+        self.sync_state.apply(transition);
         let is_received = matches!(before, ShardState::Receiving | ShardState::Clockless)
             && self.status().state == ShardState::Live;
         if is_received {
@@ -325,14 +325,14 @@ impl ShardCore {
     /// Starts over with an empty clock, as if this node had never held the shard, and keeps the
     /// rows that exist. This follows the removal of the shard, or the loss of an unknown part of
     /// it: what the old clock covered is missing, not dead.
-    fn reset(&mut self, cause: fn(&mut Completeness)) {
+    fn reset(&mut self, cause: fn(&mut SyncState)) {
         self.dots.retire();
         self.clock.reset(self.dots.writer());
         self.clock.mark_dirty();
-        cause(&mut self.completeness);
+        cause(&mut self.sync_state);
         // Range polls will see the rows that anti-entropy brings back, but not the tombstones that
         // were collected by then.
-        self.horizon.raise(SerialNumber(self.dots.newest_time()));
+        self.horizon.raise(SequenceNumber(self.dots.newest_time()));
     }
 
     fn retire_writer(&mut self) {
@@ -484,7 +484,7 @@ impl ShardCore {
         request: &RegisterRequest,
         is_sole: bool,
         read: ReadRow<'_, '_>,
-        read_outcome: ReadOutcome<'_>,
+        read_idempotency_state: ReadIdempotencyState<'_>,
         unlisted: Option<&[ItemKey]>,
     ) -> Result<(Staged, RegisterReply), WriteError> {
         self.admit_batch()?;
@@ -492,7 +492,7 @@ impl ShardCore {
         if is_sole && status.is_clockless() {
             return Err(WriteError::DataLost);
         }
-        if self.completeness.is_dropping() || (status.is_recovering() && !is_sole) {
+        if self.sync_state.is_dropping() || (status.is_recovering() && !is_sole) {
             return Err(WriteError::NoCoordinator);
         }
 
@@ -504,7 +504,7 @@ impl ShardCore {
         // The reply builds on the uncommitted changes of the register, so it waits for them.
         staged.after = self.acceptor.pending_batch();
 
-        let is_complete = status.may_vote() || is_sole;
+        let is_in_sync = status.may_vote() || is_sole;
         let reply = match request {
             // A sole replica is a majority, so whatever it accepts is chosen.
             RegisterRequest::Accept { id, proposal, .. } if is_sole && register.accepted == *id => {
@@ -516,7 +516,7 @@ impl ShardCore {
                 register.open = None;
                 RegisterReply::Finished
             }
-            RegisterRequest::Accept { .. } => RegisterReply::Accepted { is_complete },
+            RegisterRequest::Accept { .. } => RegisterReply::Accepted { is_in_sync },
             RegisterRequest::Prepare {
                 finished,
                 items,
@@ -527,12 +527,13 @@ impl ShardCore {
                 // The overlay is newer than the snapshot. A leader that saw only the snapshot could
                 // find a lock free that its own last proposal has taken.
                 let bytes_max = self.limits.proposal_bytes_max;
-                let rows = read_for_leader(items, ids, bytes_max, read_outcome, |query| {
-                    Ok(match &self.await_uncommitted(&query.key, &mut staged) {
-                        Some(encoded) => query.answer(decode_uncommitted(encoded)),
-                        None => query.answer(read(&query.key)?.unwrap_or_default().item),
-                    })
-                })?;
+                let rows =
+                    read_for_leader(items, ids, bytes_max, read_idempotency_state, |query| {
+                        Ok(match &self.await_uncommitted(&query.key, &mut staged) {
+                            Some(encoded) => query.answer(decode_uncommitted(encoded)),
+                            None => query.answer(read(&query.key)?.unwrap_or_default().item),
+                        })
+                    })?;
                 let has_unlisted_keys =
                     !unlisted.is_some_and(|keys| self.are_being_deleted(keys, &mut staged));
 
@@ -541,7 +542,7 @@ impl ShardCore {
                 let promise =
                     RegisterPromise::new(register.clone(), *finished, finished_time, rows, clock);
                 let promise = RegisterPromise {
-                    is_complete,
+                    is_in_sync,
                     has_unlisted_keys,
                     ..promise
                 };
@@ -549,12 +550,12 @@ impl ShardCore {
                 // The leader has evaluated the offer on its own rows. That result stands if this
                 // replica has nothing newer, which saves the round of Accept. A promise that was cut
                 // to size says nothing of the rows after the cut.
-                let is_whole =
-                    promise.items.len() == items.len() && promise.outcomes.len() == ids.len();
+                let is_whole = promise.items.len() == items.len()
+                    && promise.idempotency_records.len() == ids.len();
                 match offer {
                     Some(offer) if is_whole && promise.tells_nothing_new(*finished) => {
                         register.join(offer);
-                        RegisterReply::Accepted { is_complete }
+                        RegisterReply::Accepted { is_in_sync }
                     }
                     _ => RegisterReply::Promised(Box::new(promise)),
                 }
@@ -631,22 +632,22 @@ impl ShardCore {
             let Some(old) = read(&key)? else { continue };
             let is_removable = match why {
                 Removal::Collected => {
-                    !self.completeness.is_dropping()
+                    !self.sync_state.is_dropping()
                         && may_collect(&old.item, old.changed, self.horizon.upto(), &clock)
                 }
-                Removal::Dropped => self.completeness.is_dropping(),
+                Removal::Dropped => self.sync_state.is_dropping(),
             };
             if !is_removable {
                 continue;
             }
 
-            let changed = self.dots.mint_serial_number(now);
+            let changed = self.dots.mint_sequence_number(now);
             let partition = partition.clone();
             let sort_key = sort_key.clone();
             let put = Write::put_item(
                 partition,
                 sort_key,
-                SerialNumber(changed.time),
+                SequenceNumber(changed.time),
                 &old.item,
                 &Item::empty(),
             );
@@ -678,7 +679,7 @@ impl ShardCore {
     ) -> Result<Staged, WriteError> {
         self.admit_batch()?;
         let mut staged = self.empty_staged(None);
-        if self.completeness.is_dropping() {
+        if self.sync_state.is_dropping() {
             return Ok(staged);
         }
 
@@ -703,11 +704,11 @@ impl ShardCore {
 
             staged.batch.bytes += row_bytes(partition, &key.sort_key, &new);
             self.admit_bytes(staged.batch.bytes)?;
-            let changed = self.dots.mint_serial_number(now);
+            let changed = self.dots.mint_sequence_number(now);
             let mut put = Write::put_item(
                 partition.clone(),
                 key.sort_key.clone(),
-                SerialNumber(changed.time),
+                SequenceNumber(changed.time),
                 &old,
                 &new,
             );
@@ -752,10 +753,10 @@ impl ShardCore {
 
     fn admit_write(&mut self, layout: &Layout) -> Result<(), WriteError> {
         self.admit_batch()?;
-        if !layout.is_holder(self.node, self.shard) || self.completeness.is_dropping() {
+        if !layout.is_replica(self.node, self.shard) || self.sync_state.is_dropping() {
             return Err(WriteError::NotHere);
         }
-        if layout.is_sole_holder(self.node, self.shard) {
+        if layout.is_sole_replica(self.node, self.shard) {
             self.clock.close_ended_writers();
         }
         Ok(())
@@ -798,10 +799,10 @@ impl ShardCore {
             };
 
             let mut new = old.clone();
-            let mut changed = SerialNumber::default();
+            let mut changed = SequenceNumber::default();
             for &(at, write) in item_writes {
                 let dot = self.apply_write(now, expiry_time, &mut new, write)?;
-                changed = SerialNumber(dot.time);
+                changed = SequenceNumber(dot.time);
                 debug_assert!(
                     new.siblings().any(|(sibling, _)| sibling == dot),
                     "nothing has overwritten a new dot"
@@ -885,7 +886,7 @@ impl ShardCore {
         read: ReadRow<'_, '_>,
     ) -> Result<Staged, WriteError> {
         self.admit_batch()?;
-        if self.completeness.is_dropping() {
+        if self.sync_state.is_dropping() {
             return Err(WriteError::NotHere);
         }
         let mut staged = Staged {
@@ -905,7 +906,7 @@ impl ShardCore {
             let old = match &uncommitted {
                 // An uncommitted item counts as changed just now.
                 Some(encoded) => StoredItem {
-                    changed: SerialNumber(self.dots.newest_time()),
+                    changed: SequenceNumber(self.dots.newest_time()),
                     item: decode_uncommitted(encoded),
                 },
                 None => read(&key)?.unwrap_or_default(),
@@ -933,22 +934,26 @@ impl ShardCore {
             }
         }
 
-        self.put_outcomes(states, &mut staged)?;
+        self.put_idempotency_records(states, &mut staged)?;
         Ok(staged)
     }
 
-    fn put_outcomes(&self, states: &States, staged: &mut Staged) -> Result<(), WriteError> {
-        if states.outcomes.is_empty() {
+    fn put_idempotency_records(
+        &self,
+        states: &States,
+        staged: &mut Staged,
+    ) -> Result<(), WriteError> {
+        if states.idempotency_records.is_empty() {
             return Ok(());
         }
-        staged.batch.bytes += states.outcomes.bytes();
+        staged.batch.bytes += states.idempotency_records.bytes();
         self.admit_bytes(staged.batch.bytes)?;
         if staged.batch.quorum.has_peers() {
-            staged.states.outcomes = states.outcomes.clone();
+            staged.states.idempotency_records = states.idempotency_records.clone();
         }
-        let added = states.outcomes.clone();
-        let grows = states.are_only_outcomes();
-        staged.writes.push(Write::Outcomes {
+        let added = states.idempotency_records.clone();
+        let grows = states.are_only_idempotency_records();
+        staged.writes.push(Write::IdempotencyRecords {
             shard: self.shard,
             added,
             purged: Vec::new(),
@@ -978,7 +983,7 @@ impl ShardCore {
     ) -> Result<(), WriteError> {
         staged.batch.bytes += row_bytes(&state.partition, &state.sort_key, new);
         self.admit_bytes(staged.batch.bytes)?;
-        let changed = self.dots.mint_serial_number(now);
+        let changed = self.dots.mint_sequence_number(now);
         staged
             .batch
             .writers
@@ -990,7 +995,7 @@ impl ShardCore {
             let deleted_at = if old.item.is_tombstone() {
                 old.changed
             } else {
-                SerialNumber(changed.time)
+                SequenceNumber(changed.time)
             };
             staged.collected_upto = staged.collected_upto.max(deleted_at);
         }
@@ -1003,7 +1008,7 @@ impl ShardCore {
         let put = Write::put_item(
             partition,
             sort_key,
-            SerialNumber(changed.time),
+            SequenceNumber(changed.time),
             &old.item,
             new,
         );
@@ -1087,7 +1092,7 @@ impl ShardCore {
                 Some(earlier) => earlier.waiting.push(request),
                 None => effects.push(Effect::Answer {
                     request,
-                    outcome: Ok(()),
+                    result: Ok(()),
                 }),
             }
             return;
@@ -1133,7 +1138,7 @@ impl ShardCore {
         }
         if self.is_row_dirty() {
             let clock = self.clock.for_row();
-            let state = self.completeness.for_row();
+            let state = self.sync_state.for_row();
             let meta = self.dots.for_row(clock, state, self.horizon.for_row());
             writes.push(Write::PutShardMeta {
                 shard: self.shard,
@@ -1148,7 +1153,7 @@ impl ShardCore {
             "no batch overtakes the shard's row"
         );
         debug_assert!(
-            !self.completeness.is_dropping()
+            !self.sync_state.is_dropping()
                 || !writes
                     .iter()
                     .any(|write| matches!(write, Write::PutItem { .. })),
@@ -1224,7 +1229,7 @@ impl ShardCore {
             // The refused batches may have carried the shard's row.
             self.dots.mark_dirty();
             self.clock.mark_dirty();
-            self.completeness.mark_dirty();
+            self.sync_state.mark_dirty();
             self.horizon.mark_dirty();
             self.acceptor.refused();
             self.unchosen = None;
@@ -1253,7 +1258,7 @@ impl ShardCore {
         let requests = batch.request.into_iter().chain(batch.waiting);
         effects.extend(requests.map(|request| Effect::Answer {
             request,
-            outcome: Err(error.clone()),
+            result: Err(error.clone()),
         }));
     }
 
@@ -1282,25 +1287,25 @@ impl ShardCore {
             return;
         };
 
-        let outcome = match batch.quorum.status() {
+        let result = match batch.quorum.status() {
             QuorumStatus::Pending => None,
             QuorumStatus::Reached => Some(Ok(())),
             QuorumStatus::Unreachable => Some(Err(WriteError::Unknown(UnknownCause::Replicas))),
         };
-        if let Some(outcome) = outcome
+        if let Some(result) = result
             && let Some(request) = batch.request.take()
         {
             debug_assert!(
-                outcome.is_err() || batch.quorum.is_own_durable(),
+                result.is_err() || batch.quorum.is_own_durable(),
                 "an acknowledged write is durable at its coordinator"
             );
-            effects.push(Effect::Answer { request, outcome });
+            effects.push(Effect::Answer { request, result });
         }
 
         if batch.quorum.is_own_durable() {
             effects.extend(batch.waiting.drain(..).map(|request| Effect::Answer {
                 request,
-                outcome: Ok(()),
+                result: Ok(()),
             }));
             // Once the request is answered, later answers of other replicas no longer matter.
             if batch.request.is_none() {

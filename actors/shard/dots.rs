@@ -6,7 +6,7 @@ use troupe_base::clock::WallMs;
 use troupe_base::ids::{ShardIndex, WriterId};
 use troupe_base::limits::WATERMARK_STEP_MS;
 use troupe_causality::{Context, Dot, Item};
-use troupe_store::{Epoch, SerialNumber, ShardMeta, ShardState};
+use troupe_store::{Epoch, SequenceNumber, ShardMeta, ShardState};
 
 /// A shard's source of times, and the writer ids that it has minted under.
 ///
@@ -129,7 +129,7 @@ impl Dots {
 
     /// The serial number of a change that has no dot of its own, such as a merge. It names the
     /// current writer id, which mints no dot at that time.
-    pub(super) fn mint_serial_number(&mut self, now: WallMs) -> Dot {
+    pub(super) fn mint_sequence_number(&mut self, now: WallMs) -> Dot {
         self.newest = self.newest.saturating_add(1).max(now.0);
         Dot {
             writer: self.writer(),
@@ -161,7 +161,7 @@ impl Dots {
         &mut self,
         clock: Context,
         state: ShardState,
-        collected_upto: SerialNumber,
+        collected_upto: SequenceNumber,
     ) -> ShardMeta {
         if self.newest > self.watermark {
             self.watermark = self.newest.saturating_add(WATERMARK_STEP_MS);

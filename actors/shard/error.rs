@@ -8,7 +8,7 @@ use super::{FailedCondition, QuotaExceeded};
 use serde::{Deserialize, Serialize};
 use std::error::Error;
 use troupe_base::cluster_time::TimeUnknown;
-use troupe_base::limits::{OUTCOME_KEPT_MS, WRITE_TIMEOUT_S};
+use troupe_base::limits::{IDEMPOTENCY_KEPT_MS, WRITE_TIMEOUT_S};
 use troupe_store::StoreError;
 use troupe_store::committer::PersistError;
 
@@ -88,7 +88,7 @@ pub enum WriteError {
     ConditionFailed(Vec<FailedCondition>),
     /// Other nodes keep taking over as the shard's leader.
     #[error("several nodes compete to lead the item's shard, nothing was stored: try again")]
-    Outbid,
+    Preempted,
     /// The answer needs more memory than the caller has reserved. It may reserve this much, and ask
     /// again.
     #[error(
@@ -111,9 +111,9 @@ pub enum WriteError {
     /// The outcomes of the caller's recent requests have filled their budget.
     #[error(
         "the requests with an id that these credentials sent in the last {} minutes fill their space for answers, nothing \
-         was stored: send fewer or smaller ones", OUTCOME_KEPT_MS / 60_000
+         was stored: send fewer or smaller ones", IDEMPOTENCY_KEPT_MS / 60_000
     )]
-    TooManyOutcomes,
+    TooManyIdempotencyRecords,
     /// An item of the transaction has a value that may have expired.
     #[error("{TimeUnknown}")]
     TimeUnknown,
@@ -162,7 +162,7 @@ impl WriteError {
             | WriteError::AnswerTooLarge { .. }
             | WriteError::IdReused
             | WriteError::IdExpired
-            | WriteError::TooManyOutcomes
+            | WriteError::TooManyIdempotencyRecords
             | WriteError::QuotaExceeded(_) => WriteErrorClass::CallerFault,
             WriteError::InsufficientStorage(_)
             | WriteError::Overloaded
@@ -170,7 +170,7 @@ impl WriteError {
             | WriteError::NotHere
             | WriteError::Stopping
             | WriteError::NoLayout
-            | WriteError::Outbid
+            | WriteError::Preempted
             | WriteError::NotAdmitted
             | WriteError::QueueFull
             | WriteError::OutOfCandidates
@@ -192,7 +192,7 @@ impl WriteError {
     pub fn is_contention(&self) -> bool {
         matches!(
             self,
-            WriteError::Outbid
+            WriteError::Preempted
                 | WriteError::NotAdmitted
                 | WriteError::QueueFull
                 | WriteError::OutOfCandidates
@@ -314,11 +314,11 @@ mod tests {
                 WriteError::ConditionFailed(vec![failed]),
                 "0c01016b0500000000000000000500",
             ),
-            (WriteError::Outbid, "0d"),
+            (WriteError::Preempted, "0d"),
             (WriteError::AnswerTooLarge { bytes: 7 }, "0e07"),
             (WriteError::IdReused, "0f"),
             (WriteError::IdExpired, "10"),
-            (WriteError::TooManyOutcomes, "11"),
+            (WriteError::TooManyIdempotencyRecords, "11"),
             (WriteError::TimeUnknown, "12"),
             (WriteError::NotAdmitted, "13"),
             (WriteError::QueueFull, "14"),

@@ -7,7 +7,7 @@ use troupe_base::ids::{NodeId, WriterId};
 use troupe_causality::Context;
 use troupe_control::layout::ReplicaSet;
 use troupe_store::committer::PersistError;
-use troupe_store::{SerialNumber, Write};
+use troupe_store::{SequenceNumber, Write};
 
 /// An input of [`super::ShardCore::step`].
 #[derive(Clone, Debug)]
@@ -27,7 +27,7 @@ pub enum Event {
     Persisted {
         batch: BatchId,
         /// Whether it is durable here.
-        outcome: Result<(), PersistError>,
+        result: Result<(), PersistError>,
     },
     /// Another replica has finished a batch.
     PeerAnswered {
@@ -40,7 +40,7 @@ pub enum Event {
     /// longer count.
     PeerLostData { peer: NodeId },
     /// Everything that a round of anti-entropy brought is stored here.
-    RoundStored(RoundEnd),
+    RepairStored(RepairEnd),
     /// A report that may change whether this replica is complete.
     Transition(Transition),
     /// A salvage or a recount found that rows of the shard are missing. The replica drops its
@@ -51,7 +51,7 @@ pub enum Event {
     /// ([`super::Removal::Collected`]).
     AllowCollection {
         /// Tombstones that this replica stored up to this serial number may be collected.
-        upto: SerialNumber,
+        upto: SequenceNumber,
         /// Whether no other node holds the shard in any live layout version.
         is_sole_replica: bool,
     },
@@ -75,7 +75,7 @@ pub enum Event {
 /// The result of a round of anti-entropy: both replicas hold the values that either held when the
 /// round began, or newer ones.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct RoundEnd {
+pub struct RepairEnd {
     /// This replica's [`Moment`] when the round began.
     pub began: Moment,
     /// The other replica when the round began.
@@ -84,7 +84,7 @@ pub struct RoundEnd {
     pub others: BTreeSet<NodeId>,
     /// The writer ids of which the comparison missed values, because those were on their way to or
     /// from either replica.
-    pub under_way: BTreeSet<WriterId>,
+    pub in_progress: BTreeSet<WriterId>,
     /// Whether `side` comes from an answer to this replica's request. A request of the other
     /// replica may predate the end of a writer id that this replica knows of by now.
     pub is_answer: bool,
@@ -120,7 +120,7 @@ pub enum Effect {
     /// Answer a request. Success is reported only once the quorum, this node included, is durable.
     Answer {
         request: RequestId,
-        outcome: Result<(), WriteError>,
+        result: Result<(), WriteError>,
     },
     /// Send [`super::Event::Tick`] in [`troupe_base::limits::PEER_TICK_MS`]. At most one tick is
     /// pending, and it is scheduled only while the shard waits for another replica.

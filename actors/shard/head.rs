@@ -115,9 +115,9 @@ impl<'s, S: Snapshot> HeadScan<'s, S> {
 mod tests {
     use super::*;
     use troupe_causality::{Context, Dot, Value};
-    use troupe_store::{Epoch, SerialNumber, Write};
-    use troupe_test_kit::model::{Model, commit, key, partition};
-    use troupe_test_kit::store::memory_store;
+    use troupe_store::{Epoch, SequenceNumber, Write};
+    use troupe_test_fakes::model::{Model, commit, key, partition};
+    use troupe_test_fakes::store::memory_store;
 
     fn head(keys: &[&str], omitted: u64) -> RangeHead {
         RangeHead {
@@ -148,7 +148,7 @@ mod tests {
                 Write::put_item(
                     partition("p"),
                     taken,
-                    SerialNumber(9),
+                    SequenceNumber(9),
                     &Item::empty(),
                     &decided,
                 ),

@@ -76,7 +76,7 @@ pub(super) struct InFlightBatches {
     /// store them.
     orphans: BTreeMap<BatchId, (BTreeSet<WriterId>, BTreeSet<NodeId>)>,
     /// The writer ids of `batches` and `orphans`.
-    under_way: WriterCounts,
+    in_progress: WriterCounts,
 }
 
 impl InFlightBatches {
@@ -91,7 +91,7 @@ impl InFlightBatches {
 
     /// The writer ids with values under way, ascending.
     pub(super) fn writers(&self) -> impl Iterator<Item = WriterId> {
-        self.under_way.0.keys().copied()
+        self.in_progress.0.keys().copied()
     }
 
     /// The batches that are not committed locally yet.
@@ -135,7 +135,7 @@ impl InFlightBatches {
 
     pub(super) fn begin(&mut self, id: BatchId, batch: InFlightBatch) {
         self.bytes += batch.bytes;
-        self.under_way.add(&batch.writers);
+        self.in_progress.add(&batch.writers);
         assert!(
             self.batches.back().is_none_or(|(last, _)| *last < id),
             "batches ascend"
@@ -157,7 +157,7 @@ impl InFlightBatches {
         batch.quorum.set_own_durable();
         self.stored += 1;
         self.bytes -= std::mem::take(&mut batch.bytes);
-        self.under_way.remove(&std::mem::take(&mut batch.writers));
+        self.in_progress.remove(&std::mem::take(&mut batch.writers));
         Some(batch)
     }
 
@@ -175,14 +175,14 @@ impl InFlightBatches {
         for (_, later) in self.batches.range_mut(first..) {
             let builds_on_it = later.fence == batch.fence;
             if builds_on_it && later.quorum.has_peers() {
-                self.under_way.remove(&later.writers);
+                self.in_progress.remove(&later.writers);
                 later.writers.extend(&batch.writers);
-                self.under_way.add(&later.writers);
+                self.in_progress.add(&later.writers);
             }
         }
 
         if batch.quorum.awaits_peers() {
-            self.under_way.add(&batch.writers);
+            self.in_progress.add(&batch.writers);
             self.orphans.insert(
                 id,
                 (batch.writers.clone(), batch.quorum.awaited().collect()),
@@ -197,7 +197,7 @@ impl InFlightBatches {
         } else if let Some((writers, peers)) = self.orphans.get_mut(&id) {
             peers.remove(&peer);
             if peers.is_empty() {
-                self.under_way.remove(writers);
+                self.in_progress.remove(writers);
                 self.orphans.remove(&id);
             }
         }
@@ -237,7 +237,7 @@ impl InFlightBatches {
 
         self.stored -= usize::from(batch.quorum.is_own_durable());
         self.bytes -= batch.bytes;
-        self.under_way.remove(&batch.writers);
+        self.in_progress.remove(&batch.writers);
         debug_assert!(
             self.len() > 0 || (self.bytes == 0 && self.stored == 0),
             "the sums cover the batches"
@@ -260,7 +260,7 @@ impl InFlightBatches {
         );
         // A writer id that stayed under way could never be closed.
         debug_assert!(
-            self.len() > 0 || !self.orphans.is_empty() || self.under_way.0.is_empty(),
+            self.len() > 0 || !self.orphans.is_empty() || self.in_progress.0.is_empty(),
             "values are under way only in a batch"
         );
     }

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{self, Poll, ready};
 use tokio::sync::mpsc;
-use troupe_base::account::{Account, FairQueue};
 use troupe_base::limits::{ITEM_COST, SHARD_REQUESTS_MAX};
+use troupe_base::tenant::{FairQueue, Tenant};
 
 /// The receiving end of a shard's queue.
 pub(super) struct Inbox {
@@ -44,11 +44,10 @@ impl Inbox {
             Some(sorted) => sorted,
             None => match ready!(self.channel.poll_recv(task)) {
                 Some(first)
-                    if first.account().is_some_and(Account::is_user)
-                        && !self.channel.is_empty() =>
+                    if first.tenant().is_some_and(Tenant::is_user) && !self.channel.is_empty() =>
                 {
                     let sorted = self.sorted.insert(Box::default());
-                    sorted.push(first.account(), first);
+                    sorted.push(first.tenant(), first);
                     sorted
                 }
                 first => return Poll::Ready(first),
@@ -62,7 +61,7 @@ impl Inbox {
             let Ok(request) = self.channel.try_recv() else {
                 break;
             };
-            sorted.push(request.account(), request);
+            sorted.push(request.tenant(), request);
             if sorted.len() > SHARD_REQUESTS_MAX && !refuse_heaviest(sorted) {
                 break;
             }
@@ -75,22 +74,22 @@ impl Inbox {
 
     /// Charges the bytes of new states that the last request has made. A small write to a large
     /// item makes many.
-    pub(super) fn charge(&mut self, account: Option<Account>, bytes: usize) {
+    pub(super) fn charge(&mut self, tenant: Option<Tenant>, bytes: usize) {
         if let Some(sorted) = &mut self.sorted {
-            sorted.charge(account, (ITEM_COST + bytes) as u64);
+            sorted.charge(tenant, (ITEM_COST + bytes) as u64);
         }
     }
 }
 
 /// Returns whether it has made room.
 fn refuse_heaviest(sorted: &mut FairQueue<Box<ShardRequest>>) -> bool {
-    let Some((account, request)) = sorted.pop_heaviest() else {
+    let Some((tenant, request)) = sorted.pop_heaviest() else {
         return false;
     };
     if let ShardRequest::Write { answer, .. } = *request {
         answer.send(Err(WriteError::Overloaded));
         return true;
     }
-    sorted.push(account, request);
+    sorted.push(tenant, request);
     false
 }

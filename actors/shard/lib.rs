@@ -27,7 +27,6 @@ mod change_log;
 mod change_overflow;
 mod changes;
 pub mod clock;
-mod completeness;
 mod core;
 mod dots;
 mod error;
@@ -48,28 +47,33 @@ mod serve;
 mod short_clock;
 mod staged;
 mod states;
+mod sync_state;
 #[cfg(test)]
 mod tests;
 mod tombstones;
 mod write;
 
 pub use self::core::ShardCore;
-pub use acceptor::{ItemQuery, ReadOutcome, RegisterPromise, RegisterReply, RegisterRequest};
+pub use acceptor::{
+    ItemQuery, ReadIdempotencyState, RegisterPromise, RegisterReply, RegisterRequest,
+};
 pub use change_log::{ChangeLogs, LogId, LogPage, LogPosition};
 pub use changes::{Changes, Since, Unseen};
 pub use clock::{Moment, PeerSide, ShardClock};
-pub use completeness::{Completeness, LossCount, ReplicaStatus, Transition};
 pub use error::{PollError, UnknownCause, WriteError, WriteErrorClass};
-pub use event::{Effect, Event, RoundEnd};
+pub use event::{Effect, Event, RepairEnd};
 pub use handle::{ShardParts, Shards, StoredShards, Subscription, Votes};
 pub use head::{HeadScan, RangeHead};
 pub use limits::ShardLimits;
 pub use published::View;
-pub use quota::{OutcomeLimits, Quota, QuotaExceeded, QuotaLimit, QuotaLookup, QuotaOwner};
-pub use register::{Acceptors, Lineage, Proposal, ProposalId, Register, RegisterBallot, Verdict};
+pub use quota::{IdempotencyLimits, Quota, QuotaExceeded, QuotaLimit, QuotaLookup, QuotaOwner};
+pub use register::{
+    Acceptors, Lineage, Proposal, ProposalId, ProposalStatus, Register, RegisterBallot,
+};
 pub use serve::{Holds, MergeServer};
 pub use staged::{ReadItem, ReadRow, Removal, Staged};
 pub use states::{ItemState, States};
+pub use sync_state::{LossCount, ReplicaStatus, SyncState, Transition};
 pub use tombstones::may_collect;
 pub use write::{
     BatchPart, Condition, FailedCondition, FailureReason, ItemWrite, WritePlan, WrittenVersion,

@@ -24,7 +24,7 @@ use std::borrow::Cow;
 use troupe_base::ids::{BucketId, Partition, PartitionKey, ShardIndex, SortKey};
 use troupe_base::limits::{CLOCK_WRITERS_MAX, MERGES_PER_MESSAGE_MAX, SHARD_COUNT};
 use troupe_causality::Context;
-use troupe_store::outcomes::Outcomes;
+use troupe_store::idempotency::IdempotencyRecords;
 use troupe_store::timelines::StoreProgress;
 
 /// A [`MergeRequest`] as it is sent.
@@ -35,7 +35,7 @@ pub struct Message<'a> {
     omitted: Option<Omitted>,
     #[serde(borrow)]
     states: Vec<WireItemState<'a>>,
-    outcomes: Cow<'a, Outcomes>,
+    idempotency_records: Cow<'a, IdempotencyRecords>,
     proposal: Option<MergedProposal>,
 }
 
@@ -123,10 +123,10 @@ impl MergeRequest {
             clock: clock.unwrap_or_else(|| states.clock.clone()),
             omitted,
             states: wire.collect(),
-            outcomes: if accepted.is_some() {
+            idempotency_records: if accepted.is_some() {
                 Cow::default()
             } else {
-                Cow::Borrowed(&states.outcomes)
+                Cow::Borrowed(&states.idempotency_records)
             },
             proposal: chosen.map(|(proposal, _)| proposal),
         };
@@ -159,7 +159,7 @@ impl MergeRequest {
             clock,
             omitted,
             states,
-            outcomes,
+            idempotency_records,
             proposal,
         } = message;
         if shard.index() >= SHARD_COUNT || clock.pairs().len() > CLOCK_WRITERS_MAX {
@@ -179,7 +179,7 @@ impl MergeRequest {
         let states = States {
             clock,
             items,
-            outcomes: outcomes.into_owned(),
+            idempotency_records: idempotency_records.into_owned(),
         };
         let request = MergeRequest {
             shard,

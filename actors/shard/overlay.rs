@@ -46,7 +46,7 @@ impl Overlay {
                 } => (partition, sort_key, Item::empty().encode().into()),
                 Write::PutShardMeta { .. }
                 | Write::PutRegister { .. }
-                | Write::Outcomes { .. }
+                | Write::IdempotencyRecords { .. }
                 | Write::PutControl { .. }
                 | Write::EmptyChange
                 | Write::PutAdoptedHistory(_)

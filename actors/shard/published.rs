@@ -21,7 +21,7 @@ pub(super) struct PublishedShard {
     clock: ArcSwap<PublishedClock>,
     moment: AtomicU64,
     status: ArcSwap<ReplicaStatus>,
-    under_way: Mutex<SmallVec<[WriterId; 2]>>,
+    in_progress: Mutex<SmallVec<[WriterId; 2]>>,
     register: Mutex<PublishedRegister>,
     finished: AtomicU64,
     /// How often another replica has reported a loss of data.
@@ -99,7 +99,7 @@ impl Publisher {
             clock: ArcSwap::new(Arc::clone(&clock)),
             moment: AtomicU64::new(moment.0),
             status: ArcSwap::from_pointee(status),
-            under_way: Mutex::default(),
+            in_progress: Mutex::default(),
             register: Mutex::new(PublishedRegister::of(core.acceptor())),
             finished: AtomicU64::new(core.clock().finished()),
             peer_losses: AtomicU64::new(0),
@@ -129,7 +129,7 @@ impl Publisher {
 
         // Publish this before the clock: a reader that sees the next writer id must also see the
         // values under way of this one.
-        *lock(&self.shared.under_way) = core.under_way().collect();
+        *lock(&self.shared.in_progress) = core.in_progress().collect();
 
         // Before the status: a replica that is complete has the registers of the others.
         if self.register_revision != core.acceptor().revision() {
@@ -214,8 +214,8 @@ impl PublishedShard {
         **self.status.load()
     }
 
-    pub(super) fn under_way(&self) -> BTreeSet<WriterId> {
-        lock(&self.under_way).iter().copied().collect()
+    pub(super) fn in_progress(&self) -> BTreeSet<WriterId> {
+        lock(&self.in_progress).iter().copied().collect()
     }
 
     pub(super) fn clock(&self) -> Context {

@@ -20,12 +20,12 @@ pub struct Quota {
     pub bytes: Option<QuotaLimit>,
     /// Bytes of the keys and overhead of deleted items.
     pub tombstone_bytes: Option<QuotaLimit>,
-    pub outcomes: OutcomeLimits,
+    pub idempotency_records: IdempotencyLimits,
 }
 
 /// Bytes of each kind of outcomes that a leader keeps. Only the leader knows how many are used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct OutcomeLimits {
+pub struct IdempotencyLimits {
     pub bucket: Option<u64>,
     /// For the access key with its users.
     pub key: Option<u64>,
@@ -126,7 +126,7 @@ impl Quota {
             items: items_max.map(|max| limit(max, used.items)),
             bytes: bytes_max.map(|max| limit(max, used.bytes)),
             tombstone_bytes: tombstones_max.map(|max| limit(max.max(least), used.tombstone_bytes)),
-            outcomes: OutcomeLimits::default(),
+            idempotency_records: IdempotencyLimits::default(),
         }
     }
 
@@ -162,10 +162,19 @@ impl Quota {
             items: tighter([self.items, other.items]),
             bytes: tighter([self.bytes, other.bytes]),
             tombstone_bytes: tighter([self.tombstone_bytes, other.tombstone_bytes]),
-            outcomes: OutcomeLimits {
-                bucket: self.outcomes.bucket.or(other.outcomes.bucket),
-                key: self.outcomes.key.or(other.outcomes.key),
-                user: self.outcomes.user.or(other.outcomes.user),
+            idempotency_records: IdempotencyLimits {
+                bucket: self
+                    .idempotency_records
+                    .bucket
+                    .or(other.idempotency_records.bucket),
+                key: self
+                    .idempotency_records
+                    .key
+                    .or(other.idempotency_records.key),
+                user: self
+                    .idempotency_records
+                    .user
+                    .or(other.idempotency_records.user),
             },
         }
     }
@@ -188,7 +197,7 @@ impl Quota {
             tombstone_bytes: self
                 .tombstone_bytes
                 .map(|limit| change(limit, amounts.tombstone_bytes)),
-            outcomes: self.outcomes,
+            idempotency_records: self.idempotency_records,
         }
     }
 }

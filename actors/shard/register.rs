@@ -73,11 +73,11 @@ pub struct Lineage([ProposalId; LINEAGE_LEADERS_MAX]);
 
 /// What became of a proposal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Verdict {
+pub enum ProposalStatus {
     /// It was chosen, and is stored at a majority.
     Finished,
     /// It was not chosen, and never will be.
-    Void,
+    Aborted,
 }
 
 impl Lineage {
@@ -95,18 +95,18 @@ impl Lineage {
     /// What became of the proposal `id`, which followed the one of the time `previous`. This must
     /// be the lineage of a finished proposal that outranks it. `None` if later proposals have
     /// displaced its record.
-    pub fn verdict(&self, id: ProposalId, previous: u64) -> Option<Verdict> {
+    pub fn status(&self, id: ProposalId, previous: u64) -> Option<ProposalStatus> {
         let same_leader = self
             .0
             .iter()
             .find(|newest| newest.ballot.leader == id.ballot.leader);
         match same_leader {
-            Some(newest) if *newest == id => Some(Verdict::Finished),
-            Some(newest) => (*newest < id).then_some(Verdict::Void),
+            Some(newest) if *newest == id => Some(ProposalStatus::Finished),
+            Some(newest) => (*newest < id).then_some(ProposalStatus::Aborted),
             None => {
                 // A lineage that reaches back to `previous` names every leader since.
                 let reaches_back = self.0.iter().any(|other| other.time <= previous);
-                reaches_back.then_some(Verdict::Void)
+                reaches_back.then_some(ProposalStatus::Aborted)
             }
         }
     }
@@ -133,13 +133,13 @@ impl Proposal {
             .iter()
             .map(ItemState::bytes)
             .sum::<usize>()
-            + self.states.outcomes.bytes()
+            + self.states.idempotency_records.bytes()
     }
 
     /// Whether a full disk must refuse it: it adds a value, or records outcomes without deleting
     /// anything.
     pub fn grows(&self) -> bool {
-        self.states.are_only_outcomes()
+        self.states.are_only_idempotency_records()
             || self
                 .states
                 .items
@@ -151,10 +151,12 @@ impl Proposal {
     /// moves a job changes two items.
     pub fn is_of(&self, shard: ShardIndex) -> bool {
         let States {
-            items, outcomes, ..
+            items,
+            idempotency_records,
+            ..
         } = &*self.states;
         items.len() <= 2 * CONDITIONAL_ITEMS_MAX
-            && outcomes.recorded.len() <= CONDITIONAL_ITEMS_MAX
+            && idempotency_records.recorded.len() <= CONDITIONAL_ITEMS_MAX
             && items.iter().all(|state| state.partition.shard() == shard)
     }
 }
@@ -230,14 +232,14 @@ impl Register {
 }
 
 fn serialize_states<S: Serializer>(states: &States, serializer: S) -> Result<S::Ok, S::Error> {
-    (&states.items, &states.outcomes).serialize(serializer)
+    (&states.items, &states.idempotency_records).serialize(serializer)
 }
 
 fn deserialize_states<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<States>, D::Error> {
-    let (items, outcomes) = Deserialize::deserialize(deserializer)?;
+    let (items, idempotency_records) = Deserialize::deserialize(deserializer)?;
     Ok(Arc::new(States {
         items,
-        outcomes,
+        idempotency_records,
         ..States::default()
     }))
 }
@@ -247,7 +249,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
     use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey};
-    use troupe_store::outcomes::TransactionId;
+    use troupe_store::idempotency::TransactionId;
 
     /// An id names one proposal, so the proposal follows from it.
     fn register((promised, round, time, is_open): (u64, u64, u64, bool)) -> Register {
@@ -300,25 +302,28 @@ mod tests {
         };
         let before = Lineage::default().followed_by(id(1, 10));
         assert_eq!(
-            before.followed_by(id(2, 12)).verdict(id(1, 11), 10),
-            Some(Verdict::Void)
+            before.followed_by(id(2, 12)).status(id(1, 11), 10),
+            Some(ProposalStatus::Aborted)
         );
         assert_eq!(
-            before.followed_by(id(2, 12)).verdict(id(3, 11), 10),
-            Some(Verdict::Void)
+            before.followed_by(id(2, 12)).status(id(3, 11), 10),
+            Some(ProposalStatus::Aborted)
         );
         let mut lineage = before.followed_by(id(1, 11));
         for other in 0..LINEAGE_LEADERS_MAX as u64 {
-            assert_eq!(lineage.verdict(id(1, 11), 10), Some(Verdict::Finished));
+            assert_eq!(
+                lineage.status(id(1, 11), 10),
+                Some(ProposalStatus::Finished)
+            );
             lineage = lineage
                 .followed_by(id(2 + other, 20 + 2 * other))
                 .followed_by(id(2 + other, 21 + 2 * other));
         }
-        assert_eq!(lineage.verdict(id(1, 11), 10), None);
+        assert_eq!(lineage.status(id(1, 11), 10), None);
     }
 
     /// A register whose open proposal has so many items and outcomes.
-    fn register_of(items: usize, outcomes: usize) -> Register {
+    fn register_of(items: usize, idempotency_records: usize) -> Register {
         let mut register = register((1, 1, 1, true));
         let states = Arc::make_mut(&mut register.open.as_mut().unwrap().states);
         let id = TransactionId {
@@ -326,12 +331,12 @@ mod tests {
             hash: [1; 16],
         };
         states.items = vec![states.items[0].clone(); items];
-        states.outcomes.recorded = vec![(id, vec![7].into()); outcomes];
+        states.idempotency_records.recorded = vec![(id, vec![7].into()); idempotency_records];
         register
     }
 
     #[test]
-    fn the_outcomes_of_a_proposal_are_counted_and_stored() {
+    fn the_idempotency_records_of_a_proposal_are_counted_and_stored() {
         let register = register_of(1, 1);
         assert!(register.bytes() > register_of(1, 0).bytes());
         assert_eq!(Register::decode(&register.encode()), Some(register));

@@ -10,12 +10,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
-use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{Partition, PartitionHash, SortKey};
 use troupe_base::limits::WRITE_TIMEOUT_S;
 use troupe_base::lock;
 use troupe_base::request_context::TimedWrite;
+use troupe_base::tenant::Tenant;
 use troupe_causality::SeenMarker;
 use troupe_control::layout::Layout;
 use troupe_store::range::KeyRange;
@@ -92,13 +92,13 @@ pub(super) enum ShardRequest {
 
 impl ShardRequest {
     /// The account of a client's write.
-    pub(super) fn account(&self) -> Option<Account> {
+    pub(super) fn tenant(&self) -> Option<Tenant> {
         if let ShardRequest::Write {
             timing: Some(timing),
             ..
         } = self
         {
-            timing.account()
+            timing.tenant()
         } else {
             None
         }
@@ -106,29 +106,29 @@ impl ShardRequest {
 }
 
 /// Only a client's write that asked for item versions has any.
-pub(super) type WriteOutcome = Result<Vec<WrittenVersion>, WriteError>;
+pub(super) type WriteResult = Result<Vec<WrittenVersion>, WriteError>;
 
 /// Where a shard sends the outcome of a request.
 #[derive(Debug)]
 pub(super) enum ReplyTo {
     /// The caller waits for this shard alone.
-    One(oneshot::Sender<WriteOutcome>),
+    One(oneshot::Sender<WriteResult>),
     /// The caller waits for several shards.
     Part(TallySlot),
 }
 
 impl ReplyTo {
     /// The caller may have hung up. What was stored stays stored.
-    pub(super) fn send(self, outcome: WriteOutcome) {
+    pub(super) fn send(self, result: WriteResult) {
         match self {
-            ReplyTo::One(sender) => _ = sender.send(outcome),
-            ReplyTo::Part(part) => part.send(outcome),
+            ReplyTo::One(sender) => _ = sender.send(result),
+            ReplyTo::Part(part) => part.send(result),
         }
     }
 }
 
-impl From<oneshot::Sender<WriteOutcome>> for ReplyTo {
-    fn from(sender: oneshot::Sender<WriteOutcome>) -> ReplyTo {
+impl From<oneshot::Sender<WriteResult>> for ReplyTo {
+    fn from(sender: oneshot::Sender<WriteResult>) -> ReplyTo {
         ReplyTo::One(sender)
     }
 }
@@ -146,7 +146,7 @@ struct TallyShared {
 
 #[derive(Debug)]
 struct TallyState {
-    outcomes: Vec<Option<WriteOutcome>>,
+    results: Vec<Option<WriteResult>>,
     open: usize,
 }
 
@@ -162,7 +162,7 @@ impl Tally {
     /// A tally with one reply channel for each of `parts`.
     pub(super) fn new(parts: usize) -> (Tally, impl Iterator<Item = ReplyTo>) {
         let state = TallyState {
-            outcomes: vec![None; parts],
+            results: vec![None; parts],
             open: parts,
         };
         let tally = Arc::new(TallyShared {
@@ -182,14 +182,14 @@ impl Tally {
 
     /// The outcome of each part, in order. Waits for the write timeout, and for backlogs of
     /// `peers`.
-    pub(super) async fn outcomes(mut self, peers: &dyn Transport) -> Vec<WriteOutcome> {
+    pub(super) async fn results(mut self, peers: &dyn Transport) -> Vec<WriteResult> {
         // Only the parts that time out have an unknown outcome.
         wait_for_peers(peers, Duration::from_secs(WRITE_TIMEOUT_S), &mut self).await;
-        let outcomes = std::mem::take(&mut self.0.parts().outcomes);
+        let results = std::mem::take(&mut self.0.parts().results);
         let late = || Err(WriteError::Unknown(UnknownCause::Timeout));
-        outcomes
+        results
             .into_iter()
-            .map(|outcome| outcome.unwrap_or_else(late))
+            .map(|result| result.unwrap_or_else(late))
             .collect()
     }
 }
@@ -212,13 +212,13 @@ impl TallyShared {
         lock(&self.parts)
     }
 
-    fn record(&self, at: usize, outcome: WriteOutcome) {
+    fn record(&self, at: usize, result: WriteResult) {
         let mut parts = self.parts();
         parts.open -= 1;
         let is_last = parts.open == 0;
         // The slots are gone if the caller has timed out.
-        if let Some(slot) = parts.outcomes.get_mut(at) {
-            *slot = Some(outcome);
+        if let Some(slot) = parts.results.get_mut(at) {
+            *slot = Some(result);
         }
         drop(parts);
         if is_last {
@@ -228,9 +228,9 @@ impl TallyShared {
 }
 
 impl TallySlot {
-    fn send(mut self, outcome: WriteOutcome) {
+    fn send(mut self, result: WriteResult) {
         self.is_answered = true;
-        self.tally.record(self.at, outcome);
+        self.tally.record(self.at, result);
     }
 }
 
@@ -247,20 +247,20 @@ impl Drop for TallySlot {
 mod tests {
     use super::*;
     use futures_util::FutureExt;
-    use troupe_test_kit::no_peers::NoPeers;
+    use troupe_test_fakes::no_peers::NoPeers;
 
     #[tokio::test(start_paused = true)]
-    async fn each_part_has_its_own_outcome_and_the_last_one_ends_the_wait() {
+    async fn each_part_has_its_own_result_and_the_last_one_ends_the_wait() {
         let (tally, answers) = Tally::new(3);
         let mut answers: Vec<ReplyTo> = answers.collect();
-        let mut outcomes = Box::pin(tally.outcomes(&NoPeers));
+        let mut results = Box::pin(tally.results(&NoPeers));
         answers.remove(1).send(Err(WriteError::Overloaded));
         answers.remove(0).send(Ok(vec![]));
-        assert!(outcomes.as_mut().now_or_never().is_none(), "one is open");
+        assert!(results.as_mut().now_or_never().is_none(), "one is open");
         drop(answers);
         let stopped = Err(WriteError::Unknown(UnknownCause::Stopping));
         assert_eq!(
-            outcomes.await,
+            results.await,
             [Ok(vec![]), Err(WriteError::Overloaded), stopped]
         );
     }
@@ -271,12 +271,12 @@ mod tests {
         let mut answers: Vec<ReplyTo> = answers.collect();
         answers.remove(0).send(Ok(vec![]));
         let late = Err(WriteError::Unknown(UnknownCause::Timeout));
-        assert_eq!(tally.outcomes(&NoPeers).await, [Ok(vec![]), late]);
+        assert_eq!(tally.results(&NoPeers).await, [Ok(vec![]), late]);
         answers.remove(0).send(Ok(vec![]));
     }
 
     #[tokio::test]
     async fn a_tally_without_parts_is_ready_at_once() {
-        assert_eq!(Tally::new(0).0.outcomes(&NoPeers).await, []);
+        assert_eq!(Tally::new(0).0.results(&NoPeers).await, []);
     }
 }

@@ -61,14 +61,15 @@ impl PeerService for MergeServer {
             }
 
             // The shards' outcomes fill those gaps, so the answers have the order of the merges.
-            let outcomes = shards.merge_all(taken).await;
-            let mut outcomes = outcomes.into_iter().map(|outcome| match outcome {
-                Ok(()) => MergeAnswer::Stored,
-                Err(error) => MergeAnswer::Refused(error),
-            });
+            let idempotency_records = shards.merge_all(taken).await;
+            let mut idempotency_records =
+                idempotency_records.into_iter().map(|result| match result {
+                    Ok(()) => MergeAnswer::Stored,
+                    Err(error) => MergeAnswer::Refused(error),
+                });
             let answers: Vec<_> = refusals
                 .into_iter()
-                .filter_map(|refusal| refusal.or_else(|| outcomes.next()))
+                .filter_map(|refusal| refusal.or_else(|| idempotency_records.next()))
                 .collect();
 
             for ((shard, proposal), answer) in proposals.into_iter().zip(&answers) {
@@ -113,7 +114,7 @@ fn restored(shards: &Shards, merge: MergeRequest) -> Result<States, MergeAnswer>
             .ok_or(MergeAnswer::OtherProposal)?
             .states;
         states.items = states.replace_values_of(&proposed, |value| value);
-        states.outcomes = proposed.outcomes.clone();
+        states.idempotency_records = proposed.idempotency_records.clone();
     }
 
     let Some(omitted) = omitted else {

@@ -4,7 +4,7 @@ use super::in_flight::InFlightBatch;
 use super::{BatchId, Register, States, WrittenVersion};
 use troupe_base::ids::{ItemKey, Partition, SortKey};
 use troupe_causality::Item;
-use troupe_store::{SerialNumber, StoreError, StoredItem, Write};
+use troupe_store::{SequenceNumber, StoreError, StoredItem, Write};
 
 /// Reads an item from a snapshot that was taken after the shard handled every earlier event. `None`
 /// if the item has no row.
@@ -44,7 +44,7 @@ pub struct Staged {
     pub(super) item_versions: Box<[WrittenVersion]>,
     /// The collection horizon that a merge implies, because another replica has already collected
     /// tombstones.
-    pub(super) collected_upto: SerialNumber,
+    pub(super) collected_upto: SequenceNumber,
     /// The register to store, and whether it grows the store.
     pub(super) register: Option<Box<(Register, bool)>>,
     /// Whether a sole replica accepts and stores a proposal in it.
@@ -61,7 +61,7 @@ impl Staged {
             states: States::default(),
             after: None,
             item_versions: Box::default(),
-            collected_upto: SerialNumber(0),
+            collected_upto: SequenceNumber(0),
             register: None,
             chooses_proposal: false,
             batch,

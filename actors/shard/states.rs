@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, SortKey};
 use troupe_causality::{Context, Item};
 use troupe_store::Write;
-use troupe_store::outcomes::Outcomes;
+use troupe_store::idempotency::IdempotencyRecords;
 
 /// The state of one item, stripped by the clock that travels with it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -96,7 +96,7 @@ pub struct States {
     pub clock: Context,
     pub items: Vec<ItemState>,
     /// Outcomes of requests that are stored with them.
-    pub outcomes: Outcomes,
+    pub idempotency_records: IdempotencyRecords,
 }
 
 impl States {
@@ -105,7 +105,7 @@ impl States {
         States {
             clock,
             items,
-            outcomes: Outcomes::default(),
+            idempotency_records: IdempotencyRecords::default(),
         }
     }
 
@@ -160,8 +160,8 @@ impl States {
 
     /// Whether there are outcomes and no items. A full store refuses those, and accepts the
     /// outcomes of deletions.
-    pub fn are_only_outcomes(&self) -> bool {
-        self.items.is_empty() && !self.outcomes.recorded.is_empty()
+    pub fn are_only_idempotency_records(&self) -> bool {
+        self.items.is_empty() && !self.idempotency_records.recorded.is_empty()
     }
 }
 

@@ -13,15 +13,15 @@
 use super::changes::Changes;
 use troupe_base::clock::WallMs;
 use troupe_causality::{Context, Item, SeenMarker};
-use troupe_store::SerialNumber;
+use troupe_store::SequenceNumber;
 
 /// Whether an item's row may be collected: it holds only tombstones, it last changed at or before
 /// the horizon `upto`, and the replica's own clock covers its whole context. The time of a dot is
 /// not used, because another replica's wall clock may be wrong.
 pub fn may_collect(
     item: &Item<'_>,
-    changed: SerialNumber,
-    upto: SerialNumber,
+    changed: SequenceNumber,
+    upto: SequenceNumber,
     clock: &Context,
 ) -> bool {
     changed <= upto && item.is_tombstone() && item.is_known_to(clock)
@@ -31,14 +31,14 @@ pub fn may_collect(
 #[derive(Clone, Debug)]
 pub(super) struct CollectionHorizon {
     /// Tombstones up to this serial number may be gone.
-    upto: SerialNumber,
+    upto: SequenceNumber,
     /// How long tombstones are kept.
     delay_ms: u64,
     is_dirty: bool,
 }
 
 impl CollectionHorizon {
-    pub(super) fn new(upto: SerialNumber, delay_ms: u64) -> CollectionHorizon {
+    pub(super) fn new(upto: SequenceNumber, delay_ms: u64) -> CollectionHorizon {
         CollectionHorizon {
             upto,
             delay_ms,
@@ -46,12 +46,12 @@ impl CollectionHorizon {
         }
     }
 
-    pub(super) fn upto(&self) -> SerialNumber {
+    pub(super) fn upto(&self) -> SequenceNumber {
         self.upto
     }
 
     /// Tombstones up to `upto` may be gone from now on.
-    pub(super) fn raise(&mut self, upto: SerialNumber) {
+    pub(super) fn raise(&mut self, upto: SequenceNumber) {
         self.is_dirty |= upto > self.upto;
         self.upto = self.upto.max(upto);
     }
@@ -65,10 +65,10 @@ impl CollectionHorizon {
     /// if this replica's pair is behind but other replicas issued the marker too: a replica that
     /// was away finds out only now about deletions that they reported long ago.
     pub(super) fn expires(&self, now: WallMs, marker: &SeenMarker, changes: &Changes) -> bool {
-        let newest = |marker: &SeenMarker| marker.serial_numbers().map(|pair| pair.1).max();
+        let newest = |marker: &SeenMarker| marker.sequence_numbers().map(|pair| pair.1).max();
         let is_old = |time: u64| time.abs_diff(now.0) > self.delay_ms / 2;
         let issued = marker.issued().map(|time| time.0);
-        let has_several_issuers = marker.serial_numbers().count() > 1;
+        let has_several_issuers = marker.sequence_numbers().count() > 1;
         if has_several_issuers && issued.is_some_and(|time| !is_old(time)) {
             return false;
         }
@@ -77,12 +77,12 @@ impl CollectionHorizon {
             // Cap the horizon at what is committed: an uncommitted change may never be stored, so
             // no marker could cover it.
             (Some(unseen), _) => newest(&changes.marker)
-                .is_some_and(|reach| unseen.is_unseen(self.upto.min(SerialNumber(reach)))),
+                .is_some_and(|reach| unseen.is_unseen(self.upto.min(SequenceNumber(reach)))),
             (None, None) => false,
             // Nothing was stored when the marker was issued. The poll may have returned slightly
             // newer items, and no time says how old they are. So anything collected here counts as
             // later.
-            (None, Some(0)) => self.upto > SerialNumber(0),
+            (None, Some(0)) => self.upto > SequenceNumber(0),
             (None, Some(time)) => is_old(time),
         }
     }
@@ -91,7 +91,7 @@ impl CollectionHorizon {
         self.is_dirty
     }
 
-    pub(super) fn for_row(&mut self) -> SerialNumber {
+    pub(super) fn for_row(&mut self) -> SequenceNumber {
         self.is_dirty = false;
         self.upto
     }
@@ -134,9 +134,9 @@ mod tests {
     #[test]
     fn a_tombstone_is_collected_once_the_clock_covers_it_and_what_it_discarded() {
         let tombstone = item(Value::Tombstone);
-        let upto = SerialNumber(900);
+        let upto = SequenceNumber(900);
         let is_collected = |changed, pairs: &[(u64, u64)]| {
-            may_collect(&tombstone, SerialNumber(changed), upto, &clock(pairs))
+            may_collect(&tombstone, SequenceNumber(changed), upto, &clock(pairs))
         };
         assert!(is_collected(900, &[(1, 5), (2, 7)]));
         assert!(!is_collected(901, &[(1, 5), (2, 7)]), "too young");
@@ -152,8 +152,8 @@ mod tests {
         let value = item(Value::Bytes(b"v".as_slice().into()));
         assert!(!may_collect(
             &value,
-            SerialNumber(0),
-            SerialNumber(900),
+            SequenceNumber(0),
+            SequenceNumber(900),
             &clock(&[(1, 5), (2, 7)])
         ));
     }
@@ -165,7 +165,7 @@ mod tests {
         Changes {
             marker,
             since: Since::Unseen,
-            unseen: after.map(|after| Unseen::after(SerialNumber(after))),
+            unseen: after.map(|after| Unseen::after(SequenceNumber(after))),
         }
     }
 
@@ -175,7 +175,7 @@ mod tests {
             seen: vec![(WriterId(1), 30)],
         };
         let expires = |after, reach| {
-            CollectionHorizon::new(SerialNumber(40), 100).expires(
+            CollectionHorizon::new(SequenceNumber(40), 100).expires(
                 WallMs(0),
                 &marker,
                 &changes(Some(after), reach),
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn a_marker_is_as_old_as_its_issue_and_not_as_the_last_commit() {
-        let horizon = CollectionHorizon::new(SerialNumber(40), 100);
+        let horizon = CollectionHorizon::new(SequenceNumber(40), 100);
         let expires = |now, seen: &[(WriterId, u64)], after| {
             let marker = SeenMarker {
                 seen: seen.to_vec(),
@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn a_marker_of_other_replicas_is_trusted_for_half_the_delay() {
-        let horizon = CollectionHorizon::new(SerialNumber(0), 100);
+        let horizon = CollectionHorizon::new(SequenceNumber(0), 100);
         let expires =
             |now, marker: &SeenMarker| horizon.expires(WallMs(now), marker, &changes(None, 90));
         let marker = SeenMarker {
@@ -234,7 +234,7 @@ mod tests {
             !expires(101, &of_nothing),
             "nothing was stored when it was issued"
         );
-        let has_collected = CollectionHorizon::new(SerialNumber(1), 100);
+        let has_collected = CollectionHorizon::new(SequenceNumber(1), 100);
         assert!(
             has_collected.expires(WallMs(0), &of_nothing, &changes(None, 90)),
             "something was stored and collected since"

@@ -272,7 +272,7 @@ pub(super) fn sorted_by_item(writes: &[ItemWrite]) -> Vec<(usize, &ItemWrite)> {
 mod tests {
     use super::*;
     use troupe_base::ids::WriterId;
-    use troupe_test_kit::model::partition;
+    use troupe_test_fakes::model::partition;
 
     /// An item with one value and, beside it, so many tombstones.
     fn value_beside(tombstones: usize) -> Item<'static> {

@@ -28,7 +28,7 @@ pub struct FileIdentity {
 
 /// The content of the witness file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct CloseWitness {
+pub struct CleanShutdownMarker {
     /// Equal to the mark in the environment.
     pub nonce: u64,
     /// The data file after its last change.
@@ -42,7 +42,7 @@ pub struct CloseEvidence {
     /// The nonce of a clean close.
     pub mark: Option<u64>,
     /// The witness file, if it is readable.
-    pub witness: Option<CloseWitness>,
+    pub shutdown_marker: Option<CleanShutdownMarker>,
     /// The data file; `None` if there is none.
     pub file: Option<FileIdentity>,
 }
@@ -51,8 +51,10 @@ impl CloseEvidence {
     /// Returns the stored epoch if the environment was closed cleanly and is still the same file,
     /// else `fresh`. The caller must remove the mark and the witness before it writes anything.
     pub fn epoch(&self, fresh: Epoch) -> Epoch {
-        let is_proven = match (self.mark, self.witness, self.file) {
-            (Some(nonce), Some(witness), Some(file)) => witness == CloseWitness { nonce, file },
+        let is_proven = match (self.mark, self.shutdown_marker, self.file) {
+            (Some(nonce), Some(shutdown_marker), Some(file)) => {
+                shutdown_marker == CleanShutdownMarker { nonce, file }
+            }
             (None, _, _) | (_, None, _) | (_, _, None) => false,
         };
         self.epoch.filter(|_| is_proven).unwrap_or(fresh)
@@ -70,7 +72,7 @@ mod tests {
     const CLOSED: CloseEvidence = CloseEvidence {
         epoch: Some(Epoch(1)),
         mark: Some(7),
-        witness: Some(CloseWitness {
+        shutdown_marker: Some(CleanShutdownMarker {
             nonce: 7,
             file: FILE,
         }),
@@ -105,7 +107,7 @@ mod tests {
         );
         check(
             CloseEvidence {
-                witness: None,
+                shutdown_marker: None,
                 ..CLOSED
             },
             false,

@@ -1,7 +1,7 @@
 //! A commit group: the writes of one commit, sorted by key and reduced to one change for each row.
 
+use super::idempotency::IdempotencyChange;
 use super::keys::expiries;
-use super::outcomes::OutcomeChange;
 use super::partition::{CountersDelta, PartitionDelta};
 use super::schedule::ScheduleChange;
 use super::{ShardMeta, Write};
@@ -20,7 +20,7 @@ pub(crate) struct CommitGroup<'w> {
     /// The new registers of shards, encoded.
     pub(crate) registers: BTreeMap<ShardIndex, &'w [u8]>,
     /// The changes to outcomes, in their order.
-    pub(crate) outcomes: Vec<OutcomeChange<'w>>,
+    pub(crate) idempotency_records: Vec<IdempotencyChange<'w>>,
     /// The new rows of the control plane.
     pub(crate) control: BTreeMap<&'w [u8], &'w [u8]>,
     /// The final state of rows of the schedule, by key; `None` removes one.
@@ -78,7 +78,7 @@ impl<'w> CommitGroup<'w> {
             partitions: Vec::new(),
             shards: BTreeMap::new(),
             registers: BTreeMap::new(),
-            outcomes: Vec::new(),
+            idempotency_records: Vec::new(),
             control: BTreeMap::new(),
             schedule: BTreeMap::new(),
             format: None,
@@ -101,7 +101,7 @@ impl<'w> CommitGroup<'w> {
                     schedule,
                     ..
                 } => {
-                    group.is_change |= partition.bucket != crate::BACKUP_NOTES;
+                    group.is_change |= partition.bucket != crate::BACKUP_SEQUENCE_NUMBERS;
                     group.reschedule(partition, sort_key, schedule);
                     let change = ItemChange::new(
                         partition,
@@ -134,12 +134,12 @@ impl<'w> CommitGroup<'w> {
                 } => {
                     group.registers.insert(*shard, register);
                 }
-                Write::Outcomes {
+                Write::IdempotencyRecords {
                     shard,
                     added,
                     purged,
                     ..
-                } => group.outcomes.push((*shard, added, purged)),
+                } => group.idempotency_records.push((*shard, added, purged)),
                 Write::PutControl { key, value, .. } => {
                     group.control.insert(key, value);
                 }
@@ -226,7 +226,7 @@ impl<'w> CommitGroup<'w> {
 mod tests {
     use super::*;
     use crate::partition::CountersDelta;
-    use crate::{Epoch, ItemRow, SerialNumber};
+    use crate::{Epoch, ItemRow, SequenceNumber};
     use troupe_base::ids::{BucketId, PartitionKey, WriterId};
     use troupe_causality::{Context, Dot, Item, Value};
 
@@ -243,7 +243,7 @@ mod tests {
             &Context::empty(),
             Value::Bytes(value.into()),
         );
-        let row = ItemRow::new(partition.hash, &sort_key, SerialNumber(1), &item);
+        let row = ItemRow::new(partition.hash, &sort_key, SequenceNumber(1), &item);
         let counters = CountersDelta {
             bytes,
             ..CountersDelta::default()

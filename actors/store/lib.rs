@@ -6,7 +6,7 @@
 //!
 //! There is one implementation, [`journalled`]: a [`journal`] and memtables in front of a [`tree`].
 //! In a node, the journal is a file and the tree is [`lmdb`]. Tests and the simulator substitute
-//! their own for both, from `tests/support/kit`.
+//! their own for both, from `tests/support/fakes`.
 
 pub mod committer;
 mod deleted_runs;
@@ -14,6 +14,7 @@ mod digest;
 pub mod epoch;
 mod error;
 mod group;
+pub mod idempotency;
 pub mod integrity;
 pub mod journal;
 pub mod journalled;
@@ -21,7 +22,6 @@ mod keys;
 pub mod lmdb;
 mod memtable;
 mod out_of_line;
-pub mod outcomes;
 pub mod partition;
 mod platform;
 pub mod range;
@@ -44,7 +44,7 @@ pub use error::{CommitError, DAMAGE_ADVICE, Damage, Failure, FailureCause, Store
 pub use keys::buckets::TAG_BYTES as BUCKET_TAG_BYTES;
 pub use keys::items::ItemRow;
 
-use outcomes::{Outcomes, TransactionId};
+use idempotency::{IdempotencyRecords, TransactionId};
 use partition::{PartitionDelta, PartitionState, StoredPartition};
 use range::KeyRange;
 use schedule::{ScheduleChange, ScheduleKey, ScheduleRow};
@@ -62,12 +62,12 @@ use troupe_causality::{Context, Expiry, Item};
 /// Numbers the changes of a shard's items on this node, in ascending order. It is local: it is
 /// neither replicated nor part of a digest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
-pub struct SerialNumber(pub u64);
+pub struct SequenceNumber(pub u64);
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StoredItem<'s> {
     /// The serial number of its last change on this node.
-    pub changed: SerialNumber,
+    pub changed: SequenceNumber,
     /// Its state.
     pub item: Item<'s>,
 }
@@ -105,7 +105,7 @@ pub struct ShardMeta {
     pub clock: Context,
     pub state: ShardState,
     /// Tombstones up to this serial number may have been collected.
-    pub collected_upto: SerialNumber,
+    pub collected_upto: SequenceNumber,
 }
 
 impl ShardMeta {
@@ -121,14 +121,14 @@ impl ShardMeta {
             watermark,
             clock,
             state,
-            collected_upto: SerialNumber(0),
+            collected_upto: SequenceNumber(0),
         }
     }
 }
 
 /// The notes by which a cluster knows its own backups. A backup outlives a power cut, so they are
 /// synced at any durability.
-pub const BACKUP_NOTES: BucketId = BucketId(*b"the notes of a cluster's backups");
+pub const BACKUP_SEQUENCE_NUMBERS: BucketId = BucketId(*b"the notes of a cluster's backups");
 
 /// One change to a store.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -171,10 +171,10 @@ pub enum Write {
         grows: bool,
     },
     /// Adds and purges outcomes of a shard's requests.
-    Outcomes {
+    IdempotencyRecords {
         shard: ShardIndex,
         /// What is added.
-        added: Outcomes,
+        added: IdempotencyRecords,
         /// The ids whose outcomes are removed. They count as forgotten from then on.
         purged: Vec<TransactionId>,
         /// Whether a full store refuses it.
@@ -210,7 +210,7 @@ impl Write {
     pub fn put_item(
         partition: Partition,
         sort_key: SortKey,
-        changed: SerialNumber,
+        changed: SequenceNumber,
         old: &Item<'_>,
         new: &Item<'_>,
     ) -> Write {
@@ -253,7 +253,7 @@ impl Write {
         match self {
             Write::PutItem { grows, .. }
             | Write::PutControl { grows, .. }
-            | Write::Outcomes { grows, .. }
+            | Write::IdempotencyRecords { grows, .. }
             | Write::PutRegister { grows, .. } => *grows,
             // Shard metadata grows by a few bytes at the first write after an unclean stop.
             // Refusing that would block deletions too.
@@ -287,7 +287,9 @@ impl Write {
             Write::EmptyChange => 0,
             Write::RaiseFormat(version) => size_of_val(version),
             Write::PutRegister { register, .. } => register.len(),
-            Write::Outcomes { added, purged, .. } => added.bytes() + size_of_val(&purged[..]),
+            Write::IdempotencyRecords { added, purged, .. } => {
+                added.bytes() + size_of_val(&purged[..])
+            }
             Write::Recount { partition, .. } => partition.key.as_str().len(),
             Write::PutControl { key, value, .. } => key.len() + value.len(),
         }
@@ -347,7 +349,7 @@ pub trait Store: Send + Sync + 'static {
     }
 
     /// About how many bytes all outcomes took at the same check.
-    fn outcome_bytes(&self) -> u64 {
+    fn idempotency_bytes(&self) -> u64 {
         0
     }
 

@@ -49,7 +49,7 @@ impl KeyRange {
     }
 
     /// Whether no key at all can lie in the range.
-    pub fn is_void(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         match (&self.low, &self.high) {
             (Bound::Included(low), Bound::Included(high)) => low > high,
             (Bound::Included(low), Bound::Excluded(high))

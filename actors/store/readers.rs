@@ -17,16 +17,16 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
-use troupe_base::account::{Account, FairQueue, FairSemaphore};
 use troupe_base::clock::monotonic_now;
-use troupe_base::job::pause_for_share;
+use troupe_base::job::delay_for_share;
 use troupe_base::limits::{
-    DISK_READ_TIMEOUT_S, LONG_READ_PAUSE_FACTOR, READER_IDLE_S, READER_STACK_BYTES,
+    DISK_READ_TIMEOUT_S, LONG_READ_DELAY_FACTOR, READER_IDLE_S, READER_STACK_BYTES,
     READER_THREADS_MAX, RESUMED_READS_MAX,
 };
 use troupe_base::lock;
 use troupe_base::process;
-use troupe_base::request_context::{RequestContext, current_account};
+use troupe_base::request_context::{RequestContext, current_tenant};
+use troupe_base::tenant::{FairQueue, FairSemaphore, Tenant};
 
 thread_local! {
     /// The requests that this thread resumes before it next looks at its sockets.
@@ -110,7 +110,7 @@ impl Readers {
             return Fetch(None);
         };
         let read = prefetch();
-        let owner = current_account();
+        let owner = current_tenant();
 
         // A probe that misses starts a read of the disk, which would overtake the queues of other
         // accounts.
@@ -138,7 +138,7 @@ impl Readers {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, StoreError> {
-        let queued = self.queue(current_account(), work);
+        let queued = self.queue(current_tenant(), work);
         queued
             .result()
             .await
@@ -155,13 +155,13 @@ impl Readers {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, StoreError> {
         let run = async {
-            let permit = self.0.long_work.acquire(current_account(), 1, 1).await;
+            let permit = self.0.long_work.acquire(current_tenant(), 1, 1).await;
             // The job keeps the permit, because it goes on when its caller gives up.
             let runtime = Handle::current();
             let job = move || {
                 let began = monotonic_now();
                 let result = work();
-                let pause = pause_for_share(began, LONG_READ_PAUSE_FACTOR);
+                let pause = delay_for_share(began, LONG_READ_DELAY_FACTOR);
                 runtime.spawn(async move {
                     sleep(pause).await;
                     drop(permit);
@@ -181,7 +181,7 @@ impl Readers {
 
     fn queue<T: Send + 'static>(
         &self,
-        owner: Option<Account>,
+        owner: Option<Tenant>,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Queued<T> {
         let (answer, done) = oneshot::channel();
@@ -248,11 +248,11 @@ impl Fetch {
 /// can pass them.
 async fn yield_to_cached_requests() {
     let resuming = RESUMING.with(FairSemaphore::clone);
-    let account = current_account();
+    let tenant = current_tenant();
     // A task of its own, because a response whose client stalls is not polled, and would keep its
     // permit.
     let task = tokio::spawn(async move {
-        let _permit = resuming.acquire(account, 1, 1).await;
+        let _permit = resuming.acquire(tenant, 1, 1).await;
         tokio::task::yield_now().await;
     });
     // It fails only if the runtime stops.
@@ -268,18 +268,18 @@ impl<T> Queued<T> {
 
 impl Pool {
     /// Whether all threads are taken, and `owner` has a job that waits for one.
-    fn is_backlogged(&self, owner: Option<Account>) -> bool {
+    fn is_backlogged(&self, owner: Option<Tenant>) -> bool {
         let state = self.state();
         state.stats.in_flight > self.threads_max && state.jobs.len_of(owner) > 0
     }
 
-    /// Runs jobs until there has been none for `patience`. The caller was counted as a thread.
-    fn serve(&self, patience: Duration) {
+    /// Runs jobs until there has been none for `time_limit`. The caller was counted as a thread.
+    fn serve(&self, time_limit: Duration) {
         let mut state = self.state();
         loop {
             let woken = self
                 .to_reader
-                .wait_timeout_while(state, patience, |state| state.jobs.is_empty());
+                .wait_timeout_while(state, time_limit, |state| state.jobs.is_empty());
             (state, _) = woken.unwrap_or_else(PoisonError::into_inner);
             let Some((owner, job)) = state.jobs.pop() else {
                 state.threads -= 1;
@@ -313,7 +313,7 @@ impl Pool {
 }
 
 impl PoolState {
-    fn push(&mut self, owner: Option<Account>, job: Weak<Job>) {
+    fn push(&mut self, owner: Option<Tenant>, job: Weak<Job>) {
         if self.jobs.len() >= self.prune_at {
             self.stats.in_flight -= self.jobs.extract(|job| job.strong_count() == 0).len();
             self.prune_at = 2 * self.jobs.len();
@@ -334,7 +334,7 @@ mod tests {
         let readers = Readers::with_threads(1);
         let (release, released) = mpsc::channel::<()>();
         let (start, started) = mpsc::channel();
-        let done = readers.queue(Some(Account::of_key([0; 12])), move || {
+        let done = readers.queue(Some(Tenant::of_key([0; 12])), move || {
             start.send(()).unwrap();
             let _ = released.recv();
         });
@@ -348,7 +348,7 @@ mod tests {
         let all = Arc::new(Barrier::new(READER_THREADS_MAX));
         let wait = |_| {
             let all = Arc::clone(&all);
-            readers.queue(Some(Account::of_key([1; 12])), move || _ = all.wait())
+            readers.queue(Some(Tenant::of_key([1; 12])), move || _ = all.wait())
         };
         for done in (0..2 * READER_THREADS_MAX).map(wait).collect::<Vec<_>>() {
             done.result().await.unwrap();
@@ -362,13 +362,13 @@ mod tests {
         let (note, order) = mpsc::channel();
         let queue = |key: u8| {
             let note = note.clone();
-            readers.queue(Some(Account::of_key([key; 12])), move || {
+            readers.queue(Some(Tenant::of_key([key; 12])), move || {
                 note.send(key).unwrap();
             })
         };
         let jobs = [1, 1, 1, 1, 2].map(queue);
-        assert!(readers.0.is_backlogged(Some(Account::of_key([1; 12]))));
-        assert!(!readers.0.is_backlogged(Some(Account::of_key([3; 12]))));
+        assert!(readers.0.is_backlogged(Some(Tenant::of_key([1; 12]))));
+        assert!(!readers.0.is_backlogged(Some(Tenant::of_key([3; 12]))));
         drop(release);
         for job in jobs {
             job.result().await.unwrap();
@@ -393,7 +393,7 @@ mod tests {
         let body = Arc::new(());
         for _ in 0..100 {
             let body = Arc::clone(&body);
-            drop(readers.queue(Some(Account::of_key([1; 12])), move || drop(body)));
+            drop(readers.queue(Some(Tenant::of_key([1; 12])), move || drop(body)));
         }
         assert_eq!(
             (Arc::strong_count(&body), readers.stats().in_flight),

@@ -26,7 +26,7 @@ pub enum Keyspace {
     /// The id of each bucket, by its first bytes.
     Buckets = 10,
     /// The outcomes of requests with an id.
-    Outcomes = 11,
+    IdempotencyRecords = 11,
     /// The partitions that hold only tombstones.
     Unlisted = 12,
     /// The schedule of expiries once more, by partition.
@@ -48,7 +48,7 @@ impl Keyspace {
         Keyspace::DeletedRuns,
         Keyspace::Expiries,
         Keyspace::Buckets,
-        Keyspace::Outcomes,
+        Keyspace::IdempotencyRecords,
         Keyspace::Unlisted,
         Keyspace::PartitionExpiries,
         Keyspace::History,

@@ -30,7 +30,7 @@ impl<V: RowView> Snapshot for V {
         range: &KeyRange,
         visit: &mut dyn FnMut(&'s str, StoredItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        if range.is_void() {
+        if range.is_empty() {
             return Ok(());
         }
         let bounds = items::bounds(partition, range);
@@ -172,7 +172,7 @@ impl<V: RowView> Snapshot for V {
         range: &KeyRange,
         visit: &mut dyn FnMut(&str, PartitionState) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        if range.is_void() {
+        if range.is_empty() {
             return Ok(());
         }
 

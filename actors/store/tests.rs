@@ -23,7 +23,7 @@ pub(crate) fn store_over<T: Tree>(tree: T) -> JournalledStore<T, BlankFile> {
         environment: tree.epoch().0,
         capacity: 64 << 10,
     };
-    JournalledStore::recover(tree, BlankFile, header, Durability::Commit).unwrap()
+    JournalledStore::recover(tree, BlankFile, header, Durability::Strict).unwrap()
 }
 
 /// A journal file that keeps nothing. A store reads its journal only when it opens.

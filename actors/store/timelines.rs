@@ -36,7 +36,7 @@ pub struct StoreProgress {
 pub struct Timelines {
     state: Mutex<State>,
     /// The change of a running [`Timelines::commit_in_one_step`].
-    under_way: ArcSwapOption<StoreChange>,
+    in_progress: ArcSwapOption<StoreChange>,
 }
 
 #[derive(Debug, Default)]
@@ -149,18 +149,18 @@ impl Timelines {
         change: Option<StoreChange>,
         commit: impl FnOnce() -> Result<(), CommitError>,
     ) -> Result<(), CommitError> {
-        self.under_way.store(change.map(Arc::new));
-        let outcome = commit();
-        if let (Ok(()), Some(change)) = (&outcome, change) {
+        self.in_progress.store(change.map(Arc::new));
+        let result = commit();
+        if let (Ok(()), Some(change)) = (&result, change) {
             self.committed(change);
         }
-        self.under_way.store(None);
-        outcome
+        self.in_progress.store(None);
+        result
     }
 
     /// Ensures that the last change covers a view that has just been taken.
     pub(crate) fn cover(&self, view: &impl RowView) -> Result<(), StoreError> {
-        let Some(change) = self.under_way.load().as_deref().copied() else {
+        let Some(change) = self.in_progress.load().as_deref().copied() else {
             return Ok(());
         };
         let (key, value) = change_row(change);

@@ -53,7 +53,7 @@ pub trait Tree: Send + Sync + 'static {
     }
 
     /// About how many bytes the rows of outcomes take.
-    fn outcome_bytes(&self) -> u64 {
+    fn idempotency_bytes(&self) -> u64 {
         0
     }
 

@@ -7,7 +7,7 @@ use super::partition::PartitionState;
 use super::rows::{Keyspace, RowChange, RowView};
 use super::segments::{SegmentDigests, SummaryChange};
 use super::totals::IndexChange;
-use super::{CommitError, FailureCause, StoreError, out_of_line, outcomes, timelines};
+use super::{CommitError, FailureCause, StoreError, idempotency, out_of_line, timelines};
 use std::ops::Range;
 use troupe_base::ids::Partition;
 use troupe_causality::StoreChange;
@@ -111,11 +111,11 @@ impl<'w> WriteSet<'w> {
             );
         }
 
-        for (key, row) in outcomes::changed_rows(view, &group.outcomes)? {
+        for (key, row) in idempotency::changed_rows(view, &group.idempotency_records)? {
             let value = row.map_or(PendingValue::Removed, |row| {
                 rows.encode(|buffer| buffer.extend(row))
             });
-            rows.push(Keyspace::Outcomes, &key, value);
+            rows.push(Keyspace::IdempotencyRecords, &key, value);
         }
         Ok(rows)
     }

@@ -7,13 +7,13 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
-use troupe_base::account::{Account, FairPermit, FairSemaphore};
 use troupe_base::clock::monotonic_now;
 use troupe_base::limits::{
     ADMISSION_TIMEOUT_S, ADMITTED_COST_MAX, ITEM_COST, LARGE_WRITE_COST_MIN,
     LARGE_WRITE_COST_PER_MS, LARGE_WRITE_QUIET_MS, PART_COST, SMALL_WRITE_COST_MAX,
 };
 use troupe_base::lock;
+use troupe_base::tenant::{FairPermit, FairSemaphore, Tenant};
 use troupe_shard::{BatchPart, ItemWrite};
 
 /// The users' writes that run at one node.
@@ -32,7 +32,7 @@ type NextLarge = Arc<Mutex<Option<Instant>>>;
 pub struct AdmittedWrite {
     _permit: FairPermit,
     /// The pause after a large write. It counts from the end, so that a slow machine has one too.
-    pause: Option<(NextLarge, Duration)>,
+    backoff: Option<(NextLarge, Duration)>,
 }
 
 /// A write has waited for [`ADMISSION_TIMEOUT_S`].
@@ -56,11 +56,11 @@ impl WriteAdmission {
     /// shards.
     pub(crate) async fn enter(
         &self,
-        account: Option<Account>,
+        tenant: Option<Tenant>,
         cost: impl Fn() -> usize,
         requests: impl Fn() -> u64,
     ) -> Result<Option<AdmittedWrite>, NotAdmitted> {
-        let expected = if account.is_some_and(Account::is_user) {
+        let expected = if tenant.is_some_and(Tenant::is_user) {
             cost()
         } else {
             0
@@ -71,26 +71,23 @@ impl WriteAdmission {
 
         let admitted = async move {
             if expected < LARGE_WRITE_COST_MIN {
-                let permit = self
-                    .medium
-                    .acquire(account, expected, expected as u64)
-                    .await;
+                let permit = self.medium.acquire(tenant, expected, expected as u64).await;
                 // The transactions before it may have shown that its items are large.
                 if cost() < LARGE_WRITE_COST_MIN {
                     return AdmittedWrite {
                         _permit: permit,
-                        pause: None,
+                        backoff: None,
                     };
                 }
             }
 
             let expected = cost();
-            let permit = self.large.acquire(account, 1, expected as u64).await;
+            let permit = self.large.acquire(tenant, 1, expected as u64).await;
             self.pace(requests).await;
-            let pause = Duration::from_millis((expected / LARGE_WRITE_COST_PER_MS) as u64);
+            let backoff = Duration::from_millis((expected / LARGE_WRITE_COST_PER_MS) as u64);
             AdmittedWrite {
                 _permit: permit,
-                pause: Some((Arc::clone(&self.next_large), pause)),
+                backoff: Some((Arc::clone(&self.next_large), backoff)),
             }
         };
 
@@ -121,8 +118,8 @@ impl WriteAdmission {
 
 impl Drop for AdmittedWrite {
     fn drop(&mut self) {
-        if let Some((next_large, pause)) = &self.pause {
-            *lock(next_large) = Some(now() + *pause);
+        if let Some((next_large, backoff)) = &self.backoff {
+            *lock(next_large) = Some(now() + *backoff);
         }
     }
 }
@@ -147,17 +144,17 @@ mod tests {
     use std::cell::Cell;
     use troupe_base::clock::{WallMs, simulate_clocks};
 
-    const KEY: Account = Account::of_key([1; 12]);
+    const KEY: Tenant = Tenant::of_key([1; 12]);
     const SECOND: usize = 1000 * LARGE_WRITE_COST_PER_MS;
 
     #[tokio::test(start_paused = true)]
     async fn a_large_write_of_a_user_holds_up_only_large_writes_of_users() {
         let admission = WriteAdmission::default();
         let user = KEY.user("app", "eve");
-        let enter = |account, cost: usize| admission.enter(Some(account), move || cost, || 0);
+        let enter = |tenant, cost: usize| admission.enter(Some(tenant), move || cost, || 0);
         let _running = enter(user, SECOND).await.unwrap();
-        for (account, cost) in [(KEY, SECOND), (user, 1), (user, LARGE_WRITE_COST_MIN - 1)] {
-            assert!(matches!(enter(account, cost).now_or_never(), Some(Ok(_))));
+        for (tenant, cost) in [(KEY, SECOND), (user, 1), (user, LARGE_WRITE_COST_MIN - 1)] {
+            assert!(matches!(enter(tenant, cost).now_or_never(), Some(Ok(_))));
         }
         assert!(enter(KEY.user("app", "ann"), SECOND).await.is_err());
         let underestimated = Cell::new(LARGE_WRITE_COST_MIN - 1);

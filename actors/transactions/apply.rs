@@ -293,7 +293,7 @@ impl Applier {
         let due_ms = self.now.due_after(delay_ms);
         let key = JobKey {
             due_ms,
-            serial: self.next_time(),
+            sequence_number: self.next_time(),
             delay_ms,
             attempts,
             is_leased,

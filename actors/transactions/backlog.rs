@@ -5,18 +5,18 @@
 
 use crate::group::{QueuedTransaction, group_size};
 use std::collections::BTreeMap;
-use troupe_base::account::{Account, FairQueue};
 use troupe_base::ids::PartitionHash;
 use troupe_base::knob::Knob;
 use troupe_base::limits::{
     CONDITIONAL_ITEMS_MAX, CONDITIONAL_QUEUE_MAX, ITEM_COST, LARGE_READ_KEPT_MS, LARGE_READS_MAX,
     SHARED_GROUP_COST_MAX, SMALL_WRITE_COST_MAX,
 };
+use troupe_base::tenant::{FairQueue, Tenant};
 use troupe_quorum::message::transaction::{ItemOperation, Transaction};
 
 /// A transaction in the backlog. `client` is the shell's way to answer it.
 pub(super) struct BacklogEntry<C> {
-    pub(super) account: Option<Account>,
+    pub(super) tenant: Option<Tenant>,
     pub(super) request: QueuedTransaction,
     pub(super) client: C,
 }
@@ -46,7 +46,7 @@ impl<C> Default for Backlog<C> {
 impl<C> Backlog<C> {
     /// Adds a transaction. If the backlog is full, returns one of the account that has the most.
     pub(super) fn push(&mut self, entry: BacklogEntry<C>) -> Option<BacklogEntry<C>> {
-        self.queue.push(entry.account, entry);
+        self.queue.push(entry.tenant, entry);
         let is_full = self.queue.len() > Knob::ConditionalQueue.or(CONDITIONAL_QUEUE_MAX);
         is_full
             .then(|| self.queue.pop_heaviest())
@@ -59,7 +59,7 @@ impl<C> Backlog<C> {
         entries
             .into_iter()
             .rev()
-            .for_each(|entry| self.queue.push_front(entry.account, entry));
+            .for_each(|entry| self.queue.push_front(entry.tenant, entry));
     }
 
     /// Takes the transactions of the clients for which `is_taken` holds.
@@ -81,11 +81,11 @@ impl<C> Backlog<C> {
 
         // The accounts are served fairly, each charged for what it adds.
         let is_shared =
-            first.is_some_and(Account::is_user) || self.queue.len_of(first) < self.queue.len();
+            first.is_some_and(Tenant::is_user) || self.queue.len_of(first) < self.queue.len();
         let mut group = Vec::new();
         let mut total = 0;
         while group.len() < CONDITIONAL_ITEMS_MAX
-            && let Some((account, next)) = self.queue.peek()
+            && let Some((tenant, next)) = self.queue.peek()
         {
             let cost = if is_shared {
                 self.cost(&next.request.transaction)
@@ -98,7 +98,7 @@ impl<C> Backlog<C> {
             }
             group.extend(self.queue.pop().map(|(_, entry)| entry));
             if is_shared {
-                self.queue.charge(account, cost as u64);
+                self.queue.charge(tenant, cost as u64);
             }
         }
 
@@ -162,7 +162,7 @@ mod tests {
 
     /// A read of `items` in the partition of a user. `k` is the key itself.
     fn entry(user: char, items: usize) -> BacklogEntry<char> {
-        let key = Account::of_key([1; 12]);
+        let key = Tenant::of_key([1; 12]);
         let name = user.to_string();
         let sort_key = SortKey::new("s").unwrap();
         let read = ItemOperation {
@@ -185,7 +185,7 @@ mod tests {
             may_record: false,
         };
         BacklogEntry {
-            account: Some(if user == 'k' {
+            tenant: Some(if user == 'k' {
                 key
             } else {
                 key.user("app", &name)
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_backlog_refuses_the_heaviest_account_and_not_the_newcomer() {
+    fn a_full_backlog_refuses_the_heaviest_tenant_and_not_a_new_one() {
         let mut backlog = Backlog::default();
         push(&mut backlog, &"e".repeat(CONDITIONAL_QUEUE_MAX), 1);
         assert_eq!(

@@ -30,7 +30,7 @@ use troupe_base::limits::{COORDINATE_TIMEOUT_S, PAGE_BYTES_MAX};
 use troupe_base::lock;
 use troupe_control::layout::Layout;
 use troupe_quorum::message::transaction::{
-    ItemOperation, RequestOutcome, Transaction, TransactionBody,
+    ItemOperation, RequestResult, Transaction, TransactionBody,
 };
 use troupe_quorum::message::{Message, decode};
 use troupe_quorum::router::Router;
@@ -38,7 +38,7 @@ use troupe_shard::{Register, Shards, WriteError};
 
 /// How long a hold lasts unless it is released. It is below the deadline of a request between
 /// nodes. A backup whose hold has expired tries again later.
-pub const BATCH_HOLD: Duration = Duration::from_secs(3);
+pub const BATCH_PAUSE: Duration = Duration::from_secs(3);
 
 /// How long holds wait for a transaction of unknown outcome. A shard that cannot decide must not
 /// stop backups for ever.
@@ -81,11 +81,11 @@ pub struct RunningBatch {
 }
 
 impl BatchGate {
-    /// Waits until the bucket has no hold, but at most for [`BATCH_HOLD`]: it then breaks the holds
+    /// Waits until the bucket has no hold, but at most for [`BATCH_PAUSE`]: it then breaks the holds
     /// that have followed.
     pub async fn enter(self: &Arc<BatchGate>, bucket: BucketId) -> RunningBatch {
         let of_bucket = (bucket, 0)..=(bucket, u64::MAX);
-        let deadline = now() + BATCH_HOLD;
+        let deadline = now() + BATCH_PAUSE;
 
         loop {
             // Subscribing before the check ensures that no release is missed.
@@ -96,7 +96,9 @@ impl BatchGate {
                     Some((_, expires)) if now() < deadline => deadline.min(*expires),
                     Some(_) | None => {
                         // Removing an expired hold lets its release report that it has not lasted.
-                        state.holds.retain(|hold, _| !of_bucket.contains(hold));
+                        state
+                            .holds
+                            .retain(|batch_pause, _| !of_bucket.contains(batch_pause));
                         let number = state.next_number();
                         state.running.insert((bucket, number), now());
                         let gate = Arc::clone(self);
@@ -121,9 +123,9 @@ impl BatchGate {
 
     /// With `is_held`, begins a hold and returns whether the running batches have ended in time.
     /// Otherwise ends it, and returns whether it has lasted.
-    async fn set(&self, bucket: BucketId, hold: u64, is_held: bool) -> bool {
+    async fn set(&self, bucket: BucketId, batch_pause: u64, is_held: bool) -> bool {
         if !is_held {
-            let has_lasted = self.state().holds.remove(&(bucket, hold)).is_some();
+            let has_lasted = self.state().holds.remove(&(bucket, batch_pause)).is_some();
             self.changed.notify_waiters();
             return has_lasted;
         }
@@ -131,8 +133,8 @@ impl BatchGate {
         let expires = *self
             .state()
             .holds
-            .entry((bucket, hold))
-            .or_insert(now() + BATCH_HOLD);
+            .entry((bucket, batch_pause))
+            .or_insert(now() + BATCH_PAUSE);
 
         loop {
             let changed = self.changed.notified();
@@ -142,7 +144,7 @@ impl BatchGate {
 
             // The deletion of a range can take minutes. Other batches must not wait for it again
             // and again.
-            if timeout_at(expires.min(oldest + BATCH_HOLD), changed)
+            if timeout_at(expires.min(oldest + BATCH_PAUSE), changed)
                 .await
                 .is_err()
             {
@@ -173,13 +175,13 @@ impl BatchGate {
     }
 
     /// Returns whether all transactions of unknown outcome are decided now.
-    async fn await_undecided<F: Future<Output = RequestOutcome>>(
+    async fn await_undecided<F: Future<Output = RequestResult>>(
         &self,
         shards: &Shards,
         bucket: BucketId,
         transact: &impl Fn(Transaction) -> F,
     ) -> bool {
-        let deadline = now() + BATCH_HOLD;
+        let deadline = now() + BATCH_PAUSE;
         let mut undecided = self.undecided(shards);
         let count = undecided.len();
 
@@ -202,29 +204,29 @@ impl BatchGate {
             });
 
         let reads: Vec<_> = reads.collect();
-        let outcomes = stream::iter(reads)
+        let results = stream::iter(reads)
             .buffer_unordered(UNDECIDED_READS_MAX)
             .collect::<Vec<_>>();
-        timeout_at(deadline, outcomes)
+        timeout_at(deadline, results)
             .await
-            .is_ok_and(|outcomes| !outcomes.contains(&false))
+            .is_ok_and(|results| !results.contains(&false))
     }
 
     /// [`BatchGate::set`] at those of `nodes` that can be reached, also through each other. Returns
     /// whether it succeeded at all of them.
-    pub(crate) async fn set_at<F: Future<Output = RequestOutcome>>(
+    pub(crate) async fn set_at<F: Future<Output = RequestResult>>(
         &self,
         router: &Router,
         transact: impl Fn(Transaction) -> F,
         nodes: &[NodeId],
         bucket: BucketId,
-        hold: u64,
+        batch_pause: u64,
         is_held: bool,
     ) -> bool {
         let reached = router.nearest(nodes);
         let set = reached.iter().map(async |&node| {
             if node == router.node() {
-                return self.set(bucket, hold, is_held).await
+                return self.set(bucket, batch_pause, is_held).await
                     && (!is_held
                         || self
                             .await_undecided(router.shards(), bucket, &transact)
@@ -239,14 +241,14 @@ impl BatchGate {
                 .collect();
             // A node that is reached by several paths has a hold for each, because each path
             // releases one.
-            let hold =
-                hold.rotate_left(1) ^ u64::from_be_bytes(std::array::from_fn(|at| node.0[at]));
+            let batch_pause = batch_pause.rotate_left(1)
+                ^ u64::from_be_bytes(std::array::from_fn(|at| node.0[at]));
             let answer = router
                 .ask(
                     node,
-                    &Message::HoldBatches {
+                    &Message::PauseBatches {
                         bucket,
-                        hold,
+                        batch_pause,
                         is_held,
                         nodes,
                     },
@@ -270,7 +272,7 @@ impl BatchGate {
     }
 
     /// A transaction of `shard` has ended here without a known outcome.
-    pub fn note_undecided(&self, shard: ShardIndex) {
+    pub fn record_undecided(&self, shard: ShardIndex) {
         let mut state = self.state();
         let number = state.next_number();
         state.undecided.insert(shard, (number, now()));
@@ -299,26 +301,26 @@ impl State {
 }
 
 impl RunningBatch {
-    /// Awaits the `outcome` of a transaction. If that is unknown, or if this future is dropped,
+    /// Awaits the `result` of a transaction. If that is unknown, or if this future is dropped,
     /// holds wait for the decision.
     ///
     /// # Errors
-    /// Those of `outcome`.
+    /// Those of `result`.
     pub async fn decide(
         &mut self,
         transaction: &Transaction,
-        outcome: impl Future<Output = RequestOutcome>,
-    ) -> RequestOutcome {
+        result: impl Future<Output = RequestResult>,
+    ) -> RequestResult {
         self.undecided = Some(transaction.partition.shard());
-        let outcome = outcome.await;
-        if outcome
+        let result = result.await;
+        if result
             .as_ref()
             .err()
             .is_none_or(WriteError::is_certainly_not_stored)
         {
             self.undecided = None;
         }
-        outcome
+        result
     }
 
     /// Whether a hold may have missed it. A backup reads a quorum of every shard. So its hold was
@@ -341,7 +343,7 @@ impl RunningBatch {
 impl Drop for RunningBatch {
     fn drop(&mut self) {
         if let Some(shard) = self.undecided {
-            self.gate.note_undecided(shard);
+            self.gate.record_undecided(shard);
         }
         self.gate
             .state()
@@ -390,13 +392,13 @@ mod tests {
     async fn a_hold_waits_for_running_batches_and_new_ones_of_its_bucket_wait_for_its_release() {
         let gate = gate();
         let running = [gate.enter(HELD).await, gate.enter(HELD).await];
-        let mut hold = pin!(gate.set(HELD, 7, true));
+        let mut batch_pause = pin!(gate.set(HELD, 7, true));
         let mut later = pin!(gate.enter(HELD));
         for batch in running {
-            assert_eq!(hold.as_mut().now_or_never(), None);
+            assert_eq!(batch_pause.as_mut().now_or_never(), None);
             drop(batch);
         }
-        assert_eq!(hold.now_or_never(), Some(true));
+        assert_eq!(batch_pause.now_or_never(), Some(true));
         assert!(later.as_mut().now_or_never().is_none());
         assert!(gate.enter(BucketId([2; 32])).now_or_never().is_some());
         assert!(gate.set(HELD, 7, false).await);
@@ -409,12 +411,12 @@ mod tests {
         assert!(gate.set(HELD, 1, true).await);
         let mut batch = pin!(gate.enter(HELD));
         assert!(
-            tokio::time::timeout(BATCH_HOLD * 2 / 3, &mut batch)
+            tokio::time::timeout(BATCH_PAUSE * 2 / 3, &mut batch)
                 .await
                 .is_err()
         );
         assert!(gate.set(HELD, 2, true).await);
-        let _running = tokio::time::timeout(BATCH_HOLD / 2, batch).await.unwrap();
+        let _running = tokio::time::timeout(BATCH_PAUSE / 2, batch).await.unwrap();
         assert!(!gate.set(HELD, 1, false).await && !gate.set(HELD, 2, false).await);
         assert!(!gate.set(HELD, 3, true).await, "the batch still runs");
         assert_eq!(

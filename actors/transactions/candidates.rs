@@ -272,7 +272,7 @@ mod tests {
         for (due_ms, has_more) in [(21, false), (20, true)] {
             let job = JobKey {
                 due_ms,
-                serial: 1,
+                sequence_number: 1,
                 delay_ms: 0,
                 attempts: 0,
                 is_leased: false,

@@ -14,11 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use troupe_base::ids::{ItemKey, NodeId, Partition, SortKey, WriterId};
 use troupe_base::knob::Knob;
-use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, OUTCOME_KEPT_MS, TRANSACTION_GROUP_BYTES_MAX};
+use troupe_base::limits::{
+    CONDITIONAL_ITEMS_MAX, IDEMPOTENCY_KEPT_MS, TRANSACTION_GROUP_BYTES_MAX,
+};
 use troupe_causality::{Context, Item};
 use troupe_quorum::message::encode;
 use troupe_quorum::message::transaction::{
-    Idempotency, ItemOperation, OperationResult, RequestOutcome, TakeKind, TakeQuery, Transaction,
+    Idempotency, ItemOperation, OperationResult, RequestResult, TakeKind, TakeQuery, Transaction,
     TransactionBody,
 };
 use troupe_quorum::page::weight;
@@ -26,7 +28,7 @@ use troupe_shard::{
     HeadScan, ItemQuery, ItemState, Quota, RangeHead, RegisterPromise, ShardLimits, WriteError,
 };
 use troupe_store::Snapshot;
-use troupe_store::outcomes::{KnownOutcome, Outcomes, TransactionId};
+use troupe_store::idempotency::{IdempotencyRecords, IdempotencyState, TransactionId};
 
 /// A transaction in the leader's queue, with what the shell has found out for it.
 #[derive(Clone, Debug)]
@@ -143,7 +145,7 @@ pub(super) struct MergedItems {
     items: Vec<MergedItem>,
     own_clock: Context,
     /// In the order of [`TransactionGroup::ids`].
-    outcomes: Vec<KnownOutcome>,
+    idempotency_records: Vec<IdempotencyState>,
     /// Whether a replica may have values that [`TransactionGroup::heads`] lack.
     has_unlisted_keys: bool,
 }
@@ -166,19 +168,19 @@ pub(super) struct Predecessor {
     /// The newest time that a replica has reported to be used.
     pub(super) newest_time: u64,
     /// Whether a replica that was not asked may hold an open proposal that outranks it.
-    pub(super) may_have_rival: bool,
+    pub(super) may_have_competitor: bool,
 }
 
 /// The result of evaluating a group.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Evaluation {
     /// The outcomes of the first requests. The others did not fit, and wait for the next group.
-    pub(super) outcomes: Vec<RequestOutcome>,
+    pub(super) results: Vec<RequestResult>,
     /// The new states, and those on which the replicas differed. An answer may rest on the latter,
     /// so they too are stored at a majority before it is given.
     pub(super) states: Vec<ItemState>,
     /// The outcomes of the new requests that have an id.
-    pub(super) recorded: Outcomes,
+    pub(super) recorded: IdempotencyRecords,
     /// The time of the group's proposal; `None` if it needs none.
     pub(super) time: Option<u64>,
 }
@@ -241,11 +243,11 @@ impl MergedItems {
             })
         };
         let items = own.items.iter().map(item).collect::<Option<_>>()?;
-        let outcomes = own.outcomes.clone();
+        let idempotency_records = own.idempotency_records.clone();
         Some(MergedItems {
             items,
             own_clock: own.clock.clone(),
-            outcomes,
+            idempotency_records,
             has_unlisted_keys: false,
         })
     }
@@ -254,7 +256,7 @@ impl MergedItems {
     /// malformed.
     pub(super) fn merge(&mut self, node: NodeId, theirs: &RegisterPromise) -> Option<()> {
         if theirs.items.is_empty() != self.items.is_empty()
-            || theirs.outcomes.is_empty() != self.outcomes.is_empty()
+            || theirs.idempotency_records.is_empty() != self.idempotency_records.is_empty()
         {
             return None;
         }
@@ -274,8 +276,13 @@ impl MergedItems {
             item.state.merge(&state);
         }
 
-        self.outcomes.truncate(theirs.outcomes.len());
-        for (known, theirs) in self.outcomes.iter_mut().zip(&theirs.outcomes) {
+        self.idempotency_records
+            .truncate(theirs.idempotency_records.len());
+        for (known, theirs) in self
+            .idempotency_records
+            .iter_mut()
+            .zip(&theirs.idempotency_records)
+        {
             if *theirs > *known {
                 known.clone_from(theirs);
             }
@@ -295,16 +302,16 @@ impl MergedItems {
 
     /// The newest time that a proposal has given to a dot or an outcome among them.
     fn newest_time(&self) -> u64 {
-        let of_outcome = |known: &KnownOutcome| match known {
-            KnownOutcome::Recorded(record) => postcard::from_bytes(record).unwrap_or(0),
-            KnownOutcome::Unseen | KnownOutcome::Forgotten => 0,
+        let of_result = |known: &IdempotencyState| match known {
+            IdempotencyState::Recorded(record) => postcard::from_bytes(record).unwrap_or(0),
+            IdempotencyState::Unseen | IdempotencyState::Forgotten => 0,
         };
         let of_items = self
             .items
             .iter()
             .map(|item| item.state.newest_time_of(WriterId::REGISTER));
         of_items
-            .chain(self.outcomes.iter().map(of_outcome))
+            .chain(self.idempotency_records.iter().map(of_result))
             .max()
             .unwrap_or(0)
     }
@@ -438,14 +445,14 @@ impl TransactionGroup {
 
         // The evaluation ends at the first request for which the replies or the proposal have no
         // room.
-        let mut known = merged.outcomes.iter();
-        let outcomes = (0..self.len()).map_while(|at| match self.requests[at].transaction.once {
+        let mut known = merged.idempotency_records.iter();
+        let results = (0..self.len()).map_while(|at| match self.requests[at].transaction.once {
             Some(once) => evaluator.decide(at, Some((once, known.next()?))),
             None => evaluator.decide(at, None),
         });
-        let outcomes: Vec<RequestOutcome> = outcomes.collect();
+        let results: Vec<RequestResult> = results.collect();
         debug_assert!(
-            evaluator.written.is_empty() || outcomes.iter().any(Result::is_ok),
+            evaluator.written.is_empty() || results.iter().any(Result::is_ok),
             "a refused request writes nothing"
         );
         debug_assert!(
@@ -457,20 +464,20 @@ impl TransactionGroup {
         // rows one by one, so the replies may show only a part of its proposal. The group is
         // therefore proposed even if it only reads. If there is such a leader, that is rejected.
         // If not, the finished time catches up, and the next read needs no proposal.
-        let is_overtaken = time > finished;
+        let is_superseded = time > finished;
 
         // A rival's open proposal must not take effect after an answer that did not see it.
-        let has_answers = outcomes.iter().any(|one| {
+        let has_answers = results.iter().any(|one| {
             !matches!(
                 one,
                 Err(WriteError::Abandoned | WriteError::OutOfCandidates)
             )
         });
-        let must_void_rival = predecessor.may_have_rival && has_answers;
+        let must_abort_competitor = predecessor.may_have_competitor && has_answers;
 
-        let needs_proposal = evaluator.has_changes() || is_overtaken || must_void_rival;
+        let needs_proposal = evaluator.has_changes() || is_superseded || must_abort_competitor;
         evaluator.add_repairs();
-        evaluator.conclude(outcomes, needs_proposal)
+        evaluator.conclude(results, needs_proposal)
     }
 
     /// A copy of each list of candidates that is still complete.
@@ -498,8 +505,8 @@ impl<'g> Evaluator<'g> {
     fn decide(
         &mut self,
         at: usize,
-        once: Option<(Idempotency, &KnownOutcome)>,
-    ) -> Option<RequestOutcome> {
+        once: Option<(Idempotency, &IdempotencyState)>,
+    ) -> Option<RequestResult> {
         let group = self.group;
         let request = &group.requests[at];
         if group.abandoned.contains(&at) {
@@ -511,14 +518,14 @@ impl<'g> Evaluator<'g> {
         let earlier = once.and_then(|(once, known)| self.without_evaluation(request, once, known));
         let is_new = earlier.is_none();
         let applied = match earlier {
-            Some(outcome) => outcome.map(|results| (ItemsByKey::new(), results)),
+            Some(result) => result.map(|results| (ItemsByKey::new(), results)),
             None => match self.apply(request) {
                 Some(applied) => applied,
                 None if is_first => Err(self.too_large()),
                 None => return None,
             },
         };
-        let outcome = match applied {
+        let result = match applied {
             Ok((news, results)) => self.include(request, is_first, news, results)?,
             Err(refusal) => Err(refusal),
         };
@@ -526,20 +533,20 @@ impl<'g> Evaluator<'g> {
         // A refusal is recorded too, or a delayed copy of the request could take effect after it.
         if let Some((once, known)) = once
             && is_new
-            && request.transaction.ends_with(&outcome)
+            && request.transaction.ends_with(&result)
         {
             debug_assert!(
-                matches!(known, KnownOutcome::Unseen) && !self.recorded.contains_key(&once.id),
+                matches!(known, IdempotencyState::Unseen) && !self.recorded.contains_key(&once.id),
                 "an id gets one outcome"
             );
             debug_assert!(
                 request.may_record,
                 "an outcome is recorded only with room for it"
             );
-            let record = encode(&(self.applier.next_time(), once.fingerprint, &outcome));
+            let record = encode(&(self.applier.next_time(), once.fingerprint, &result));
             self.recorded.insert(once.id, record.into());
         }
-        Some(outcome)
+        Some(result)
     }
 
     /// Adds the new states of a request to the proposal, unless they or its answer are too large.
@@ -550,7 +557,7 @@ impl<'g> Evaluator<'g> {
         is_first: bool,
         news: ItemsByKey<'g>,
         results: Vec<OperationResult>,
-    ) -> Option<RequestOutcome> {
+    ) -> Option<RequestResult> {
         let bytes_max = self.applier.limits.proposal_bytes_max;
         let written = news.values().map(Item::encoded_bytes).sum::<usize>();
         let answered = results.iter().map(OperationResult::bytes).sum::<usize>();
@@ -595,7 +602,7 @@ impl<'g> Evaluator<'g> {
         }
     }
 
-    fn conclude(mut self, outcomes: Vec<RequestOutcome>, needs_proposal: bool) -> Evaluation {
+    fn conclude(mut self, results: Vec<RequestResult>, needs_proposal: bool) -> Evaluation {
         debug_assert!(
             needs_proposal || self.recorded.is_empty(),
             "outcomes are recorded only by a proposal"
@@ -605,12 +612,12 @@ impl<'g> Evaluator<'g> {
         let states = self.written.into_iter().map(|(key, (partition, item))| {
             ItemState::own(partition.clone(), key.sort_key, item.encode().into())
         });
-        let recorded = Outcomes {
+        let recorded = IdempotencyRecords {
             recorded: self.recorded.into_iter().collect(),
-            ..Outcomes::default()
+            ..IdempotencyRecords::default()
         };
         Evaluation {
-            outcomes,
+            results,
             states: states.collect(),
             recorded,
             time,
@@ -622,26 +629,26 @@ impl<'g> Evaluator<'g> {
         &self,
         request: &QueuedTransaction,
         once: Idempotency,
-        known: &KnownOutcome,
-    ) -> Option<RequestOutcome> {
+        known: &IdempotencyState,
+    ) -> Option<RequestResult> {
         let in_group = self.recorded.get(&once.id);
 
         // Its outcome would be purged at once.
         let is_old =
-            once.id.time_ms.saturating_add(OUTCOME_KEPT_MS) < self.applier.now.cluster.agreed.0;
+            once.id.time_ms.saturating_add(IDEMPOTENCY_KEPT_MS) < self.applier.now.cluster.agreed.0;
         let refusal = match (in_group, known) {
-            (Some(record), _) | (None, KnownOutcome::Recorded(record)) => {
-                match postcard::from_bytes::<(u64, [u8; 8], RequestOutcome)>(record) {
-                    Ok((_, fingerprint, outcome)) if fingerprint == once.fingerprint => {
-                        return Some(outcome);
+            (Some(record), _) | (None, IdempotencyState::Recorded(record)) => {
+                match postcard::from_bytes::<(u64, [u8; 8], RequestResult)>(record) {
+                    Ok((_, fingerprint, result)) if fingerprint == once.fingerprint => {
+                        return Some(result);
                     }
                     Ok(_) => WriteError::IdReused,
                     Err(_) => WriteError::IdExpired,
                 }
             }
-            (None, KnownOutcome::Forgotten) => WriteError::IdExpired,
+            (None, IdempotencyState::Forgotten) => WriteError::IdExpired,
             _ if is_old => WriteError::IdExpired,
-            _ if !request.may_record => WriteError::TooManyOutcomes,
+            _ if !request.may_record => WriteError::TooManyIdempotencyRecords,
             _ => return None,
         };
         Some(Err(refusal))

@@ -18,17 +18,17 @@
 //! | file | part |
 //! |---|---|
 //! | `route` | [`Transactions`], which brings a transaction to the shard's leader |
-//! | `succession` | ranks the replicas that could lead, and decides when the leader hands over |
+//! | `leader_ranking` | ranks the replicas that could lead, and decides when the leader hands over |
 //! | `admission` | admits the large writes of users through a fair queue |
 //! | [`batch_gate`] | holds back a bucket's batches while a backup reads its last changes |
 //! | `take`, `candidates`, `take_waiter` | finds the candidates of takes, keeps them current, and waits until there are some |
 //! | `backlog` | the leader's queue, which is fair between accounts |
 //! | [`core`] | the leader's part in Paxos: begin to read here |
-//! | `shell` | the queues, tasks, timers and checks of links around `core` and `succession` |
+//! | `shell` | the queues, tasks, timers and checks of links around `core` and `leader_ranking` |
 //! | `early` | lets a replica that has forwarded a transaction answer a round trip sooner |
 //! | `group` | evaluates queued transactions in turn, each of them once |
 //! | `apply` | what the operations do to items |
-//! | [`outcomes`] | bounds the stored outcomes |
+//! | [`results`] | bounds the stored outcomes |
 //!
 //! The shards' actors do the voting: they are the *acceptors* of Paxos.
 //! `docs/design/conditional-writes.md` explains the protocol, and `docs/design/transactions.md`
@@ -42,10 +42,10 @@ mod candidates;
 pub mod core;
 mod early;
 mod group;
-pub mod outcomes;
+pub mod idempotency;
+mod leader_selection;
 mod route;
 mod shell;
-mod succession;
 mod take;
 mod take_waiter;
 #[cfg(test)]
@@ -56,9 +56,9 @@ pub use apply::LeaderTime;
 pub use candidates::TakeCandidates;
 pub use early::{ForwardedCalls, Forwarder};
 pub use group::QueuedTransaction;
+pub use leader_selection::HealthRank;
 pub use route::Transactions;
 pub use shell::LeaderQueues;
 pub use shell::finder::LeaderFinder;
-pub use shell::settlement::settle;
-pub use succession::Fitness;
+pub use shell::resolution::resolve;
 pub use take_waiter::TakeWaiter;

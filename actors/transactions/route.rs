@@ -5,10 +5,10 @@
 use crate::admission::{AdmittedWrite, NotAdmitted, WriteAdmission, cost_of};
 use crate::batch_gate::BatchGate;
 use crate::early::{ForwardedCalls, Forwarder, is_distant};
+use crate::leader_selection::LeaderRole;
 use crate::shell::changes::LeaderChanges;
-use crate::shell::settlement::finish_idle_proposals;
+use crate::shell::resolution::finish_idle_proposals;
 use crate::shell::{LeaderQueues, enqueue, wait_at_most};
-use crate::succession::LeaderRole;
 use crate::take::TakeQueues;
 use crate::take_waiter::{TakeWaiter, WaiterLines};
 use std::sync::Arc;
@@ -19,9 +19,9 @@ use troupe_base::limits::{
     COORDINATE_TIMEOUT_S, LATE_COMMIT_MS, LEADER_RESTARTS_MAX, PING_INTERVAL_MS, STALL_WAIT_S,
     STALLED_AFTER_MS, TRANSACTION_ADMISSION_MS, WRITE_TIMEOUT_S,
 };
-use troupe_base::request_context::{RequestOrigin, current_account};
+use troupe_base::request_context::{RequestOrigin, current_tenant};
 use troupe_control::layout::{Layout, LayoutLag};
-use troupe_quorum::message::transaction::{RequestOutcome, TakeKind, Transaction, TransactionBody};
+use troupe_quorum::message::transaction::{RequestResult, TakeKind, Transaction, TransactionBody};
 use troupe_quorum::message::{Message, WireTransaction, decode};
 use troupe_quorum::router::Router;
 use troupe_quorum::write::core::{Coordination, Effect, WriteAttempt, write_plan};
@@ -79,13 +79,13 @@ impl Transactions {
         let requests = || self.router.shards().client_requests();
         let admitted = self
             .admission
-            .enter(current_account(), || cost_of(parts), requests);
+            .enter(current_tenant(), || cost_of(parts), requests);
         admitted.await.map_err(|NotAdmitted| WriteError::Overloaded)
     }
 
     /// Begins or ends a hold of batches at `nodes`. It reads through leaders to settle unknown
     /// outcomes.
-    pub async fn set_hold(
+    pub async fn set_pause(
         &self,
         nodes: &[NodeId],
         bucket: BucketId,
@@ -99,7 +99,7 @@ impl Transactions {
     }
 
     /// Has the leader decide a transaction of this node.
-    pub async fn run(&self, transaction: &Arc<Transaction>) -> RequestOutcome {
+    pub async fn run(&self, transaction: &Arc<Transaction>) -> RequestResult {
         let mut layout = self.router.layout();
         if !layout.is_assigned() {
             return Err(WriteError::NoLayout);
@@ -112,8 +112,8 @@ impl Transactions {
                 // The disks of all leaders may be slow, and then the transaction has to wait for
                 // one.
                 Err(WriteError::Overloaded) if !waits_for_disk => waits_for_disk = true,
-                Err(WriteError::NotHere) if lag.pause().await => layout = self.router.layout(),
-                outcome => return outcome,
+                Err(WriteError::NotHere) if lag.backoff().await => layout = self.router.layout(),
+                result => return result,
             }
         }
     }
@@ -126,7 +126,7 @@ impl Transactions {
         waits_for_disk: bool,
         sender: Forwarder,
         relay_to: Option<NodeId>,
-    ) -> RequestOutcome {
+    ) -> RequestResult {
         let Some(leader) = relay_to else {
             let forwarder = is_distant(&self.router, sender.node).then_some(sender);
             return self
@@ -137,7 +137,7 @@ impl Transactions {
             .run_at(leader, None, layout, transaction, waits_for_disk)
             .await
         {
-            Ok(outcome) => outcome,
+            Ok(result) => result,
             Err(error) if error.may_be_executed() => Err(WriteError::Unknown(UnknownCause::Remote)),
             Err(_) => Err(WriteError::NoCoordinator),
         }
@@ -151,7 +151,7 @@ impl Transactions {
         transaction: &Arc<Transaction>,
         waits_for_disk: bool,
         forwarder: Option<Forwarder>,
-    ) -> RequestOutcome {
+    ) -> RequestResult {
         let router = &self.router;
         let shard = transaction.partition.shard();
         let _admitted = self
@@ -177,14 +177,14 @@ impl Transactions {
             timeout(Duration::from_secs(STALL_WAIT_S), answered)
                 .await
                 .map_err(|_| WriteError::Overloaded)?;
-        } else if self.leaders.finder().leader_role(router, shard) == LeaderRole::Unfit {
+        } else if self.leaders.finder().leader_role(router, shard) == LeaderRole::Unhealthy {
             return Err(WriteError::Overloaded);
         }
 
         let decided = self.decide(transaction, waits_for_disk, forwarder);
-        let patience = Duration::from_secs(WRITE_TIMEOUT_S);
-        let outcome = wait_for_peers(&**router.peers(), patience, decided).await;
-        outcome.unwrap_or(Err(WriteError::Unknown(UnknownCause::Replicas)))
+        let time_limit = Duration::from_secs(WRITE_TIMEOUT_S);
+        let result = wait_for_peers(&**router.peers(), time_limit, decided).await;
+        result.unwrap_or(Err(WriteError::Unknown(UnknownCause::Replicas)))
     }
 
     /// Queues a transaction at this node, and waits for its outcome.
@@ -193,7 +193,7 @@ impl Transactions {
         transaction: &Arc<Transaction>,
         waits_for_disk: bool,
         forwarder: Option<Forwarder>,
-    ) -> RequestOutcome {
+    ) -> RequestResult {
         let router = &self.router;
         let leaders = &self.leaders;
         let stopping = |_| Err(WriteError::Unknown(UnknownCause::Stopping));
@@ -216,7 +216,7 @@ impl Transactions {
                         .enqueue(router, leaders, transaction, query, waits_for_disk)?;
                 answered.await.unwrap_or_else(stopping)
             }
-            (outcome, _) => outcome,
+            (result, _) => result,
         }
     }
 
@@ -225,7 +225,7 @@ impl Transactions {
     async fn admit(&self, transaction: &Transaction) -> Result<Option<AdmittedWrite>, NotAdmitted> {
         let cost = || self.leaders.cost(transaction);
         let requests = || self.router.shards().client_requests();
-        let patience = async {
+        let time_limit = async {
             for _ in 0..TRANSACTION_ADMISSION_MS.end / TRANSACTION_ADMISSION_MS.start {
                 sleep(Duration::from_millis(TRANSACTION_ADMISSION_MS.start)).await;
                 if self.batch_gate.is_held(transaction.partition.bucket) {
@@ -235,8 +235,8 @@ impl Transactions {
         };
         tokio::select! {
             biased;
-            admitted = self.admission.enter(current_account(), cost, requests) => admitted,
-            () = patience => Err(NotAdmitted),
+            admitted = self.admission.enter(current_tenant(), cost, requests) => admitted,
+            () = time_limit => Err(NotAdmitted),
         }
     }
 
@@ -247,13 +247,15 @@ impl Transactions {
         layout: &Layout,
         transaction: &Arc<Transaction>,
         waits_for_disk: bool,
-    ) -> RequestOutcome {
+    ) -> RequestResult {
         let router = &self.router;
         let shard = transaction.partition.shard();
         let finder = self.leaders.finder();
         let readers = &layout.read_set(shard).nodes;
-        let mut succession = finder.succession_with_relays(router, layout, shard).await;
-        let (mut coordination, mut effect) = Coordination::start(succession.ranking(), readers);
+        let mut leader_ranking = finder
+            .leader_ranking_with_relays(router, layout, shard)
+            .await;
+        let (mut coordination, mut effect) = Coordination::start(leader_ranking.ranking(), readers);
         let mut restarts = 0;
 
         loop {
@@ -265,8 +267,8 @@ impl Transactions {
                         coordination.step(WriteAttempt::Remote(Err(WriteError::NoCoordinator)));
                     continue;
                 }
-                Effect::Answer(outcome) => {
-                    let error = outcome.err().unwrap_or(WriteError::NoCoordinator);
+                Effect::Answer(result) => {
+                    let error = result.err().unwrap_or(WriteError::NoCoordinator);
                     router.counts().write_failed(&error);
                     return Err(error);
                 }
@@ -274,7 +276,7 @@ impl Transactions {
 
             let attempt = match self.ask(leader, layout, transaction, waits_for_disk).await {
                 Ok(decided @ (Ok(_) | Err(WriteError::ConditionFailed(_)))) => {
-                    self.changes.note(router, shard, leader, &succession);
+                    self.changes.note(router, shard, leader, &leader_ranking);
                     return decided;
                 }
                 // The better leader may be one of a newer read set than `layout` has.
@@ -284,8 +286,8 @@ impl Transactions {
                 Ok(Err(WriteError::Yielded)) if restarts < LEADER_RESTARTS_MAX => {
                     restarts += 1;
                     self.await_successor(shard, leader).await;
-                    succession = finder.succession(router, layout, shard);
-                    (coordination, effect) = Coordination::start(succession.ranking(), readers);
+                    leader_ranking = finder.leader_ranking(router, layout, shard);
+                    (coordination, effect) = Coordination::start(leader_ranking.ranking(), readers);
                     continue;
                 }
                 Ok(Err(error)) if leader == router.node() => WriteAttempt::Local(Err(error)),
@@ -302,7 +304,11 @@ impl Transactions {
     async fn await_successor(&self, shard: ShardIndex, yielded: NodeId) {
         let router = &self.router;
         let finder = self.leaders.finder();
-        let first = || finder.succession(router, &router.layout(), shard).first();
+        let first = || {
+            finder
+                .leader_ranking(router, &router.layout(), shard)
+                .first()
+        };
         let limit = Duration::from_millis(PING_INTERVAL_MS);
         wait_at_most(limit, || first() == Some(yielded)).await;
     }
@@ -314,7 +320,7 @@ impl Transactions {
         layout: &Layout,
         transaction: &Arc<Transaction>,
         waits_for_disk: bool,
-    ) -> Result<RequestOutcome, RequestError> {
+    ) -> Result<RequestResult, RequestError> {
         if leader == self.router.node() {
             return Ok(self
                 .run_here(layout, transaction, waits_for_disk, None)
@@ -322,7 +328,7 @@ impl Transactions {
         }
 
         let finder = self.leaders.finder();
-        let way = finder.contender(&self.router, leader);
+        let way = finder.replica_view(&self.router, leader);
         let send = |relay| self.run_at(leader, relay, layout, transaction, waits_for_disk);
         if way.relay.is_some() {
             self.router.counts().relayed_transactions += 1;
@@ -330,7 +336,7 @@ impl Transactions {
 
             // A relay that only avoids a healed link must not cost the leader its turn.
             let has_failed = match &answer {
-                Ok(outcome) => matches!(outcome, Err(WriteError::NoCoordinator)),
+                Ok(result) => matches!(result, Err(WriteError::NoCoordinator)),
                 Err(error) => !error.may_be_executed(),
             };
             if !has_failed || way.is_behind_relay() {
@@ -350,7 +356,7 @@ impl Transactions {
         layout: &Layout,
         transaction: &Transaction,
         waits_for_disk: bool,
-    ) -> Result<RequestOutcome, RequestError> {
+    ) -> Result<RequestResult, RequestError> {
         let node = relay.unwrap_or(leader);
         let relay_to = relay.map(|_| leader);
         let call = self.router.calls().begin(self.router.peers(), node);
@@ -372,14 +378,14 @@ impl Transactions {
 
         let deadline = Duration::from_secs(COORDINATE_TIMEOUT_S);
         let answer = self.router.ask_within(node, &message, deadline);
-        let outcome = tokio::select! {
+        let result = tokio::select! {
             biased;
-            Some(outcome) = async { early?.finished().await } => outcome,
+            Some(result) = async { early?.finished().await } => result,
             answer = answer => {
                 decode(&answer?).unwrap_or(Err(WriteError::Unknown(UnknownCause::Remote)))
             }
         };
         call.answered();
-        Ok(outcome)
+        Ok(result)
     }
 }

@@ -21,7 +21,7 @@ use troupe_base::lock;
 use troupe_base::request_context::{RequestContext, RequestOrigin};
 use troupe_causality::Item;
 use troupe_quorum::message::WireWatched;
-use troupe_quorum::message::transaction::{RequestOutcome, TakeKind, TakeQuery, Transaction};
+use troupe_quorum::message::transaction::{RequestResult, TakeKind, TakeQuery, Transaction};
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_quorum::page::{PageBudget, PageLimits, Selection};
 use troupe_quorum::repair::RepairTime::BeforeAnswer;
@@ -51,7 +51,7 @@ struct WaitingTake {
     waits_for_disk: bool,
     /// How often it was the first of a batch.
     attempts: usize,
-    answer: oneshot::Sender<RequestOutcome>,
+    answer: oneshot::Sender<RequestResult>,
 }
 
 impl TakeSource {
@@ -140,7 +140,7 @@ impl TakeQueues {
         transaction: &Arc<Transaction>,
         query: &TakeQuery,
         waits_for_disk: bool,
-    ) -> Result<oneshot::Receiver<RequestOutcome>, WriteError> {
+    ) -> Result<oneshot::Receiver<RequestResult>, WriteError> {
         let source = TakeSource::new(&transaction.partition, &query.kind);
         let mut lines = lock(&self.0);
         let line = lines.entry(source.key()).or_insert_with(|| {
@@ -175,12 +175,12 @@ impl TakeQueues {
         let mut batch = Vec::new();
         while let Some(wanted) = self.fill(&key, &mut batch) {
             // The read runs on the account of the take that has waited longest.
-            let account = batch[0].origin.account;
+            let tenant = batch[0].origin.tenant;
             let ids = batch
                 .iter()
                 .flat_map(|take| take.origin.ids.iter())
                 .collect();
-            let context = RequestContext::from(RequestOrigin { account, ids });
+            let context = RequestContext::from(RequestOrigin { tenant, ids });
 
             // The candidates follow the leader's proposals from before the read, and so miss none.
             let now = leaders.job_time(&router);
@@ -204,7 +204,7 @@ impl TakeQueues {
                         &router,
                         &leaders,
                         RequestOrigin {
-                            account: take.origin.account,
+                            tenant: take.origin.tenant,
                             ids: take.origin.ids.clone(),
                         },
                         &take.transaction,
@@ -246,25 +246,25 @@ impl WaitingTake {
     /// Passes the leader's outcome on. Returns the take if it is to be tried again.
     async fn finish(
         mut self,
-        queued: Result<oneshot::Receiver<RequestOutcome>, WriteError>,
+        queued: Result<oneshot::Receiver<RequestResult>, WriteError>,
     ) -> Option<WaitingTake> {
         let decided = async {
             queued?
                 .await
                 .unwrap_or(Err(WriteError::Unknown(UnknownCause::Stopping)))
         };
-        let outcome = tokio::select! {
+        let result = tokio::select! {
             biased;
             () = self.answer.closed() => return None,
-            outcome = decided => outcome,
+            result = decided => result,
         };
-        if outcome.as_ref().is_err_and(WriteError::is_contention)
+        if result.as_ref().is_err_and(WriteError::is_contention)
             && self.attempts < TAKE_ATTEMPTS_MAX
         {
             return Some(self);
         }
         // The client may have hung up.
-        let _ = self.answer.send(outcome);
+        let _ = self.answer.send(result);
         None
     }
 }

@@ -12,7 +12,7 @@ use tokio::sync::{Mutex as FairMutex, OwnedMutexGuard};
 use tokio::time::timeout;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::Partition;
-use troupe_base::limits::TAKE_PAUSE_MS;
+use troupe_base::limits::TAKE_BACKOFF_MS;
 use troupe_base::lock;
 use troupe_quorum::ReadError;
 use troupe_quorum::message::transaction::{JobKey, TakeKind};
@@ -20,11 +20,11 @@ use troupe_quorum::router::Router;
 use troupe_quorum::subscription::{QuorumSubscription, WakeReason};
 
 /// A line of waiters. The first one holds the lock, and leaves the subscription to the next.
-type WaiterLine = Arc<FairMutex<Option<QuorumSubscription>>>;
+type WaitQueue = Arc<FairMutex<Option<QuorumSubscription>>>;
 
 /// The lines of one node, each with the number of its waiters. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct WaiterLines(Arc<Mutex<BTreeMap<SourceKey, (usize, WaiterLine)>>>);
+pub(crate) struct WaiterLines(Arc<Mutex<BTreeMap<SourceKey, (usize, WaitQueue)>>>);
 
 /// A take that has found nothing. Dropping it makes way for the next one.
 pub struct TakeWaiter {
@@ -32,7 +32,7 @@ pub struct TakeWaiter {
     leaders: LeaderQueues,
     lines: WaiterLines,
     source: TakeSource,
-    line: WaiterLine,
+    line: WaitQueue,
     /// Set once this waiter is the first in line.
     front: Option<OwnedMutexGuard<Option<QuorumSubscription>>>,
 }
@@ -75,8 +75,8 @@ impl TakeWaiter {
         // A waiter that has just moved up tries at once, because the one before it may have left
         // items.
         if let Some(subscribed) = subscription.as_mut().filter(|_| was_first) {
-            let pause = Box::pin(until_due(&self.router, &self.leaders, &self.source)).await?;
-            if timeout(pause, subscribed.wait()).await == Ok(WakeReason::Lost) {
+            let backoff = Box::pin(until_due(&self.router, &self.leaders, &self.source)).await?;
+            if timeout(backoff, subscribed.wait()).await == Ok(WakeReason::Lost) {
                 *subscription = None;
             }
         }
@@ -99,19 +99,19 @@ impl Drop for TakeWaiter {
     }
 }
 
-/// The time until the next job is due, within [`TAKE_PAUSE_MS`].
+/// The time until the next job is due, within [`TAKE_BACKOFF_MS`].
 async fn until_due(
     router: &Router,
     leaders: &LeaderQueues,
     source: &TakeSource,
 ) -> Result<Duration, ReadError> {
     let now = leaders.job_time(router);
-    let [shortest_ms, mut pause_ms] = TAKE_PAUSE_MS;
+    let [shortest_ms, mut delay_ms] = TAKE_BACKOFF_MS;
     if source.is_of_jobs() {
-        let (next, _) = source.read(router, WallMs(now.0 + pause_ms), 1).await?;
+        let (next, _) = source.read(router, WallMs(now.0 + delay_ms), 1).await?;
         if let Some(job) = next.first().and_then(|key| JobKey::parse(key.as_str())) {
-            pause_ms = job.due_ms.saturating_sub(now.0);
+            delay_ms = job.due_ms.saturating_sub(now.0);
         }
     }
-    Ok(Duration::from_millis(pause_ms.max(shortest_ms)))
+    Ok(Duration::from_millis(delay_ms.max(shortest_ms)))
 }

@@ -18,7 +18,7 @@ pub enum RequestError {
     NotSent(#[from] NotSent),
     /// The peer may have executed the request, may be executing it, or may never see it.
     #[error("the request was sent and its outcome is unknown: {0}")]
-    Unknown(#[from] UnknownOutcome),
+    Unknown(#[from] UnknownResult),
     #[error("the peer refused: {0}")]
     Refused(#[from] Refusal),
 }
@@ -50,7 +50,7 @@ pub enum NotSent {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum UnknownOutcome {
+pub enum UnknownResult {
     /// The link went down before the answer came.
     #[error("the link was lost")]
     LinkLost,
@@ -60,12 +60,12 @@ pub enum UnknownOutcome {
 }
 
 /// Receives the outcome of a request. It runs on a transport thread and must not block.
-pub type OnOutcome = Box<dyn FnOnce(Result<Bytes, RequestError>) + Send>;
+pub type OnResult = Box<dyn FnOnce(Result<Bytes, RequestError>) + Send>;
 
 /// Sends messages to other nodes. Every method may be called from any thread, and none blocks.
 pub trait Transport: Send + Sync + 'static {
-    /// Sends a request to `subsystem` of node `to`, and calls `on_outcome` once with the outcome.
-    /// If the transport fails, `on_outcome` is dropped instead.
+    /// Sends a request to `subsystem` of node `to`, and calls `on_result` once with the outcome.
+    /// If the transport fails, `on_result` is dropped instead.
     ///
     /// The peer may work on it for `deadline`, and then the outcome is unknown. Time in queues and
     /// in transit does not count while the link works, up to
@@ -74,7 +74,7 @@ pub trait Transport: Send + Sync + 'static {
     /// [`RequestContext`](troupe_base::request_context::RequestContext).
     ///
     /// # Errors
-    /// [`NotSent`]; `on_outcome` is not called.
+    /// [`NotSent`]; `on_result` is not called.
     fn ask(
         &self,
         to: NodeId,
@@ -82,7 +82,7 @@ pub trait Transport: Send + Sync + 'static {
         subsystem: Subsystem,
         body: Bytes,
         deadline: Duration,
-        on_outcome: OnOutcome,
+        on_result: OnResult,
     ) -> Result<(), NotSent>;
 
     /// Like [`Transport::ask`], but returns a future. The request is queued or refused by this
@@ -95,18 +95,18 @@ pub trait Transport: Send + Sync + 'static {
         body: Bytes,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, RequestError>> {
-        let (recipient, outcome) = oneshot::channel();
+        let (recipient, result) = oneshot::channel();
         // The caller may have stopped waiting.
-        let on_outcome = Box::new(|outcome| _ = recipient.send(outcome));
-        if let Err(why) = self.ask(to, link, subsystem, body, deadline, on_outcome) {
+        let on_result = Box::new(|result| _ = recipient.send(result));
+        if let Err(why) = self.ask(to, link, subsystem, body, deadline, on_result) {
             return ready(Err(why.into())).boxed();
         }
         let timing = TimedPeerRequest::begin(to);
-        let answered = move |outcome: Result<_, _>| {
+        let answered = move |result: Result<_, _>| {
             drop(timing);
-            outcome.unwrap_or(Err(UnknownOutcome::LinkLost.into()))
+            result.unwrap_or(Err(UnknownResult::LinkLost.into()))
         };
-        outcome.map(answered).boxed()
+        result.map(answered).boxed()
     }
 
     /// Sends a one-way message to `subsystem` of node `to` over the request link. Delivery is not
@@ -138,8 +138,8 @@ pub async fn wait_for_peers<T>(
     let mut waited = Duration::ZERO;
     let mut left = limit;
     while !left.is_zero() {
-        if let Ok(outcome) = timeout(left, &mut work).await {
-            return Some(outcome);
+        if let Ok(result) = timeout(left, &mut work).await {
+            return Some(result);
         }
         waited += left;
         left = peers.time_left(waited, limit);

@@ -27,7 +27,7 @@ pub mod tcp;
 
 pub use hello::{ConnectionSide, Goodbye, Hello, HelloCheck, RpcSecret, VersionMismatch};
 pub use interface::{
-    NotSent, OnOutcome, Peers, RequestError, Transport, UnknownOutcome, wait_for_peers,
+    NotSent, OnResult, Peers, RequestError, Transport, UnknownResult, wait_for_peers,
 };
 pub use link::{DiskState, Duplicate, Environment, Link, LinkState, LinkTimeouts, NodeCondition};
 pub use ping_counts::PingCount;

@@ -80,7 +80,7 @@ pub struct LinkState {
     /// The peer's boot number, which increases with each of its starts. 0 before the first contact.
     pub boot: u64,
     /// The format versions that the peer's program supports. `None` before the first contact.
-    pub program: Option<FormatRange>,
+    pub build: Option<FormatRange>,
     /// The health that the peer reported in its latest ping.
     pub condition: NodeCondition,
 }

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 
 const VALUE: [u8; 256] = [b'v'; 256];
 
-type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
+type CallResult<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 enum Client {
     Troupe(Bucket),
@@ -34,7 +34,7 @@ struct Run {
 }
 
 /// Answers commands until its input ends.
-fn main() -> Outcome<()> {
+fn main() -> CallResult<()> {
     let arguments: Vec<_> = std::env::args().skip(1).collect();
     let [threads, client, partitions, items] = &arguments[..] else {
         return Err("the arguments are THREADS CLIENT PARTITIONS ITEMS".into());
@@ -61,8 +61,8 @@ fn main() -> Outcome<()> {
         for _ in 0..at_once.parse::<usize>()? {
             callers.spawn_on(Arc::clone(&run).call_until_end(), runtime.handle());
         }
-        for outcome in runtime.block_on(callers.join_all()) {
-            outcome?;
+        for result in runtime.block_on(callers.join_all()) {
+            result?;
         }
         println!("{}", run.calls.load(Ordering::Relaxed));
     }
@@ -80,7 +80,7 @@ fn runtime(threads: usize) -> std::io::Result<Runtime> {
 }
 
 impl Run {
-    async fn call_until_end(self: Arc<Self>) -> Outcome<()> {
+    async fn call_until_end(self: Arc<Self>) -> CallResult<()> {
         while Instant::now() < self.end {
             let item = self.calls.fetch_add(1, Ordering::Relaxed) % self.items;
             let partition = format!("p{}", item % self.partitions);
@@ -96,22 +96,22 @@ impl Run {
 }
 
 impl Client {
-    async fn connect(name: &str) -> Outcome<Client> {
+    async fn connect(name: &str) -> CallResult<Client> {
         if name == "troupe" {
             return Ok(Client::Troupe(Bucket::from_env()?));
         }
 
         // A flush on a busy machine outlasts the default timeouts.
-        let patience = Some(Duration::from_secs(60));
+        let time_limit = Some(Duration::from_secs(60));
         let config = AsyncConnectionConfig::new()
-            .set_connection_timeout(patience)
-            .set_response_timeout(patience);
+            .set_connection_timeout(time_limit)
+            .set_response_timeout(time_limit);
         let client = redis::Client::open(std::env::var("REDIS_URL")?)?;
         let connection = client.get_multiplexed_async_connection_with_config(&config);
         Ok(Client::Redis(connection.await?))
     }
 
-    async fn get(&self, partition: String, sort: String) -> Outcome<()> {
+    async fn get(&self, partition: String, sort: String) -> CallResult<()> {
         match self {
             Client::Troupe(bucket) => {
                 let item = bucket.partition(partition).get(sort).await?;
@@ -126,7 +126,7 @@ impl Client {
         Ok(())
     }
 
-    async fn set(&self, partition: String, sort: String) -> Outcome<()> {
+    async fn set(&self, partition: String, sort: String) -> CallResult<()> {
         match self {
             Client::Troupe(bucket) => {
                 bucket.partition(partition).set(sort, VALUE).await?;

@@ -15,7 +15,7 @@ pub(crate) fn print(options: &Options) {
     for (name, nodes) in [("one node", 1), ("three nodes", 3)] {
         let mut cluster = node::with_environment(|environment| {
             let environment = [environment, &[SHORT_TOMBSTONE_DELAY]].concat();
-            Cluster::start_at_once(&options.program, nodes, "", &environment)
+            Cluster::start_at_once(&options.binary, nodes, "", &environment)
         });
         let Downloads {
             first,

@@ -29,7 +29,7 @@ pub(crate) fn print(options: &Options) {
         };
         shape.print_head("backups of three nodes");
         let mut cluster = node::with_environment(|environment| {
-            Cluster::start_at_once(&options.program, NODES, "", environment)
+            Cluster::start_at_once(&options.binary, NODES, "", environment)
         });
         let home = Home::new();
         let repository = home.path().join("backups").display().to_string();
@@ -41,7 +41,7 @@ pub(crate) fn print(options: &Options) {
 
 fn print_commands(cluster: &Cluster, options: &Options, shape: Shape, repository: &str) {
     let client = cluster.client(0);
-    let mut export = unconfigured(&options.program.with_file_name("k2v-cli"));
+    let mut export = unconfigured(&options.binary.with_file_name("k2v-cli"));
     export
         .arg("export")
         .stdout(Stdio::null())
@@ -211,7 +211,7 @@ fn measure(command: &mut Command) -> (f64, f64, f64) {
     let begun = Instant::now();
     let child = command.stderr(Stdio::piped()).spawn();
     let child = child.unwrap_or_else(|error| {
-        panic!("{command:?}: {error}. `cargo build --profile dist` builds both programs")
+        panic!("{command:?}: {error}. `cargo build --profile dist` builds both binaries")
     });
     let watch = Watch::begin(child.id());
     let output = child.wait_with_output().expect("the command ends");

@@ -1,6 +1,6 @@
 //! The yardstick: an actix-web server that does nothing but answer.
 
-use crate::server::{PATIENCE, Server};
+use crate::server::{Server, TIME_LIMIT};
 use actix_web::web::{Bytes, Payload};
 use actix_web::{App, HttpRequest, HttpResponse, HttpServer};
 use futures_util::StreamExt;
@@ -8,12 +8,12 @@ use std::path::Path;
 use std::process::Command;
 use troupe_harness::{Process, wait_within};
 
-/// Starts this program again as the bare server, with as many workers as the node has.
+/// Starts this binary again as the bare server, with as many workers as the node has.
 pub(crate) fn start(folder: &Path) -> Server {
     let port_file = folder.join("bare-port");
-    let program = std::env::current_exe().expect("this program has a path");
-    let process = Process::spawn(Command::new(program).arg("--bare-server").arg(&port_file));
-    let address = wait_within(PATIENCE, "the bare server listens", || {
+    let binary = std::env::current_exe().expect("this binary has a path");
+    let process = Process::spawn(Command::new(binary).arg("--bare-server").arg(&port_file));
+    let address = wait_within(TIME_LIMIT, "the bare server listens", || {
         std::fs::read_to_string(&port_file).map_err(|error| error.to_string())
     });
     Server::of(

@@ -16,7 +16,7 @@ const PERIOD_MICROS: u64 = 20_000;
 /// Includes the page cache.
 pub(crate) struct MemoryLimit(Group);
 
-pub(crate) struct ProcessorLimit(Group);
+pub(crate) struct CpuLimit(Group);
 
 struct Group {
     path: PathBuf,
@@ -49,9 +49,9 @@ impl MemoryLimit {
     }
 }
 
-impl ProcessorLimit {
+impl CpuLimit {
     /// Allows this share of one core. Limits that exist together need different numbers.
-    pub(crate) fn new(number: usize, share: f64) -> Result<ProcessorLimit, String> {
+    pub(crate) fn new(number: usize, share: f64) -> Result<CpuLimit, String> {
         let group = Group::new("cpu", number)?;
         let quota_micros = (share * PERIOD_MICROS as f64) as u64;
         match group.version {
@@ -61,7 +61,7 @@ impl ProcessorLimit {
             }
             Version::Two => group.write("cpu.max", &format!("{quota_micros} {PERIOD_MICROS}"))?,
         }
-        Ok(ProcessorLimit(group))
+        Ok(CpuLimit(group))
     }
 
     /// Moves a running process into the group, with all its threads.

@@ -24,7 +24,7 @@ const HOT_ITEMS: usize = 100;
 /// Before a scan, this many random items are read this many times. Their pages take 8 MiB.
 const SPARED_ITEMS: usize = 2000;
 const SPARED_READS: usize = 4;
-const SCRUB_PATIENCE: Duration = Duration::from_secs(3600);
+const SCRUB_TIMEOUT: Duration = Duration::from_secs(3600);
 /// At a short delay the processor may limit the reads in flight. A long one shows the node's own
 /// limit.
 const DISK_DELAYS_MS: [u64; 3] = [1, 10, 50];
@@ -62,7 +62,7 @@ pub(crate) fn print(options: &Options) {
 
 fn print_shape(options: &Options, shape: Shape, limit: &MemoryLimit) {
     shape.print_head(&format!("one node, cold in {} MiB", options.memory_mib));
-    let node = node::start(Home::for_build(&options.program));
+    let node = node::start(Home::for_build(&options.binary));
     shape.store(&node.client());
     let home = node.stop();
     let folder = home.path().join("node");
@@ -237,7 +237,7 @@ impl Trial<'_> {
                 "the node refuses {command:?}"
             );
         }
-        wait_within(SCRUB_PATIENCE, "the scrub has ended", || {
+        wait_within(SCRUB_TIMEOUT, "the scrub has ended", || {
             let workers = node
                 .admin()
                 .post("/v2/ListWorkers", &[], &serde_json::json!({}))

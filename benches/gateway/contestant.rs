@@ -3,7 +3,7 @@
 use crate::load::{Load, Measured, Order, send_all};
 use crate::node::Node;
 use crate::response::Protocol;
-use crate::server::{ProcessorTime, Server};
+use crate::server::{CpuTime, Server};
 use crate::workload::{Operation, VALUE, Workload};
 use crate::{Options, etcd, garage, k2v, nats, redis};
 
@@ -47,7 +47,7 @@ pub(crate) struct Run {
     /// A pipeline counts as its calls, but its latency is that of its last answer.
     pub(crate) load: Measured,
     /// Of all the server's processes, from the warm-up until the server is quiet again.
-    pub(crate) processor: ProcessorTime,
+    pub(crate) cpu: CpuTime,
 }
 
 impl<'s> Contestant<'s> {
@@ -138,7 +138,7 @@ impl<'s> Contestant<'s> {
             None => self.render(operations),
         };
 
-        let (load, processor) = self.server.time(|| {
+        let (load, cpu) = self.server.time(|| {
             let mut measured = load.run(self.server.address, &requests, order);
             measured.requests *= calls;
             measured.per_second *= calls as f64;
@@ -152,7 +152,7 @@ impl<'s> Contestant<'s> {
             // The next contestant's flushes must not wait for what Garage has left unflushed.
             rustix::fs::sync();
         }
-        Run { load, processor }
+        Run { load, cpu }
     }
 
     fn protocol(&self) -> Protocol {

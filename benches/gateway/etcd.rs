@@ -3,7 +3,7 @@
 use crate::grpc::Message;
 use crate::load::ask;
 use crate::response::Protocol;
-use crate::server::{PATIENCE, Server};
+use crate::server::{Server, TIME_LIMIT};
 use crate::workload::{Key, Operation};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use troupe_harness::{Process, free_address};
 
 pub(crate) const PACKAGE: &str = "etcd-server";
-pub(crate) const PROGRAM: &str = "etcd";
+pub(crate) const BINARY: &str = "etcd";
 
 /// etcd's clients multiplex their calls, and the best number of connections depends on the
 /// workload. So each of these is a contestant.
@@ -58,13 +58,13 @@ pub(crate) fn start(
         .collect();
     let clients: Vec<_> = addresses.iter().map(|(client, _)| *client).collect();
     let member = |at| {
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(BINARY);
         command.envs(environment.iter().copied());
         Process::spawn(command.args(arguments(at, &addresses, folder)))
     };
     let mut processes: Vec<Process> = (0..members).map(member).collect();
     let begun = Instant::now();
-    while begun.elapsed() < PATIENCE {
+    while begun.elapsed() < TIME_LIMIT {
         if let Some(status) = processes.iter_mut().find_map(Process::has_ended) {
             return Err(format!("it ended during its start, with {status}"));
         }
@@ -73,7 +73,7 @@ pub(crate) fn start(
         }
         std::thread::sleep(START_PAUSE);
     }
-    Err(format!("it has no leader after {PATIENCE:?}"))
+    Err(format!("it has no leader after {TIME_LIMIT:?}"))
 }
 
 /// The command line of one member. `addresses` has each member's address for clients, and that for

@@ -2,7 +2,7 @@
 
 use crate::files::{self, MIB};
 use crate::node::{self, Node};
-use crate::server::PATIENCE;
+use crate::server::TIME_LIMIT;
 use crate::workload::{BATCH, Key, Operation, VALUE, scrambled};
 use crate::{Options, k2v};
 use troupe_harness::{Home, wait_within};
@@ -24,16 +24,16 @@ const KEY_ORDERS: [(&str, SortKey); 2] = [
 /// Fills a new node for each build and order of keys, and prints a table.
 pub(crate) fn print(options: &Options) {
     let values = (options.items.get() * VALUE.len()) as f64;
-    let builds = std::iter::once(("Troupe", &options.program)).chain(
+    let builds = std::iter::once(("Troupe", &options.binary)).chain(
         options
             .against
             .iter()
-            .map(|program| (crate::OTHER_BUILD, program)),
+            .map(|binary| (crate::OTHER_BUILD, binary)),
     );
     let mut stores = Vec::new();
-    for (build, program) in builds {
+    for (build, binary) in builds {
         for (order, sort_key) in KEY_ORDERS {
-            let home = Home::for_build(program);
+            let home = Home::for_build(binary);
             let folder = home.path().join("node");
             let node = node::start(home);
             k2v::store(&node.client(), batches(options.items.get(), sort_key));
@@ -89,7 +89,7 @@ fn compact(node: Node) -> Result<Node, String> {
     };
     command(&["worker", "set", "repair-bytes-per-second", "10GiB"])?;
     command(&["repair", "compact"])?;
-    wait_within(PATIENCE, "the compaction has ended", || {
+    wait_within(TIME_LIMIT, "the compaction has ended", || {
         let workers = command(&["worker", "list"])?;
         if workers.contains("compact: ") {
             Err(workers)

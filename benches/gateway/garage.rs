@@ -12,7 +12,7 @@ use troupe_harness::{
     wait_until,
 };
 
-pub(crate) const PROGRAM: &str = "garage";
+pub(crate) const BINARY: &str = "garage";
 
 /// The contestants, and their `metadata_fsync`. By default, Garage acknowledges writes that it has
 /// not flushed.
@@ -34,7 +34,7 @@ const REPLICAS_MAX: usize = 3;
 
 /// Prints Garage's version, or why it is left out. Debian has no package of it.
 pub(crate) fn is_installed() -> bool {
-    let version = Command::new(PROGRAM).arg("--version").output();
+    let version = Command::new(BINARY).arg("--version").output();
     match &version {
         Ok(version) => println!("{}", String::from_utf8_lossy(&version.stdout)),
         Err(error) => println!("skipped: garage: it is not on the path: {error}\n"),
@@ -49,7 +49,7 @@ pub(crate) fn start(nodes: usize, is_flushing: bool, folder: &Path) -> Node {
         .map(|_| (free_address(), free_address()))
         .collect();
     let processes = start_nodes(&addresses, is_flushing, folder, |_| {
-        let mut command = unconfigured(PROGRAM.as_ref());
+        let mut command = unconfigured(BINARY.as_ref());
         // By default it logs each request.
         command.env("RUST_LOG", "error").stdout(Stdio::null());
         command
@@ -74,13 +74,13 @@ pub(crate) fn credentials() -> Credentials {
 
 /// Starts a cluster of Garage or of Troupe, which takes the same configuration and commands.
 ///
-/// `addresses` has each node's address for clients, and that for peers. `program` makes the command
+/// `addresses` has each node's address for clients, and that for peers. `binary` makes the command
 /// of a node.
 pub(crate) fn start_nodes(
     addresses: &[(SocketAddr, SocketAddr)],
     is_flushing: bool,
     folder: &Path,
-    program: impl Fn(usize) -> Command,
+    binary: impl Fn(usize) -> Command,
 ) -> Vec<Process> {
     let all = 0..addresses.len();
     let files: Vec<PathBuf> = all
@@ -88,7 +88,7 @@ pub(crate) fn start_nodes(
         .map(|at| configure(at, addresses, is_flushing, folder))
         .collect();
     let command = |at: usize, line: &str| {
-        let mut command = program(at);
+        let mut command = binary(at);
         command.arg("-c").arg(&files[at]).args(line.split(' '));
         command
     };

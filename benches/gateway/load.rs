@@ -3,7 +3,7 @@
 use crate::grpc::Channel;
 use crate::nats::Inbox;
 use crate::response::{self, Protocol, Response};
-use crate::server::PATIENCE;
+use crate::server::TIME_LIMIT;
 use futures_util::future::join_all;
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use tokio::sync::OnceCell;
 const BUFFER_BYTES: usize = 128 << 10;
 const STORING_CONNECTIONS: usize = 16;
 /// A server may refuse a batch while it is behind. Storing repeats it after this pause, for
-/// [`PATIENCE`] at most.
+/// [`TIME_LIMIT`] at most.
 const STORING_PAUSE: Duration = Duration::from_millis(100);
 /// The length of a load that ends by itself, long before this.
 const UNLIMITED_SECONDS: f64 = 86_400.0;
@@ -171,7 +171,7 @@ impl Load {
             }));
             // The connections are one task, whose budget would interrupt them.
             let all = tokio::task::unconstrained(all);
-            if tokio::time::timeout_at((end + PATIENCE).into(), all)
+            if tokio::time::timeout_at((end + TIME_LIMIT).into(), all)
                 .await
                 .is_err()
             {
@@ -233,7 +233,7 @@ pub(crate) fn send_all(
         while let Err(failure) = connection.call(&request, 0).await {
             let is_busy =
                 matches!(&failure, Uncounted::Refused(answer) if answer.starts_with("HTTP/1.1 503"));
-            assert!(is_busy && begun.elapsed() < PATIENCE, "{address} does not store a batch: {failure:?}");
+            assert!(is_busy && begun.elapsed() < TIME_LIMIT, "{address} does not store a batch: {failure:?}");
             tokio::time::sleep(STORING_PAUSE).await;
         }
         Ok(())
@@ -252,7 +252,7 @@ pub(crate) fn ask(
             .open(0)
             .await
             .map_err(Uncounted::Broken)?;
-        let answered = tokio::time::timeout(PATIENCE, connection.call(request, 0)).await;
+        let answered = tokio::time::timeout(TIME_LIMIT, connection.call(request, 0)).await;
         let response = answered.map_err(|elapsed| Uncounted::Broken(elapsed.into()))??;
         Ok(String::from_utf8_lossy(response.body).into_owned())
     })

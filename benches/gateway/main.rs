@@ -88,7 +88,7 @@ struct Options {
     only: Option<Vec<String>>,
     /// Measure this `troupe` instead of the one that cargo built
     #[arg(long, value_name = "PATH", default_value = env!("CARGO_BIN_EXE_troupe"), hide_default_value = true)]
-    program: PathBuf,
+    binary: PathBuf,
     /// Also measure this `troupe`, with as many nodes; it runs conditional writes only if it knows
     /// them
     #[arg(long, value_name = "PATH")]
@@ -377,14 +377,14 @@ fn main() {
 
 /// Starts all contestants, and prints the tables that they share.
 fn compare(options: &Options, folder: &Path) {
-    let start = |program: &Path| match options.cluster {
-        Some(nodes) => node::start_cluster(program, nodes.get()),
-        None => node::start(Home::for_build(program)),
+    let start = |binary: &Path| match options.cluster {
+        Some(nodes) => node::start_cluster(binary, nodes.get()),
+        None => node::start(Home::for_build(binary)),
     };
     let own = if options.is_running {
         node::running()
     } else {
-        start(&options.program)
+        start(&options.binary)
     };
     if !options.is_running {
         println!(
@@ -397,7 +397,7 @@ fn compare(options: &Options, folder: &Path) {
         options
             .against
             .iter()
-            .map(|program| (OTHER_BUILD, start(program))),
+            .map(|binary| (OTHER_BUILD, start(binary))),
     );
     if let Some(items) = options.stored {
         for node in std::iter::once(&own).chain(nodes.iter().map(|(_, node)| node)) {
@@ -407,17 +407,14 @@ fn compare(options: &Options, folder: &Path) {
             );
             node.server.await_quiet(options.rest_seconds);
         }
-        nodes.push(("empty store", start(&options.program)));
+        nodes.push(("empty store", start(&options.binary)));
     }
     if nodes.is_empty() && !options.has_others && !options.is_single() {
-        nodes.push((
-            "single node",
-            node::start(Home::for_build(&options.program)),
-        ));
+        nodes.push(("single node", node::start(Home::for_build(&options.binary))));
     }
     let others = options.has_others.then(|| Others::start(options, folder));
     let led_nodes = options.cluster.filter(|_| options.has_others);
-    let leader = led_nodes.map(|nodes| node::start_led_cluster(&options.program, nodes.get()));
+    let leader = led_nodes.map(|nodes| node::start_led_cluster(&options.binary, nodes.get()));
     let bare = bare::start(folder);
 
     let mut contestants = vec![

@@ -5,7 +5,7 @@
 
 use crate::load::ask;
 use crate::response::{self, Protocol};
-use crate::server::{PATIENCE, Server};
+use crate::server::{Server, TIME_LIMIT};
 use crate::workload::{Key, Operation, Workload};
 use memchr::memmem;
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use troupe_harness::{Process, free_address, wait_within};
 
 pub(crate) const PACKAGE: &str = "nats-server";
-pub(crate) const PROGRAM: &str = "nats-server";
+pub(crate) const BINARY: &str = "nats-server";
 
 /// NATS has neither batches nor ranges.
 pub(crate) const WORKLOADS: [Workload; 6] = [
@@ -44,7 +44,7 @@ pub(crate) fn start(servers: usize, folder: &Path) -> Server {
         .map(|_| format!("nats://{}", free_address()))
         .collect();
     let spawn = |at: usize| {
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(BINARY);
         command
             .args(["--jetstream", "--name", &at.to_string()])
             .args(["--addr", &clients[at].ip().to_string()])
@@ -60,7 +60,7 @@ pub(crate) fn start(servers: usize, folder: &Path) -> Server {
     };
     let processes = (0..servers).map(spawn).collect();
 
-    let leader = wait_within(PATIENCE, "NATS has a bucket", || {
+    let leader = wait_within(TIME_LIMIT, "NATS has a bucket", || {
         create_bucket(clients[0], servers.min(3))
     });
     Server::of(clients[leader], processes)

@@ -61,14 +61,14 @@ pub(crate) fn start_within(home: Home, limit: &MemoryLimit) -> Node {
     })
 }
 
-pub(crate) fn start_cluster(program: &Path, nodes: usize) -> Node {
-    measured(|environment| Cluster::start_at_once(program, nodes, "", environment).lend(0))
+pub(crate) fn start_cluster(binary: &Path, nodes: usize) -> Node {
+    measured(|environment| Cluster::start_at_once(binary, nodes, "", environment).lend(0))
 }
 
 /// Starts a cluster whose called node leads all transactions, as etcd's called member does.
-pub(crate) fn start_led_cluster(program: &Path, nodes: usize) -> Node {
+pub(crate) fn start_led_cluster(binary: &Path, nodes: usize) -> Node {
     measured(|environment| {
-        let cluster = Cluster::start_at_once(program, nodes, "", environment);
+        let cluster = Cluster::start_at_once(binary, nodes, "", environment);
         let id = cluster.command(0, &["node", "id", "--quiet"]);
         let (id, _address) = id.split_once('@').expect("an id and an address");
         cluster.command(0, &["layout", "assign", id, "--zone", "called"]);

@@ -18,14 +18,14 @@ impl Others {
     /// Starts the stores that are installed or can be, each with as many nodes as Troupe.
     pub(crate) fn start(options: &Options, folder: &Path) -> Others {
         let nodes = options.cluster.map_or(1, NonZeroUsize::get);
-        let etcd = debian::provide(etcd::PACKAGE, etcd::PROGRAM)
+        let etcd = debian::provide(etcd::PACKAGE, etcd::BINARY)
             .then(|| etcd::start(nodes, &[], &folder.join("etcd")).expect("etcd starts"))
             .map(|(server, _)| server);
-        let nats = debian::provide(nats::PACKAGE, nats::PROGRAM)
+        let nats = debian::provide(nats::PACKAGE, nats::BINARY)
             .then(|| nats::start(nodes, &folder.join("nats")));
 
         // Redis acknowledges a write before its replicas have it, so its cluster is no comparison.
-        let has_redis = options.is_single() && debian::provide(redis::PACKAGE, redis::PROGRAM);
+        let has_redis = options.is_single() && debian::provide(redis::PACKAGE, redis::BINARY);
         let redis = has_redis.then(|| redis::start(&folder.join("redis")));
 
         let mut garages = Vec::new();

@@ -17,7 +17,7 @@ const ACCEPTED: Duration = Duration::from_secs(2);
 /// Prints the memory of one waiting poll, its connection included.
 pub(crate) fn print(options: &Options) {
     // A node that served nothing else has no freed memory to wait in.
-    let node = node::start(Home::for_build(&options.program));
+    let node = node::start(Home::for_build(&options.binary));
     k2v::store(&node.client(), Workload::Read.stored(1).into_iter());
     let request = k2v::Client::new(&node).poll(&Workload::Read.stored_key(0, 0));
     let before = node.server.anonymous_bytes();

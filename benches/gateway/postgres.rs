@@ -63,7 +63,7 @@ impl Postgres {
                 .expect("root may give it away");
         }
         let unprivileged = |name: &str| {
-            let mut command = program(name);
+            let mut command = binary(name);
             command
                 .current_dir(&folder)
                 .args(["-D", "data"])
@@ -150,8 +150,8 @@ impl Drop for Postgres {
     }
 }
 
-/// Debian keeps the programs of each version in a folder that is not on the path.
-fn program(name: &str) -> Command {
+/// Debian keeps the binaries of each version in a folder that is not on the path.
+fn binary(name: &str) -> Command {
     let versions = fs::read_dir("/usr/lib/postgresql")
         .into_iter()
         .flatten()
@@ -164,7 +164,7 @@ fn program(name: &str) -> Command {
 }
 
 fn client(name: &str, server: SocketAddr) -> Command {
-    let mut command = program(name);
+    let mut command = binary(name);
     command
         .env("PGHOST", server.ip().to_string())
         .env("PGPORT", server.port().to_string());

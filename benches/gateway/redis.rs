@@ -2,14 +2,14 @@
 
 use crate::load::ask;
 use crate::response::Protocol;
-use crate::server::{PATIENCE, Server};
+use crate::server::{Server, TIME_LIMIT};
 use crate::workload::{Key, Operation};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use troupe_harness::{Process, free_address, wait_within};
 
 pub(crate) const PACKAGE: &str = "redis-server";
-pub(crate) const PROGRAM: &str = "redis-server";
+pub(crate) const BINARY: &str = "redis-server";
 
 /// Starts Redis in `folder`. It never rewrites its log: that would take processor time from the
 /// next contestant.
@@ -17,7 +17,7 @@ pub(crate) fn start(folder: &Path) -> Server {
     std::fs::create_dir_all(folder).expect("the folder can be made");
     let address = free_address();
     let process = Process::spawn(
-        Command::new(PROGRAM)
+        Command::new(BINARY)
             .args([
                 "--bind",
                 &address.ip().to_string(),
@@ -30,7 +30,7 @@ pub(crate) fn start(folder: &Path) -> Server {
             .stdout(Stdio::null()),
     );
     let ping = command("PING", []);
-    wait_within(PATIENCE, "Redis answers", || {
+    wait_within(TIME_LIMIT, "Redis answers", || {
         ask(address, Protocol::Resp, &ping).map_err(|error| format!("{error:?}"))
     });
     Server::of(address, vec![process])

@@ -43,7 +43,7 @@ pub(crate) fn print(options: &Options) {
 fn print_shape(options: &Options, shape: Shape) {
     shape.print_head("three nodes");
     let mut cluster = node::with_environment(|environment| {
-        Cluster::start_at_once(&options.program, NODES, "", environment)
+        Cluster::start_at_once(&options.binary, NODES, "", environment)
     });
     let stored_per_second = shape.store(&cluster.client(0));
     settle(&cluster, options);

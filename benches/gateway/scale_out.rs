@@ -1,7 +1,7 @@
 //! Whether more nodes serve more. Each node gets the same share of a core, which stands for a
 //! machine of its own.
 
-use crate::cgroup::ProcessorLimit;
+use crate::cgroup::CpuLimit;
 use crate::load::{Load, Measured, send_all};
 use crate::response::Protocol;
 use crate::server::Server;
@@ -43,12 +43,12 @@ struct Figure {
 pub(crate) fn print(options: &Options, folder: &Path) {
     let sizes = options.nodes.iter().map(|nodes| nodes.get());
     let largest = sizes.clone().max().unwrap_or_default();
-    let limits = (0..largest).map(|at| ProcessorLimit::new(at, CORE_SHARE));
+    let limits = (0..largest).map(|at| CpuLimit::new(at, CORE_SHARE));
     let limits: Vec<_> = match limits.collect() {
         Ok(limits) => limits,
         Err(reason) => return println!("skipped: growing clusters: {reason}\n"),
     };
-    let has_etcd = options.has_others && debian::provide(etcd::PACKAGE, etcd::PROGRAM);
+    let has_etcd = options.has_others && debian::provide(etcd::PACKAGE, etcd::BINARY);
 
     let mut columns = Vec::new();
     for (at, nodes) in sizes.enumerate() {
@@ -98,11 +98,11 @@ fn print_table(title: &str, columns: &[Vec<Figure>], cell: impl Fn(&Figure, &Fig
 }
 
 /// The load goes to all nodes alike, as through a load balancer.
-fn measure_troupe(options: &Options, limits: &[ProcessorLimit]) -> Vec<Figure> {
+fn measure_troupe(options: &Options, limits: &[CpuLimit]) -> Vec<Figure> {
     let all = 0..limits.len();
     let cluster = node::with_environment(|environment| {
         let environment = [environment, &TROUPE_THREADS].concat();
-        Cluster::start_at_once(&options.program, limits.len(), "", &environment)
+        Cluster::start_at_once(&options.binary, limits.len(), "", &environment)
     });
     let addresses = cluster.k2v_addrs();
     let stored = Workload::Read.stored(options.partitions);
@@ -130,7 +130,7 @@ fn measure_troupe(options: &Options, limits: &[ProcessorLimit]) -> Vec<Figure> {
 }
 
 /// The load goes to the leader, and then to all members alike. The higher rate counts.
-fn measure_etcd(options: &Options, limits: &[ProcessorLimit], folder: &Path) -> Vec<Figure> {
+fn measure_etcd(options: &Options, limits: &[CpuLimit], folder: &Path) -> Vec<Figure> {
     let (server, members) = etcd::start(limits.len(), &ETCD_THREADS, folder).expect("etcd starts");
     let render = |_: usize, operation: &Operation| etcd::request(0, operation, &VALUE);
     let stored = Workload::Read.stored(options.partitions);
@@ -163,7 +163,7 @@ impl<'o> Capped<'o> {
         options: &'o Options,
         addresses: &[SocketAddr],
         pids: &[u32],
-        limits: &[ProcessorLimit],
+        limits: &[CpuLimit],
     ) -> Capped<'o> {
         std::thread::sleep(options.rest());
         let mut nodes = Vec::new();

@@ -9,7 +9,7 @@ use troupe_harness::Process;
 use troupe_harness::memory::anonymous_kib;
 
 /// The longest wait for a server to start or to finish a task.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+pub(crate) const TIME_LIMIT: Duration = Duration::from_secs(120);
 /// Longer than the pause between two steps of a checkpoint.
 const QUIET_WINDOW: Duration = Duration::from_millis(120);
 /// A server is quiet if it uses less than this share of a core.
@@ -35,7 +35,7 @@ impl Server {
     }
 
     /// Runs `during`, and returns the processor time that the server used meanwhile.
-    pub(crate) fn time<T>(&self, during: impl FnOnce() -> T) -> (T, ProcessorTime) {
+    pub(crate) fn time<T>(&self, during: impl FnOnce() -> T) -> (T, CpuTime) {
         let before = self.clocks();
         let result = during();
         (result, self.time_since(&before))
@@ -60,8 +60,8 @@ impl Server {
     }
 
     /// The processor time since `before`, without that of threads that have ended.
-    pub(crate) fn time_since(&self, before: &Clocks) -> ProcessorTime {
-        let mut time = ProcessorTime::default();
+    pub(crate) fn time_since(&self, before: &Clocks) -> CpuTime {
+        let mut time = CpuTime::default();
         for (thread, seconds) in self.clocks().0 {
             let used = seconds - before.0.get(&thread).unwrap_or(&0.0);
             *time.0.entry(thread.0).or_default() += used;
@@ -114,14 +114,14 @@ pub(crate) struct Clocks(BTreeMap<(String, std::ffi::OsString), f64>);
 
 /// Seconds of processor time, by the name of the threads without their numbers.
 #[derive(Default)]
-pub(crate) struct ProcessorTime(BTreeMap<String, f64>);
+pub(crate) struct CpuTime(BTreeMap<String, f64>);
 
-impl ProcessorTime {
+impl CpuTime {
     pub(crate) fn seconds(&self) -> f64 {
         self.0.values().sum()
     }
 
-    pub(crate) fn add(&mut self, other: &ProcessorTime) {
+    pub(crate) fn add(&mut self, other: &CpuTime) {
         for (name, seconds) in &other.0 {
             *self.0.entry(name.clone()).or_default() += seconds;
         }

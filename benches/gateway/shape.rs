@@ -2,7 +2,7 @@
 
 use crate::files::{self, MIB};
 use crate::k2v;
-use crate::server::{PATIENCE, proc_number};
+use crate::server::{TIME_LIMIT, proc_number};
 use crate::workload::{Key, Operation, VALUE};
 use std::path::Path;
 use std::time::Instant;
@@ -67,7 +67,7 @@ impl Shape {
         let client = node.client();
         let read = || {
             let Key { partition, sort } = self.random_key();
-            wait_within(PATIENCE, "the node serves", || {
+            wait_within(TIME_LIMIT, "the node serves", || {
                 client.get(&partition, &sort).with_status(200)
             });
             begun.elapsed().as_secs_f64()

@@ -86,19 +86,19 @@ pub(crate) fn print(options: &Options, folder: &Path) {
     let network = Network::new(SITES, 0, Sites::evenly_apart(ROUND_TRIP));
     let mut columns = vec![(
         "Troupe",
-        measure_k2v(options, &network, &options.program, &folder.join("troupe")),
+        measure_k2v(options, &network, &options.binary, &folder.join("troupe")),
     )];
     if options.has_others {
         if garage::is_installed() {
             let cells = measure_k2v(
                 options,
                 &network,
-                garage::PROGRAM.as_ref(),
+                garage::BINARY.as_ref(),
                 &folder.join("garage-sites"),
             );
             columns.push(("Garage", cells));
         }
-        if debian::provide(etcd::PACKAGE, etcd::PROGRAM) {
+        if debian::provide(etcd::PACKAGE, etcd::BINARY) {
             columns.push((
                 "etcd",
                 measure_etcd(options, &network, &folder.join("etcd-sites")),
@@ -169,7 +169,7 @@ fn addresses(network: &Network) -> Vec<(SocketAddr, SocketAddr)> {
 }
 
 /// A command that runs at a site, and ends with this process.
-fn at_site(network: &Network, site: usize, program: &Path) -> Command {
+fn at_site(network: &Network, site: usize, binary: &Path) -> Command {
     let mut command = unconfigured("ip".as_ref());
     command
         .args([
@@ -180,7 +180,7 @@ fn at_site(network: &Network, site: usize, program: &Path) -> Command {
             "--pdeathsig",
             "KILL",
         ])
-        .arg(program);
+        .arg(binary);
     command.stdout(Stdio::null());
     command
 }
@@ -203,10 +203,10 @@ fn woken_after(write: impl FnOnce() + Send, wait: impl FnOnce()) -> Duration {
 }
 
 /// The column of Troupe or of Garage.
-fn measure_k2v(options: &Options, network: &Network, program: &Path, folder: &Path) -> Vec<String> {
+fn measure_k2v(options: &Options, network: &Network, binary: &Path, folder: &Path) -> Vec<String> {
     let credentials = garage::credentials();
     let _nodes = garage::start_nodes(&addresses(network), true, folder, |site| {
-        at_site(network, site, program)
+        at_site(network, site, binary)
     });
     let client = |site| {
         Client::new(
@@ -235,7 +235,7 @@ fn measure_k2v(options: &Options, network: &Network, program: &Path, folder: &Pa
             .then_some(())
             .ok_or(index.to_string())
     });
-    let has_transactions = program == options.program;
+    let has_transactions = binary == options.binary;
     column(options, network, &|call, site, far| {
         let is_known = has_transactions || !matches!(call, Call::Set | Call::Take | Call::Count);
         is_known.then(|| time_k2v(call, &clients, site, far))
@@ -359,7 +359,7 @@ fn request_id() -> String {
 fn measure_etcd(options: &Options, network: &Network, folder: &Path) -> Vec<String> {
     let addresses = addresses(network);
     let start = |site| {
-        let mut command = at_site(network, site, etcd::PROGRAM.as_ref());
+        let mut command = at_site(network, site, etcd::BINARY.as_ref());
         Process::spawn(
             command
                 .args(etcd::arguments(site, &addresses, folder))

@@ -6,14 +6,14 @@
 use crate::Options;
 use crate::contestant::{Contestant, Run};
 use crate::load::median;
-use crate::server::ProcessorTime;
+use crate::server::CpuTime;
 use crate::workload::Workload;
 use clap::ValueEnum;
 
 /// The places of the first two contestants. The rivals follow them.
 const TROUPE: usize = 0;
 const BARE: usize = 1;
-const RIVALS: usize = 2;
+const COMPETITORS: usize = 2;
 
 /// The runs of one workload on one contestant, one for each round.
 struct Series {
@@ -28,14 +28,14 @@ pub(crate) fn print(options: &Options, contestants: &[Contestant<'_>]) {
     if groups.is_empty() {
         return;
     }
-    print_head(&contestants[RIVALS..]);
+    print_head(&contestants[COMPETITORS..]);
     let mut threads = String::new();
     for group in groups {
         let all = measure(&group, options, contestants);
         for own in all.iter().filter(|series| series.contestant == TROUPE) {
             println!("| {} |", cells(own, &all, contestants.len()).join(" | "));
-            let mut time = ProcessorTime::default();
-            own.runs.iter().for_each(|run| time.add(&run.processor));
+            let mut time = CpuTime::default();
+            own.runs.iter().for_each(|run| time.add(&run.cpu));
             threads += &format!("| {} | {} |\n", own.workload.name(), time.shares());
         }
     }
@@ -96,12 +96,12 @@ fn measure(group: &[Workload], options: &Options, contestants: &[Contestant<'_>]
     all
 }
 
-fn print_head(rivals: &[Contestant<'_>]) {
+fn print_head(competitors: &[Contestant<'_>]) {
     let mut head =
         "| workload | Troupe /s | bare requests/s | share of bare | p50 ms | p99 ms | p99 ÷ p50 \
                     | p99.9 ms | µs |"
             .to_owned();
-    for Contestant { name, .. } in rivals {
+    for Contestant { name, .. } in competitors {
         head += &format!(" {name} /s | Troupe ÷ {name} | its p50 / p99 ms | its µs |");
     }
     println!("{head}\n|{}", "---|".repeat(head.matches('|').count() - 1));
@@ -139,20 +139,22 @@ fn cells(own: &Series, all: &[Series], contestants: usize) -> Vec<String> {
         format!("{:.2}", own.median(|run| run.load.p99_ms)),
         format!("{:.1}", own.median(|run| run.load.p99_ms / run.load.p50_ms)),
         format!("{:.2}", own.median(|run| run.load.p999_ms)),
-        own.processor_micros(),
+        own.cpu_micros(),
     ];
-    for at in RIVALS..contestants {
-        cells.extend(find(workload, at).map_or_else(Default::default, |rival| {
-            let p50 = rival.median(|run| run.load.p50_ms);
-            let p99 = rival.median(|run| run.load.p99_ms);
-            let ratio = format!("{:.2}", own.ratio_to(rival));
-            [
-                rival.rate(),
-                ratio,
-                format!("{p50:.2} / {p99:.2}"),
-                rival.processor_micros(),
-            ]
-        }));
+    for at in COMPETITORS..contestants {
+        cells.extend(
+            find(workload, at).map_or_else(Default::default, |competitor| {
+                let p50 = competitor.median(|run| run.load.p50_ms);
+                let p99 = competitor.median(|run| run.load.p99_ms);
+                let ratio = format!("{:.2}", own.ratio_to(competitor));
+                [
+                    competitor.rate(),
+                    ratio,
+                    format!("{p50:.2} / {p99:.2}"),
+                    competitor.cpu_micros(),
+                ]
+            }),
+        );
     }
     cells
 }
@@ -175,10 +177,10 @@ impl Series {
     }
 
     /// Empty for a server that the benchmark did not start.
-    fn processor_micros(&self) -> String {
+    fn cpu_micros(&self) -> String {
         let items = self.workload.items_per_request();
         let micros =
-            self.median(|run| 1e6 * run.processor.seconds() / (run.load.requests * items) as f64);
+            self.median(|run| 1e6 * run.cpu.seconds() / (run.load.requests * items) as f64);
         if micros > 0.0 {
             format!("{micros:.1}")
         } else {

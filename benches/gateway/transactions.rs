@@ -76,12 +76,12 @@ fn alternate<T>(options: &Options, measure: impl Fn(usize, bool) -> T) -> Vec<Ve
 /// Runs a load. The processor time includes the work that the load leaves behind.
 fn timed(options: &Options, node: &Node, load: impl FnOnce() -> Measured) -> Run {
     node.server.await_quiet(options.seconds);
-    let (load, processor) = node.server.time(|| {
+    let (load, cpu) = node.server.time(|| {
         let measured = load().without_failures();
         node.server.await_quiet(options.seconds);
         measured
     });
-    Run { load, processor }
+    Run { load, cpu }
 }
 
 /// Each round has a run for each row.
@@ -101,7 +101,7 @@ fn print_runs(title: &str, unit: &str, rows: &[String], rounds: &[Vec<Run>]) {
             ),
             figure(|run| run.load.p50_ms),
             figure(|run| run.load.p99_ms),
-            figure(|run| 1e6 * run.processor.seconds() / run.load.requests as f64),
+            figure(|run| 1e6 * run.cpu.seconds() / run.load.requests as f64),
         );
     }
     println!();

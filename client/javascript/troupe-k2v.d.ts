@@ -227,7 +227,7 @@ export interface Operation extends Expiry {
  * The version and `expires` are those after the operation. Credentials that may not read get only
  * `sortKey`.
  */
-export interface OperationResult extends Version {
+export interface OpResult extends Version {
   /** After `enqueue` and `requeue`, the job's new key. */
   readonly sortKey: string
   /** Whether the item had a live value before. */
@@ -445,7 +445,7 @@ export interface Partition {
   transact(
     operations: Iterable<Operation>,
     options?: CallOptions & { deadlineSeconds?: number },
-  ): Promise<OperationResult[]>
+  ): Promise<OpResult[]>
   /**
    * K2V's plain write. It replaces the values that `token` covers, and any others become its
    * siblings.
@@ -561,7 +561,7 @@ export interface HeldLock {
    * Greater than that of every earlier holder. A holder may stall beyond its lease, so have the
    * resource refuse lower ones.
    */
-  readonly fence: number
+  readonly fencingToken: number
   /**
    * False for good after a release, a refused renewal, or the end of the lease by this machine's
    * monotonic clock.

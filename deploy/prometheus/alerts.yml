@@ -10,8 +10,8 @@ groups:
         # its metrics of the last day. The last line covers a Prometheus that knows no such job.
         expr: |
           (count by (job) (up{job=~"troupe.*"}) or count by (job) (count_over_time(troupe_shards_ok[1d])))
-            unless on (job) (troupe_shards_ok unless on (job, instance) (troupe_findings{finding=~"removed|no_layout|no_role"} > 0))
-          or on () absent(troupe_shards_ok unless on (job, instance) (troupe_findings{finding=~"removed|no_layout|no_role"} > 0))
+            unless on (job) (troupe_shards_ok unless on (job, instance) (troupe_alarms{alarm=~"removed|no_layout|no_role"} > 0))
+          or on () absent(troupe_shards_ok unless on (job, instance) (troupe_alarms{alarm=~"removed|no_layout|no_role"} > 0))
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -20,72 +20,72 @@ groups:
         # Ignore nodes that were removed or have not joined yet: they see no cluster.
         expr: |
           min by (job) (cluster_available and on (job, instance) troupe_shards_ok
-            unless on (job, instance) (troupe_findings{finding=~"removed|no_layout|no_role"} > 0)) == 0
+            unless on (job, instance) (troupe_alarms{alarm=~"removed|no_layout|no_role"} > 0)) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: Some shards have no quorum, as seen by at least one node
       - alert: TroupeCritical
-        expr: max by (job, finding) (troupe_findings{severity="critical", finding!="not_served"}) > 0
+        expr: max by (job, alarm) (troupe_alarms{severity="critical", alarm!="shards_unavailable"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.finding }}: troupe alarms says what to do"
+          summary: "{{ $labels.alarm }}: troupe alarms says what to do"
       - alert: TroupeWarning
-        expr: max by (job, finding) (troupe_findings{severity="warning", finding!~"node_away|data_loss|disk_low|certificate_expires|clock_off|key_expires|snapshot_failed|backup_late|garage_late|quota_low"}) > 0
+        expr: max by (job, alarm) (troupe_alarms{severity="warning", alarm!~"node_down|data_loss|disk_low|certificate_expires|clock_skew|key_expires|snapshot_failed|backup_lagging|garage_lagging|quota_almost_full"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.finding }}: troupe alarms says what to do"
+          summary: "{{ $labels.alarm }}: troupe alarms says what to do"
       - alert: TroupeDiskLow
-        expr: troupe_findings{finding="disk_low"} > 0
+        expr: troupe_alarms{alarm="disk_low"} > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full"
-      - alert: TroupeQuotaLow
-        expr: max by (job) (troupe_findings{finding="quota_low"}) > 0
+      - alert: TroupeQuotaAlmostFull
+        expr: max by (job) (troupe_alarms{alarm="quota_almost_full"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Quotas are nearly full: troupe alarms names them"
       - alert: TroupeSnapshotsFail
-        expr: troupe_findings{finding="snapshot_failed"} > 0
+        expr: troupe_alarms{alarm="snapshot_failed"} > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "The automatic snapshots of {{ $labels.instance }} fail"
-      - alert: TroupeBackupLate
-        expr: max by (job) (troupe_findings{finding="backup_late"}) > 0
+      - alert: TroupeBackupLagging
+        expr: max by (job) (troupe_alarms{alarm="backup_lagging"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: The continuous backup is behind
-      - alert: TroupeGarageLate
-        expr: max by (job) (troupe_findings{finding="garage_late"}) > 0
+      - alert: TroupeGarageLagging
+        expr: max by (job) (troupe_alarms{alarm="garage_lagging"}) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: Keys that were revoked in Garage may still work
       - alert: TroupeCertificateExpires
-        expr: troupe_findings{finding="certificate_expires"} > 0
+        expr: troupe_alarms{alarm="certificate_expires"} > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires soon"
       - alert: TroupeClockSkew
-        expr: max by (job) (troupe_findings{finding="clock_off"}) > 0
+        expr: max by (job) (troupe_alarms{alarm="clock_skew"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The clocks of nodes differ: troupe alarms names them"
       - alert: TroupeKeyExpires
-        expr: max by (job) (troupe_findings{finding="key_expires"}) > 0
+        expr: max by (job) (troupe_alarms{alarm="key_expires"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Access keys or admin tokens expire soon: troupe alarms names them"
-      - alert: TroupeNodeAway
+      - alert: TroupeNodeDown
         expr: max by (job) ((cluster_storage_nodes - cluster_storage_nodes_ok) and on (job, instance) troupe_shards_ok) > 0
         for: 5m
         labels: {severity: warning}

@@ -1,4 +1,4 @@
-"""Lists what is linked into the two programs: as an SBOM in the format of CycloneDX, and with the texts of its licences.
+"""Lists what is linked into the two binaries: as an SBOM in the format of CycloneDX, and with the texts of its licences.
 
     python3 deploy/release/inventory.py VERSION SBOM NOTICES
 
@@ -95,7 +95,7 @@ def sbom(version, rust, crates):
 
 
 def notices(rust, crates):
-    yield "The programs troupe and k2v-cli contain these libraries, unchanged. The texts of their licences follow."
+    yield "The binaries troupe and k2v-cli contain these libraries, unchanged. The texts of their licences follow."
     yield "Where a library offers a choice of licences, all texts are here, and Troupe does not choose the GPL.\n"
     yield f"Rust's standard library {rust}: {STD_LICENCE}"
     yield "    Copyright The Rust Project Developers, and Unicode, Inc. It contains these crates:"

@@ -1,2 +1,2 @@
 #![no_main]
-libfuzzer_sys::fuzz_target!(|input: &[u8]| troupe_untrusted::item(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| troupe_fuzz_targets::item(input));

@@ -1,2 +1,2 @@
 #![no_main]
-libfuzzer_sys::fuzz_target!(|input: &[u8]| troupe_untrusted::peer_message(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| troupe_fuzz_targets::peer_message(input));

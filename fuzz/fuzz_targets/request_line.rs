@@ -1,2 +1,2 @@
 #![no_main]
-libfuzzer_sys::fuzz_target!(|input: &[u8]| troupe_untrusted::request_line(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| troupe_fuzz_targets::request_line(input));

@@ -59,11 +59,11 @@ pub(crate) fn begin(
 }
 
 /// Records a request's body without the fields that hold secrets.
-pub(crate) fn note_body(line: &AuditLine, mut body: Value) {
+pub(crate) fn record_body(line: &AuditLine, mut body: Value) {
     if let Some(fields) = body.as_object_mut() {
         fields.retain(|name, _| !name.to_ascii_lowercase().contains("secret"));
     }
-    line.note_fields(body);
+    line.record_fields(body);
 }
 
 /// Writes the line. `failure` is the status of a request that failed.

@@ -66,8 +66,8 @@ impl AdminCall {
             Caller::Reader => return Err(AdminError::TokenRefused),
         };
 
-        let outcome = admin.control.change(command).await;
-        if let Err(ControlError::StrongerToken) = &outcome
+        let result = admin.control.change(command).await;
+        if let Err(ControlError::StrongerToken) = &result
             && let Caller::Token {
                 scope, expires_ms, ..
             } = &self.caller
@@ -80,7 +80,7 @@ impl AdminCall {
             });
         }
 
-        outcome?;
+        result?;
         self.audit.note(audit::APPLIED, true);
         Ok(())
     }
@@ -131,7 +131,7 @@ impl AdminCall {
             serde_json::from_slice(&self.body).map_err(|e| AdminError::Body(e.to_string()))?;
         let fields = serde_json::json!(parsed);
         check_body(&self.body, &fields)?;
-        audit::note_body(&self.audit, fields);
+        audit::record_body(&self.audit, fields);
         Ok(parsed)
     }
 

@@ -17,8 +17,8 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use troupe_audit::AuditLine;
-use troupe_base::account::Account;
 use troupe_base::process::{cluster_now, cluster_time};
+use troupe_base::tenant::Tenant;
 use troupe_garage::TROUPE_HEADER;
 use troupe_gateway::edge;
 use troupe_gateway::edge::{PROBES, Purpose, ShareUsedUp};
@@ -168,10 +168,10 @@ fn admit(admin: &Admin, head: &RequestHead) -> Result<(&'static Endpoint, Caller
 }
 
 /// The account of the admin socket, and of the admin token of the configuration.
-pub(crate) const OPERATOR: Account = Account::of_key(*b"the operator");
+pub(crate) const OPERATOR: Tenant = Tenant::of_key(*b"the operator");
 
 /// The account of the metrics token of the configuration.
-const SCRAPER: Account = Account::of_key(*b"metrics read");
+const SCRAPER: Tenant = Tenant::of_key(*b"metrics read");
 
 /// Counts the request in its caller's share of the connections.
 fn claim_slot(
@@ -180,15 +180,15 @@ fn claim_slot(
     endpoint: &Endpoint,
     caller: &Caller,
 ) -> Result<(), AdminError> {
-    let account = match (caller, endpoint.audience) {
+    let tenant = match (caller, endpoint.audience) {
         (_, Audience::Probes) => PROBES,
         (Caller::Operator, _) => OPERATOR,
-        (Caller::Token { id, .. }, _) => Account::of_key(id.0),
+        (Caller::Token { id, .. }, _) => Tenant::of_key(id.0),
         (Caller::Reader, Audience::Scrapers) if admin.tokens.metrics.is_some() => SCRAPER,
         (Caller::Reader, _) => return Ok(()),
     };
-    match edge::claim(request, account, Purpose::Call) {
-        Err(ShareUsedUp) if account != PROBES => Err(AdminError::ShareUsedUp),
+    match edge::claim(request, tenant, Purpose::Call) {
+        Err(ShareUsedUp) if tenant != PROBES => Err(AdminError::ShareUsedUp),
         // Any client can use up the share of probes, so further probes are served in the
         // unauthenticated share.
         Ok(()) | Err(ShareUsedUp) => Ok(()),

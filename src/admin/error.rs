@@ -218,7 +218,7 @@ fn control_kind(error: &ControlError) -> (StatusCode, &'static str) {
         | ControlError::WrongFormatVersion { .. }
         | ControlError::NothingStaged
         | ControlError::NoSuchLayoutVersion { .. }
-        | ControlError::NotUnderWay(_)
+        | ControlError::NotInProgress(_)
         | ControlError::Assignment(_) => (StatusCode::BAD_REQUEST, "InvalidRequest"),
         ControlError::TokenRevoked | ControlError::StrongerToken => {
             (StatusCode::FORBIDDEN, "AccessDenied")

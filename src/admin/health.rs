@@ -77,8 +77,8 @@ pub(super) fn not_caught_up(admin: &Admin) -> Option<String> {
             .first()
             .is_some_and(|(_, nodes)| nodes.contains(&node))
     };
-    let is_newcomer = !ShardIndex::all().any(is_in_oldest);
-    let is_missing = |shard: &ShardIndex| match is_newcomer {
+    let is_joining_node = !ShardIndex::all().any(is_in_oldest);
+    let is_missing = |shard: &ShardIndex| match is_joining_node {
         true => layout.replicas(*shard).contains(&node),
         false => layout.read_set(*shard).nodes.contains(&node) && !votes.contains(*shard),
     };
@@ -102,7 +102,7 @@ fn not_open(admin: &Admin) -> Option<String> {
     let foreign = status
         .turned_away
         .into_iter()
-        .filter(|(_, why)| *why == Goodbye::OtherCluster);
+        .filter(|(_, why)| *why == Goodbye::ClusterIdMismatch);
     if foreign.count() > layout.nodes().len() {
         return Some("most of the node's peers belong to another cluster".to_owned());
     }

@@ -14,8 +14,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::rc::Rc;
 use troupe_audit::AuditLine;
-use troupe_base::account::Account;
 use troupe_base::process::cluster_now;
+use troupe_base::tenant::Tenant;
 use troupe_gateway::edge::{self, Purpose, ShareUsedUp};
 
 /// Makes calls on behalf of a login. Each call looks up the login's token again.
@@ -50,11 +50,11 @@ impl InProcessClient {
         login: Login,
         head: &HttpRequest,
     ) -> Result<InProcessClient, CallFailure> {
-        let account = match login {
+        let tenant = match login {
             Login::Operator => crate::dispatch::OPERATOR,
-            Login::Token(id) => Account::of_key(id.0),
+            Login::Token(id) => Tenant::of_key(id.0),
         };
-        edge::claim(head, account, Purpose::Call).map_err(|ShareUsedUp| AdminError::ShareUsedUp)?;
+        edge::claim(head, tenant, Purpose::Call).map_err(|ShareUsedUp| AdminError::ShareUsedUp)?;
         Ok(InProcessClient {
             admin: admin.clone(),
             login,

@@ -1,7 +1,7 @@
-//! What a job of a node reports. `troupe worker`, `troupe stats`, `/metrics` and the findings each
+//! What a job of a node reports. `troupe worker`, `troupe stats`, `/metrics` and the alarms each
 //! show a part of it.
 
-use super::model::{FindingResp, WorkerInfoResp};
+use super::model::{AlarmResp, WorkerInfoResp};
 use troupe_gateway::metrics::Exposition;
 
 /// The report of one job, or of several, collected.
@@ -10,7 +10,7 @@ pub struct JobReport {
     /// The job's rows of `troupe worker list`.
     pub workers: Vec<WorkerInfoResp>,
     /// What an operator should do about the job.
-    pub findings: Vec<Finding>,
+    pub alarms: Vec<Alarm>,
     pub(super) metrics: Vec<Metric>,
 }
 
@@ -67,12 +67,12 @@ impl FromIterator<JobReport> for JobReport {
         let mut all = JobReport::default();
         for JobReport {
             workers,
-            findings,
+            alarms,
             metrics,
         } in reports
         {
             all.workers.extend(workers);
-            all.findings.extend(findings);
+            all.alarms.extend(alarms);
             all.metrics.extend(metrics);
         }
         all.workers.sort_by_key(|worker| worker.id);
@@ -82,38 +82,38 @@ impl FromIterator<JobReport> for JobReport {
 
 /// A condition that an operator should know about. The most urgent ones sort first.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Finding {
-    pub(super) kind: FindingKind,
+pub struct Alarm {
+    pub(super) kind: AlarmKind,
     pub(super) subject: String,
     pub(super) text: String,
 }
 
-impl Finding {
-    /// Tells findings of one kind apart, and orders them. Unlike the text, it stays the same while
-    /// the finding lasts.
+impl Alarm {
+    /// Tells alarms of one kind apart, and orders them. Unlike the text, it stays the same while
+    /// the alarm lasts.
     #[must_use]
-    pub fn about(self, subject: impl std::fmt::Display) -> Finding {
-        Finding {
+    pub fn about(self, subject: impl std::fmt::Display) -> Alarm {
+        Alarm {
             subject: subject.to_string(),
             ..self
         }
     }
 }
 
-impl From<&Finding> for FindingResp {
-    fn from(Finding { kind, text, .. }: &Finding) -> FindingResp {
-        FindingResp {
-            finding: kind.name().to_owned(),
+impl From<&Alarm> for AlarmResp {
+    fn from(Alarm { kind, text, .. }: &Alarm) -> AlarmResp {
+        AlarmResp {
+            alarm: kind.name().to_owned(),
             severity: kind.severity().to_owned(),
             text: text.clone(),
         }
     }
 }
 
-impl FindingKind {
+impl AlarmKind {
     /// `text` states the condition, and then the next step.
-    pub fn found(self, text: impl Into<String>) -> Finding {
-        Finding {
+    pub fn raise(self, text: impl Into<String>) -> Alarm {
+        Alarm {
             kind: self,
             subject: String::new(),
             text: text.into(),
@@ -121,64 +121,64 @@ impl FindingKind {
     }
 }
 
-macro_rules! finding_kinds {
+macro_rules! alarm_kinds {
     ($($severity:literal { $($kind:ident = $name:literal,)+ })+) => {
         /// The most urgent kinds come first. `docs/reference/health.md` explains each.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-        pub enum FindingKind {
+        pub enum AlarmKind {
             $($(#[doc = concat!("`", $name, "`, ", $severity, ".")] $kind,)+)+
         }
 
-        impl FindingKind {
-            pub(super) const ALL: &[FindingKind] = &[$($(FindingKind::$kind,)+)+];
+        impl AlarmKind {
+            pub(super) const ALL: &[AlarmKind] = &[$($(AlarmKind::$kind,)+)+];
 
             pub(super) fn name(self) -> &'static str {
-                match self { $($(FindingKind::$kind => $name,)+)+ }
+                match self { $($(AlarmKind::$kind => $name,)+)+ }
             }
 
             pub(super) fn severity(self) -> &'static str {
-                match self { $($(FindingKind::$kind)|+ => $severity,)+ }
+                match self { $($(AlarmKind::$kind)|+ => $severity,)+ }
             }
         }
     };
 }
 
-finding_kinds! {
+alarm_kinds! {
     // Clients are refused, or data is in danger.
     "critical" {
         StoreMissing = "store_missing",
-        Duplicate = "duplicate",
+        DuplicateNodeId = "duplicate_node_id",
         StoreDamaged = "store_damaged",
-        NotServed = "not_served",
-        CutOff = "cut_off",
-        WrongSecret = "wrong_secret",
-        OtherCluster = "other_cluster",
-        OtherVersion = "other_version",
+        ShardsUnavailable = "shards_unavailable",
+        NodeIsolated = "node_isolated",
+        RpcSecretMismatch = "rpc_secret_mismatch",
+        ClusterIdMismatch = "cluster_id_mismatch",
+        FormatVersionMismatch = "format_version_mismatch",
         DiskFull = "disk_full",
-        DiskStuck = "disk_stuck",
+        DiskStalled = "disk_stalled",
         CertificateExpired = "certificate_expired",
         TimeUnknown = "time_unknown",
-        RevokedAhead = "revoked_ahead",
+        RevocationInFuture = "revocation_in_future",
     }
     // One more failure, or some time, makes it critical.
     "warning" {
         Joining = "joining",
-        NodeAway = "node_away",
+        NodeDown = "node_down",
         LinkBroken = "link_broken",
-        LayoutWithdrawn = "layout_withdrawn",
+        LayoutCancelled = "layout_cancelled",
         DataLoss = "data_loss",
         RolledBack = "rolled_back",
-        OtherConfiguration = "other_configuration",
-        ClockOff = "clock_off",
+        ConfigMismatch = "config_mismatch",
+        ClockSkew = "clock_skew",
         DiskLow = "disk_low",
-        QuotaLow = "quota_low",
+        QuotaAlmostFull = "quota_almost_full",
         LogFailed = "log_failed",
         SnapshotFailed = "snapshot_failed",
         BackupFailed = "backup_failed",
-        BackupLate = "backup_late",
+        BackupLagging = "backup_lagging",
         BackupStopped = "backup_stopped",
         GarageFailed = "garage_failed",
-        GarageLate = "garage_late",
+        GarageLagging = "garage_lagging",
         CertificateExpires = "certificate_expires",
         KeyExpires = "key_expires",
         BucketClosed = "bucket_closed",
@@ -187,12 +187,12 @@ finding_kinds! {
     "notice" {
         ClockJumped = "clock_jumped",
         ClockUntrusted = "clock_untrusted",
-        OtherProgram = "other_program",
+        BuildMismatch = "build_mismatch",
         UpgradeUnfinalized = "upgrade_unfinalized",
         Removed = "removed",
         NoLayout = "no_layout",
         NoRole = "no_role",
-        LeaderUnfit = "leader_unfit",
+        LeaderDemoted = "leader_demoted",
     }
 }
 
@@ -201,9 +201,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_of_finding_is_documented() {
+    fn every_kind_of_alarm_is_documented() {
         let page = include_str!("../../docs/reference/health.md");
-        for kind in FindingKind::ALL {
+        for kind in AlarmKind::ALL {
             assert!(page.contains(&format!("`{}`", kind.name())), "{kind:?}");
         }
     }

@@ -10,6 +10,7 @@
 //! The [`console`] renders its pages from the same calls.
 
 mod access;
+pub mod alarms;
 mod audit;
 mod bucket_deletion;
 mod call;
@@ -18,7 +19,6 @@ mod dates;
 mod dispatch;
 pub mod endpoint;
 mod error;
-pub mod findings;
 mod guesses;
 mod handlers;
 pub mod health;
@@ -46,10 +46,10 @@ pub use bucket_deletion::finish_abandoned_deletions;
 pub use guesses::GuessQueues;
 pub use handlers::{is_scope, json_calls, path_of};
 pub(crate) use in_process::{CallFailure, InProcessClient};
-pub use job_report::{Finding, FindingKind, JobReport};
+pub use job_report::{Alarm, AlarmKind, JobReport};
 pub use model::{BucketUsage, LocalAnswer, LocalCall, LocalOtherReplicas, LocalServing};
 pub use running_node::{
-    BucketRead, NodeIdentity, NodeStatus, PeerInfo, PeerLiveness, Program, RunningNode,
+    BucketRead, Build, NodeIdentity, NodeStatus, PeerInfo, PeerLiveness, RunningNode,
     ShardAvailability, StoredData, VariableError, hostname,
 };
 pub use state::{Admin, ConsoleEntrance};

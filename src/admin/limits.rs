@@ -1,4 +1,4 @@
-//! The bounds of the admin API and the thresholds of its findings.
+//! The bounds of the admin API and the thresholds of its alarms.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ pub(super) const CERTIFICATE_NOTICE: Duration = Duration::from_hours(14 * 24);
 /// How long before its expiry an access key or an admin token is reported.
 pub(super) const KEY_NOTICE: Duration = Duration::from_hours(7 * 24);
 
-/// How many expiring access keys and admin tokens get a finding, starting with the first to expire.
+/// How many expiring access keys and admin tokens get an alarm, starting with the first to expire.
 pub(super) const EXPIRING_KEYS_MAX: usize = 20;
 
 /// Buckets whose totals one message between nodes requests. A longer list takes several messages.
@@ -35,7 +35,7 @@ pub(super) const TICKETS_MAX: usize = 512;
 /// is not `complete`.
 pub(crate) const PARTITIONS_SCANNED_MAX: u64 = 1_000_000;
 
-/// The use of a quota, in percent, from which it is a finding.
+/// The use of a quota, in percent, from which it is an alarm.
 pub const QUOTA_NOTICE_PERCENT: u64 = 90;
 
 /// The largest request body. A hundred CORS rules fit. At the limit: 400.
@@ -58,7 +58,7 @@ pub(super) const GUESS_QUEUES: usize = 16;
 pub(crate) const KEY_COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Buckets whose outcomes `ListBucketsInfo` counts at the same time. Each count asks every node.
-pub(crate) const OUTCOME_COUNTS_MAX: usize = 64;
+pub(crate) const IDEMPOTENCY_COUNTS_MAX: usize = 64;
 
 /// How long `RetireBackup` waits for a node that has just started to record that it has no
 /// repository. The node looks once a second, and then needs one decree. After that: 400.

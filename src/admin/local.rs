@@ -2,13 +2,13 @@
 //! addressed nodes.
 
 use super::model::{
-    ConnectionParameters, FindingResp, FreeSpaceResp, LocalAnswer, LocalCall,
+    AlarmResp, ConnectionParameters, FreeSpaceResp, LocalAnswer, LocalCall,
     LocalGetNodeInfoResponse, LocalGetNodeStatisticsResponse, LocalGetWorkerInfoRequest,
     LocalGetWorkerVariableRequest, LocalLaunchRepairOperationRequest, LocalListWorkersRequest,
     PollersResp, RepairType, WorkerInfoResp, WorkerStateResp, WorkerVariable,
 };
 use super::traffic::{recent_requests, sample, traffic};
-use super::{Admin, NodeIdentity, RunningNode, VariableError, findings, hostname};
+use super::{Admin, NodeIdentity, RunningNode, VariableError, alarms, hostname};
 use jiff::SignedDuration;
 use serde_json::{Value, json};
 use std::fmt::Write;
@@ -26,10 +26,10 @@ pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
         LocalCall::GetNodeStatistics => Ok(json!(LocalGetNodeStatisticsResponse {
             freeform: statistics(admin).await
         })),
-        LocalCall::ListFindings => Ok(findings::all(admin)
+        LocalCall::ListAlarms => Ok(alarms::all(admin)
             .await
             .iter()
-            .map(|finding| json!(FindingResp::from(finding)))
+            .map(|alarm| json!(AlarmResp::from(alarm)))
             .collect()),
         LocalCall::ListWorkers(wanted) => {
             let workers = node
@@ -115,7 +115,7 @@ pub async fn answer_peer(admin: &Admin, peer: NodeId, call: LocalCall) -> LocalA
         | LocalCall::GetFreeSpace
         | LocalCall::GetMemory
         | LocalCall::GetTop { .. }
-        | LocalCall::ListFindings
+        | LocalCall::ListAlarms
         | LocalCall::GetPollers
         | LocalCall::GetServing
         | LocalCall::ConfirmReplicas { .. }
@@ -129,7 +129,7 @@ pub async fn answer_peer(admin: &Admin, peer: NodeId, call: LocalCall) -> LocalA
         from: None,
     }
     .begin(action);
-    line.note_fields(details);
+    line.record_fields(details);
 
     let answer = answer(admin, call).await;
     line.finish(if matches!(answer, LocalAnswer::Success(_)) {
@@ -144,7 +144,7 @@ fn node_info(identity: &NodeIdentity) -> LocalGetNodeInfoResponse {
     LocalGetNodeInfoResponse {
         node_id: identity.node.to_string(),
         hostname: Some(hostname()),
-        garage_version: identity.program.to_string(),
+        garage_version: identity.build.to_string(),
         garage_features: Some(vec!["k2v".to_owned(), "lmdb".to_owned()]),
         rust_version: env!("CARGO_PKG_RUST_VERSION").to_owned(),
         db_engine: "lmdb".to_owned(),
@@ -202,7 +202,7 @@ fn is_wanted(worker: &WorkerInfoResp, wanted: LocalListWorkersRequest) -> bool {
 async fn statistics(admin: &Admin) -> String {
     // Measures the store, so that the report has its present size.
     admin.node.memory().await;
-    let mut text = format!("{}\n", admin.identity.program);
+    let mut text = format!("{}\n", admin.identity.build);
     for metric in admin
         .node
         .report()

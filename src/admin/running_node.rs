@@ -19,7 +19,7 @@ use troupe_control::layout::LayoutParameters;
 use troupe_control::{AccessKey, ControlError, Revocation};
 use troupe_gateway::metrics::Exposition;
 use troupe_quorum::ReadError;
-use troupe_quorum::message::transaction::OutcomePool;
+use troupe_quorum::message::transaction::IdempotencyPool;
 use troupe_shard::WriteError;
 use troupe_transport::{DiskState, Goodbye, PeerAddr};
 
@@ -120,7 +120,7 @@ pub trait StoredData: Send + Sync + 'static {
     fn stored_bytes_of_key(&self, key: &AccessKey) -> LocalBoxFuture<'_, u64>;
 
     /// The bytes of a pool's stored outcomes, at the nodes that respond.
-    fn outcome_bytes(&self, pool: OutcomePool) -> LocalBoxFuture<'_, u64>;
+    fn idempotency_bytes(&self, pool: IdempotencyPool) -> LocalBoxFuture<'_, u64>;
 
     /// Stores a revocation, whatever its key's revocations take already.
     fn revoke(&self, revocation: Revocation) -> LocalBoxFuture<'_, Result<(), WriteError>>;
@@ -220,7 +220,7 @@ pub struct PeerInfo {
     /// The program that it runs.
     pub version: Option<String>,
     /// The format versions that it supported when it was last linked.
-    pub program: Option<FormatRange>,
+    pub build: Option<FormatRange>,
     /// The host name of its machine.
     pub hostname: Option<String>,
     /// How far its clock is ahead of this node's.
@@ -246,7 +246,7 @@ pub fn hostname() -> String {
 pub struct NodeIdentity {
     pub node: NodeId,
     /// The build that it runs.
-    pub program: Program,
+    pub build: Build,
     /// Where other nodes reach it.
     pub rpc_addr: String,
     /// The configured region, which errors name.
@@ -258,16 +258,16 @@ pub struct NodeIdentity {
 
 /// The version and the commit of this program. It displays as `troupe 0.1.0 (commit 0123456789ab)`.
 #[derive(Clone, Copy, Debug)]
-pub struct Program {
+pub struct Build {
     commit: &'static str,
 }
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-impl Program {
+impl Build {
     /// Only the binary knows its commit, so that a new commit recompiles no library.
-    pub fn new(commit: &'static str) -> Program {
-        Program { commit }
+    pub fn new(commit: &'static str) -> Build {
+        Build { commit }
     }
 
     /// The version and the commit, without the program's name.
@@ -288,7 +288,7 @@ impl Program {
     }
 }
 
-impl fmt::Display for Program {
+impl fmt::Display for Build {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "troupe {}", self.version())
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use troupe_base::clock::wall_now;
 use troupe_control::{Bucket, User};
 use troupe_gateway::metrics::top::{Operations, Sample, TooManySamples, partition_digest};
-use troupe_gateway::metrics::{BOUNDS_US, MinuteCounts, NotedRequest};
+use troupe_gateway::metrics::{BOUNDS_US, MinuteCounts, RecordedRequest};
 use troupe_gateway::metrics::{TOP_SECONDS_DEFAULT, TOP_SECONDS_MAX};
 
 pub(super) fn traffic(admin: &Admin) -> TrafficResp {
@@ -21,11 +21,11 @@ pub(super) fn traffic(admin: &Admin) -> TrafficResp {
                       minute,
                       latencies,
                       polls,
-                      refused,
+                      errors,
                   }| TrafficMinute {
         start: minute * 60,
         requests: polls + latencies.iter().sum::<u64>(),
-        refused,
+        errors,
         latencies: latencies.to_vec(),
     };
     let minutes = admin
@@ -43,7 +43,7 @@ pub(super) fn traffic(admin: &Admin) -> TrafficResp {
 pub(super) fn recent_requests(admin: &Admin) -> RecentRequestsResp {
     let control = admin.control.snapshot();
     let activity = &admin.activity;
-    let named = |noted: NotedRequest| RecentRequest {
+    let named = |noted: RecordedRequest| RecentRequest {
         time: rfc3339(noted.at.0),
         count: noted.count,
         call: noted.call.to_owned(),
@@ -73,7 +73,7 @@ pub(super) fn recent_requests(admin: &Admin) -> RecentRequestsResp {
     };
 
     RecentRequestsResp {
-        refused: activity.refusals().into_iter().map(named).collect(),
+        errors: activity.refusals().into_iter().map(named).collect(),
         slow: activity.slow().into_iter().map(named).collect(),
     }
 }
@@ -138,7 +138,7 @@ pub(super) async fn sample(admin: &Admin, seconds: u8) -> Result<TopResp, TooMan
             subject: user.subject().map(String::from),
             reads: counted.reads,
             writes: counted.writes,
-            refused: counted.refused,
+            errors: counted.errors,
         });
 
     Ok(TopResp {

@@ -37,16 +37,16 @@ fn nodes(admin: &Admin) -> Vec<UpgradeNode> {
     let ids: BTreeSet<_> = up.chain(&with_role).chain([&own]).collect();
 
     let nodes = ids.into_iter().map(|id| {
-        let (hostname, program, formats) = match peers.get(id) {
+        let (hostname, build, formats) = match peers.get(id) {
             _ if *id == own => (
                 Some(hostname()),
-                Some(admin.identity.program.to_string()),
+                Some(admin.identity.build.to_string()),
                 Some(SUPPORTED),
             ),
             Some(peer) => (
                 peer.hostname.clone(),
                 peer.version.clone(),
-                peer.program.filter(|_| peer.state.is_up()),
+                peer.build.filter(|_| peer.state.is_up()),
             ),
             None => (None, None, None),
         };
@@ -54,7 +54,7 @@ fn nodes(admin: &Admin) -> Vec<UpgradeNode> {
         UpgradeNode {
             id: id.to_string(),
             hostname,
-            program,
+            build,
             has_role: with_role.contains(id),
             newest_format_version,
         }

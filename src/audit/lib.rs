@@ -60,7 +60,7 @@ impl Initiator {
     /// Writes the line of an action that has succeeded. `details` is a JSON object.
     pub fn record(&self, action: &'static str, details: Value) {
         let line = self.begin(action);
-        line.note_fields(details);
+        line.record_fields(details);
         line.finish("ok");
     }
 }
@@ -89,7 +89,7 @@ impl AuditLine {
     }
 
     /// Adds each field of a JSON object, or else the value as `body`.
-    pub fn note_fields(&self, value: Value) {
+    pub fn record_fields(&self, value: Value) {
         match value {
             Value::Object(fields) => fields
                 .iter()

@@ -22,7 +22,7 @@ pub(crate) struct Catalog {
     pub(crate) keys: Vec<KeyEntry>,
     /// A secret. With it, a restored cluster reads the stamps that this one has issued.
     pub(crate) marker_keys: Option<MarkerKeys>,
-    /// See [`troupe_replication::ClusterHistory`]. The manifest has the rest.
+    /// See [`troupe_data_plane::ClusterHistory`]. The manifest has the rest.
     pub(crate) past_history: Vec<HistoryEntry>,
     /// After a clock was set back, temporary credentials may be dated later than the backup: up to
     /// this time.

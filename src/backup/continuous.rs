@@ -5,11 +5,11 @@
 //! higher id stops.
 
 use crate::capture::{BackupOptions, BackupRun, CreatedBackup};
+use crate::clone_detection;
 use crate::cluster::Cluster;
 use crate::cluster::node::BackupService;
 use crate::error::BackupError;
-use crate::history;
-use crate::limits::{LATE_AGE, LATE_LAG, STANDBY_LOOK, STANDBY_PAUSE};
+use crate::limits::{LATE_AGE, LATE_LAG, STANDBY_INTERVAL, STANDBY_LOOK};
 use crate::meter::Meter;
 use crate::record::BackupTime;
 use crate::repository::Repository;
@@ -104,7 +104,7 @@ impl ContinuousBackup {
                     return Some(STANDBY_LOOK / 4);
                 }
             }
-            Some(standby_pause())
+            Some(standby_interval())
         }))
     }
 
@@ -118,7 +118,7 @@ impl ContinuousBackup {
         } = self;
         let repository = Repository::open_or_create(&self.location, self.recipient.clone())?;
         let (id, _) = service.membership()?;
-        history::claim(
+        clone_detection::claim(
             Cluster(service),
             id,
             &repository,
@@ -172,7 +172,7 @@ impl ContinuousBackup {
                 // Only a lease that is being renewed counts: a node that has restarted may have
                 // left one behind.
                 while !is_outranked(&leases.active.take()) {
-                    sleep(STANDBY_PAUSE).await;
+                    sleep(STANDBY_INTERVAL).await;
                 }
             };
             tokio::select! {
@@ -190,9 +190,9 @@ impl ContinuousBackup {
             service, status, ..
         } = self;
         let leases = Leases::new(repository);
-        let mut pause = STANDBY_PAUSE;
+        let mut pause = STANDBY_INTERVAL;
         loop {
-            let newest = history::check(Cluster(service), repository).await?;
+            let newest = clone_detection::check(Cluster(service), repository).await?;
             // A node that has missed a change of the key should say so before it is needed.
             repository.confirm_claim().await?;
             if let Some(time) = newest.and_then(|newest| self.by_own_clock(newest.complete_until)) {
@@ -225,7 +225,7 @@ impl ContinuousBackup {
             let next_look = Instant::now() + pause;
             pause = STANDBY_LOOK.min(2 * pause);
             while Instant::now() < next_look && service.replicas.reaches(shipper) {
-                sleep(standby_pause()).await;
+                sleep(standby_interval()).await;
             }
         }
     }
@@ -248,8 +248,8 @@ impl ContinuousBackup {
 }
 
 /// Varied, so that the nodes do not take over at once.
-fn standby_pause() -> Duration {
-    STANDBY_PAUSE.mul_f64(rand::random_range(0.5..1.0))
+fn standby_interval() -> Duration {
+    STANDBY_INTERVAL.mul_f64(rand::random_range(0.5..1.0))
 }
 
 #[cfg(test)]

@@ -125,14 +125,14 @@ pub enum BackupError {
     NoIdentity,
     #[error(
         "this backup is not encrypted but later ones are, so the restore cannot learn which access they have revoked: \
-         restore a bucket with --into, or add --revive-access and revoke that access again"
+         restore a bucket with --into, or add --restore-revoked-access and revoke that access again"
     )]
     RevocationsEncrypted,
     #[error(
         "the repository is for encrypted backups, and this one would not be: give the public key, with --recipient or \
          as `recipient` in [backup]"
     )]
-    WouldBePlain,
+    WouldBePlaintext,
 
     #[error(
         "the repository has no backup {what} from {at} or before: `troupe backup list` shows what it has"

@@ -24,10 +24,10 @@
 
 mod capture;
 mod catalog;
+mod clone_detection;
 mod cluster;
 mod continuous;
 mod error;
-mod history;
 pub mod limits;
 mod meter;
 mod monitor;

@@ -51,29 +51,29 @@ pub(crate) const SORT_BYTES_MAX: usize = if cfg!(test) { 2 << 10 } else { 24 << 
 
 /// How long a request is repeated while the cluster is unavailable. It covers the restart of a
 /// node.
-pub(crate) const CLUSTER_PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a request to an S3 store is repeated.
-pub(crate) const STORE_PATIENCE: Duration = Duration::from_secs(15);
+pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long one request to a node or to an S3 store may take.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pause before a request is repeated, or a lease is looked at again.
-pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);
+pub(crate) const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
 /// The longest pause between two reads of the change logs, which hold some 150,000 changes.
-pub(crate) const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
+pub(crate) const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Pages of one bucket's changes that are read before the other buckets have their turn.
 pub(crate) const CHANGE_PAGES_MAX: usize = 8;
 
 /// Holds that fail for so long count as one setback. They fail throughout the deletion of a long
 /// range.
-pub(crate) const HOLD_PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const BATCH_PAUSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Gaps in one bucket's changes, and other setbacks, after which a single backup fails.
-pub(crate) const SETBACKS_MAX: u32 = 8;
+pub(crate) const FAILURES_MAX: u32 = 8;
 
 /// A bucket is scanned again when its changes exceed its baseline and this size. That bounds what a
 /// restore must sort.
@@ -95,7 +95,7 @@ pub(crate) const HEARTBEAT: Duration = Duration::from_secs(110);
 
 /// After a run has looked up all objects of its newest backup, it rests this long for each: an S3
 /// store bills lookups.
-pub(crate) const AUDIT_PAUSE: Duration = Duration::from_secs(1);
+pub(crate) const VERIFICATION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How far before the newest backup a writer looks for another history. It looks once in a
 /// [`HEARTBEAT`].
@@ -106,10 +106,10 @@ pub(crate) const HISTORY_BACKUPS_MAX: usize = 1000;
 
 /// How often a manifest without changes is noted. A note is a write to the disks of an idle
 /// cluster.
-pub(crate) const IDLE_NOTE_PAUSE: Duration = Duration::from_secs(3600);
+pub(crate) const IDLE_SEQUENCE_NUMBER_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// How long a manifest waits for its note. A cluster whose disks hang needs its backups most.
-pub(crate) const NOTE_PATIENCE: Duration = Duration::from_secs(3);
+pub(crate) const SEQUENCE_NUMBER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A continuous backup that is later than its interval by this much begins a new span.
 pub(crate) const SPAN_GAP: Duration = Duration::from_secs(15);
@@ -119,7 +119,7 @@ pub(crate) const SPAN_GAP: Duration = Duration::from_secs(15);
 pub(crate) const OMIT_AFTER: Duration = Duration::from_secs(5);
 
 /// How often a node that does not ship checks that it reaches the one that does.
-pub(crate) const STANDBY_PAUSE: Duration = Duration::from_secs(3);
+pub(crate) const STANDBY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// How often that node looks into the repository. With [`HEARTBEAT`] and an interval, it stays
 /// below [`LATE_AGE`].

@@ -4,7 +4,7 @@
 //! each node records in the control plane whether it has that section.
 
 use crate::cluster::node::BackupService;
-use crate::limits::{LATE_AGE, STANDBY_PAUSE};
+use crate::limits::{LATE_AGE, STANDBY_INTERVAL};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use troupe_base::ids::NodeId;
@@ -91,7 +91,7 @@ impl BackupMonitor {
         if let Err(error) = self.service.control.change(command).await {
             // A missing majority and a full disk have findings of their own.
             log::debug!("this node's backup setting is not recorded yet: {error}");
-            sleep(STANDBY_PAUSE).await;
+            sleep(STANDBY_INTERVAL).await;
         }
     }
 }

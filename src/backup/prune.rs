@@ -2,7 +2,7 @@
 //! objects behind, but no backup that lacks one.
 
 use crate::error::BackupError;
-use crate::limits::{DELETIONS_MAX, PRUNE_GAP, RETRY_PAUSE};
+use crate::limits::{DELETIONS_MAX, PRUNE_GAP, RETRY_BACKOFF};
 use crate::meter::Meter;
 use crate::record::BackupTime;
 use crate::repository::lease::{Leases, Purpose};
@@ -153,7 +153,7 @@ async fn exclude_scans(
             "Waiting for a backup or another prune; one that was killed counts for three minutes",
             0,
         );
-        sleep(3 * RETRY_PAUSE).await;
+        sleep(3 * RETRY_BACKOFF).await;
     }
 }
 

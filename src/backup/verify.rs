@@ -34,7 +34,7 @@ pub struct Verification {
     pub bytes: u64,
     /// Encrypted objects that were checked but not decrypted, for lack of a private key.
     pub not_decrypted: u64,
-    pub faults: Vec<ObjectFault>,
+    pub errors: Vec<ObjectFault>,
     /// Whether a fault affects a backup from `since` on. Without that time, any fault counts.
     #[serde(skip)]
     pub has_fault_since: bool,
@@ -74,7 +74,7 @@ struct Verifier<'r> {
     result: Verification,
     /// The hashes of the names that were read, which take less memory than those.
     read: BTreeSet<ObjectId>,
-    faults: BTreeMap<Name, ObjectFault>,
+    errors: BTreeMap<Name, ObjectFault>,
     /// The faults of each baseline that was visited.
     baselines: BTreeMap<ObjectId, Vec<Name>>,
     /// How far each range of changes was looked for, by its start.
@@ -92,7 +92,7 @@ struct VisitedContents {
     number: u64,
     contents: Option<Contents>,
     /// Their own, and those of the catalog and the baselines.
-    faults: Vec<Name>,
+    errors: Vec<Name>,
 }
 
 /// Checks a repository. If it was opened with private keys, it also authenticates and decrypts
@@ -115,7 +115,7 @@ pub fn verify<'a>(
             since,
             result: Verification::default(),
             read: BTreeSet::new(),
-            faults: BTreeMap::new(),
+            errors: BTreeMap::new(),
             baselines: BTreeMap::new(),
             ranges: BTreeMap::new(),
             runs: BTreeMap::new(),
@@ -138,15 +138,15 @@ pub fn verify<'a>(
 
         let Verifier {
             mut result,
-            mut faults,
+            mut errors,
             ..
         } = verifier;
         // A prune beside the verification has deleted these.
-        faults.retain(|name, fault| {
+        errors.retain(|name, fault| {
             fault.fault != ObjectFault::MISSING || fault.backups > 0 || *name == Name::Repository
         });
-        result.faults.extend(faults.into_values());
-        result.has_fault_since |= since.is_none() && !result.faults.is_empty();
+        result.errors.extend(errors.into_values());
+        result.has_fault_since |= since.is_none() && !result.errors.is_empty();
         Ok(result)
     })
 }
@@ -170,13 +170,13 @@ impl Verifier<'_> {
             Name::Manifest(_) => Ok((name, bytes, Ok(()))),
             _ => Ok((name, bytes, repository.content(name).await.map(drop))),
         };
-        let mut outcomes = objects().map_ok(read).try_buffer_unordered(DOWNLOADS_MAX);
-        while let Some((name, bytes, outcome)) = outcomes.try_next().await? {
+        let mut results = objects().map_ok(read).try_buffer_unordered(DOWNLOADS_MAX);
+        while let Some((name, bytes, result)) = results.try_next().await? {
             meter.advance(bytes);
             self.result.objects += 1;
             self.result.bytes += bytes;
-            self.result.not_decrypted += u64::from(matches!(outcome, Err(BackupError::NoIdentity)));
-            self.note(name, outcome)?;
+            self.result.not_decrypted += u64::from(matches!(result, Err(BackupError::NoIdentity)));
+            self.note(name, result)?;
         }
         Ok(())
     }
@@ -185,18 +185,18 @@ impl Verifier<'_> {
     fn note<T>(
         &mut self,
         name: Name,
-        outcome: Result<T, BackupError>,
+        result: Result<T, BackupError>,
     ) -> Result<Option<T>, BackupError> {
         self.read.insert(ObjectId::of(&name.to_string()));
-        let fault = match outcome {
+        let fault = match result {
             Err(BackupError::NoIdentity) => return Ok(None),
             Err(BackupError::Missing(_)) => ObjectFault::MISSING,
             Err(BackupError::Damaged(_)) => ObjectFault::DAMAGED,
             Err(BackupError::OtherFormat(_)) => ObjectFault::OTHER_FORMAT,
             Err(BackupError::NotAuthentic(_)) => ObjectFault::NOT_AUTHENTIC,
-            outcome => return outcome.map(Some),
+            result => return result.map(Some),
         };
-        self.faults.entry(name).or_insert(ObjectFault {
+        self.errors.entry(name).or_insert(ObjectFault {
             object: name.to_string(),
             fault,
             backups: 0,
@@ -211,7 +211,7 @@ impl Verifier<'_> {
         if !self.read.contains(&ObjectId::of(&name.to_string())) {
             self.note(name, self.repository.content(name).await)?;
         }
-        Ok(self.faults.contains_key(&name))
+        Ok(self.errors.contains_key(&name))
     }
 
     /// Backups are visited from the newest to the oldest.
@@ -221,11 +221,11 @@ impl Verifier<'_> {
         body: Result<ManifestBody, BackupError>,
     ) -> Result<(), BackupError> {
         let time = manifest.time;
-        let faults = match self.note(Name::Manifest(manifest), body)? {
+        let errors = match self.note(Name::Manifest(manifest), body)? {
             Some(body) => self.faults_of(manifest, body).await?,
             None => vec![Name::Manifest(manifest)],
         };
-        if faults.is_empty() {
+        if errors.is_empty() {
             self.result.newest_intact.get_or_insert(time);
         } else if !self.repository.has(Name::Manifest(manifest)).await?
             && !self.repository.has(Name::CommitMarker(manifest)).await?
@@ -236,11 +236,11 @@ impl Verifier<'_> {
 
         self.result.backups += 1;
         if self.since.is_none_or(|since| manifest.point() >= since) {
-            self.result.has_intact_since |= faults.is_empty();
-            self.result.has_fault_since |= !faults.is_empty();
+            self.result.has_intact_since |= errors.is_empty();
+            self.result.has_fault_since |= !errors.is_empty();
         }
-        for name in faults {
-            self.faults.entry(name).and_modify(|fault| {
+        for name in errors {
+            self.errors.entry(name).and_modify(|fault| {
                 fault.backups += 1;
                 fault.from = Some(time);
                 fault.to = fault.to.or(Some(time));
@@ -265,9 +265,9 @@ impl Verifier<'_> {
         }
 
         let visited = &self.runs[&manifest.run];
-        let mut faults = visited.faults.clone();
+        let mut errors = visited.errors.clone();
         let Some(contents) = visited.contents.clone() else {
-            return Ok(faults);
+            return Ok(errors);
         };
         let name = Name::Manifest(manifest);
         let backup = Backup::new(manifest, body, contents)
@@ -275,7 +275,7 @@ impl Verifier<'_> {
         let Some(backup) = self.note(name, backup)? else {
             return Ok(vec![name]);
         };
-        self.note_age(&backup);
+        self.record_age(&backup);
 
         for bucket in backup.buckets() {
             for (run, numbers) in bucket.ranges() {
@@ -287,22 +287,22 @@ impl Verifier<'_> {
                 let unknown = *looked..numbers.end;
                 *looked = numbers.end.max(*looked);
                 for number in unknown {
-                    if self.is_faulty(name(number)).await? && self.faults.len() > FAULTS_MAX {
+                    if self.is_faulty(name(number)).await? && self.errors.len() > FAULTS_MAX {
                         break;
                     }
                 }
-                faults.extend(
-                    self.faults
+                errors.extend(
+                    self.errors
                         .range(name(numbers.start)..name(numbers.end))
                         .map(|(name, _)| *name),
                 );
             }
         }
-        Ok(faults)
+        Ok(errors)
     }
 
     /// A restore takes the newest backup that has its bucket.
-    fn note_age(
+    fn record_age(
         &mut self,
         Backup {
             manifest, contents, ..
@@ -332,9 +332,9 @@ impl Verifier<'_> {
     async fn visit_contents(&mut self, manifest: Manifest) -> Result<VisitedContents, BackupError> {
         let catalog = Name::Catalog(manifest.run, manifest.contents);
         let name = Name::Contents(manifest.run, manifest.contents);
-        let mut faults = Vec::from_iter(self.is_faulty(catalog).await?.then_some(catalog));
+        let mut errors = Vec::from_iter(self.is_faulty(catalog).await?.then_some(catalog));
         let contents = self.note::<Contents>(name, self.repository.get(name).await)?;
-        faults.extend(contents.is_none().then_some(name));
+        errors.extend(contents.is_none().then_some(name));
         for scan in contents
             .iter()
             .flat_map(|contents| contents.buckets.values())
@@ -343,12 +343,12 @@ impl Verifier<'_> {
                 let found = self.faults_of_baseline(Name::Items(scan.baseline)).await?;
                 self.baselines.insert(scan.baseline, found);
             }
-            faults.extend(&self.baselines[&scan.baseline]);
+            errors.extend(&self.baselines[&scan.baseline]);
         }
         Ok(VisitedContents {
             number: manifest.contents,
             contents,
-            faults,
+            errors,
         })
     }
 
@@ -357,10 +357,10 @@ impl Verifier<'_> {
         else {
             return Ok(vec![name]);
         };
-        let mut faults = Vec::new();
+        let mut errors = Vec::new();
         for name in chunks.into_iter().chain(lists).map(Name::Items) {
-            faults.extend(self.is_faulty(name).await?.then_some(name));
+            errors.extend(self.is_faulty(name).await?.then_some(name));
         }
-        Ok(faults)
+        Ok(errors)
     }
 }

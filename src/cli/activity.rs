@@ -25,7 +25,7 @@ pub(super) async fn run(client: &Client) -> Result<Report, CliError> {
         vec![
             short(node),
             sum.requests.to_string(),
-            sum.refused.to_string(),
+            sum.errors.to_string(),
             latency(0.5),
             latency(0.99),
         ]
@@ -37,7 +37,7 @@ pub(super) async fn run(client: &Client) -> Result<Report, CliError> {
             &["Node", "Requests", "Refused", "Median", "99th percentile"],
             hour
         ),
-        requests(&recent, |of_node| &of_node.refused),
+        requests(&recent, |of_node| &of_node.errors),
         requests(&recent, |of_node| &of_node.slow),
     );
     Ok(

@@ -1,40 +1,39 @@
-//! `troupe alarms`: the findings of all nodes, for operators and for checks that use the exit code.
+//! `troupe alarms`: the alarms of all nodes, for operators and for checks that use the exit code.
 
 use super::client::Client;
 use super::each_node::{failure, nodes, short};
 use super::error::CliError;
 use super::report::{Report, harmless_line};
 use std::collections::BTreeMap;
-use troupe_admin::model::{FindingResp, MultiResponse};
+use troupe_admin::model::{AlarmResp, MultiResponse};
 
 pub(super) async fn run(client: &Client) -> Result<Report, CliError> {
-    let answers: MultiResponse<Vec<FindingResp>> =
-        client.get("ListFindings", &[nodes(true)]).await?;
+    let answers: MultiResponse<Vec<AlarmResp>> = client.get("ListAlarms", &[nodes(true)]).await?;
     Ok(report(&answers))
 }
 
-fn report(answers: &MultiResponse<Vec<FindingResp>>) -> Report {
-    // A finding that several nodes report is listed once. Critical findings sort before warnings,
+fn report(answers: &MultiResponse<Vec<AlarmResp>>) -> Report {
+    // An alarm that several nodes report is listed once. Critical alarms sort before warnings,
     // and notices last.
     let mut reporters: BTreeMap<_, Vec<String>> = BTreeMap::new();
     for (node, findings) in &answers.success {
-        for FindingResp {
-            finding,
+        for AlarmResp {
+            alarm,
             severity,
             text,
         } in findings
         {
             reporters
-                .entry((severity == "notice", severity, finding, text))
+                .entry((severity == "notice", severity, alarm, text))
                 .or_default()
                 .push(short(node));
         }
     }
 
     let mut text = String::new();
-    for ((_, severity, finding, sentence), nodes) in &reporters {
+    for ((_, severity, alarm, sentence), nodes) in &reporters {
         text += &format!(
-            "{severity}, {finding}, reported by {}:\n  {}.\n",
+            "{severity}, {alarm}, reported by {}:\n  {}.\n",
             nodes.join(", "),
             harmless_line(sentence)
         );
@@ -70,13 +69,13 @@ mod tests {
     #[test]
     fn foreign_text_neither_controls_the_terminal_nor_forges_a_line() {
         let foreign = "\u{1b}[2J\u{202e}\nNo alarms";
-        let finding = FindingResp {
-            finding: "garage_late".into(),
+        let alarm = AlarmResp {
+            alarm: "garage_lagging".into(),
             severity: "warning".into(),
             text: foreign.into(),
         };
         let answers = MultiResponse {
-            success: [("a".repeat(64), vec![finding])].into(),
+            success: [("a".repeat(64), vec![alarm])].into(),
             error: [("b".repeat(64), foreign.into())].into(),
         };
 

@@ -352,7 +352,7 @@ fn show(bucket: &GetBucketInfoResponse) -> Report {
         ("Value bytes", exactly(bucket.bytes)),
         ("Stored bytes", exactly(bucket.stored_bytes)),
         ("Tombstone bytes", exactly(bucket.tombstone_bytes)),
-        ("Outcome bytes", exactly(bucket.outcome_bytes)),
+        ("Outcome bytes", exactly(bucket.idempotency_bytes)),
         ("Max items", or_none(bucket.quotas.max_objects)),
         (
             "Max stored bytes",

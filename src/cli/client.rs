@@ -40,7 +40,7 @@ struct Socket {
 
 /// The next step after a call whose outcome is unknown. The check comes first, because repeating a
 /// command such as `key create` would make its change twice.
-const UNKNOWN_OUTCOME_ADVICE: &str = "If the command makes a change, check for the change with the matching `list` or \
+const UNKNOWN_RESULT_ADVICE: &str = "If the command makes a change, check for the change with the matching `list` or \
     `info` command, such as `troupe bucket list`, and run the command again if the change is missing";
 
 /// A call failed.
@@ -66,12 +66,12 @@ pub(super) enum ClientError {
     )]
     NotHttp,
     #[error(
-        "the connection to the node broke off, and the outcome of the call is unknown: {0}. {UNKNOWN_OUTCOME_ADVICE}"
+        "the connection to the node broke off, and the outcome of the call is unknown: {0}. {UNKNOWN_RESULT_ADVICE}"
     )]
     Broken(String),
     #[error(
         "the node does not answer, and the outcome of the call is unknown: check whether its process is stopped or hangs, \
-         and the network to it. {UNKNOWN_OUTCOME_ADVICE}"
+         and the network to it. {UNKNOWN_RESULT_ADVICE}"
     )]
     Silent,
     #[error("the arguments are too long for one request")]

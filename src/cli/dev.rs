@@ -12,7 +12,7 @@ use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use troupe_admin::Program;
+use troupe_admin::Build;
 use troupe_base::whole_file;
 use troupe_config::{Config, environment};
 use troupe_node::{Node, reachable};
@@ -39,7 +39,7 @@ const CONFIG_FILE: &str = "troupe.toml";
 const GITIGNORE_FILE: &str = ".gitignore";
 const GITIGNORE: &str = "# Written by `troupe dev`, because this folder holds secret keys.\n*\n";
 
-pub(super) async fn run(args: DevArgs, program: Program, uptime: &Uptime) -> Result<(), CliError> {
+pub(super) async fn run(args: DevArgs, build: Build, uptime: &Uptime) -> Result<(), CliError> {
     super::owner::assume(&args.dir)?;
     logging::start();
 
@@ -59,7 +59,7 @@ pub(super) async fn run(args: DevArgs, program: Program, uptime: &Uptime) -> Res
     }
 
     let client = Client::at_socket(config.admin_socket())?;
-    let mut node = Node::prepare(&config, program).await?;
+    let mut node = Node::prepare(&config, build).await?;
     uptime.start();
     // The folder is locked now, so this cannot overwrite the file of another node.
     let ready = match whole_file::replace(&args.dir, CONFIG_FILE, text.as_bytes()) {

@@ -2,7 +2,7 @@ use super::client::ClientError;
 use super::remote::RemoteError;
 use crate::provision::ProvisionError;
 use std::path::PathBuf;
-use troupe_admin::findings::LOST_MAJORITY_ADVICE;
+use troupe_admin::alarms::LOST_MAJORITY_ADVICE;
 use troupe_backup::BackupError;
 use troupe_config::{ConfigError, SecretFileError};
 use troupe_control::NameError;
@@ -75,9 +75,9 @@ pub(super) enum CliError {
     #[error("{name} does not take {given}; `troupe json-api OpenApi` describes what calls take")]
     NoBody { name: String, given: String },
     #[error(
-        "`lost-data` acts on one node, and takes no --all-nodes: run it on each node that waits"
+        "`accept-data-loss` acts on one node, and takes no --all-nodes: run it on each node that waits"
     )]
-    LostDataOnAll,
+    AcceptDataLossOnAll,
     #[error(
         "a key is given as ID:SECRET; {}; {}",
         NameError::KeyId,
@@ -198,7 +198,7 @@ impl CliError {
             | CliError::Garage(GarageError::Setting(_))
             | CliError::GarageTokenFile(_)
             | CliError::DefaultKeyMissing { .. }
-            | CliError::LostDataOnAll
+            | CliError::AcceptDataLossOnAll
             | CliError::KeyFile { .. }
             | CliError::OtherOwner { .. }
             | CliError::NoPermission(_)

@@ -35,7 +35,7 @@ pub(super) async fn healthcheck(
     client: &Client,
     args: &HealthcheckArgs,
 ) -> Result<Report, CliError> {
-    let Some(patience) = args.wait else {
+    let Some(time_limit) = args.wait else {
         return serves(client).await;
     };
     let began = monotonic_now();
@@ -43,14 +43,14 @@ pub(super) async fn healthcheck(
     let checks = async {
         loop {
             last = is_whole(client).await;
-            if last.is_ok() || began.elapsed() >= patience {
+            if last.is_ok() || began.elapsed() >= time_limit {
                 break;
             }
             sleep(PAUSE).await;
         }
     };
     // A check that is cut off leaves the outcome of the one before.
-    let _ = timeout(patience.max(HEALTH_WAIT_MIN), checks).await;
+    let _ = timeout(time_limit.max(HEALTH_WAIT_MIN), checks).await;
     last
 }
 

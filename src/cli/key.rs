@@ -302,7 +302,7 @@ fn show(key: &GetKeyInfoResponse) -> Report {
         .map(|bytes| format!(" ({bytes} bytes used)"))
         .unwrap_or_default();
     used.extend(
-        key.outcome_bytes
+        key.idempotency_bytes
             .map(|bytes| format!(", and {} of outcomes", Bytes(bytes))),
     );
 

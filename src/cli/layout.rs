@@ -9,10 +9,11 @@ use super::status::capacity;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use troupe_admin::model::{
-    ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutSkipDeadNodesRequest,
-    ClusterLayoutSkipDeadNodesResponse, GetClusterLayoutHistoryResponse, GetClusterLayoutResponse,
-    GetClusterStatusResponse, NodeAssignedRole, NodeRoleAction, NodeRoleChange,
-    PreviewClusterLayoutChangesResponse, UpdateClusterLayoutRequest, WithdrawClusterLayoutRequest,
+    ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, CancelClusterLayoutRequest,
+    ClusterLayoutSkipDeadNodesRequest, ClusterLayoutSkipDeadNodesResponse,
+    GetClusterLayoutHistoryResponse, GetClusterLayoutResponse, GetClusterStatusResponse,
+    NodeAssignedRole, NodeRoleAction, NodeRoleChange, PreviewClusterLayoutChangesResponse,
+    UpdateClusterLayoutRequest,
 };
 use troupe_config::{Bytes, duration};
 
@@ -43,7 +44,7 @@ pub(super) enum LayoutCommand {
     Replace(ReplaceArgs),
     /// Withdraw a version that has not taken over yet, such as one whose new nodes died
     #[command(disable_version_flag = true)]
-    Withdraw {
+    Cancel {
         /// The newest version
         #[arg(long)]
         version: u64,
@@ -115,7 +116,7 @@ pub(super) async fn run(client: &Client, command: LayoutCommand) -> Result<Repor
             allow_down_nodes,
         } => apply(client, version, allow_down_nodes).await,
         LayoutCommand::Replace(args) => replace::run(client, &args).await,
-        LayoutCommand::Withdraw { version, yes } => withdraw(client, version, yes).await,
+        LayoutCommand::Cancel { version, yes } => cancel(client, version, yes).await,
         LayoutCommand::Revert { yes: _ } => {
             let layout: GetClusterLayoutResponse =
                 client.post("RevertClusterLayout", &[], &json!({})).await?;
@@ -353,13 +354,13 @@ async fn apply(client: &Client, version: u64, allow_down_nodes: bool) -> Result<
     Ok(Report::new(&applied, applied.message.join("\n")))
 }
 
-async fn withdraw(client: &Client, version: u64, yes: bool) -> Result<Report, CliError> {
+async fn cancel(client: &Client, version: u64, yes: bool) -> Result<Report, CliError> {
     let call = async |dry_run| -> Result<ApplyClusterLayoutResponse, ClientError> {
         client
             .post(
-                "WithdrawClusterLayout",
+                "CancelClusterLayout",
                 &[],
-                &WithdrawClusterLayoutRequest { version, dry_run },
+                &CancelClusterLayoutRequest { version, dry_run },
             )
             .await
     };
@@ -370,8 +371,8 @@ async fn withdraw(client: &Client, version: u64, yes: bool) -> Result<Report, Cl
             call(true).await?.message.join("\n")
         ),
     )?;
-    let withdrawn = call(false).await?;
-    Ok(Report::new(&withdrawn, withdrawn.message.join("\n")))
+    let cancelled = call(false).await?;
+    Ok(Report::new(&cancelled, cancelled.message.join("\n")))
 }
 
 async fn history(client: &Client) -> Result<Report, CliError> {
@@ -426,7 +427,7 @@ async fn skip_dead_nodes(
             .to_owned(),
         false => "What only they held is lost: writes that were acknowledged while other replicas were down may be \
                   among it. Running nodes keep their shards until a running node has taken them over: if all new replicas \
-                  of a shard are dead, use `troupe layout withdraw`, or apply a version without them."
+                  of a shard are dead, use `troupe layout cancel`, or apply a version without them."
             .to_owned(),
     };
     Ok(Report::new(&skipped, text))

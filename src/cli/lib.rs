@@ -56,7 +56,7 @@ use report::{Format, note};
 use rustix::fs::Mode;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use troupe_admin::Program;
+use troupe_admin::Build;
 use troupe_config::{Config, cleaned};
 use troupe_gateway::edge::check_descriptors;
 use troupe_node::NodeError;
@@ -220,14 +220,14 @@ fn misplaced_secret() -> Option<&'static str> {
 }
 
 /// Runs the command that the arguments of this process name.
-pub fn main(program: Program) -> ExitCode {
+pub fn main(build: Build) -> ExitCode {
     // Any later error about such an argument or path would repeat it.
     if let Some(secret) = misplaced_secret() {
         note!("error: an argument or a path holds {secret}");
         return ExitCode::from(2);
     }
 
-    let command = definitions().version(&*program.version().leak());
+    let command = definitions().version(&*build.version().leak());
     let cli = Cli::read(&command.get_matches()).unwrap_or_else(|error| error.exit());
     let is_node = matches!(
         cli.command,
@@ -238,7 +238,7 @@ pub fn main(program: Program) -> ExitCode {
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     if is_node {
         // Before the first thread starts and before any file is opened.
-        troupe_node::end_with_vital_threads();
+        troupe_node::end_with_critical_threads();
     }
     let ready = if is_node {
         check_descriptors().map_err(NodeError::Descriptors)
@@ -247,7 +247,7 @@ pub fn main(program: Program) -> ExitCode {
     };
 
     let result = match ready {
-        Ok(()) => actix_web::rt::System::new().block_on(run(cli, program)),
+        Ok(()) => actix_web::rt::System::new().block_on(run(cli, build)),
         Err(error) => Err(error.into()),
     };
     match result {
@@ -259,7 +259,7 @@ pub fn main(program: Program) -> ExitCode {
     }
 }
 
-async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
+async fn run(cli: Cli, build: Build) -> Result<(), CliError> {
     let from_garage = || std::env::var_os("GARAGE_CONFIG_FILE").map(PathBuf::from);
     let clean = |file: PathBuf| {
         file.to_str()
@@ -288,12 +288,12 @@ async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
     let report = match cli.command {
         Command::Dev(_) if remote.is_some() => Err(RemoteError::LocalCommand.into()),
         Command::Dev(args) => {
-            let node = async |uptime: &_| dev::run(args, program, uptime).await;
+            let node = async |uptime: &_| dev::run(args, build, uptime).await;
             return restart::after_damage(node).await;
         }
         Command::Server(args) => {
             let config = load_as_owner()?;
-            let node = async |uptime: &_| server::run(config, args, program, uptime).await;
+            let node = async |uptime: &_| server::run(config, args, build, uptime).await;
             return restart::after_damage(node).await;
         }
         Command::Node(node::NodeCommand::Id) if remote.is_none() => node::id_from_files(&load()?),
@@ -386,8 +386,8 @@ mod tests {
             "layout replace 77aa 563e",
             "layout replace 77aa 563e -z dc1 -c 1G -t a --yes --no-wait --allow-down-nodes",
             "layout revert --yes",
-            "repair --yes lost-data",
-            "repair lost-data --yes",
+            "repair --yes accept-data-loss",
+            "repair accept-data-loss --yes",
             "repair scrub",
             "repair --yes -a scrub pause",
             "repair recount start",

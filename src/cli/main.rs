@@ -2,7 +2,7 @@
 
 use git_version::git_version;
 use std::process::ExitCode;
-use troupe_admin::Program;
+use troupe_admin::Build;
 
 /// Returns free memory to the system: a background thread releases pages that were unused for ten
 /// seconds, even in an idle process. The C library's allocator keeps everything below the last used
@@ -22,5 +22,5 @@ fn main() -> ExitCode {
         ],
         fallback = "unknown"
     ));
-    troupe::main(Program::new(commit))
+    troupe::main(Build::new(commit))
 }

@@ -8,7 +8,7 @@ use troupe_admin::model::MultiResponse;
 use troupe_base::limits::SHARD_COUNT;
 use troupe_config::Config;
 use troupe_control::NewCluster;
-use troupe_node::{NewClusterPlan, RebuildOutcome};
+use troupe_node::{NewClusterPlan, RebuildResult};
 
 /// A node cannot know which writes the others have acknowledged without it, so this holds for every
 /// node of a cluster.
@@ -124,15 +124,15 @@ pub(super) async fn new_cluster(config: &Config, is_confirmed: bool) -> Result<R
 
 pub(super) fn rebuild_checksums(config: &Config, is_confirmed: bool) -> Result<Report, CliError> {
     confirm(is_confirmed, REBUILD_WARNING)?;
-    let outcome = troupe_node::rebuild_checksums(config)?;
+    let result = troupe_node::rebuild_checksums(config)?;
 
     let dir = config.metadata_dir.display().to_string();
-    let text = match outcome {
-        RebuildOutcome::Rebuilt => format!(
+    let text = match result {
+        RebuildResult::Rebuilt => format!(
             "The checksums in {dir} now match the present content of `data.mdb`. Start the node: it \
              first checks every row, and copies the valid rows into a new file. Then run `troupe status`."
         ),
-        RebuildOutcome::NotNeeded => format!(
+        RebuildResult::NotNeeded => format!(
             "The checksums in {dir} are intact, so nothing was changed. If the node reports damage, \
              a rebuild would only hide it: follow the advice in the node's error."
         ),

@@ -36,11 +36,17 @@ pub(super) async fn run(client: &Client, command: &NodeCommand) -> Result<Report
 }
 
 async fn connect(client: &Client, peer: &PeerAddr) -> Result<Report, CliError> {
-    let outcomes: Vec<ConnectNodeResponse> = client
+    let idempotency_records: Vec<ConnectNodeResponse> = client
         .post("ConnectClusterNodes", &[], &[peer.to_string()])
         .await?;
-    match outcomes.iter().find_map(|outcome| outcome.error.clone()) {
-        None => Ok(Report::new(&outcomes, format!("Connected to {peer}."))),
+    match idempotency_records
+        .iter()
+        .find_map(|result| result.error.clone())
+    {
+        None => Ok(Report::new(
+            &idempotency_records,
+            format!("Connected to {peer}."),
+        )),
         Some(reason) => Err(CliError::NotConnected {
             peer: peer.clone(),
             reason,

@@ -35,8 +35,8 @@ pub(super) fn assume(dir: &Path) -> Result<(), CliError> {
             "{} belongs to the user {owner}: continuing as that user",
             dir.display()
         );
-        let again = |program| {
-            Command::new(program)
+        let again = |binary| {
+            Command::new(binary)
                 .args(std::env::args_os().skip(1))
                 .uid(owner)
                 .gid(folder.gid())

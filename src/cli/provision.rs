@@ -71,7 +71,7 @@ const KEY_NAME: &str = "default key";
 const CAPACITY_BYTES_DEFAULT: u64 = 1_000_000_000_000;
 
 /// The delay before a single node tries again to apply its layout.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Assigns every shard to `node`, unless the layout does so already.
 ///
@@ -124,10 +124,10 @@ pub(crate) async fn single_node_layout(
     loop {
         match apply().await {
             Err(ControlError::Unacquainted) if monotonic_now() < give_up => {
-                tokio::time::sleep(RETRY_PAUSE).await;
+                tokio::time::sleep(RETRY_BACKOFF).await;
             }
             Err(ControlError::Unacquainted) => return Err(ProvisionError::HasPeers),
-            outcome => break outcome?,
+            result => break result?,
         }
     }
 
@@ -324,8 +324,8 @@ mod tests {
     use troupe_store::Epoch;
     use troupe_store::committer::CommitterHandle;
     use troupe_store::committer::actor::CommitterActor;
-    use troupe_test_kit::no_peers::NoPeers;
-    use troupe_test_kit::store::memory_store;
+    use troupe_test_fakes::no_peers::NoPeers;
+    use troupe_test_fakes::store::memory_store;
 
     const NODE: NodeId = NodeId([1; 32]);
 

@@ -20,7 +20,7 @@ pub(super) struct RepairArgs {
     /// Do not ask for confirmation
     #[arg(long, global = true)]
     yes: bool,
-    /// On every node; not for `lost-data`
+    /// On every node; not for `accept-data-loss`
     #[arg(short, long, global = true)]
     all_nodes: bool,
     #[command(subcommand)]
@@ -45,7 +45,7 @@ enum Repair {
     Compact(RepairOrder),
     /// Let this node serve reads again after it has lost data, although it could not fetch that data
     /// from other replicas
-    LostData,
+    AcceptDataLoss,
     /// Confirm that the clock is right after a jump or a long stop, so that expired values are
     /// deleted at once, and no revocation, time to live or job stays dated in the future
     TrustClock,
@@ -82,7 +82,7 @@ Values that have expired by the new time are deleted for good, even if the clock
 Times to live, leases and delays whose start is dated in the future start now.
 Is the clock right?";
 
-/// The warning that an operator must confirm for `lost-data`.
+/// The warning that an operator must confirm for `accept-data-loss`.
 const DATA_LOSS_WARNING: &str = "\
 This command makes the node serve reads again although it may lack data.
 
@@ -113,8 +113,8 @@ pub(super) async fn run(
             confirm(args.yes, CLOCK_WARNING)?;
             RepairType::TrustClock
         }
-        Repair::LostData if args.all_nodes => return Err(CliError::LostDataOnAll),
-        Repair::LostData => {
+        Repair::AcceptDataLoss if args.all_nodes => return Err(CliError::AcceptDataLossOnAll),
+        Repair::AcceptDataLoss => {
             confirm(args.yes, DATA_LOSS_WARNING)?;
             let accepted: AcceptDataLossResponse = client.post("AcceptDataLoss", &[], &()).await?;
             let mut text = match &accepted.was_waiting {

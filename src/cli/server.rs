@@ -5,7 +5,7 @@ use crate::{logging, restart};
 use clap::Args;
 use std::path::PathBuf;
 use tokio::signal::unix::{SignalKind, signal};
-use troupe_admin::Program;
+use troupe_admin::Build;
 use troupe_config::{Config, Secret, cleaned, variable};
 use troupe_control::Alias;
 use troupe_gateway::watchdog;
@@ -54,7 +54,7 @@ const BUCKET_DEFAULT: &str = "default-bucket";
 pub(super) async fn run(
     config: Config,
     args: ServerArgs,
-    program: Program,
+    build: Build,
     uptime: &restart::Uptime,
 ) -> Result<(), CliError> {
     logging::start();
@@ -77,7 +77,7 @@ pub(super) async fn run(
     if !await_bind_addrs(&config).await? {
         return Ok(());
     }
-    let mut node = Node::prepare(&config, program).await?;
+    let mut node = Node::prepare(&config, build).await?;
     uptime.start();
     warn_if_empty_beside_garage(&config, &node);
     let defaults = Defaults { bucket, key };

@@ -6,7 +6,7 @@ use super::report::{Report, harmless_line, or_dash, table};
 use serde_json::json;
 use std::collections::BTreeMap;
 use troupe_admin::model::{
-    FindingResp, FreeSpaceResp, GetClusterHealthResponse, GetClusterLayoutResponse,
+    AlarmResp, FreeSpaceResp, GetClusterHealthResponse, GetClusterLayoutResponse,
     GetClusterStatisticsResponse, GetClusterStatusResponse, LocalGetNodeStatisticsResponse,
     LocalListWorkersRequest, MultiResponse, NodeResp, WorkerInfoResp,
 };
@@ -66,11 +66,11 @@ pub(super) async fn status(client: &Client) -> Result<Report, CliError> {
         .await?;
     text += &syncing(&workers.success);
 
-    for FindingResp {
+    for AlarmResp {
         severity,
         text: line,
         ..
-    } in &status.findings
+    } in &status.alarms
     {
         let severity = match severity.as_str() {
             "critical" => "Critical",

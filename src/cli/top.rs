@@ -55,7 +55,7 @@ fn users(args: &TopArgs, users: &[TopUser]) -> String {
         return String::new();
     }
     let rows = users.iter().take(args.rows.into()).map(|user| {
-        let rates = [user.reads, user.writes, user.refused].map(|count| rate(args, count));
+        let rates = [user.reads, user.writes, user.errors].map(|count| rate(args, count));
         [
             rates,
             [

@@ -74,7 +74,7 @@ fn show(status: &GetUpgradeStatusResponse) -> Report {
         vec![
             format!("{:.16}", node.id),
             node.hostname.clone().unwrap_or_default(),
-            node.program.clone().unwrap_or_default(),
+            node.build.clone().unwrap_or_default(),
             node.newest_format_version
                 .map(|newest| newest.to_string())
                 .unwrap_or_default(),

@@ -175,7 +175,7 @@ pub struct BackupConfig {
     /// The key that authenticates the backups for that recipient.
     pub auth_key: Option<Secret>,
     /// Whether backups hold the secrets of access keys even without encryption.
-    pub has_plain_secrets: bool,
+    pub has_plaintext_secrets: bool,
     /// The time from one backup to the next.
     pub interval: Duration,
 }
@@ -187,7 +187,7 @@ impl Default for BackupConfig {
             repository: String::new(),
             recipient: None,
             auth_key: None,
-            has_plain_secrets: false,
+            has_plaintext_secrets: false,
             interval,
         }
     }
@@ -197,7 +197,7 @@ impl Default for BackupConfig {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DurabilitySetting {
     /// After an fsync, one per group of writes.
-    Commit,
+    Strict,
     /// After the write, without an fsync. A power cut may lose the latest writes, but never
     /// corrupts the store.
     Relaxed,
@@ -214,7 +214,7 @@ pub struct RequestConfig {
     /// How long a tombstone stays visible to range pollers before it is collected.
     pub tombstone_delay: Duration,
     /// How far a signature's date may be from the cluster's time, either way.
-    pub clock_window: Duration,
+    pub clock_skew_max: Duration,
     /// A request that takes longer is logged.
     pub slow_request: Duration,
     /// Whether the logs name partitions by their keys, and not by their hashes.
@@ -226,7 +226,7 @@ pub const MAP_SIZE_BYTES_DEFAULT: u64 = 1 << 40;
 
 const REGION_DEFAULT: &str = "garage";
 const RPC_ADDR_DEFAULT: &str = "[::]:3901";
-const CLOCK_WINDOW_DEFAULT: Duration = Duration::from_secs(15 * 60);
+const CLOCK_SKEW_MAX_DEFAULT: Duration = Duration::from_secs(15 * 60);
 const BACKUP_INTERVAL_DEFAULT: Duration = Duration::from_secs(5);
 const SLOW_REQUEST_DEFAULT: Duration = Duration::from_secs(1);
 
@@ -256,7 +256,7 @@ impl Config {
             public: PublicEndpoints::default(),
             admin: AdminConfig::default(),
             store: StoreConfig {
-                durability: DurabilitySetting::Commit,
+                durability: DurabilitySetting::Strict,
                 map_size_bytes: MAP_SIZE_BYTES_DEFAULT,
             },
             snapshots: SnapshotConfig::default(),
@@ -268,7 +268,7 @@ impl Config {
                 concurrent_values_max: limits::CONCURRENT_VALUES_MAX_DEFAULT,
                 item_bytes_max: limits::ITEM_BYTES_MAX_DEFAULT,
                 tombstone_delay: Duration::from_millis(limits::TOMBSTONE_DELAY_MS_DEFAULT),
-                clock_window: CLOCK_WINDOW_DEFAULT,
+                clock_skew_max: CLOCK_SKEW_MAX_DEFAULT,
                 slow_request: SLOW_REQUEST_DEFAULT,
                 log_partition_keys: false,
             },

@@ -82,7 +82,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
         .needs("backup.recipient"),
     key!("backup.auth_key_file", secret_file => backup.get_or_insert_default().auth_key)
         .needs("backup.recipient"),
-    key!("backup.plain_secrets", flag => backup.get_or_insert_default().has_plain_secrets),
+    key!("backup.plaintext_secrets", flag => backup.get_or_insert_default().has_plaintext_secrets),
     key!("backup.interval", backup_interval => backup.get_or_insert_default().interval),
     key!("garage.follow", text => garage.get_or_insert_default().url).needs("garage.admin_token"),
     key!("garage.admin_token", secret => garage.get_or_insert_default().token),
@@ -100,7 +100,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
     key!("troupe.concurrent_values_max", count => requests.concurrent_values_max),
     key!("troupe.item_bytes_max", limit => requests.item_bytes_max),
     key!("troupe.tombstone_delay_seconds", seconds => requests.tombstone_delay),
-    key!("troupe.clock_window_seconds", seconds => requests.clock_window),
+    key!("troupe.clock_skew_seconds_max", seconds => requests.clock_skew_max),
     key!("troupe.slow_request_ms", milliseconds => requests.slow_request),
     key!("troupe.log_partition_keys", flag => requests.log_partition_keys),
     key!("troupe.stop_delay_seconds", seconds => stop_delay),

@@ -85,7 +85,7 @@ fn config_of(settings: &Settings, mode: Option<u32>) -> Result<Config, ConfigErr
     check_required(settings)?;
     check_item_size(settings, &config)?;
     finish_tls(settings, &mut config)?;
-    note_secrets(settings, mode, &mut config);
+    record_secrets(settings, mode, &mut config);
     drop_idle_sections(&mut config);
     Ok(config)
 }
@@ -185,7 +185,7 @@ fn finish_tls(settings: &Settings, config: &mut Config) -> Result<(), ConfigErro
 }
 
 /// Warns of secrets that are weak, missing, outdated or readable.
-fn note_secrets(settings: &Settings, mode: Option<u32>, config: &mut Config) {
+fn record_secrets(settings: &Settings, mode: Option<u32>, config: &mut Config) {
     let Config {
         rpc,
         admin,
@@ -259,7 +259,7 @@ fn drop_idle_sections(config: &mut Config) {
     let lacks_secrets = config
         .backup
         .as_ref()
-        .is_some_and(|backup| backup.recipient.is_none() && !backup.has_plain_secrets);
+        .is_some_and(|backup| backup.recipient.is_none() && !backup.has_plaintext_secrets);
     if lacks_secrets {
         note(
             "backups are not encrypted, and so lack the secrets of access keys: set `backup.recipient`",

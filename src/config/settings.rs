@@ -197,7 +197,7 @@ impl Settings {
                 }
             }
         }
-        self.note_unknown_variables(environment);
+        self.record_unknown_variables(environment);
     }
 
     /// A secret from the environment also overrides the file's other form of it (inline or as a
@@ -214,7 +214,7 @@ impl Settings {
 
     /// An unknown variable is only logged, because orchestrators set `TROUPE_PORT` and similar
     /// variables for everything that runs beside a service called troupe.
-    fn note_unknown_variables(&mut self, environment: &BTreeMap<String, String>) {
+    fn record_unknown_variables(&mut self, environment: &BTreeMap<String, String>) {
         for name in environment
             .keys()
             .filter(|name| name.starts_with("TROUPE_"))

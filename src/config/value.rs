@@ -217,11 +217,11 @@ impl Setting<'_> {
 
     pub(super) fn durability(&self) -> Parsed<DurabilitySetting> {
         let durability = match self.as_text() {
-            Some("commit") => Some(DurabilitySetting::Commit),
+            Some("strict") => Some(DurabilitySetting::Strict),
             Some("relaxed") => Some(DurabilitySetting::Relaxed),
             _ => None,
         };
-        self.or_refuse(durability, "\"commit\" or \"relaxed\"")
+        self.or_refuse(durability, "\"strict\" or \"relaxed\"")
     }
 
     /// Garage's spelling, before 1.0, of the replication factor and the consistency in one.

@@ -35,7 +35,7 @@ pub enum GarageError {
     )]
     OtherGarage,
     #[error("keys or buckets kept changing while they were read: try again")]
-    Overtaken,
+    Superseded,
 }
 
 fn advice(call: &str, status: u16) -> &'static str {

@@ -163,9 +163,9 @@ impl GarageService {
                 line
             };
             let lines: Vec<_> = changes.iter().map(begin).collect();
-            let outcome = self.control.change(command).await;
+            let result = self.control.change(command).await;
             for line in lines {
-                match outcome {
+                match result {
                     Ok(()) => line.finish("ok"),
                     Err(
                         ControlError::Undecided { .. }
@@ -178,9 +178,9 @@ impl GarageService {
                 }
             }
 
-            match outcome {
+            match result {
                 Err(ControlError::ImportOutdated) => return Ok(None),
-                outcome => outcome?,
+                result => result?,
             }
         }
         Ok(Some(report))

@@ -50,7 +50,7 @@ impl SettingsImport<'_> {
                 return Ok((state, SyncReport { changes, ..rest }));
             }
         }
-        Err(GarageError::Overtaken)
+        Err(GarageError::Superseded)
     }
 
     async fn compare(

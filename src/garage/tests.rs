@@ -17,8 +17,8 @@ use troupe_control::{
 use troupe_store::Epoch;
 use troupe_store::committer::CommitterHandle;
 use troupe_store::committer::actor::CommitterActor;
-use troupe_test_kit::no_peers::NoPeers;
-use troupe_test_kit::store::memory_store;
+use troupe_test_fakes::no_peers::NoPeers;
+use troupe_test_fakes::store::memory_store;
 
 const READ: Permissions = Permissions {
     read: true,

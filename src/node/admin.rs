@@ -17,7 +17,7 @@ use troupe_admin::console::{Console, ConsoleItems};
 use troupe_admin::limits::LINK_LIFETIME;
 use troupe_admin::tickets::Tickets;
 use troupe_admin::{
-    Admin, ConsoleEntrance, ListenerAuth, NodeIdentity, PortTokens, Program, StoredData, findings,
+    Admin, Build, ConsoleEntrance, ListenerAuth, NodeIdentity, PortTokens, StoredData, alarms,
     socket,
 };
 use troupe_base::job::Progress;
@@ -44,7 +44,7 @@ pub(super) struct AdminServers {
     /// The URL of the K2V port, which the console shows with a new key.
     local_k2v_url: Arc<OnceLock<String>>,
     handles: Vec<ServerHandle>,
-    /// The task that logs findings.
+    /// The task that logs alarms.
     logging: JoinHandle<()>,
     /// The task that runs [`keep_socket`].
     socket_keeper: JoinHandle<()>,
@@ -63,7 +63,7 @@ struct ServerSettings {
 pub(super) struct AdminParts {
     pub(super) node: Arc<NodeParts>,
     pub(super) data: Arc<dyn StoredData>,
-    pub(super) program: Program,
+    pub(super) build: Build,
     pub(super) rpc_addr: SocketAddr,
     pub(super) top: Arc<Top>,
 }
@@ -123,7 +123,7 @@ impl AdminServers {
             api: admin.clone(),
             local_k2v_url: Arc::default(),
             handles: vec![on_socket],
-            logging: actix_rt::spawn(findings::keep_logging(admin.clone())),
+            logging: actix_rt::spawn(alarms::keep_logging(admin.clone())),
             socket_keeper,
             replacement,
             socket,
@@ -292,13 +292,13 @@ fn admin_of(config: &Config, parts: AdminParts) -> Admin {
     let AdminParts {
         node,
         data,
-        program,
+        build,
         rpc_addr,
         top,
     } = parts;
     let identity = NodeIdentity {
         node: node.prober.node,
-        program,
+        build,
         rpc_addr: config
             .rpc
             .public_addr
@@ -316,7 +316,7 @@ fn admin_of(config: &Config, parts: AdminParts) -> Admin {
 
     Admin {
         control: node.engine.control.clone(),
-        garage: node.upkeep.garage.clone(),
+        garage: node.maintenance.garage.clone(),
         activity: Arc::clone(&node.calls.activity),
         node,
         data,

@@ -1,7 +1,7 @@
 //! The node's store and the committer that writes to it.
 
 use super::store_files::{GuardedStore, StoreFiles};
-use super::{NodeError, known_peers, vital};
+use super::{NodeError, critical, known_peers};
 use actix::{Addr, Arbiter};
 use rand::Rng;
 use rustix::process::{Resource, getrlimit};
@@ -47,7 +47,7 @@ impl Committer {
     ) -> Result<Committer, NodeError> {
         let files = StoreFiles::identify(home).map_err(|source| OpenError::io(home, source))?;
         let guarded = GuardedStore::new(Arc::clone(&store) as _, files.clone());
-        let arbiter = vital::arbiter(beats, "committer")?;
+        let arbiter = critical::arbiter(beats, "committer")?;
         let actor = CommitterActor::start_on(&arbiter.handle(), Arc::new(guarded), on_broken());
         let handle = CommitterHandle::new(actor.clone().recipient());
         let background = [
@@ -97,7 +97,7 @@ pub(super) fn store_options(home: &Path, config: &StoreConfig) -> StoreOptions {
     StoreOptions {
         map_size: usize::try_from(fitting_map_bytes(config.map_size_bytes)).unwrap_or(usize::MAX),
         durability: match config.durability {
-            config::DurabilitySetting::Commit => Durability::Commit,
+            config::DurabilitySetting::Strict => Durability::Strict,
             config::DurabilitySetting::Relaxed => Durability::Relaxed,
         },
         journal_bytes_max: JOURNAL_BYTES_MAX,
@@ -169,7 +169,7 @@ fn in_background(
             on_broken(&error);
         }
     };
-    vital::thread(name, run).map_err(NodeError::Thread)
+    critical::thread(name, run).map_err(NodeError::Thread)
 }
 
 /// Ends the arbiters' threads and waits for them.

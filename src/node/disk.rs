@@ -45,8 +45,8 @@ impl Disk {
     /// meanwhile, because it would block too.
     async fn waits_for<T>(&self, work: impl Future<Output = T>) -> T {
         tokio::pin!(work);
-        if let Ok(outcome) = timeout(STUCK_AFTER, &mut work).await {
-            return outcome;
+        if let Ok(result) = timeout(STUCK_AFTER, &mut work).await {
+            return result;
         }
         *self.0.lock() = DiskState::Stuck;
         work.await

@@ -28,9 +28,9 @@ pub(super) fn missing_features(dir: &Path) -> Vec<&'static str> {
     }
 
     drop(file);
-    for trial in [path, link] {
+    for probe in [path, link] {
         // It may not have been made.
-        let _ = fs::remove_file(trial);
+        let _ = fs::remove_file(probe);
     }
     missing
 }
@@ -43,8 +43,8 @@ fn stays_public(file: &File) -> bool {
         .is_ok_and(|file| file.permissions().mode() & 0o007 != 0)
 }
 
-fn is_unsupported(outcome: io::Result<()>) -> bool {
-    let errno = outcome.err().as_ref().and_then(Errno::from_io_error);
+fn is_unsupported(result: io::Result<()>) -> bool {
+    let errno = result.err().as_ref().and_then(Errno::from_io_error);
     matches!(errno, Some(Errno::PERM | Errno::NOSYS | Errno::OPNOTSUPP))
 }
 

@@ -10,13 +10,16 @@
 mod admin;
 mod availability;
 mod committer;
+mod critical;
 mod disk;
 mod error;
 mod file_system;
 pub mod identity;
 mod jobs;
 mod known_peers;
+mod maintenance;
 mod metrics;
+mod moved_back;
 mod new_cluster;
 mod opening;
 mod operator;
@@ -28,15 +31,12 @@ mod rpc;
 mod running_node;
 mod salvages;
 mod servers;
-mod set_back;
 mod signals;
 mod snapshots;
 mod store_files;
 mod stored_data;
 mod threads;
-mod upkeep;
 mod variables;
-mod vital;
 
 use actix::Arbiter;
 use admin::{AdminParts, AdminServers};
@@ -44,6 +44,7 @@ use availability::Prober;
 use committer::Committer;
 use disk::Disk;
 use identity::Identity;
+use maintenance::{BackupSettings, Maintenance};
 use operator::OperatorService;
 use parts::{NodeParts, Sample};
 use rpc::Rpc;
@@ -60,7 +61,7 @@ use threads::ThreadCounts;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use troupe_admin::Program;
+use troupe_admin::Build;
 use troupe_admin::finish_abandoned_deletions;
 use troupe_admin::health::config_mismatches;
 use troupe_base::blocking;
@@ -89,16 +90,15 @@ use troupe_store::committer::actor::OnBroken;
 use troupe_store::journalled::NodeStore;
 use troupe_store::salvage;
 use troupe_transport::{Environment, Subsystem};
-use upkeep::{BackupSettings, Upkeep};
 use variables::Variables;
 
 pub use admin::reachable;
+pub use critical::end_with_critical_threads;
 pub use error::NodeError;
 pub use new_cluster::NewClusterPlan;
 pub use servers::await_bind_addrs;
 pub use signals::StopSignals;
-pub use troupe_store::salvage::RebuildOutcome;
-pub use vital::end_with_vital_threads;
+pub use troupe_store::salvage::RebuildResult;
 
 /// How long a node with a damaged store tries to stop in order. Its disk may hang.
 const DAMAGED_STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -164,13 +164,13 @@ impl Node {
     /// # Errors
     /// [`NodeError::Damaged`] if the store has found damage since it was opened, and
     /// [`NodeError::Interrupted`] if a signal has ended a slow start.
-    pub async fn prepare(config: &Config, program: Program) -> Result<Node, NodeError> {
+    pub async fn prepare(config: &Config, build: Build) -> Result<Node, NodeError> {
         // All settings are checked before anything is written.
         let mut stop_signals = StopSignals::listen()?;
         let k2v_addr = config.k2v.bind_addr.as_ref().ok_or(NodeError::NoK2vAddr)?;
         let certificates = Certificates::read(config)?;
         let backup = BackupSettings::read(config)?;
-        let garage = upkeep::followed_garage(config)?;
+        let garage = maintenance::followed_garage(config)?;
         let connection_limits =
             ConnectionLimits::make(config.connections_max, more_threads(config))?;
 
@@ -195,7 +195,7 @@ impl Node {
             had_store,
         };
         let damage = store.tree().damage();
-        Node::start(config, program, prerequisites, store)
+        Node::start(config, build, prerequisites, store)
             .await
             .map_err(|failure| attribute_to_damage(failure, &damage))
     }
@@ -203,7 +203,7 @@ impl Node {
     /// Starts everything that depends on the open store.
     async fn start(
         config: &Config,
-        program: Program,
+        build: Build,
         prerequisites: Prerequisites<'_>,
         store: Arc<NodeStore>,
     ) -> Result<Node, NodeError> {
@@ -242,7 +242,7 @@ impl Node {
         let threads = EngineThreads::start(config, &beats)?;
         let clock = last_time::resumed_clock(dir);
         let is_copy = store_identity::is_copy(dir, had_store);
-        let settings = engine_settings(config, program, &identity, &threads, may_found_cluster);
+        let settings = engine_settings(config, build, &identity, &threads, may_found_cluster);
         let configured = settings.first_parameters.clone();
         let (engine, services) =
             Engine::start(stores, rpc.transport(id), clock.clone(), settings).await?;
@@ -263,9 +263,10 @@ impl Node {
         // The background jobs, and the parts through which the admin API observes them.
         let stop = Stop::default();
         let metrics = Arc::new(CallMetrics::default());
-        let upkeep = Upkeep::start(config, backup, garage, id, &engine, &committer, &stop)?;
+        let maintenance =
+            Maintenance::start(config, backup, garage, id, &engine, &committer, &stop)?;
         let is_open = Arc::new(AtomicBool::new(false));
-        let backup_stop = upkeep.backup_stop.clone();
+        let backup_stop = maintenance.backup_stop.clone();
         let prober = Prober {
             node: id,
             control: control.clone(),
@@ -275,7 +276,7 @@ impl Node {
             latest: Progress::default(),
         };
         let top = Arc::new(Top::default());
-        let backups = upkeep.backup_service.clone();
+        let backups = maintenance.backup_service.clone();
         let data = Arc::new(ClusterData {
             replicas: replicas.clone(),
             control: control.clone(),
@@ -289,8 +290,8 @@ impl Node {
             engine: engine.clone(),
             peering: rpc.peering(),
             prober: prober.clone(),
-            variables: Variables::start(dir, engine.entropy.clone(), upkeep.repairs.clone()),
-            upkeep,
+            variables: Variables::start(dir, engine.entropy.clone(), maintenance.repairs.clone()),
+            maintenance,
             salvages: salvages.clone(),
             is_open: Arc::clone(&is_open),
             stop: stop.clone(),
@@ -298,7 +299,7 @@ impl Node {
             certificates: certificates.clone(),
         });
 
-        actix_rt::spawn(set_back::watch(engine.clone()));
+        actix_rt::spawn(moved_back::watch(engine.clone()));
         actix_rt::spawn(salvages.clean_up_after_recovery(engine.clone()));
         actix_rt::spawn(finish_abandoned_deletions(control.clone(), data.clone()));
         actix_rt::spawn(Arc::clone(&metrics.activity).keep_closing_minutes());
@@ -306,7 +307,7 @@ impl Node {
         let parts = AdminParts {
             node,
             data,
-            program,
+            build,
             rpc_addr: rpc.addr,
             top: Arc::clone(&top),
         };
@@ -533,7 +534,7 @@ impl Node {
 ///
 /// # Errors
 /// [`NodeError`], for example if the node is running.
-pub fn rebuild_checksums(config: &Config) -> Result<RebuildOutcome, NodeError> {
+pub fn rebuild_checksums(config: &Config) -> Result<RebuildResult, NodeError> {
     let dir = &config.metadata_dir;
     if !store_identity::has_store(dir) {
         return Err(NodeError::NothingStored(dir.clone()));
@@ -609,25 +610,25 @@ fn more_threads(config: &Config) -> usize {
         + config
             .backup
             .as_ref()
-            .map_or(0, |_| upkeep::BACKUP_WORKERS_OF_DESCRIPTORS)
+            .map_or(0, |_| maintenance::BACKUP_WORKERS_OF_DESCRIPTORS)
         + config
             .garage
             .as_ref()
-            .map_or(0, |_| upkeep::GARAGE_WORKERS_OF_DESCRIPTORS)
+            .map_or(0, |_| maintenance::GARAGE_WORKERS_OF_DESCRIPTORS)
 }
 
 impl EngineThreads {
     fn start(config: &Config, beats: &Beats) -> Result<EngineThreads, NodeError> {
         let workers = ThreadCounts::of(config).shards;
         let shards = (0..workers)
-            .map(|_| vital::arbiter(beats, "shards"))
+            .map(|_| critical::arbiter(beats, "shards"))
             .collect::<Result<Vec<_>, _>>()?;
         shards
             .iter()
             .for_each(|arbiter| _ = arbiter.spawn(batch_wakes()));
         Ok(EngineThreads {
             shards,
-            anti_entropy: vital::arbiter(beats, "anti-entropy")?,
+            anti_entropy: critical::arbiter(beats, "anti-entropy")?,
         })
     }
 }
@@ -650,7 +651,7 @@ fn engine_stores(dir: &Path, committer: &Committer, rpc: &Rpc) -> Result<EngineS
 
 fn engine_settings(
     config: &Config,
-    program: Program,
+    build: Build,
     identity: &Identity,
     threads: &EngineThreads,
     may_found_cluster: bool,
@@ -660,7 +661,7 @@ fn engine_settings(
         node_key: identity.key,
         seed: rand::random(),
         about: About {
-            version: program.to_string(),
+            version: build.to_string(),
             hostname,
         },
         has_peers: !config.rpc.bootstrap_peers.is_empty() || !may_found_cluster,

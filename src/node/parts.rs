@@ -1,10 +1,10 @@
 //! The parts of a running node that the admin API reads.
 
 use super::availability::Prober;
+use super::maintenance::Maintenance;
 use super::rpc::Peering;
 use super::salvages::Salvages;
 use super::servers::Certificates;
-use super::upkeep::Upkeep;
 use super::variables::Variables;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub(super) struct NodeParts {
     pub(super) peering: Peering,
     pub(super) prober: Prober,
     pub(super) variables: Variables,
-    pub(super) upkeep: Upkeep,
+    pub(super) maintenance: Maintenance,
     pub(super) salvages: Salvages,
     /// Set when clients can connect.
     pub(super) is_open: Arc<AtomicBool>,
@@ -43,7 +43,7 @@ pub(super) struct NodeParts {
 }
 
 /// How long a report waits for a reading. After that it shows the previous one.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIME_LIMIT: Duration = Duration::from_secs(2);
 
 /// The latest reading of a value. Readings run on a thread of their own, one at a time. Cheap to
 /// clone.
@@ -66,11 +66,11 @@ impl<T: Clone + Send + 'static> Sample<T> {
         self.state.lock().latest.clone()
     }
 
-    /// Takes a new reading. Returns after [`PATIENCE`] at the latest, and at once while an earlier
+    /// Takes a new reading. Returns after [`TIME_LIMIT`] at the latest, and at once while an earlier
     /// reading hangs.
     pub(super) async fn refresh(self, read: impl FnOnce() -> T + Send + 'static) {
         let reading_since = self.state.lock().reading_since;
-        let is_hanging = reading_since.is_some_and(|since| since.elapsed() >= PATIENCE);
+        let is_hanging = reading_since.is_some_and(|since| since.elapsed() >= TIME_LIMIT);
         if is_hanging {
             return;
         }
@@ -90,7 +90,7 @@ impl<T: Clone + Send + 'static> Sample<T> {
         };
 
         // Without time or without a thread, the previous reading stays.
-        let _ = timeout(PATIENCE, reading).await;
+        let _ = timeout(TIME_LIMIT, reading).await;
     }
 }
 

@@ -121,7 +121,7 @@ pub(super) fn confirm_replicas(
 
     let mut nodes = BTreeSet::new();
     for shard in ShardIndex::all().filter(|shard| layout.keeps(damaged, *shard)) {
-        let mut others = layout.holders(shard);
+        let mut others = layout.replica_nodes(shard);
         others.remove(&damaged);
         if others.is_empty() {
             return Err("its layout has shards without another replica".to_owned());
@@ -153,18 +153,18 @@ fn cause_without_advice(error: &OpenError) -> String {
 /// Asks the connected peers repeatedly, until one attempt collects all confirmations. After
 /// [`CONFIRMATION_TIMEOUT`], returns the reason why the last attempt failed.
 async fn await_confirmations(tcp: &Tcp, own: NodeId) -> Result<(), String> {
-    let mut verdict = check_confirmations(&BTreeMap::new());
+    let mut decision = check_confirmations(&BTreeMap::new());
     let attempts = async {
-        while verdict.is_err() {
+        while decision.is_err() {
             sleep(ATTEMPT_INTERVAL).await;
             let links = tcp.links();
             let connected = links.iter().filter(|(_, link)| link.is_up);
             let asked = connected.map(async |(peer, _)| (*peer, ask(tcp, *peer, own).await));
-            verdict = check_confirmations(&join_all(asked).await.into_iter().collect());
+            decision = check_confirmations(&join_all(asked).await.into_iter().collect());
         }
     };
     let _ = timeout(CONFIRMATION_TIMEOUT, attempts).await;
-    verdict
+    decision
 }
 
 async fn ask(tcp: &Tcp, peer: NodeId, own: NodeId) -> Result<LocalOtherReplicas, String> {

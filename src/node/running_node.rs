@@ -2,7 +2,7 @@
 
 use super::parts::NodeParts;
 use super::removed::removed_by;
-use super::{jobs, metrics, operator, replacement, set_back};
+use super::{jobs, metrics, moved_back, operator, replacement};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
@@ -112,11 +112,11 @@ impl RunningNode for NodeParts {
     }
 
     fn trust_clock(&self) -> BoxFuture<'_, Result<(), ControlError>> {
-        set_back::trust_clock(&self.engine).boxed()
+        moved_back::trust_clock(&self.engine).boxed()
     }
 
     fn take_snapshot(&self) -> Result<String, String> {
-        self.upkeep
+        self.maintenance
             .snapshots
             .take()
             .map(|path| path.display().to_string())
@@ -131,7 +131,7 @@ impl RunningNode for NodeParts {
                 ScrubCommand::Resume => RepairCommand::Resume,
                 ScrubCommand::Cancel => RepairCommand::Cancel,
             };
-            self.upkeep.repairs.order(kind, command)
+            self.maintenance.repairs.order(kind, command)
         };
         match repair {
             RepairType::Tables => self.engine.entropy.compare_now(CompareNow::All),
@@ -204,7 +204,7 @@ fn peers_seen(
             since_s: member.map(|member| membership.ago(member.since).as_secs()),
             addr: gossiped_addr.or_else(|| link.and_then(|link| link.addr.clone())),
             version: about.map(|about| about.version.clone()),
-            program: link.and_then(|link| link.program),
+            build: link.and_then(|link| link.build),
             hostname: about.map(|about| about.hostname.clone()),
             clock_ahead_ms: member.and_then(|member| member.clock_ahead_ms),
             disk: link

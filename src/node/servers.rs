@@ -73,13 +73,13 @@ impl K2vPort {
         }
         let closed = Rc::clone(&self.closed);
         let is_empty = !prober.control.snapshot().layout.is_assigned();
-        let patience = if is_empty {
+        let time_limit = if is_empty {
             OPEN_EMPTY_AFTER
         } else {
             OPEN_AFTER
         };
         self.opening = Some(actix_rt::spawn(async move {
-            if timeout(patience, until_served(prober)).await.is_err() {
+            if timeout(time_limit, until_served(prober)).await.is_err() {
                 log::warn!(
                     "the K2V API opens although requests cannot be served yet: `troupe status` says why"
                 );
@@ -295,11 +295,11 @@ async fn reload_on_change(certificate: Arc<Certificate>) {
         let checked = Arc::clone(&certificate);
         let reload = move || checked.has_changed().then(|| checked.reload());
         // If no thread can be started, this check is skipped.
-        let Ok(outcome) = blocking::run(reload).await else {
+        let Ok(result) = blocking::run(reload).await else {
             continue;
         };
 
-        match outcome {
+        match result {
             None => logged_error = None,
             Some(Ok(())) => {
                 log::info!("{path} has changed, and new connections use the new certificate");

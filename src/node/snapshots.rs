@@ -289,7 +289,7 @@ impl SnapshotsInner {
             }
 
             // Leave half of the disk's time to writers.
-            std::thread::sleep(job::pause_for_share(began, 1));
+            std::thread::sleep(job::delay_for_share(began, 1));
             began = Instant::now();
             ControlFlow::Continue(())
         });

@@ -11,11 +11,11 @@ use troupe_backup::{BackupError, BackupRequest, BackupService, ClusterAccess};
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
 use troupe_base::limits::SHARD_COUNT;
 use troupe_control::{AccessKey, Control, Revocation};
+use troupe_data_plane::Replicas;
+use troupe_data_plane::quota::QuotaScope;
 use troupe_quorum::ReadError;
 use troupe_quorum::index::IndexEntry;
-use troupe_quorum::message::transaction::OutcomePool;
-use troupe_replication::Replicas;
-use troupe_replication::quota::QuotaScope;
+use troupe_quorum::message::transaction::IdempotencyPool;
 use troupe_shard::WriteError;
 use troupe_store::partition::PartitionState;
 use troupe_store::range::KeyRange;
@@ -149,8 +149,8 @@ impl StoredData for ClusterData {
         })
     }
 
-    fn outcome_bytes(&self, pool: OutcomePool) -> LocalBoxFuture<'_, u64> {
-        Box::pin(self.replicas.outcome_bytes(pool))
+    fn idempotency_bytes(&self, pool: IdempotencyPool) -> LocalBoxFuture<'_, u64> {
+        Box::pin(self.replicas.idempotency_bytes(pool))
     }
 
     fn revoke(&self, revocation: Revocation) -> LocalBoxFuture<'_, Result<(), WriteError>> {

@@ -3,7 +3,7 @@
 use crate::repairs::repair;
 use crate::snapshots::{restore, take};
 use std::process::Command;
-use troupe_harness::{Home, Node, dev_command, program, run};
+use troupe_harness::{Home, Node, binary, dev_command, run};
 
 /// 512 GiB, as under a kernel with addresses of 39 bits.
 const LIMIT: &str = "ulimit -v 536870912";
@@ -22,7 +22,7 @@ fn a_map_that_the_system_refuses_is_named_by_its_setting() {
     let mut shell = Command::new("sh");
     shell
         .args(["-c", &format!("{LIMIT}; exec \"$0\" \"$@\"")])
-        .arg(program());
+        .arg(binary());
     shell.env("TROUPE_LMDB_MAP_SIZE", "524287MiB");
     let ran = run(dev_command(shell, &home, "127.0.0.1:0"));
     assert!(ran.err.contains("lower `lmdb_map_size`"), "{ran:?}");

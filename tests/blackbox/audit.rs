@@ -9,7 +9,7 @@ const NOT_AUDITED: &str = "CheckDomain CleanupIncompleteUploads GetAdminTokenInf
     GetBucketTotals GetClusterHealth GetClusterLayout GetClusterLayoutHistory GetClusterStatistics GetClusterStatus \
     GetCurrentAdminTokenInfo GetNodeInfo GetNodeStatistics GetPollers GetShardMap GetTop GetTraffic GetUpgradeStatus GetWorkerInfo \
     GetWorkerVariable Health InspectObject K2vOpenApi ListAdminTokens ListBlockErrors ListBuckets ListBucketsInfo ListConflicts \
-    ListDeletedBuckets ListFindings ListKeys ListKeysInfo ListLargestPartitions ListRecentRequests ListWorkers Live Metrics \
+    ListDeletedBuckets ListAlarms ListKeys ListKeysInfo ListLargestPartitions ListRecentRequests ListWorkers Live Metrics \
     OpenApi PreviewClusterLayoutChanges PurgeBlocks Ready RetryBlockResync";
 
 /// A node that logs JSON, and otherwise only errors.
@@ -153,7 +153,7 @@ fn a_line_names_the_caller_its_address_and_the_object_but_no_secret() {
     node.cli.run(&[
         "backup",
         "create",
-        "--plain-secrets",
+        "--plaintext-secrets",
         node.home.path().join("backup").to_str().unwrap(),
     ]);
     let log = node.log();
@@ -301,10 +301,10 @@ fn a_forwarded_call_has_a_line_at_both_nodes() {
 }
 
 #[test]
-fn a_log_that_cannot_be_written_is_a_finding() {
+fn a_log_that_cannot_be_written_is_an_alarm() {
     let node = Node::dev_under(Home::new(), "exec 2>/dev/full");
     node.cli.run(&["key", "create", "audited"]);
-    wait_for_text("finding=\"log_failed\",severity=\"warning\"} 1", || {
+    wait_for_text("alarm=\"log_failed\",severity=\"warning\"} 1", || {
         node.admin().metrics()
     });
     assert_eq!(

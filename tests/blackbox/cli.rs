@@ -151,7 +151,7 @@ fn a_key_is_imported_and_a_bucket_with_items_is_not_deleted() {
 }
 
 #[test]
-fn the_status_and_a_metric_name_the_same_commit_as_the_program() {
+fn the_status_and_a_metric_name_the_same_commit_as_the_binary() {
     let node = start(Home::new(), &["--single-node"]);
     let printed = node.cli.run(&["--version"]);
     let build = printed.trim().strip_prefix("troupe ").unwrap();

@@ -95,12 +95,12 @@ fn a_preflight_is_answered_unsigned_from_the_rules_of_the_bucket() {
         .unwrap_or_default()
         .to_lowercase();
     assert!(exposed.contains("x-garage-causality-token"), "{answer}");
-    let stranger = client
+    let unauthenticated_client = client
         .request("GET", Some("pk"), &[("sort_key", "sk")])
         .with("origin", "https://evil.example");
     assert_eq!(
         client
-            .call(stranger)
+            .call(unauthenticated_client)
             .expect(200)
             .header("access-control-allow-origin"),
         None
@@ -162,18 +162,18 @@ fn a_local_alias_has_the_rules_of_all_its_buckets_in_a_preflight_and_of_the_sign
     let global = admin.create_bucket(&alias);
     let key = admin.create_key("stranger", &node.credentials.region);
     admin.allow(&global, &key, &["read"]);
-    let stranger = node.client().with_key(&key).in_bucket(&alias);
+    let unauthenticated_client = node.client().with_key(&key).in_bucket(&alias);
     let rule = json!({ "AllowedOrigin": [origins[1]], "AllowedMethod": ["GET", "PUT"] });
     admin.set_cors(&global, &json!([rule]));
     preflight(&ann, &path, origins[0], "GET", "authorization").expect(200);
-    let answer = preflight(&stranger, &path, origins[1], "GET", "").expect(200);
+    let answer = preflight(&unauthenticated_client, &path, origins[1], "GET", "").expect(200);
     assert_eq!(
         answer.header("access-control-allow-methods"),
         Some("GET, PUT")
     );
     assert_eq!(origins.map(|origin| opened_to(&ann, origin)), [true, false]);
     assert_eq!(
-        origins.map(|origin| opened_to(&stranger, origin)),
+        origins.map(|origin| opened_to(&unauthenticated_client, origin)),
         [false, true]
     );
 }

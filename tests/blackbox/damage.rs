@@ -121,11 +121,14 @@ fn check_that_only_the_damaged_page_is_lost(node: &mut Node) {
     let report = salvage_directories(&meta)[0].join("report.txt");
     let status = node.cli.try_run(&["status"]).printed();
     assert!(status.contains(report.to_str().unwrap()), "{status}");
-    assert!(status.contains("troupe repair lost-data"), "{status}");
+    assert!(
+        status.contains("troupe repair accept-data-loss"),
+        "{status}"
+    );
     let ranges = fs::read_to_string(&report).unwrap();
     assert!(ranges.contains("item-"), "{ranges}");
 
-    let accepted = node.cli.run(&["repair", "lost-data", "--yes"]);
+    let accepted = node.cli.run(&["repair", "accept-data-loss", "--yes"]);
     let kept = meta.join("store/kept-1");
     assert!(accepted.contains(kept.to_str().unwrap()), "{accepted}");
     wait_until_repaired(&meta, 1);

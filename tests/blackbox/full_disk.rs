@@ -241,7 +241,7 @@ fn a_full_disk_refuses_writes_and_nothing_else() {
 /// Regression: the admin socket was made in a new folder, for which ext4 had no block.
 #[test]
 #[ignore = "needs root"]
-fn a_node_starts_and_stops_on_a_disk_that_another_program_has_filled() {
+fn a_node_starts_and_stops_on_a_disk_that_another_application_has_filled() {
     let home = Home::new();
     let disk = SmallDisk::mount(&home, "node");
     let mut node = Node::dev_in(home, &[]);

@@ -3,7 +3,7 @@
 
 use serde_json::json;
 use troupe_harness::admin::{READ, WRITE, wait_for_pollers, wait_until_pollers};
-use troupe_harness::memory::{Watch, anonymous_kib, settled_kib};
+use troupe_harness::memory::{Watch, anonymous_kib, steady_kib};
 use troupe_harness::{Client, Connection, Node, Request, Signing, base64};
 
 /// How much more memory than before the process may keep a minute after an attack.
@@ -19,7 +19,7 @@ fn check_bounded(node: &Node, growth_mib_max: u64, attack: impl FnOnce()) {
     attack();
     let growth_mib = watch.peak_kib().saturating_sub(before) >> 10;
     drop(watch);
-    let kept = settled_kib(node.pid(), before + KEPT_KIB_MAX).saturating_sub(before);
+    let kept = steady_kib(node.pid(), before + KEPT_KIB_MAX).saturating_sub(before);
     println!("{growth_mib} MiB more during the attack, {kept} KiB more after it");
     assert!(
         growth_mib <= growth_mib_max,
@@ -207,7 +207,7 @@ fn a_poll_that_waits_holds_nothing_of_its_body() {
             wait_for_pollers(&node, count);
         }
         assert!(
-            settled_kib(node.pid(), 128 << 10) <= 128 << 10,
+            steady_kib(node.pid(), 128 << 10) <= 128 << 10,
             "eight polls hold what they sent"
         );
         let upload = neighbour

@@ -51,7 +51,7 @@ fn many_users(app: &Client, count: usize) -> (Vec<Client>, String) {
 }
 
 #[test]
-fn unread_answers_of_many_users_make_room_for_each_newcomer() {
+fn unread_answers_of_many_users_make_room_for_each_new_connection() {
     let node = Node::fresh(&[("TROUPE_VALUE_BYTES_MAX", "8MiB")]);
     let app = node.client().once();
     let (users, pk) = many_users(&app, 24);

@@ -76,12 +76,12 @@ async fn refusals_have_distinct_errors() {
     assert!(matches!(forged, Err(Error::InvalidToken(_))), "{forged:?}");
     let long = own.insert_item("k".repeat(5_000), "s", "v", None).await;
     assert!(matches!(long, Err(Error::TooLarge(_))), "{long:?}");
-    let stranger = bucket_seen_with(&node, &node.credentials.region, "wrong")
+    let unauthenticated_client = bucket_seen_with(&node, &node.credentials.region, "wrong")
         .read_item(&pk, "s")
         .await;
     assert!(
-        matches!(stranger, Err(Error::AccessDenied(_))),
-        "{stranger:?}"
+        matches!(unauthenticated_client, Err(Error::AccessDenied(_))),
+        "{unauthenticated_client:?}"
     );
     let abroad = bucket_seen_with(&node, "elsewhere", &node.credentials.secret)
         .read_item(&pk, "s")
@@ -237,7 +237,7 @@ async fn a_watch_shows_the_content_then_each_change() {
 }
 
 #[tokio::test]
-async fn programs_for_the_older_client_find_what_they_know() {
+async fn applications_for_the_older_client_find_what_they_know() {
     use compat::{CausalValue, Error, K2vClientConfig, K2vValue};
     let node = shared_node();
     let client = compat::K2vClient::new(K2vClientConfig {

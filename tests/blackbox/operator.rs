@@ -295,7 +295,7 @@ fn under_journald_a_line_carries_its_priority_and_no_time() {
 #[test]
 fn accepting_data_loss_on_all_nodes_at_once_is_refused_with_advice() {
     let node = Node::dev();
-    let (code, said) = fail(&node.cli, &["repair", "-a", "lost-data", "--yes"]);
+    let (code, said) = fail(&node.cli, &["repair", "-a", "accept-data-loss", "--yes"]);
     assert_eq!(code, 2);
     assert!(
         said.contains("takes no --all-nodes: run it on each node that waits"),

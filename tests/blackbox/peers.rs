@@ -114,29 +114,29 @@ fn connecting_comes_to_an_end_and_what_fails_leaves_no_node_behind() {
 
 #[test]
 #[ignore = "slow: run `.ci/run`"]
-fn a_thousand_strangers_cost_no_memory_and_keep_no_peer_out() {
+fn a_thousand_unauthenticated_clients_cost_no_memory_and_keep_no_peer_out() {
     let a = start(Home::new(), free_address(), RPC_SECRET, &[]);
     let b_addr = free_address();
     let before_kib = anonymous_kib(a.node.pid());
     let watch = Watch::begin(a.node.pid());
     // They connect, begin a handshake, and stall.
-    let mut strangers = Vec::new();
+    let mut unauthenticated_clients = Vec::new();
     for _ in 0..1000 {
-        let mut stranger = TcpStream::connect(a.rpc).expect("the port is open");
+        let mut unauthenticated_client = TcpStream::connect(a.rpc).expect("the port is open");
         // The node may have closed it already.
-        let _ = stranger.write_all(&[0x16, 0x03, 0x01, 0x40, 0x00, 0x01]);
-        strangers.push(stranger);
+        let _ = unauthenticated_client.write_all(&[0x16, 0x03, 0x01, 0x40, 0x00, 0x01]);
+        unauthenticated_clients.push(unauthenticated_client);
     }
     let b = start(Home::new(), b_addr, RPC_SECRET, &[a.rpc.to_string()]);
     a.sees(2);
     b.sees(2);
-    for mut stranger in strangers {
-        stranger
+    for mut unauthenticated_client in unauthenticated_clients {
+        unauthenticated_client
             .set_read_timeout(Some(Duration::from_secs(30)))
             .expect("it is a socket");
         // The end of the stream, or a reset.
         assert!(
-            !matches!(stranger.read(&mut [0; 64]), Ok(1..)),
+            !matches!(unauthenticated_client.read(&mut [0; 64]), Ok(1..)),
             "the node sends nothing to an unknown peer"
         );
     }
@@ -248,14 +248,14 @@ fn connecting_does_not_tell_open_ports_from_closed_ones() {
     let a = start(Home::new(), free_address(), RPC_SECRET, &[]);
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let ports = serde_json::json!([silent.local_addr().unwrap(), a.node.addr, "127.0.0.1:1"]);
-    let outcomes = a
+    let results = a
         .node
         .admin()
         .post("/v2/ConnectClusterNodes", &[], &ports)
         .expect(200)
         .json();
-    assert_eq!(outcomes[0]["success"], false);
-    assert_eq!([&outcomes[1], &outcomes[2]], [&outcomes[0]; 2]);
+    assert_eq!(results[0]["success"], false);
+    assert_eq!([&results[1], &results[2]], [&results[0]; 2]);
 }
 
 /// One configuration for every size of cluster names the node itself.

@@ -262,7 +262,7 @@ impl Column {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum Decision {
     Served,
     /// The status and the error's code. The answer to a HEAD has no code.
     Refused(u16, Option<String>),
@@ -270,10 +270,10 @@ enum Verdict {
 
 /// The rules of `docs/reference/k2v-api.md`. `None` where a request breaks two of them, so that
 /// either refusal is right.
-fn expected(row: &Row, column: &Column) -> Option<Verdict> {
+fn expected(row: &Row, column: &Column) -> Option<Decision> {
     let refused = |status, code: &str| {
         let code = (row.request.method != "HEAD").then(|| code.to_owned());
-        Some(Verdict::Refused(status, code))
+        Some(Decision::Refused(status, code))
     };
     let is_covered = column.cover() >= row.cover;
 
@@ -288,14 +288,14 @@ fn expected(row: &Row, column: &Column) -> Option<Verdict> {
         (AnyRight, _) => true,
     };
     match (is_allowed, is_covered) {
-        (true, true) => Some(Verdict::Served),
+        (true, true) => Some(Decision::Served),
         (true, false) => refused(400, "InvalidRequest"),
         (false, true) => refused(403, "AccessDenied"),
         (false, false) => None,
     }
 }
 
-fn send(row: &Row, column: &Column) -> Verdict {
+fn send(row: &Row, column: &Column) -> Decision {
     let Column {
         client, signing, ..
     } = column;
@@ -310,28 +310,28 @@ fn send(row: &Row, column: &Column) -> Verdict {
             Subscriber::try_open(Connection::open(client.addr).unwrap(), &request)
     {
         watch.until("ready");
-        return Verdict::Served;
+        return Decision::Served;
     }
 
     let answer = client.exchange(&request).settled();
     if row.operation != "Pipeline" || answer.status != 200 || row.need == AnyRight {
-        return verdict_of(&answer);
+        return decision_of(&answer);
     }
     let entry = answer.entries().remove(0).expect("the entry is small");
     if entry.is_unapplied() {
         return send(row, column);
     }
-    verdict_of(&entry)
+    decision_of(&entry)
 }
 
-fn verdict_of(answer: &Response) -> Verdict {
+fn decision_of(answer: &Response) -> Decision {
     // A failed condition describes its item, as a read does.
     if matches!(answer.status, 200 | 204 | 412) {
-        return Verdict::Served;
+        return Decision::Served;
     }
     let code =
         (!answer.body.is_empty()).then(|| answer.json()["code"].as_str().unwrap().to_owned());
-    Verdict::Refused(answer.status, code)
+    Decision::Refused(answer.status, code)
 }
 
 /// Checks all cells of these columns.
@@ -347,25 +347,25 @@ fn check(tenants: &Tenants<'_>, columns: &[Column]) {
         let sort_keys: Vec<_> = (0..row_count).map(|at| format!("cell-{at}")).collect();
         let before = reset(master, &sort_keys);
 
-        let mut outcomes = Vec::new();
+        let mut results = Vec::new();
         for (row, sk) in rows(&column.client, &old_token).into_iter().zip(&sort_keys) {
             let row = row.aimed_at(sk, &before[sk]);
-            let verdict = send(&row, column);
-            outcomes.push((sk, row, verdict));
+            let decision = send(&row, column);
+            results.push((sk, row, decision));
         }
 
         let after = cells(master);
-        for (sk, row, verdict) in outcomes {
-            let is_served = verdict == Verdict::Served;
+        for (sk, row, decision) in results {
+            let is_served = decision == Decision::Served;
             let expected = expected(&row, column);
             let is_right = expected
                 .as_ref()
-                .map_or(!is_served, |expected| *expected == verdict);
+                .map_or(!is_served, |expected| *expected == decision);
             let is_changed = after.get(sk).map(|item| &item.token) != Some(&before[sk].token);
             if !is_right || is_changed != (is_served && row.has_effect) {
                 let Request { method, body, .. } = &row.request;
                 faults.push(format!(
-                    "{}: {method} {} {}: {verdict:?}, expected {expected:?}, item changed: {is_changed}",
+                    "{}: {method} {} {}: {decision:?}, expected {expected:?}, item changed: {is_changed}",
                     column.name,
                     row.request.target(),
                     String::from_utf8_lossy(body),
@@ -432,7 +432,7 @@ fn an_access_key_has_the_rights_that_it_was_given() {
         client
     };
 
-    let [deleted, expired, withdrawn] = [(); 3].map(|()| key(&[READ, WRITE]));
+    let [deleted, expired, cancelled] = [(); 3].map(|()| key(&[READ, WRITE]));
     change_key(&tenants, &deleted, "/v2/DeleteKey", &Value::Null);
     change_key(
         &tenants,
@@ -441,7 +441,7 @@ fn an_access_key_has_the_rights_that_it_was_given() {
         &json!({ "expiration": "2020-01-01T00:00:00Z" }),
     );
     node.admin()
-        .deny(&tenants.id, &withdrawn.credentials, &[WRITE]);
+        .deny(&tenants.id, &cancelled.credentials, &[WRITE]);
     let mut guesser = tenants.master.clone();
     guesser.credentials.secret = "0".repeat(64);
 
@@ -453,7 +453,7 @@ fn an_access_key_has_the_rights_that_it_was_given() {
             Column::new("write", WRITES, key(&[WRITE])),
             Column::new("owner", DENIED, key(&[OWNER])),
             Column::new("no permission", DENIED, key(&[])),
-            Column::new("write taken back", READS, withdrawn),
+            Column::new("write taken back", READS, cancelled),
             Column::new("this prefix", BOTH, tenants.restricted(&[READ, WRITE], ANN)),
             Column::new(
                 "another prefix",

@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use troupe_harness::{Config, Home, Node, PROVISIONED, program, run, unconfigured};
+use troupe_harness::{Config, Home, Node, PROVISIONED, binary, run, unconfigured};
 
 /// Every file and folder below `dir`, itself included, with its permission bits.
 fn modes(dir: &Path) -> Vec<(PathBuf, u32)> {
@@ -53,7 +53,7 @@ fn only_the_owner_of_a_folder_opens_it() {
     let copy = home.path().join("troupe");
     assert!(
         Command::new("install")
-            .arg(program())
+            .arg(binary())
             .arg(&copy)
             .status()
             .unwrap()
@@ -75,10 +75,10 @@ fn only_the_owner_of_a_folder_opens_it() {
         run(command)
     };
 
-    let stranger = new_cluster_as(OWNER + 1).printed();
+    let unauthenticated_client = new_cluster_as(OWNER + 1).printed();
     assert!(
-        stranger.contains(&format!("`chown -R {} {}`", OWNER + 1, dir.display())),
-        "{stranger}"
+        unauthenticated_client.contains(&format!("`chown -R {} {}`", OWNER + 1, dir.display())),
+        "{unauthenticated_client}"
     );
 
     let root = new_cluster_as(0);

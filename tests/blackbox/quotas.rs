@@ -404,7 +404,7 @@ fn the_quota_of_a_key_covers_where_it_may_write_and_raises_an_alarm() {
         .expect(204);
     let alarms = |count| {
         wait_for_text(
-            &format!("finding=\"quota_low\",severity=\"warning\"}} {count}"),
+            &format!("alarm=\"quota_almost_full\",severity=\"warning\"}} {count}"),
             || admin.metrics(),
         );
     };
@@ -507,7 +507,7 @@ fn each_time_of_expiry_is_charged_with_its_copies_of_the_sort_key() {
 }
 
 #[test]
-fn the_outcomes_of_a_user_may_be_larger_than_its_small_quota() {
+fn the_idempotency_records_of_a_user_may_be_larger_than_its_small_quota() {
     let node = Node::dev();
     let read = |name: &str| {
         let ops = json!([{ "sk": "large", "get": true }, { "sk": "count", "add": 1 }]);
@@ -564,7 +564,7 @@ fn the_leases_of_a_user_leave_room_for_others() {
 }
 
 #[test]
-fn the_outcomes_of_many_users_leave_the_disk_to_another_tenant_and_are_shown() {
+fn the_idempotency_records_of_many_users_leave_the_disk_to_another_tenant_and_are_shown() {
     let node = Node::dev_in(Home::new(), &[("TROUPE_LMDB_MAP_SIZE", "40MiB")]);
     node.cli.run(&[
         "key",
@@ -599,14 +599,14 @@ fn the_outcomes_of_many_users_leave_the_disk_to_another_tenant_and_are_shown() {
         .expect(204);
 
     let admin = node.admin();
-    let held = admin.gauge("outcome_bytes");
+    let held = admin.gauge("idempotency_bytes");
     assert_eq!(held / 400_000, served);
     for (call, id) in [
         ("/v2/GetBucketInfo", admin.bucket_id(&node.bucket)),
         ("/v2/GetKeyInfo", node.credentials.key_id.clone()),
     ] {
         assert_eq!(
-            admin.get(call, &[("id", &id)]).expect(200).json()["outcomeBytes"],
+            admin.get(call, &[("id", &id)]).expect(200).json()["idempotencyBytes"],
             held
         );
     }

@@ -10,7 +10,7 @@ use troupe_harness::{
     Client, Cluster, Config, Home, Node, PROVISIONED, check_error, wait_for_status, wait_for_text,
 };
 
-const ALARM: &str = r#"troupe_findings{finding="store_missing",severity="critical"} 1"#;
+const ALARM: &str = r#"troupe_alarms{alarm="store_missing",severity="critical"} 1"#;
 
 fn single_node() -> Node {
     let node = Node::server(Home::new(), &Config::new(1), PROVISIONED);

@@ -36,7 +36,7 @@ fn index(client: &Client) -> Request {
 
 /// Sends `request` on a new connection each time: before, during and after the beginning of
 /// `attack`.
-fn newcomers_during<T>(
+fn new_connections_during<T>(
     name: &str,
     addr: SocketAddr,
     request: &Request,
@@ -92,7 +92,7 @@ fn bodies_that_never_come_lock_nobody_out_with_or_without_a_secret() {
         ("bodies with a key id", unproven_put(&attacker)),
         ("signed bodies", signed),
     ] {
-        newcomers_during(name, node.addr, &index(&tenant), || {
+        new_connections_during(name, node.addr, &index(&tenant), || {
             flood::send(node.addr, &put.head(), 3 * places)
         });
         idle.call(&index(&tenant))
@@ -112,7 +112,7 @@ fn the_polls_of_one_key_leave_places_for_other_keys_and_for_its_own_writes() {
             .credentials
             .sign(client.poll_request("pk", "sk", &seen.token, "600"))
     };
-    let _polls = newcomers_during("polls", node.addr, &index(&tenant), || {
+    let _polls = new_connections_during("polls", node.addr, &index(&tenant), || {
         let polls = flood::send(node.addr, &poll(&greedy).to_bytes(), 20);
         wait_for_pollers(&node, 20);
         (
@@ -188,7 +188,7 @@ fn probes_are_answered_before_their_bodies_and_beside_a_flood() {
         });
     }
     let head = probe("/livez").with_body("never").head();
-    newcomers_during("probes with bodies", addr, &probe("/livez"), || {
+    new_connections_during("probes with bodies", addr, &probe("/livez"), || {
         flood::send(addr, &head, ADMIN_PLACES + 50)
     });
 }
@@ -218,11 +218,11 @@ fn refusals_and_probes_of_http2_wait_for_no_body_and_no_window() {
         (secure.admin, "/v2/ListKeys"),
         (secure.admin, "/livez"),
     ] {
-        let mut stranger = Windowless::open(addr, &signed).unwrap();
-        stranger
+        let mut unauthenticated_client = Windowless::open(addr, &signed).unwrap();
+        unauthenticated_client
             .ask(&Request::new("GET", path, "").with_body("never"), 1)
             .unwrap();
-        assert!(stranger.wait_for_end().unwrap(), "{path}");
+        assert!(unauthenticated_client.wait_for_end().unwrap(), "{path}");
     }
 }
 
@@ -248,17 +248,18 @@ fn streams_without_bodies_or_windows_lock_nobody_out() {
         ),
     ] {
         let attack = |_| {
-            let mut stranger = Windowless::open(addr, &signed).unwrap();
-            stranger.ask(&hostile, 90).unwrap();
-            stranger.trickle().unwrap();
+            let mut unauthenticated_client = Windowless::open(addr, &signed).unwrap();
+            unauthenticated_client.ask(&hostile, 90).unwrap();
+            unauthenticated_client.trickle().unwrap();
             // The answer to this one shows that the node has read the others.
-            stranger.ask(&get("/"), 1).unwrap();
-            stranger.wait_for_end().unwrap();
-            stranger
+            unauthenticated_client.ask(&get("/"), 1).unwrap();
+            unauthenticated_client.wait_for_end().unwrap();
+            unauthenticated_client
         };
         let mut open = tls::connect(addr, &signed).unwrap();
         let call = || drop(tls::call(&mut open, &honest).unwrap().expect(200));
-        let _strangers = bystander::calling_during(name, call, || [0, 1, 2].map(attack));
+        let _unauthenticated_clients =
+            bystander::calling_during(name, call, || [0, 1, 2].map(attack));
         tls::call(&mut tls::connect(addr, &signed).unwrap(), &honest)
             .unwrap()
             .expect(200);

@@ -206,7 +206,7 @@ fn credentials_that_do_not_parse_are_malformed() {
 }
 
 #[test]
-fn the_clock_window_is_a_quarter_of_an_hour_either_way() {
+fn the_clock_skew_max_is_a_quarter_of_an_hour_either_way() {
     let node = shared_node();
     let client = node.client();
     let pk = with_item(&client);

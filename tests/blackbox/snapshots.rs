@@ -195,7 +195,7 @@ fn a_restore_that_undoes_only_a_subscribers_own_write_is_reported_by_that_writes
 }
 
 #[test]
-fn a_rollback_of_another_users_write_only_expires_an_idle_watch_and_is_a_finding() {
+fn a_rollback_of_another_users_write_only_expires_an_idle_watch_and_is_an_alarm() {
     let queries = [[("partitions", r#"["ann"]"#)], [("prefix", "ann")]];
     let node = Node::dev();
     node.client().write("ann", "note", None, "old");
@@ -297,7 +297,7 @@ fn automatic_snapshots_that_fail_are_an_alarm_until_one_succeeds() {
     let node = Node::dev_in(home, &environment);
     let wait_for = |count: u8| {
         let line =
-            format!("troupe_findings{{finding=\"snapshot_failed\",severity=\"warning\"}} {count}");
+            format!("troupe_alarms{{alarm=\"snapshot_failed\",severity=\"warning\"}} {count}");
         wait_for_text(&line, || node.admin().metrics());
     };
     wait_for(1);

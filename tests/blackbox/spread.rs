@@ -16,7 +16,7 @@ const CALLS: [&str; 14] = [
     "watch::calls::",
     "expiry::",
     "transact::",
-    "request_ids::",
+    "idempotency_keys::",
     "jobs::",
 ];
 
@@ -28,8 +28,8 @@ fn a_cluster_answers_every_call_as_one_node_does() {
         // All tests already run against a cluster.
         return;
     }
-    let program = std::env::current_exe().unwrap();
-    let output = Command::new(program)
+    let binary = std::env::current_exe().unwrap();
+    let output = Command::new(binary)
         .args(CALLS)
         .args(["--include-ignored", "--skip", "large_items::"])
         .env(CLUSTER, "spread")

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use troupe_harness::{
-    Cli, Config, Home, KEY, Node, PROVISIONED, Process, dev_command, free_address, program, run,
+    Cli, Config, Home, KEY, Node, PROVISIONED, Process, binary, dev_command, free_address, run,
     troupe, unconfigured, wait_for_text, wait_until,
 };
 
@@ -94,7 +94,7 @@ fn a_node_starts_when_its_address_arrives() {
         "sh",
     ]);
     server
-        .arg(program())
+        .arg(binary())
         .arg("-c")
         .arg(config)
         .args(["server", "--single-node"]);
@@ -298,7 +298,7 @@ fn too_few_file_descriptors_are_refused_with_a_message() {
         let script = format!("ulimit -n {descriptors}; exec \"$0\" \"$@\"");
         shell
             .args(["-c", &script])
-            .arg(program())
+            .arg(binary())
             .args(["dev", "--dir"])
             .arg(home.path().join("node"));
         let output = run(shell);
@@ -328,7 +328,7 @@ fn a_node_that_is_refused_a_thread_logs_it_and_exits() {
     let copy = home.path().join("troupe");
     assert!(
         Command::new("install")
-            .arg(program())
+            .arg(binary())
             .arg(&copy)
             .status()
             .unwrap()

@@ -69,8 +69,8 @@ impl Secure {
     }
 
     /// Makes the node reload its certificates, and waits until it logs the result.
-    fn reload(&self, outcome: &str) {
-        let said = || self.node.log().matches(outcome).count();
+    fn reload(&self, result: &str) {
+        let said = || self.node.log().matches(result).count();
         let before = said();
         self.node.signal("HUP");
         wait_until("each port logs the result", || {
@@ -129,12 +129,18 @@ async fn the_client_library_speaks_https_with_an_authority_of_its_own() {
         bucket.read_item("pk", "sk").await.unwrap().values,
         ["value".into()]
     );
-    let stranger = K2vClient::builder("garage", &endpoint, key_id, secret);
-    let stranger = stranger
+    let unauthenticated_client = K2vClient::builder("garage", &endpoint, key_id, secret);
+    let unauthenticated_client = unauthenticated_client
         .root_certificates_pem(Signed::new().authority)
         .build()
         .unwrap();
-    assert!(stranger.bucket(BUCKET).read_item("pk", "sk").await.is_err());
+    assert!(
+        unauthenticated_client
+            .bucket(BUCKET)
+            .read_item("pk", "sk")
+            .await
+            .is_err()
+    );
 }
 
 #[test]
@@ -224,7 +230,7 @@ fn a_changed_certificate_is_used_without_a_signal_as_soon_as_its_key_is_there() 
 }
 
 #[test]
-fn plain_http_is_refused_with_the_advice_to_use_https() {
+fn plaintext_http_is_refused_with_the_advice_to_use_https() {
     let signed = Signed::new();
     let secure = Secure::start(&signed, "");
     let client = secure.client();

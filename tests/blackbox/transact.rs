@@ -158,7 +158,7 @@ fn a_refusal_names_each_reason_and_changes_nothing() {
 }
 
 #[test]
-fn revisions_ascend_across_deletions_and_a_repetition_has_the_same() {
+fn revisions_ascend_across_deletions_and_a_retry_has_the_same() {
     let node = shared_node();
     let client = node.client();
     let pk = unique("revisions");

@@ -69,11 +69,15 @@ fn expect_100_continue_is_answered_before_the_body() {
         assert!(connection.is_closed_by_server());
     };
     refused(&put, 403, "AccessDenied");
-    let stranger = Credentials {
+    let unauthenticated_client = Credentials {
         secret: "0".repeat(64),
         ..client.credentials.clone()
     };
-    refused(&stranger.sign(put.clone()), 403, "AccessDenied");
+    refused(
+        &unauthenticated_client.sign(put.clone()),
+        403,
+        "AccessDenied",
+    );
     let too_large = put.with("content-length", &(64 << 20).to_string());
     refused(&client.credentials.sign(too_large), 413, "EntityTooLarge");
 

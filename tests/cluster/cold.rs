@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use troupe_harness::home::find;
-use troupe_harness::{Client, Cluster, base64, program};
+use troupe_harness::{Client, Cluster, base64, binary};
 
 const PARTITIONS: usize = 320;
 
@@ -104,7 +104,7 @@ fn only_readers_wait(nodes: usize) {
     (0..nodes).for_each(|at| cluster.wait_for_gauge(at, "items", 8 * PARTITIONS as u64));
     (0..nodes).for_each(|at| cluster.stop(at));
     // The program's own pages must not fault.
-    fs::read(program()).expect("the program is readable");
+    fs::read(binary()).expect("the program is readable");
     let mut stores = Vec::new();
     for at in 0..nodes {
         let file = File::open(find(cluster.home(at).path(), "data.mdb").expect("a store"))

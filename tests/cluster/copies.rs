@@ -1,7 +1,7 @@
 //! The layout decides the number of copies, whatever a node's configuration says. Also: what works
 //! with two copies while a node is down.
 
-use crate::membership::wait_until_settled;
+use crate::membership::wait_until_converged;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use troupe_harness::{Cluster, wait_for_status, wait_until};
@@ -64,7 +64,7 @@ fn a_change_typed_at_a_node_whose_file_says_one_copy_keeps_three() {
             version => Err(version.to_string()),
         }
     });
-    wait_until_settled(&cluster);
+    wait_until_converged(&cluster);
     let layout = layout(&cluster, 2);
     assert_eq!(layout["parameters"]["replicationFactor"], 3, "{layout}");
     for role in layout["roles"].as_array().expect("roles") {
@@ -107,7 +107,7 @@ fn fewer_copies_are_asked_about_and_then_lose_nothing() {
         "{preview}"
     );
     cluster.apply();
-    wait_until_settled(&cluster);
+    wait_until_converged(&cluster);
     for at in 0..3 {
         let client = cluster.client(at);
         for pk in partitions() {
@@ -131,7 +131,7 @@ fn with_two_copies_reads_go_on_without_a_node_and_writes_do_not() {
         &["layout", "config", "--replication-factor", "2", "--yes"],
     );
     cluster.apply();
-    wait_until_settled(&cluster);
+    wait_until_converged(&cluster);
     write_to_all(&cluster);
     cluster.kill(2);
     let mut refused = BTreeSet::new();

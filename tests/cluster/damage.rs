@@ -1,6 +1,6 @@
 //! Nodes with peers whose stores have damaged bytes. `tests/blackbox/damage.rs` has a single node.
 
-use crate::membership::wait_until_settled;
+use crate::membership::wait_until_converged;
 use crate::replicas::wait_until_nodes_agree;
 use serde_json::json;
 use std::fs;
@@ -230,7 +230,7 @@ fn a_node_keeps_its_unusable_store_if_its_shards_have_no_other_replica() {
     let lower = ["layout", "config", "--replication-factor", "1", "--yes"];
     cluster.command(0, &lower);
     cluster.apply();
-    wait_until_settled(&cluster);
+    wait_until_converged(&cluster);
 
     let errors = refusals_without_checksums(&mut cluster, &[1]);
     assert!(errors[0].contains("without another replica"), "{errors:?}");
@@ -239,7 +239,7 @@ fn a_node_keeps_its_unusable_store_if_its_shards_have_no_other_replica() {
 #[test]
 fn a_node_keeps_its_unusable_store_if_it_may_have_acknowledged_writes_alone() {
     let mut cluster = Cluster::start_with(3, "consistency_mode = \"dangerous\"");
-    wait_until_settled(&cluster);
+    wait_until_converged(&cluster);
 
     let errors = refusals_without_checksums(&mut cluster, &[1]);
     assert!(errors[0].contains("a single replica"), "{errors:?}");

@@ -533,7 +533,7 @@ fn tombstones_are_collected_after_a_start_with_a_clock_far_ahead() {
 
 #[test]
 #[ignore = "needs libfaketime"]
-fn a_clock_that_is_set_back_by_minutes_refuses_nothing_and_spoils_no_sign_out() {
+fn a_clock_that_is_moved_back_by_minutes_refuses_nothing_and_spoils_no_sign_out() {
     let mut clocked = Clocked::start(1);
     clocked.restart(0, "+3m");
     clocked.cluster.wait_until_served(0);
@@ -639,7 +639,7 @@ fn confirming_the_clock_ends_a_session_that_was_dated_ahead() {
 
 #[test]
 #[ignore = "needs libfaketime"]
-fn a_move_just_after_a_clock_was_set_back_revives_no_credentials() {
+fn a_move_just_after_a_clock_was_moved_back_revives_no_credentials() {
     let mut old = Clocked::start(1);
     let key = old.cluster.admin(0).create_key("app", "garage");
     let bucket = old.cluster.admin(0).create_bucket("mail");
@@ -654,7 +654,7 @@ fn a_move_just_after_a_clock_was_set_back_revives_no_credentials() {
     let home = Home::new();
     let repository = home.path().join("repository").display().to_string();
     old.cluster
-        .command(0, &["backup", "create", &repository, "--plain-secrets"]);
+        .command(0, &["backup", "create", &repository, "--plaintext-secrets"]);
     let new = Cluster::start(1);
     new.command(
         0,
@@ -673,11 +673,13 @@ fn a_move_just_after_a_clock_was_set_back_revives_no_credentials() {
             "expires": now_s() + 3600, "issued": issued, "bucket": "mail", "prefix": "u/", "read": true,
         });
         let backend = new.client(0).with_key(&key).in_bucket("mail");
-        backend.delegated(&policy).get("u/notes", "sk").settled()
+        backend.delegated(&policy).get("u/notes", "sk").converged()
     };
     read(issued).expect(403);
     read(now_ms() + 4 * 60_000).expect(404);
-    wait_for_text("revoked_ahead", || new.try_command(0, &["alarms"]).text());
+    wait_for_text("revocation_in_future", || {
+        new.try_command(0, &["alarms"]).text()
+    });
 }
 
 #[test]
@@ -689,7 +691,7 @@ fn a_restore_with_a_clock_that_is_behind_revives_no_credentials() {
     old.admin(0).allow(&bucket, &key, &["read"]);
     let home = Home::new();
     let repository = home.path().join("repository").display().to_string();
-    old.command(0, &["backup", "create", &repository, "--plain-secrets"]);
+    old.command(0, &["backup", "create", &repository, "--plaintext-secrets"]);
     let issued_after_the_backup = now_ms();
 
     let mut new = Clocked::start(1);
@@ -706,7 +708,7 @@ fn a_restore_with_a_clock_that_is_behind_revives_no_credentials() {
             "--yes",
         ],
     );
-    wait_for_text("revoked_ahead", || {
+    wait_for_text("revocation_in_future", || {
         new.cluster.try_command(0, &["alarms"]).text()
     });
 
@@ -717,13 +719,13 @@ fn a_restore_with_a_clock_that_is_behind_revives_no_credentials() {
             "expires": now_s() + 3600, "issued": issued, "bucket": "mail", "prefix": "u/", "read": true,
         });
         let backend = new.cluster.client(0).with_key(&key).in_bucket("mail");
-        backend.delegated(&policy).get("u/notes", "sk").settled()
+        backend.delegated(&policy).get("u/notes", "sk").converged()
     };
     read(issued_after_the_backup).expect(403);
     wait_for_status("new credentials work", 404, || read(now_ms()));
     read(issued_after_the_backup).expect(403);
     let alarms = new.cluster.try_command(0, &["alarms"]).text();
-    assert!(!alarms.contains("revoked_ahead"), "{alarms}");
+    assert!(!alarms.contains("revocation_in_future"), "{alarms}");
 }
 
 #[test]

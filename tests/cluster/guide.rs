@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use troupe_harness::{ClusterPermit, Home, program, wait_until};
+use troupe_harness::{ClusterPermit, Home, binary, wait_until};
 
 /// The guides, in the order in which one cluster goes through them.
 const PAGES: &str = concat!(
@@ -99,7 +99,7 @@ impl Machine {
             fs::create_dir_all(path.join(folder)).unwrap();
         }
         symlink(
-            std::path::absolute(program()).unwrap(),
+            std::path::absolute(binary()).unwrap(),
             path.join("copied/troupe"),
         )
         .unwrap();

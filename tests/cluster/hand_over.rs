@@ -1,6 +1,6 @@
 //! During a layout change, dead new nodes and slow clients neither stop reads nor delay the change.
 
-use crate::membership::wait_until_settled;
+use crate::membership::wait_until_converged;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +12,7 @@ use troupe_harness::{
 const ITEMS: usize = 40;
 
 /// Three nodes with items, and layout version 2, which gives many shards to two dead nodes.
-fn with_two_dead_newcomers() -> Cluster {
+fn with_two_dead_joining_nodes() -> Cluster {
     let mut cluster = Cluster::start(3);
     let client = cluster.client(0);
     (0..ITEMS).for_each(|at| {
@@ -70,36 +70,34 @@ fn check_writes(cluster: &Cluster) {
 }
 
 #[test]
-fn a_version_whose_new_nodes_died_takes_nothing_offline_and_is_withdrawn() {
-    let cluster = with_two_dead_newcomers();
+fn a_version_whose_new_nodes_died_takes_nothing_offline_and_is_cancelled() {
+    let cluster = with_two_dead_joining_nodes();
     (0..3).for_each(|at| check_reads(&cluster.client(at).once()));
     let status = cluster.command(0, &["status"]);
     assert!(
-        status.contains("troupe layout withdraw --version 2"),
+        status.contains("troupe layout cancel --version 2"),
         "{status}"
     );
     for (arguments, words) in [
         (&["1", "--yes"][..], "cannot be withdrawn"),
         (&["2"], "loses its role"),
     ] {
-        let output = cluster.try_command(
-            0,
-            &[&["layout", "withdraw", "--version"], arguments].concat(),
-        );
+        let output =
+            cluster.try_command(0, &[&["layout", "cancel", "--version"], arguments].concat());
         let said = &output.err;
         assert!(!output.is_success() && said.contains(words), "{said}");
     }
     assert_eq!(cluster.layout_version(), 2);
 
-    cluster.command(0, &["layout", "withdraw", "--version", "2", "--yes"]);
-    wait_until_settled(&cluster);
+    cluster.command(0, &["layout", "cancel", "--version", "2", "--yes"]);
+    wait_until_converged(&cluster);
     check_writes(&cluster);
     check_reads(&cluster.client(1));
 }
 
 /// Nothing happens for a minute of this test.
 #[test]
-fn writes_go_on_without_an_operator_after_the_second_of_two_nodes_died_as_a_newcomer() {
+fn writes_go_on_without_an_operator_after_the_second_of_two_nodes_died_as_a_joining_node() {
     let mut cluster = Cluster::start(1);
     let client = cluster.client(0);
     (0..ITEMS).for_each(|at| {
@@ -160,11 +158,11 @@ fn writes_go_on_without_an_operator_after_the_second_of_two_nodes_died_as_a_newc
 
 #[test]
 fn a_version_whose_new_nodes_died_is_replaced_without_giving_up_data() {
-    let cluster = with_two_dead_newcomers();
+    let cluster = with_two_dead_joining_nodes();
     (3..5).for_each(|at| _ = cluster.command(0, &["layout", "remove", &cluster.members[at].id]));
     cluster.apply();
     cluster.command(0, &["layout", "skip-dead-nodes", "--version", "3"]);
-    wait_until_settled(&cluster);
+    wait_until_converged(&cluster);
     check_writes(&cluster);
     check_reads(&cluster.client(1));
 }
@@ -180,7 +178,7 @@ fn a_member_that_was_down_when_a_removed_node_was_added_again_lets_it_in() {
     ] {
         cluster.command(0, change);
         cluster.apply();
-        wait_until_settled(&cluster);
+        wait_until_converged(&cluster);
     }
     wait_until("the member has cut the node off", || {
         let status = cluster
@@ -201,7 +199,7 @@ fn a_member_that_was_down_when_a_removed_node_was_added_again_lets_it_in() {
     cluster.kill(again);
     cluster.start_node_unawaited(again);
     cluster.apply();
-    wait_until_settled(&cluster);
+    wait_until_converged(&cluster);
     cluster.wait_until_all_are_linked();
 }
 
@@ -259,7 +257,7 @@ fn check_slow_readers(cluster: &Cluster, change: impl FnOnce()) {
         });
         assert_eq!(have_begun.iter().count(), 2);
         change();
-        wait_until_settled(cluster);
+        wait_until_converged(cluster);
         may_hurry.store(true, Ordering::Relaxed);
         readers.map(|reader| reader.join().unwrap())
     });
@@ -297,7 +295,7 @@ fn slow_readers_of_a_sole_replica_go_on_when_its_shards_leave() {
     );
     (1..3).for_each(|at| _ = assign(at, "-g"));
     cluster.apply();
-    wait_until_settled(&cluster);
+    wait_until_converged(&cluster);
     check_slow_readers(&cluster, || {
         assign(0, "-g");
         assign(1, "-c1G");

@@ -5,7 +5,7 @@ use rand::RngExt;
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 use troupe_harness::memory::{Watch, anonymous_kib};
-use troupe_harness::stranger::{Stranger, connect, is_let_go};
+use troupe_harness::raw_peer::{RawPeer, connect, is_let_go};
 use troupe_harness::{Cluster, RPC_SECRET};
 
 /// How much a node's memory may grow during these attacks.
@@ -43,16 +43,16 @@ fn without_tls(addr: SocketAddr) -> Vec<TcpStream> {
 }
 
 /// A peer that knows the secret, and was admitted.
-fn admitted(addr: SocketAddr, number: u8) -> Stranger {
-    let mut stranger = Stranger::connect(addr, number);
-    stranger.greet(&secret(), None);
-    let hello = stranger.hear().expect("who knows the secret is greeted");
+fn admitted(addr: SocketAddr, number: u8) -> RawPeer {
+    let mut raw_peer = RawPeer::connect(addr, number);
+    raw_peer.greet(&secret(), None);
+    let hello = raw_peer.hear().expect("who knows the secret is greeted");
     assert_eq!(hello[0], HELLO, "{hello:?}");
-    stranger
+    raw_peer
 }
 
 #[test]
-fn strangers_and_peers_that_send_garbage_are_disconnected_and_cost_nothing() {
+fn unknown_peers_and_peers_that_send_garbage_are_disconnected_and_cost_nothing() {
     let mut cluster = Cluster::start(3);
     let addr = cluster.members[0].rpc_addr;
     cluster.client(0).put("pk", "before", None, "x").expect(204);
@@ -67,34 +67,34 @@ fn strangers_and_peers_that_send_garbage_are_disconnected_and_cost_nothing() {
         &[0, 0, 1, 0, 1, HELLO],
         &[0, 0, 0, 4, 1, HELLO, 1, 1],
     ];
-    let mut strangers: Vec<Stranger> = (1..)
+    let mut unknown_peers: Vec<RawPeer> = (1..)
         .zip(frames)
         .map(|(number, frame)| {
-            let mut stranger = Stranger::connect(addr, number);
-            stranger.write(frame);
-            stranger
+            let mut raw_peer = RawPeer::connect(addr, number);
+            raw_peer.write(frame);
+            raw_peer
         })
         .collect();
 
     // The node sends the reason: 0 for another secret, 1 for another cluster.
     for (secret, cluster, reason) in [([7; 32], None, 0), (secret(), Some([7; 32]), 1)] {
-        let mut stranger = Stranger::connect(addr, 10 + reason);
-        stranger.greet(&secret, cluster);
-        assert_eq!(stranger.hear(), Some(vec![GOODBYE, reason]));
-        strangers.push(stranger);
+        let mut raw_peer = RawPeer::connect(addr, 10 + reason);
+        raw_peer.greet(&secret, cluster);
+        assert_eq!(raw_peer.hear(), Some(vec![GOODBYE, reason]));
+        unknown_peers.push(raw_peer);
     }
 
     // Admitted, and then no frames.
     let mut noise = admitted(addr, 20);
     noise.write(&random(4096));
-    strangers.push(noise);
+    unknown_peers.push(noise);
 
     for stream in &mut silent {
         assert!(is_let_go(stream), "who speaks no TLS is let go");
     }
-    for stranger in &mut strangers {
+    for raw_peer in &mut unknown_peers {
         assert!(
-            is_let_go(&mut stranger.stream),
+            is_let_go(&mut raw_peer.stream),
             "who sends no frames is let go"
         );
     }

@@ -88,7 +88,7 @@ fn a_leader_zone_leads_all_transactions_and_they_go_on_when_it_is_lost() {
             .contains("Transactions are led from near.")
     );
     wait_until("only the node in that zone decides", || {
-        let recorded = || [0, 1, 2].map(|at| cluster.gauge(at, "outcome_bytes"));
+        let recorded = || [0, 1, 2].map(|at| cluster.gauge(at, "idempotency_bytes"));
         let before = recorded();
         count_with_ids(&cluster.client(0));
         let after = recorded();

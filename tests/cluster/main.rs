@@ -9,6 +9,7 @@
 
 mod replicas;
 
+mod alarms;
 mod backup;
 mod clocks;
 mod cold;
@@ -19,7 +20,6 @@ mod damage;
 mod duplicates;
 mod expiry;
 mod faults;
-mod findings;
 mod garage;
 mod growth;
 mod guide;

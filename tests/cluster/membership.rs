@@ -8,12 +8,12 @@ use troupe_harness::{Cluster, Item, wait_until, wait_within};
 const HAND_OVER: Duration = Duration::from_secs(300);
 
 /// Waits until there is one live layout version again, as far as the first node knows.
-pub(crate) fn wait_until_settled(cluster: &Cluster) {
-    wait_until_settled_at(cluster, 0);
+pub(crate) fn wait_until_converged(cluster: &Cluster) {
+    wait_until_converged_at(cluster, 0);
 }
 
 /// Waits until this node has one live layout version.
-pub(crate) fn wait_until_settled_at(cluster: &Cluster, at: usize) {
+pub(crate) fn wait_until_converged_at(cluster: &Cluster, at: usize) {
     let version = cluster.layout_version();
     wait_within(HAND_OVER, "the older layout versions are retired", || {
         let history = cluster
@@ -42,12 +42,12 @@ fn a_fourth_node_joins_and_another_one_leaves_under_load() {
     let load = Load::start(6, &addrs, &cluster.credentials, 5);
     let fourth = cluster.add_node();
     cluster.assign(&[fourth]);
-    wait_until_settled(&cluster);
+    wait_until_converged(&cluster);
     cluster.wait_until_served(fourth);
     let leaver = cluster.members[1].id.clone();
     cluster.command(0, &["layout", "remove", &leaver]);
     cluster.apply();
-    wait_until_settled(&cluster);
+    wait_until_converged(&cluster);
     wait_until("who left is cut off", || {
         let status = cluster
             .admin(0)
@@ -107,7 +107,7 @@ fn a_dead_node_is_replaced_and_nobody_waits_for_it() {
     let said = cluster.command(0, &["layout", "skip-dead-nodes", "--version", "2"]);
     assert!(said.contains(&dead), "{said}");
     // A node also reads by the older version until it learns that the version is retired.
-    wait_until_settled_at(&cluster, fourth);
+    wait_until_converged_at(&cluster, fourth);
     cluster.kill(1);
     for at in 0..50 {
         let client = cluster.client(fourth);

@@ -77,7 +77,7 @@ fn one_surviving_copy_becomes_a_new_cluster_and_grows_again() {
         cluster.wait_until_served(at);
         crate::faults::wait_until_whole(&cluster, at);
     }
-    (0..3).for_each(|at| crate::membership::wait_until_settled_at(&cluster, at));
+    (0..3).for_each(|at| crate::membership::wait_until_converged_at(&cluster, at));
     cluster.kill(0);
     assert_eq!(missing(&cluster, 1), [0_usize; 0]);
     cluster.client(2).put("newer", "sk", None, "x").expect(204);

@@ -33,7 +33,7 @@ fn wait_until_dated_ahead(client: &Client, ahead_s: u64) {
 }
 
 #[test]
-fn a_write_that_is_under_way_when_a_pause_is_revealed_gets_503() {
+fn a_write_that_is_in_progress_when_a_pause_is_revealed_gets_503() {
     let tools = Home::new();
     let library = shared_library(&tools, include_str!("paused_machine.c"));
     let sign = tools.path().join("ahead");

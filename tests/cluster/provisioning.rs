@@ -53,7 +53,7 @@ fn statuses(cluster: &Cluster, at: usize) -> BTreeMap<u16, usize> {
     let mut statuses = BTreeMap::new();
     for item in 0..ITEMS {
         *statuses
-            .entry(client.get(&format!("p{item}"), "sk").settled().status)
+            .entry(client.get(&format!("p{item}"), "sk").converged().status)
             .or_default() += 1;
     }
     statuses
@@ -77,7 +77,7 @@ fn a_machine_that_starts_anew_takes_no_bucket_name_or_grant() {
 
     // A fourth machine with the same environment, and one of the three with an empty disk.
     cluster.wait_until_incarnation_is_persisted(2);
-    let stranger = cluster.add_node();
+    let unknown_peer = cluster.add_node();
     cluster.kill(2);
     lose_disk(&cluster.home(2).path().join("meta"));
     cluster.start_node(2);
@@ -90,7 +90,7 @@ fn a_machine_that_starts_anew_takes_no_bucket_name_or_grant() {
         );
     }
     wait_for_text("this node has no role", || {
-        cluster.command(stranger, &["status"])
+        cluster.command(unknown_peer, &["status"])
     });
     assert_eq!(
         buckets(&cluster, 0).lines().count(),
@@ -125,7 +125,7 @@ fn what_was_revoked_stays_revoked_after_every_restart() {
         assert_eq!(
             client(&cluster, at)
                 .put("probe", "sk", None, "x")
-                .settled()
+                .converged()
                 .status,
             403,
             "at node {at}"

@@ -34,7 +34,7 @@ fn nodes_that_write_together_stop_at_the_quota_and_agree_on_what_is_held() {
         cluster
             .client(at)
             .put(&format!("pk{n}"), "sk", None, "value")
-            .settled()
+            .converged()
     };
     // Each node refuses in the end, whichever node took the writes, and reports the usage that a
     // full count shows.
@@ -191,7 +191,7 @@ fn a_user_is_held_to_its_quota_at_every_node_although_none_holds_all_of_its_part
 }
 
 #[test]
-fn each_node_shows_the_outcomes_that_any_leader_has_recorded() {
+fn each_node_shows_the_idempotency_records_that_any_leader_has_recorded() {
     let cluster = Cluster::start(3);
     let client = cluster.client(0);
     let id = format!("{}-{:032x}", now_s() * 1000, 1);
@@ -210,7 +210,7 @@ fn each_node_shows_the_outcomes_that_any_leader_has_recorded() {
                 .get("/v2/GetBucketInfo", &[("globalAlias", BUCKET)])
                 .expect(200)
                 .json();
-            if info["outcomeBytes"].as_u64() >= Some(128) {
+            if info["idempotencyBytes"].as_u64() >= Some(128) {
                 Ok(())
             } else {
                 Err(info.to_string())

@@ -46,11 +46,11 @@ fn a_node_whose_disk_hangs_reports_that_and_is_not_ready_until_the_disk_goes_on(
     for at in [2, 0] {
         wait_until(&format!("node {at} reports the disk"), || {
             let metrics = cluster.admin(at).get("/metrics", &[]).expect(200);
-            let mut findings = metrics
+            let mut alarms = metrics
                 .text()
                 .lines()
-                .filter(|line| line.contains("disk_stuck"));
-            if findings.any(|line| line.ends_with(" 1")) {
+                .filter(|line| line.contains("disk_stalled"));
+            if alarms.any(|line| line.ends_with(" 1")) {
                 Ok(())
             } else {
                 Err(metrics.to_string())
@@ -100,7 +100,7 @@ fn a_node_whose_disk_hangs_reports_that_and_is_not_ready_until_the_disk_goes_on(
         client.search(&json!([{ "partitionKey": "other" }]))
     });
     cluster.client(0).search(&json!([])).expect(200);
-    wait_for_text("critical, disk_stuck", || cluster.node(2).log());
+    wait_for_text("critical, disk_stalled", || cluster.node(2).log());
     wait_until_ready(&cluster, 0);
 
     std::fs::remove_file(sign).unwrap();

@@ -81,7 +81,7 @@ fn top_and_the_slow_log_name_the_partition_that_makes_the_load() {
 }
 
 #[test]
-fn alarms_lists_what_only_another_node_knows_and_each_finding_once() {
+fn alarms_lists_what_only_another_node_knows_and_each_alarm_once() {
     let mut cluster = Cluster::start(3);
     let wait_for = |cluster: &Cluster, code: i32, expected: &str| {
         wait_until(expected, || {
@@ -104,7 +104,7 @@ fn alarms_lists_what_only_another_node_knows_and_each_finding_once() {
     wait_for(
         &cluster,
         1,
-        &format!("warning, other_configuration, reported by {last}:"),
+        &format!("warning, config_mismatch, reported by {last}:"),
     );
     cluster.command(0, &["key", "create", "job", "--expires-in", "2d"]);
     wait_for(&cluster, 1, "key_expires");

@@ -1,8 +1,8 @@
 //! `rpc_secret` opens a link and nothing more, and it can be replaced while clients are served.
 
-use troupe_harness::stranger::Stranger;
+use troupe_harness::raw_peer::RawPeer;
 use troupe_harness::{BUCKET, Cluster, RPC_SECRET, bystander, wait_for_text};
-use troupe_intruder::{self as intruder, FORGED};
+use troupe_hostile_peer::{self as hostile_peer, FORGED};
 
 #[test]
 fn a_hostile_node_changes_nothing_and_learns_only_the_layout() {
@@ -10,12 +10,12 @@ fn a_hostile_node_changes_nothing_and_learns_only_the_layout() {
     let bucket = cluster.admin(0).bucket_id(BUCKET);
     bystander::during("hostile node", &cluster.client(0), || {
         assert!(
-            intruder::send_bad_frames(cluster.members[0].rpc_addr).unwrap(),
+            hostile_peer::send_bad_frames(cluster.members[0].rpc_addr).unwrap(),
             "a connection stays open"
         );
         for member in &cluster.members {
             assert_eq!(
-                intruder::forge(member.rpc_addr, RPC_SECRET, &bucket),
+                hostile_peer::forge(member.rpc_addr, RPC_SECRET, &bucket),
                 Some(Vec::new())
             );
         }
@@ -86,7 +86,7 @@ fn the_secret_is_rotated_while_clients_are_served() {
         }
     }
     for member in &cluster.members {
-        let mut removed = Stranger::connect(member.rpc_addr, 1);
+        let mut removed = RawPeer::connect(member.rpc_addr, 1);
         removed.greet(&hex::FromHex::from_hex(RPC_SECRET).unwrap(), None);
         assert_eq!(
             removed.hear(),

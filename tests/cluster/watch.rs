@@ -1,6 +1,6 @@
 //! Event streams while nodes die and return.
 
-use crate::membership::wait_until_settled;
+use crate::membership::wait_until_converged;
 use serde_json::{Value, json};
 use troupe_harness::absence::{SHORT_TOMBSTONE_DELAY, measure};
 use troupe_harness::events::Subscriber;
@@ -102,7 +102,7 @@ fn open_streams_follow_the_shards_to_a_node_that_replaces_another() {
     cluster.command(0, &["layout", "remove", &cluster.members[1].id]);
     cluster.assign(&[fourth]);
     change(&client, 1);
-    wait_until_settled(&cluster);
+    wait_until_converged(&cluster);
     cluster.wait_until_served(fourth);
     for (round, dying) in [(2, 1), (3, 2)] {
         cluster.kill(dying);
@@ -184,7 +184,7 @@ fn subscribers_are_told_of_a_loss_that_an_operator_accepts_and_of_a_new_cluster(
     }
     [1, 2]
         .into_iter()
-        .for_each(|at| _ = cluster.command(at, &["repair", "lost-data", "--yes"]));
+        .for_each(|at| _ = cluster.command(at, &["repair", "accept-data-loss", "--yes"]));
     (0..3).for_each(|at| cluster.wait_until_served(at));
     // The next round stops node 0, so the other two must be a quorum in every shard.
     cluster.wait_until_all_are_linked();

@@ -1,4 +1,4 @@
-"""Real nodes for the tests of the console. TROUPE_TEST_PROGRAM names the program."""
+"""Real nodes for the tests of the console. TROUPE_TEST_BINARY names the program."""
 
 import base64
 import hashlib
@@ -19,7 +19,7 @@ import urllib.parse
 sys.path.append(str(pathlib.Path(__file__).parents[1] / "clients/python_js"))
 from launcher import configure, launch
 
-PROGRAM = os.environ["TROUPE_TEST_PROGRAM"]
+PROGRAM = os.environ["TROUPE_TEST_BINARY"]
 TIMEOUT_S = 90
 
 # Keys and values that try to become markup, to reorder the page, or to change on their way through a form.

@@ -1,6 +1,6 @@
 """Takes the pictures of docs/how-to/console.md, from a cluster of three nodes with some minutes of traffic.
 
-    TROUPE_TEST_PROGRAM=target/dist/troupe python3 tests/console/screenshots.py docs/images [MINUTES]
+    TROUPE_TEST_BINARY=target/dist/troupe python3 tests/console/screenshots.py docs/images [MINUTES]
 
 It needs Debian's pngquant and fonts-inter. With 0 minutes, it leaves the picture of the overview as it is.
 """
@@ -76,7 +76,7 @@ if __name__ == "__main__":
         if minutes:
             make_traffic(node, minutes)
             lost.kill()
-            until(lambda: node.admin("GetClusterStatus")["findings"], "the lost node is noticed")
+            until(lambda: node.admin("GetClusterStatus")["alarms"], "the lost node is noticed")
             page.emulate_media(color_scheme="light")
             page.set_viewport_size({"width": 1200, "height": 900})
             page.goto(node.origin + page_path(""))

@@ -11,7 +11,7 @@ import unittest
 
 from harness import HOSTILE_KEYS, HOSTILE_VALUE, PROGRAM, Node, Session, page_path
 
-READ_ONLY = """GetClusterHealth GetClusterStatus GetClusterLayout GetClusterLayoutHistory PreviewClusterLayoutChanges ListFindings
+READ_ONLY = """GetClusterHealth GetClusterStatus GetClusterLayout GetClusterLayoutHistory PreviewClusterLayoutChanges ListAlarms
 ListWorkers GetTraffic ListRecentRequests GetTop ListBuckets GetBucketInfo GetBucketTotals ListLargestPartitions ListKeys ReadItems""".split()
 
 
@@ -40,7 +40,7 @@ class SigningIn(unittest.TestCase):
             for cookie in [foreign + b"; " + operator.cookie.encode(), operator.cookie.encode() + b"; " + foreign]:
                 self.assertEqual(operator.get("/console", cookie=cookie).status, 200, cookie)
 
-    def test_a_stranger_gets_only_the_sign_in_page(self):
+    def test_an_unauthenticated_user_gets_only_the_sign_in_page(self):
         stranger = Session(node, token=node.token("*") + "x")
         self.assertEqual(stranger.login.status, 403)
         stranger.cookie = operator.cookie + "x"
@@ -104,7 +104,7 @@ class Scopes(unittest.TestCase):
             self.assertNotRegex(page.text, "New item|>Edit<|in the scope", path)
         grant = dict(id=bucket, other=node.key[0])
         for path in [
-            *(page_path(f"/layout/{form}", node=node.id, version=2) for form in ["assign", "remove", "copies", "apply", "revert", "withdraw"]),
+            *(page_path(f"/layout/{form}", node=node.id, version=2) for form in ["assign", "remove", "copies", "apply", "revert", "cancel"]),
             *(page_path(f"/bucket/{form}", id=bucket) for form in ["create", "quotas", "delete"]),
             *(page_path(f"/key/{form}", id=node.key[0]) for form in ["create", "update", "delete"]),
             *(page_path(f"/grant/{form}", **grant) for form in ["allow", "deny"]),

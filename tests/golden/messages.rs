@@ -11,9 +11,9 @@ use troupe_admin::{LocalAnswer, LocalCall, LocalOtherReplicas, LocalServing};
 use troupe_anti_entropy as anti_entropy;
 use troupe_control as control;
 use troupe_control::{Latest, Lifetime, layout};
+use troupe_data_plane as replication;
 use troupe_membership as membership;
 use troupe_quorum::message;
-use troupe_replication as replication;
 use troupe_shard as shard;
 use troupe_transport::Subsystem;
 
@@ -70,11 +70,11 @@ fn formats_of(subsystem: Subsystem) -> Vec<Format> {
             binary::<troupe_quorum::message::HistoryAnswer>("history answer"),
             binary::<message::ChangedKeysAnswer<'_>>("changed keys answer"),
             binary::<message::RegisterAnswer>("register answer"),
-            binary::<message::transaction::RequestOutcome>("outcome"),
+            binary::<message::transaction::RequestResult>("outcome"),
             binary_with_map::<replication::CollectedTotals>("bucket totals"),
             binary::<replication::RangeTotals>("range totals"),
             binary::<shard::LogPage>("log page"),
-            binary::<message::transaction::Settlement>("verdict"),
+            binary::<message::transaction::Resolution>("verdict"),
         ],
         Subsystem::AntiEntropy => vec![
             binary::<anti_entropy::AntiEntropyRequest>("anti-entropy"),

@@ -4,7 +4,7 @@
 use crate::{in_repository, read, text, versions};
 use serde_json::Value;
 use std::collections::BTreeSet;
-use troupe_harness::{Node, program, run, unconfigured};
+use troupe_harness::{Node, binary, run, unconfigured};
 
 type Names = BTreeSet<String>;
 
@@ -35,8 +35,8 @@ pub(crate) fn all() -> Names {
     add_api("k2v", "docs/k2v-openapi.json", &mut names);
     add_api("admin", "docs/openapi.json", &mut names);
     add_admin_errors(&mut names);
-    for program in ["troupe", "k2v-cli"] {
-        add_command(&node, program, &Names::new(), &mut names);
+    for binary in ["troupe", "k2v-cli"] {
+        add_command(&node, binary, &Names::new(), &mut names);
     }
     for line in JSON_COMMANDS {
         let answer = output(&node, &format!("{line} -o json"));
@@ -154,7 +154,7 @@ fn output(node: &Node, line: &str) -> String {
         .replace("KEY", &node.credentials.key_id)
         .replace("BUCKET", &node.bucket);
     let mut words = line.split(' ');
-    let file = program().with_file_name(words.next().unwrap());
+    let file = binary().with_file_name(words.next().unwrap());
     assert!(
         file.exists(),
         "{} is missing: run `cargo build --workspace`",
@@ -206,10 +206,10 @@ fn add_metrics(node: &Node, names: &mut Names) {
             line.strip_prefix("# TYPE ")
                 .map(|metric| format!("metric {metric}")),
         );
-        let finding = line
-            .strip_prefix("troupe_findings{finding=\"")
+        let alarm = line
+            .strip_prefix("troupe_alarms{alarm=\"")
             .and_then(|rest| rest.split('"').next());
-        names.extend(finding.map(|finding| format!("finding {finding}")));
+        names.extend(alarm.map(|alarm| format!("alarm {alarm}")));
     }
 }
 

@@ -39,7 +39,7 @@ pub(crate) fn files_and_answers() -> (Vec<u8>, Value) {
     write_items(&node.client(), "tree");
     let tree = client_state(&node.client(), "tree");
     wait_until_shipped(&node);
-    stored::succeed(&node, "backup create plain --plain-secrets");
+    stored::succeed(&node, "backup create plain --plaintext-secrets");
     let snapshot = node.cli.run(&["meta", "snapshot", "-q"]);
     fs::rename(snapshot.trim(), node.home.path().join("snapshot")).unwrap();
     let admin_token = stored::succeed(&node, "admin-token create script --scope ListKeys");

@@ -13,7 +13,7 @@ use troupe_harness::{
 
 /// Tombstones stay for centuries, and a node accepts signatures whatever its date is.
 const TIMELESS: &str =
-    "[troupe]\ntombstone_delay_seconds = 4000000000\nclock_window_seconds = 4000000000";
+    "[troupe]\ntombstone_delay_seconds = 4000000000\nclock_skew_seconds_max = 4000000000";
 
 /// The values of each item with their expiries, sorted.
 pub(crate) fn items(client: &Client) -> Value {
@@ -190,7 +190,7 @@ fn users(client: &Client, state: &Value) -> [Client; 2] {
 /// Outcomes last for minutes, so the node's clock is set to the time of the recording.
 #[test]
 #[ignore = "needs libfaketime"]
-fn a_repeated_request_gets_its_recorded_outcome_and_a_job_is_delivered() {
+fn a_repeated_request_gets_its_recorded_result_and_a_job_is_delivered() {
     let library = faketime().expect("libfaketime is installed");
     for version in versions() {
         let (home, answers) = unpack(&version);

@@ -14,10 +14,10 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
-PROMISES = ROOT / "actors/engine/tests/nodes/run.rs"
+PROMISES = ROOT / "actors/engine/tests/simulator/run.rs"
 
 PACKAGES = ["anti-entropy", "base", "control", "engine", "membership", "store", "transport"]
-TARGETS = ["--lib", "--test=crash", "--test=exhaustive", "--test=faults", "--test=nodes", "--test=replicas"]
+TARGETS = ["--lib", "--test=crash", "--test=exhaustive", "--test=faults", "--test=simulator", "--test=replicas"]
 
 # The simulator gives up after so many seeds. It then misses a bug that one seed in twenty finds
 # only once in 28,000 times, so a change of the engine needs no new seeds.
@@ -52,7 +52,7 @@ def promises():
 
 
 def build():
-    """Returns the path of each test program, by the name of its target."""
+    """Returns the path of each test binary, by the name of its target."""
     command = ["cargo", "test", "--profile=checked", "--no-run", "--message-format=json-render-diagnostics"]
     packages = [f"--package=troupe-{package}" for package in PACKAGES]
     output = subprocess.check_output(command + packages + TARGETS + without_assertions(), cwd=ROOT)
@@ -70,11 +70,11 @@ def without_assertions():
     return [f"--config=profile.checked.package.{name}.debug-assertions=false" for name in names if name != "troupe-base"]
 
 
-def verdicts(programs, table, wanted):
+def verdicts(binaries, table, wanted):
     """Yields each wanted bug with a search for it, and whether that search finds it."""
     for search in table["search"]:
         bugs = [bug for bug in search["bugs"] if bug in wanted]
-        test = (programs[search["program"]], search["test"], search.get("environment", {}))
+        test = (binaries[search["binary"]], search["test"], search.get("environment", {}))
         if bugs:
             require_pass(*test)
         for bug in bugs:
@@ -83,7 +83,7 @@ def verdicts(programs, table, wanted):
 
     for bug, search in table["simulator"].items():
         if bug in wanted:
-            run = first_broken_run(programs["nodes"], bug, **search)
+            run = first_broken_run(binaries["simulator"], bug, **search)
             yield bug, run or search, run is not None
 
 
@@ -100,22 +100,22 @@ def first_broken_run(simulator, bug, options, promise=None, message=""):
     return None
 
 
-def require_pass(program, test, environment):
-    if failure := failure_of(program, test, environment, bug=""):
+def require_pass(binary, test, environment):
+    if failure := failure_of(binary, test, environment, bug=""):
         sys.exit(f"{failure}error: {test} fails without a bug, with {environment}")
 
 
-def failure_of(program, test, environment, bug):
+def failure_of(binary, test, environment, bug):
     """Runs one test. Returns its output if it fails, and None if it passes."""
     output = subprocess.run(
-        [program, "--exact", "--include-ignored", test],
+        [binary, "--exact", "--include-ignored", test],
         env=os.environ | environment | {"TROUPE_TEST_WHOLE": "1", "TROUPE_MUTATION": bug},
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
     ).stdout
 
-    # The exit code would take a renamed test for a pass, and a killed program for a find.
+    # The exit code would take a renamed test for a pass, and a killed binary for a find.
     if "test result: ok. 1 passed" in output:
         return None
     if "test result: FAILED. 0 passed; 1 failed" in output:

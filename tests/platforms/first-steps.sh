@@ -1,5 +1,5 @@
 #!/bin/sh
-# A newcomer's first steps with both programs: a node, a write, a crash, a backup and a restore, and a stop.
+# A newcomer's first steps with both binaries: a node, a write, a crash, a backup and a restore, and a stop.
 #
 #   tests/platforms/first-steps.sh FOLDER      the folder of `troupe` and `k2v-cli`
 #
@@ -47,7 +47,7 @@ start
 expect apple red
 expect melon "$long"
 
-troupe backup create --plain-secrets "$folder/backup"
+troupe backup create --plaintext-secrets "$folder/backup"
 troupe backup verify "$folder/backup"
 k2v-cli set fruit apple rotten
 troupe backup restore "$folder/backup" --bucket dev --mode exact --yes

@@ -1,7 +1,7 @@
 //! Transactions, conditions, expiry, `take` and temporary credentials on the command line.
 
+use crate::binary::Binary;
 use crate::faulty_proxy::FaultyProxy;
-use crate::program::Program;
 use k2v_client::{Delegation, K2vClient, Scope};
 use serde_json::json;
 use std::time::Duration;
@@ -9,12 +9,12 @@ use troupe_harness::{shared_node, unique};
 
 #[test]
 fn a_failed_condition_writes_nothing_and_has_its_own_exit_code() {
-    let program = Program::shared("conditions");
-    let first = program.ok("set p s one --if-absent -o json").json();
+    let binary = Binary::shared("conditions");
+    let first = binary.ok("set p s one --if-absent -o json").json();
     let stale = first["etag"].as_str().unwrap();
-    assert_eq!(program.ok("get p s -o json").json()["etag"], stale);
+    assert_eq!(binary.ok("get p s -o json").json()["etag"], stale);
     // A shell may have removed the quotes.
-    program.ok(&format!(
+    binary.ok(&format!(
         "set p s two --if-match {}",
         stale.trim_matches('"')
     ));
@@ -23,44 +23,44 @@ fn a_failed_condition_writes_nothing_and_has_its_own_exit_code() {
         format!("set p s x --if-match {stale}"),
         format!("rm p s --if-match {stale}"),
     ] {
-        let ran = program.run(&refused);
+        let ran = binary.run(&refused);
         assert!(
             ran.code == 8 && ran.err.contains("Another writer was first"),
             "{refused}: {ran:?}"
         );
     }
-    let item = program.ok("get p s -o json").json();
+    let item = binary.ok("get p s -o json").json();
     assert_eq!(item["v"], json!(["dHdv"]));
     assert_eq!(
-        program
+        binary
             .run_args(&["set", "p", "s", "x", "--if-match", ""])
             .code,
         2
     );
-    program.ok(&format!(
+    binary.ok(&format!(
         "rm p s --if-match {}",
         item["etag"].as_str().unwrap()
     ));
-    program.ok("set p s three --if-absent");
+    binary.ok("set p s three --if-absent");
 }
 
 #[test]
 fn set_and_a_forced_put_replace_concurrent_values() {
-    let program = Program::shared("force");
+    let binary = Binary::shared("force");
     for command in ["set", "put --force"] {
-        program.ok("put p s one --blind");
-        program.ok("put p s two --blind");
-        assert_eq!(program.run("put p s three").code, 4);
-        program.ok(&format!("{command} p s three"));
-        assert_eq!(program.ok("get p s").text(), "three");
+        binary.ok("put p s one --blind");
+        binary.ok("put p s two --blind");
+        assert_eq!(binary.run("put p s three").code, 4);
+        binary.ok(&format!("{command} p s three"));
+        assert_eq!(binary.ok("get p s").text(), "three");
     }
 }
 
 #[test]
 fn items_are_set_counted_touched_and_read_together() {
-    let program = Program::shared("transact");
-    program.ok("set-many p a -5 b text --expires-at 4102444800.007");
-    assert_eq!(program.ok("incr p a --by -2 --min -7").text(), "-7\n");
+    let binary = Binary::shared("transact");
+    binary.ok("set-many p a -5 b text --expires-at 4102444800.007");
+    assert_eq!(binary.ok("incr p a --by -2 --min -7").text(), "-7\n");
     for (refused, hint) in [
         ("incr p a --max -7", "would exceed 'max'"),
         ("incr p b", "integer"),
@@ -69,25 +69,25 @@ fn items_are_set_counted_touched_and_read_together() {
             "Another writer",
         ),
     ] {
-        let ran = program.run(refused);
+        let ran = binary.run(refused);
         assert!(
             ran.code == 8 && ran.err.contains(hint),
             "{refused}: {ran:?}"
         );
     }
     assert_eq!(
-        program
+        binary
             .run(r#"transact p [{"sk":"a","delete":true,"iff":"absent"}]"#)
             .code,
         1
     );
     assert_eq!(
-        program.ok(r#"transact p [{"sk":"a","add":7}]"#).json()[0]["sum"],
+        binary.ok(r#"transact p [{"sk":"a","add":7}]"#).json()[0]["sum"],
         0
     );
-    program.ok("touch p b --never-expires");
-    assert_eq!(program.run("touch p c --ttl 0.5").code, 3);
-    let read = program.run("get-many p c b a -o jsonl");
+    binary.ok("touch p b --never-expires");
+    assert_eq!(binary.run("touch p c --ttl 0.5").code, 3);
+    let read = binary.run("get-many p c b a -o jsonl");
     let expiries: Vec<_> = read
         .json_lines()
         .iter()
@@ -103,7 +103,7 @@ fn items_are_set_counted_touched_and_read_together() {
 fn expiry_is_shown_and_kept_by_export_import_copy_and_resolve() {
     let node = shared_node();
     let [source, imported, copied] =
-        ["expiry", "imported", "copied"].map(|what| Program::at(&node, &unique(what)));
+        ["expiry", "imported", "copied"].map(|what| Binary::at(&node, &unique(what)));
     for arguments in [
         "one v --expires-at 4000000000.001",
         "two b --ttl 2h",
@@ -150,13 +150,13 @@ fn expiry_is_shown_and_kept_by_export_import_copy_and_resolve() {
 
 #[test]
 fn put_and_resolve_take_a_time_of_expiry_and_the_editor_keeps_it() {
-    let program = Program::shared("expires-at").with("VISUAL", "sed -i /^b$/d");
-    let expires = || program.ok("get p s -o json").json()["expires"].clone();
-    program.ok("put p s v --expires-at 2100-01-01T01:00:00+01:00");
+    let binary = Binary::shared("expires-at").with("VISUAL", "sed -i /^b$/d");
+    let expires = || binary.ok("get p s -o json").json()["expires"].clone();
+    binary.ok("put p s v --expires-at 2100-01-01T01:00:00+01:00");
     assert_eq!(expires(), json!([4_102_444_800_u64]));
     for refused in ["3600", "2100-01-01", "4102444800000", "4102444800 --ttl 1h"] {
         assert_eq!(
-            program
+            binary
                 .run(&format!("put p s w --expires-at {refused}"))
                 .code,
             2,
@@ -171,9 +171,9 @@ fn put_and_resolve_take_a_time_of_expiry_and_the_editor_keeps_it() {
         ),
         ("--keep 1 --never-expires", json!(null)),
     ] {
-        program.ok("put p s a --expires-at 4102444801");
-        program.ok("put p s b --expires-at 4102444802 --blind");
-        program.ok(&format!("resolve p s {options}"));
+        binary.ok("put p s a --expires-at 4102444801");
+        binary.ok("put p s b --expires-at 4102444802 --blind");
+        binary.ok(&format!("resolve p s {options}"));
         assert_eq!(expires(), expected, "{options}");
     }
 }
@@ -182,19 +182,19 @@ fn put_and_resolve_take_a_time_of_expiry_and_the_editor_keeps_it() {
 #[ignore = "needs python3"]
 fn a_lock_that_was_won_behind_a_repeating_proxy_is_not_reported_as_lost() {
     let node = shared_node();
-    let program = Program::at(&node, &unique("repeated"));
+    let binary = Binary::at(&node, &unique("repeated"));
     let proxy = FaultyProxy::start(node.addr, "repeat+");
-    program
+    binary
         .with("K2V_ENDPOINT", &proxy.endpoint)
         .ok("set locks backup mine --if-absent");
-    assert_eq!(program.ok("get locks backup").text(), "mine");
+    assert_eq!(binary.ok("get locks backup").text(), "mine");
 }
 
 #[test]
 #[ignore = "needs python3"]
 fn an_expiring_value_is_not_moved_to_a_server_that_would_keep_it_for_ever() {
     let node = shared_node();
-    let [source, target] = ["expiring", "for-ever"].map(|what| Program::at(&node, &unique(what)));
+    let [source, target] = ["expiring", "for-ever"].map(|what| Binary::at(&node, &unique(what)));
     let proxy = FaultyProxy::start(node.addr, "all:plain+");
     source.ok("put p s v --ttl 1h");
     let export = source.ok("export").out;
@@ -215,15 +215,15 @@ fn an_expiring_value_is_not_moved_to_a_server_that_would_keep_it_for_ever() {
 
 #[test]
 fn take_prints_every_value_that_it_deletes() {
-    let program = Program::shared("take");
+    let binary = Binary::shared("take");
     for arguments in ["a 1", "b 2", "b 3 --blind", "c 4", "d 5 --ttl 1h", "e 6"] {
-        program.ok(&format!("put q {arguments}"));
+        binary.ok(&format!("put q {arguments}"));
     }
-    assert_eq!(program.run("pop q a -o table").code, 2);
-    assert_eq!(program.ok("take q --first").text(), "1");
-    assert_eq!(program.ok("take q --reverse").text(), "6");
-    assert!(["2\n3", "3\n2"].contains(&program.ok("pop q b").text().as_str()));
-    let rest = program.ok("take q --limit 10").json_lines();
+    assert_eq!(binary.run("pop q a -o table").code, 2);
+    assert_eq!(binary.ok("take q --first").text(), "1");
+    assert_eq!(binary.ok("take q --reverse").text(), "6");
+    assert!(["2\n3", "3\n2"].contains(&binary.ok("pop q b").text().as_str()));
+    let rest = binary.ok("take q --limit 10").json_lines();
     assert_eq!(rest[0], json!({"pk": "q", "sk": "c", "v": ["NA=="]}));
     assert!(
         rest.len() == 2 && rest[1]["expires"][0].is_number(),
@@ -231,8 +231,8 @@ fn take_prints_every_value_that_it_deletes() {
     );
     assert_eq!(
         (
-            program.run("take q --first").code,
-            program.run("pop q b").code
+            binary.run("take q --first").code,
+            binary.run("pop q b").code
         ),
         (3, 3)
     );
@@ -241,17 +241,17 @@ fn take_prints_every_value_that_it_deletes() {
 #[test]
 fn a_session_token_goes_only_with_the_secret_of_the_environment() {
     let node = shared_node();
-    let program = Program::at(&node, &unique("delegated"));
+    let binary = Binary::at(&node, &unique("delegated"));
     let key = &node.credentials;
     let client = K2vClient::new(&key.region, "http://unused", &key.key_id, &key.secret).unwrap();
     let mut delegation =
         Delegation::read_write(Scope::Prefix("ann/".into()), Duration::from_secs(3600));
     delegation.stored_bytes = std::num::NonZeroU64::new(1000);
     let ann = client
-        .bucket(program.bucket())
+        .bucket(binary.bucket())
         .delegate(&delegation)
         .unwrap();
-    let ann = program
+    let ann = binary
         .with("AWS_SECRET_ACCESS_KEY", &ann.secret_access_key)
         .with("AWS_SESSION_TOKEN", &ann.session_token);
     ann.ok("put ann/notes s v");

@@ -1,6 +1,6 @@
 //! A hundred conflicts among ten thousand items.
 
-use crate::program::Program;
+use crate::binary::Binary;
 use std::collections::BTreeSet;
 
 const ITEMS: usize = 10_000;
@@ -28,15 +28,12 @@ fn lines() -> (String, BTreeSet<(String, String)>) {
 
 #[test]
 fn a_hundred_conflicts_among_ten_thousand_items_are_found_and_resolved() {
-    let program = Program::shared("conflicts");
+    let binary = Binary::shared("conflicts");
     let (lines, planted) = lines();
     assert_eq!(planted.len(), 100);
-    assert_eq!(
-        program.run_with_input(&["import"], lines.as_bytes()).code,
-        0
-    );
+    assert_eq!(binary.run_with_input(&["import"], lines.as_bytes()).code, 0);
 
-    let found = program.ok("conflicts ls -o jsonl").json_lines();
+    let found = binary.ok("conflicts ls -o jsonl").json_lines();
     let text = |line: &serde_json::Value, field: &str| line[field].as_str().unwrap().to_owned();
     let found: Vec<_> = found
         .iter()
@@ -44,24 +41,24 @@ fn a_hundred_conflicts_among_ten_thousand_items_are_found_and_resolved() {
         .collect();
     assert_eq!(found.len(), 100);
     assert_eq!(found.iter().cloned().collect::<BTreeSet<_>>(), planted);
-    assert_eq!(program.ok("du -o json").json()["total"]["conflicts"], 100);
+    assert_eq!(binary.ok("du -o json").json()["total"]["conflicts"], 100);
 
     let (pk, sk) = &found[0];
-    program.ok_args(&["resolve", pk, sk, "--keep", "1"]);
-    let dry = program.ok("resolve --all-partitions --keep 1 --dry-run");
+    binary.ok_args(&["resolve", pk, sk, "--keep", "1"]);
+    let dry = binary.ok("resolve --all-partitions --keep 1 --dry-run");
     assert!(
         dry.err.contains("99 conflicts would be resolved"),
         "{}",
         dry.err
     );
-    program.ok_args(&["resolve", "--all", pk, "--merge", "printf merged"]);
-    program.ok("resolve --all-partitions --keep 2");
-    assert_eq!(program.ok("du -o json").json()["total"]["conflicts"], 0);
+    binary.ok_args(&["resolve", "--all", pk, "--merge", "printf merged"]);
+    binary.ok("resolve --all-partitions --keep 2");
+    assert_eq!(binary.ok("du -o json").json()["total"]["conflicts"], 0);
     assert_eq!(
-        program.ok("conflicts ls -o json").json(),
+        binary.ok("conflicts ls -o json").json(),
         serde_json::json!([])
     );
-    let entries = program.ok("du -o json").json()["total"]["entries"]
+    let entries = binary.ok("du -o json").json()["total"]["entries"]
         .as_u64()
         .unwrap();
     assert!(

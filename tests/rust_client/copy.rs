@@ -1,14 +1,14 @@
 //! `copy` between buckets that are both in use.
 
+use crate::binary::Binary;
 use crate::faulty_proxy::FaultyProxy;
-use crate::program::Program;
 use serde_json::json;
 use troupe_harness::{Home, Node, wait_until};
 
 /// Two buckets of a node.
 struct Buckets {
-    source: Program,
-    target: Program,
+    source: Binary,
+    target: Binary,
     node: Node,
 }
 
@@ -16,8 +16,8 @@ impl Buckets {
     /// The source holds `old` under each of these sort keys, and was copied.
     fn copied(sort_keys: &str, environment: &[(&str, &str)]) -> Self {
         let node = Node::dev_in(Home::new(), environment);
-        let source = Program::at(&node, "source").with("K2V_TO_BUCKET", "target");
-        Program::at(&node, "target");
+        let source = Binary::at(&node, "source").with("K2V_TO_BUCKET", "target");
+        Binary::at(&node, "target");
         let target = source
             .with("K2V_BUCKET", "target")
             .with("K2V_TO_BUCKET", "source");
@@ -51,8 +51,8 @@ impl Buckets {
 }
 
 #[track_caller]
-fn check_fails(program: &Program, arguments: &str, parts: &[&str]) {
-    let ran = program.run(arguments);
+fn check_fails(binary: &Binary, arguments: &str, parts: &[&str]) {
+    let ran = binary.run(arguments);
     let printed = ran.printed();
     assert!(
         ran.code == 1 && !printed.contains("all the same"),
@@ -62,10 +62,10 @@ fn check_fails(program: &Program, arguments: &str, parts: &[&str]) {
 }
 
 /// The value of each sort key, or `-`.
-fn values(program: &Program, sort_keys: &str) -> String {
+fn values(binary: &Binary, sort_keys: &str) -> String {
     let read = sort_keys
         .split(' ')
-        .map(|sk| program.run(&format!("get p {sk}")));
+        .map(|sk| binary.run(&format!("get p {sk}")));
     read.map(|ran| {
         if ran.code == 3 {
             "-".into()
@@ -144,8 +144,8 @@ fn a_copy_of_a_prefix_leaves_the_other_partitions_and_their_records() {
 #[test]
 fn a_refused_item_is_foreseen_and_can_be_skipped() {
     let node = Node::dev_in(Home::new(), &[("TROUPE_VALUE_BYTES_MAX", "8")]);
-    let target = Program::at(&node, "target");
-    let source = Program::shared("refused")
+    let target = Binary::at(&node, "target");
+    let source = Binary::shared("refused")
         .with("K2V_TO_ENDPOINT", &format!("http://{}", node.addr))
         .with("K2V_TO_ACCESS_KEY_ID", &node.credentials.key_id)
         .with("K2V_TO_SECRET_ACCESS_KEY", &node.credentials.secret)

@@ -1,25 +1,25 @@
 //! `resolve` with an editor, for which a script stands in.
 
-use crate::program::Program;
+use crate::binary::Binary;
 use std::fs;
 use troupe_harness::Home;
 
-fn plant(program: &Program, sk: &str) {
-    program.ok_args(&["put", "pk", sk, "pear"]);
-    program.ok_args(&["put", "pk", sk, "# apple", "--blind"]);
+fn plant(binary: &Binary, sk: &str) {
+    binary.ok_args(&["put", "pk", sk, "pear"]);
+    binary.ok_args(&["put", "pk", sk, "# apple", "--blind"]);
 }
 
 #[test]
 fn a_conflict_is_resolved_in_the_editor_with_every_sibling_in_sight() {
-    let program = Program::shared("editor");
+    let binary = Binary::shared("editor");
     let home = Home::new();
     let seen = home.path().join("seen");
     let editor = |script: &str| {
         let script = format!("cp \"$1\" '{}'; {script}", seen.display());
         let path = home.write("editor.sh", &script);
-        program.with("EDITOR", &format!("sh {}", path.display()))
+        binary.with("EDITOR", &format!("sh {}", path.display()))
     };
-    plant(&program, "sk");
+    plant(&binary, "sk");
     let resolve = ["resolve", "pk", "sk", "--edit"];
     for (script, why) in [
         ("true", "the file was not changed"),
@@ -41,7 +41,7 @@ fn a_conflict_is_resolved_in_the_editor_with_every_sibling_in_sight() {
         assert!(buffer.contains(text), "{buffer}");
     }
     assert_eq!(
-        program.run("get pk sk").code,
+        binary.run("get pk sk").code,
         4,
         "nothing was written so far"
     );
@@ -49,10 +49,10 @@ fn a_conflict_is_resolved_in_the_editor_with_every_sibling_in_sight() {
     // VISUAL wins over EDITOR, and may have arguments.
     let both = editor("exit 3").with("VISUAL", "sed -i s/pear/plum/");
     both.ok_args(&resolve);
-    assert_eq!(program.ok("get pk sk").text(), "# apple\nplum");
+    assert_eq!(binary.ok("get pk sk").text(), "# apple\nplum");
     assert!(both.ok_args(&resolve).err.contains("nothing to resolve"));
 
-    plant(&program, "dry");
+    plant(&binary, "dry");
     let dry = editor("sed -i /pear/d \"$1\"").ok("resolve pk dry --edit --dry-run");
     assert!(dry.text().contains("would write dry: # apple"), "{dry:?}");
     assert_eq!(
@@ -60,8 +60,8 @@ fn a_conflict_is_resolved_in_the_editor_with_every_sibling_in_sight() {
         2,
         "without a terminal it is not opened unasked"
     );
-    program.ok_args(&["put", "pk", "bytes", "text"]);
-    program.ok("insert pk bytes -b /w==");
+    binary.ok_args(&["put", "pk", "bytes", "text"]);
+    binary.ok("insert pk bytes -b /w==");
     let refused = editor("true").run("resolve pk bytes --edit");
     assert!(
         refused.code == 2 && refused.err.contains("is not text"),

@@ -1,7 +1,7 @@
 //! Several endpoints in place of one: the client uses one that is up.
 
+use crate::binary::Binary;
 use crate::faulty_proxy::fault_cases;
-use crate::program::Program;
 use k2v_client::{Bucket, ConnectionUrl, Error, K2vClient, RetryPolicy};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
@@ -26,7 +26,7 @@ fn library(addrs: &[SocketAddr], policy: RetryPolicy) -> Bucket {
     } = Credentials::of(KEY);
     let builder = K2vClient::builder(region, format!("http://{}", addrs[0]), key_id, secret);
     let builder = addrs[1..].iter().fold(builder, |builder, addr| {
-        builder.also_at(&format!("http://{addr}"))
+        builder.add_endpoint(&format!("http://{addr}"))
     });
     builder.retry(policy).build().unwrap().bucket(BUCKET)
 }
@@ -143,8 +143,8 @@ async fn a_frozen_node_costs_each_writer_one_call_at_most_and_readers_none() {
     } = Credentials::of(KEY);
     let builder = K2vClient::builder(region, format!("http://{}", addrs[0]), key_id, secret);
     let builder = builder
-        .also_at(&format!("http://{}", addrs[1]))
-        .also_at(&format!("http://{}", addrs[2]));
+        .add_endpoint(&format!("http://{}", addrs[1]))
+        .add_endpoint(&format!("http://{}", addrs[2]));
     let bucket = builder
         .request_timeout(Duration::from_secs(5))
         .build()
@@ -215,7 +215,7 @@ fn each_command_finds_the_node_that_answers() {
         region,
     } = Credentials::of(KEY);
     // A client that waited for the first node would wait for an hour.
-    let program = Program::nowhere()
+    let binary = Binary::nowhere()
         .with(
             "K2V_ENDPOINT",
             &format!("http://{},http://{}", addrs[0], addrs[1]),
@@ -225,7 +225,7 @@ fn each_command_finds_the_node_that_answers() {
         .with("AWS_SECRET_ACCESS_KEY", &secret)
         .with("K2V_BUCKET", BUCKET);
     nodes[0].signal("STOP");
-    let ok = |arguments: &str| program.ok(&format!("--request-timeout 3600 {arguments}"));
+    let ok = |arguments: &str| binary.ok(&format!("--request-timeout 3600 {arguments}"));
     ok("put pk sk one");
     ok("put --blind pk sk two");
     ok("insert pk other -t three");
@@ -236,7 +236,7 @@ fn each_command_finds_the_node_that_answers() {
     ok("rm pk sk other");
     // On a busy machine, the other node may miss a short timeout too.
     let other_node_works = |seconds| {
-        let found = program.run(&format!("--request-timeout {seconds} doctor"));
+        let found = binary.run(&format!("--request-timeout {seconds} doctor"));
         assert!(
             found.code == 7 && found.text().contains("did not respond"),
             "{found:?}"
@@ -249,11 +249,11 @@ fn each_command_finds_the_node_that_answers() {
 #[test]
 fn a_list_of_endpoints_is_as_good_as_its_best() {
     let node = shared_node();
-    let program = Program::at(&node, &unique("endpoints"));
+    let binary = Binary::at(&node, &unique("endpoints"));
     let list = format!("http://{}, http://{}", free_address(), node.addr);
-    program.with("K2V_ENDPOINT", &list).ok("put pk sk value");
+    binary.with("K2V_ENDPOINT", &list).ok("put pk sk value");
     assert_eq!(
-        program
+        binary
             .with("K2V_ENDPOINT", "")
             .ok_args(&["-e", &list, "get", "pk", "sk"])
             .text(),
@@ -266,16 +266,16 @@ fn a_list_of_endpoints_is_as_good_as_its_best() {
         "k2v/config.toml",
         &format!("[profile.cluster]\nendpoint = \"{list}\"\n"),
     );
-    let profiled = program.with("XDG_CONFIG_HOME", home.path().to_str().unwrap());
+    let profiled = binary.with("XDG_CONFIG_HOME", home.path().to_str().unwrap());
     assert_eq!(profiled.ok("--profile cluster get pk sk").text(), "value");
 }
 
 #[test]
 fn the_doctor_looks_at_each_of_them() {
     let node = shared_node();
-    let program = Program::at(&node, &unique("endpoints-doctor"));
+    let binary = Binary::at(&node, &unique("endpoints-doctor"));
     let here = format!("http://{}", node.addr);
-    let twice = program
+    let twice = binary
         .with("K2V_ENDPOINT", &format!("{here},{here}"))
         .ok("doctor -o json")
         .json();
@@ -297,7 +297,7 @@ fn the_doctor_looks_at_each_of_them() {
             "round trip"
         ]
     );
-    let dead = program.with("K2V_ENDPOINT", &format!("{here},http://{}", free_address()));
+    let dead = binary.with("K2V_ENDPOINT", &format!("{here},http://{}", free_address()));
     let found = dead.run("doctor");
     assert_eq!(found.code, 6, "{found:?}");
 }
@@ -306,8 +306,8 @@ fn the_doctor_looks_at_each_of_them() {
 #[ignore = "needs python3"]
 fn the_command_line_has_the_listed_outcome_of_each_fault() {
     let node = shared_node();
-    let program = &Program::at(&node, &unique("faults"));
-    program.ok("set p s v");
+    let binary = &Binary::at(&node, &unique("faults"));
+    binary.ok("set p s v");
     std::thread::scope(|scope| {
         for case in fault_cases(node.addr) {
             scope.spawn(move || {
@@ -316,13 +316,13 @@ fn the_command_line_has_the_listed_outcome_of_each_fault() {
                     "incr" => format!("incr p {}", case.name),
                     _ => format!("put --blind p {} 1", case.name),
                 };
-                let ran = program
+                let ran = binary
                     .with("K2V_ENDPOINT", &case.endpoints)
                     .run(&format!("--request-timeout 3600 {command}"));
-                match (case.outcome.as_str(), case.call, ran.code) {
+                match (case.result.as_str(), case.call, ran.code) {
                     ("ok", "get", 0) => assert_eq!(ran.text(), "v"),
                     ("ok", _, 0) => {
-                        assert_eq!(program.ok(&format!("get p {}", case.name)).text(), "1")
+                        assert_eq!(binary.ok(&format!("get p {}", case.name)).text(), "1")
                     }
                     ("unknown", _, 6) => {
                         assert!(
@@ -363,23 +363,23 @@ fn connection_urls_are_those_of_the_vectors() {
 #[test]
 fn a_url_in_the_wrong_place_is_refused_without_its_secret() {
     const URL: &str = "k2v://GK1:hush@localhost:1/bucket";
-    let program = Program::nowhere()
+    let binary = Binary::nowhere()
         .with("K2V_ENDPOINT", "http://localhost:1")
         .with("K2V_BUCKET", "b");
-    let program = program
+    let binary = binary
         .with("AWS_ACCESS_KEY_ID", "GK1")
         .with("AWS_SECRET_ACCESS_KEY", "unrelated-secret");
     let lines = ["", "doctor ", "ls ", "ls --endpoint=", "copy --to-profile "]
         .map(|line| format!("{line}{URL}"));
-    let mut runs: Vec<_> = lines.iter().map(|line| program.run(line)).collect();
-    runs.push(program.run("--debug --endpoint http://GK1:hush@localhost:1 doctor"));
+    let mut runs: Vec<_> = lines.iter().map(|line| binary.run(line)).collect();
+    runs.push(binary.run("--debug --endpoint http://GK1:hush@localhost:1 doctor"));
     for name in [
         "K2V_ENDPOINT",
         "K2V_BUCKET",
         "K2V_PROFILE",
         "AWS_ACCESS_KEY_ID",
     ] {
-        runs.push(program.with(name, URL).run("--debug doctor"));
+        runs.push(binary.with(name, URL).run("--debug doctor"));
     }
     for ran in runs {
         assert!(ran.code == 2 && !ran.printed().contains("hush"), "{ran:?}");
@@ -390,28 +390,28 @@ fn a_url_in_the_wrong_place_is_refused_without_its_secret() {
 fn the_url_that_troupe_prints_replaces_the_other_variables() {
     let node = Node::dev();
     let url = &node.exports["K2V_URL"];
-    let foreign = Program::nowhere()
+    let foreign = Binary::nowhere()
         .with("AWS_REGION", "eu-west-1")
         .with("AWS_SESSION_TOKEN", "foreign");
-    let program = foreign
+    let binary = foreign
         .with("AWS_ACCESS_KEY_ID", "AKIA")
         .with("K2V_ENDPOINT", &node.exports["K2V_ENDPOINT"])
         .with("K2V_URL", url);
-    program.ok("set p s v");
+    binary.ok("set p s v");
     assert!(
-        !program
+        !binary
             .ok("--debug doctor")
             .printed()
             .contains(&node.credentials.secret)
     );
-    let ambiguous = program
+    let ambiguous = binary
         .with("K2V_BUCKET", "other")
         .run("rm --all-partitions --yes");
     assert!(
         ambiguous.code == 2 && ambiguous.err.contains("different buckets"),
         "{ambiguous:?}"
     );
-    let ambiguous = program
+    let ambiguous = binary
         .with("K2V_ENDPOINT", "http://elsewhere")
         .run("set p s w");
     assert!(
@@ -419,7 +419,7 @@ fn the_url_that_troupe_prints_replaces_the_other_variables() {
         "{ambiguous:?}"
     );
 
-    let target = Program::at(&node, "target");
+    let target = Binary::at(&node, "target");
     let created = node.cli.run(&["key", "create", "app"]);
     node.cli.run(&[
         "bucket", "allow", "target", "--read", "--write", "--key", "app",
@@ -431,7 +431,7 @@ fn the_url_that_troupe_prints_replaces_the_other_variables() {
         .trim()
         .trim_end_matches('\'');
     let new_url = new_url.replace("HOST:PORT/BUCKET", &format!("{}/target", node.addr));
-    program.with("K2V_TO_URL", &new_url).ok("copy");
+    binary.with("K2V_TO_URL", &new_url).ok("copy");
     assert_eq!(
         target.with("AWS_REGION", "eu-west-1").ok("get p s").text(),
         "v"

@@ -55,7 +55,7 @@ pub(crate) struct FaultCase {
     pub(crate) name: String,
     pub(crate) endpoints: String,
     pub(crate) call: &'static str,
-    pub(crate) outcome: String,
+    pub(crate) result: String,
 }
 
 /// The cases of `tests/vectors/faults.json`.
@@ -70,7 +70,7 @@ pub(crate) fn fault_cases(node: SocketAddr) -> Vec<FaultCase> {
             .filter_map(Value::as_str)
             .collect();
         for call in ["get", "incr", "insert"] {
-            let Some(outcome) = fault[call].as_str() else {
+            let Some(result) = fault[call].as_str() else {
                 continue;
             };
             let endpoints: Vec<_> = scripts
@@ -82,7 +82,7 @@ pub(crate) fn fault_cases(node: SocketAddr) -> Vec<FaultCase> {
                 name,
                 endpoints: endpoints.join(","),
                 call,
-                outcome: outcome.to_owned(),
+                result: result.to_owned(),
             });
         }
     }

@@ -1,10 +1,10 @@
 //! The page "Coming from Garage", with the real Garage: there and back.
 
-use crate::program::Program;
+use crate::binary::Binary;
 use futures_util::future::{join_all, try_join_all};
 use k2v_client::{Error, K2vClient};
 use troupe_harness::admin::{OWNER, READ, WRITE};
-use troupe_harness::{Garage, Node, program};
+use troupe_harness::{Garage, Node, binary};
 
 const PAGE: &str = include_str!("../../docs/how-to/migrate.md");
 
@@ -20,7 +20,7 @@ fn the_five_commands_of_the_page_move_a_bucket_to_troupe_and_back() {
             "troupe garage",
             &format!(
                 "'{}' -c '{}' garage",
-                program().display(),
+                binary().display(),
                 node.cli.file.display()
             ),
         )
@@ -40,7 +40,7 @@ fn the_five_commands_of_the_page_move_a_bucket_to_troupe_and_back() {
     let [names, plan, first, last, back] = blocks[..] else {
         panic!("{blocks:?}")
     };
-    let user = Program::nowhere()
+    let user = Binary::nowhere()
         .with("AWS_REGION", "garage")
         .with("AWS_ACCESS_KEY_ID", &key.key_id)
         .with("AWS_SECRET_ACCESS_KEY", &key.secret);
@@ -57,7 +57,7 @@ fn the_five_commands_of_the_page_move_a_bucket_to_troupe_and_back() {
         );
     };
     let content =
-        |side: &Program| ["p", "q", "r"].map(|pk| side.ok(&format!("ls {pk} -o table")).text());
+        |side: &Binary| ["p", "q", "r"].map(|pk| side.ok(&format!("ls {pk} -o table")).text());
 
     for change in ["put p a 1", "put p b 1", "put p b 2 --blind", "put q a 1"] {
         old.ok(change);
@@ -106,8 +106,8 @@ fn the_five_commands_of_the_page_move_a_bucket_to_troupe_and_back() {
 #[tokio::main(flavor = "current_thread")]
 async fn concurrent_calls_go_on_without_pipelines(client: impl Fn() -> K2vClient) {
     let items = client().bucket("mail").partition("t");
-    for outcome in join_all(["a", "b"].map(|sk| items.set(sk, "1"))).await {
-        assert!(matches!(outcome, Err(Error::Unsupported)), "{outcome:?}");
+    for result in join_all(["a", "b"].map(|sk| items.set(sk, "1"))).await {
+        assert!(matches!(result, Err(Error::Unsupported)), "{result:?}");
     }
 
     let bucket = client().bucket("mail");

@@ -1,6 +1,6 @@
 //! The public guide's client, word for word.
 
-use crate::program::Program;
+use crate::binary::Binary;
 use troupe_harness::Node;
 
 /// Verbatim from the guide.
@@ -21,13 +21,13 @@ const COMMANDS: &str = r#"
 #[test]
 fn the_commands_of_the_guide_do_what_it_says() {
     let node = Node::dev();
-    let program = Program::at(&node, "my-bucket").with("K2V_BUCKET", "");
-    let ran = program.shell(COMMANDS);
+    let binary = Binary::at(&node, "my-bucket").with("K2V_BUCKET", "");
+    let ran = binary.shell(COMMANDS);
     assert_eq!((ran.code, ran.err.as_str()), (0, ""), "{ran:?}");
     let text = ran.text();
     assert!(text.contains("  utf-8: data"), "{text}");
     assert!(text.contains("key1       4 B  data"), "{text}");
-    let listed = program.ok("list --bucket my-bucket --partition part1 -o jsonl");
+    let listed = binary.ok("list --bucket my-bucket --partition part1 -o jsonl");
     assert_eq!(listed.text(), "", "it is deleted");
 }
 
@@ -78,7 +78,7 @@ mod program_of_the_guide {
 #[test]
 fn the_program_of_the_guide_inserts_and_reads() {
     let node = Node::dev();
-    let program = Program::at(&node, "my-bucket");
+    let binary = Binary::at(&node, "my-bucket");
     let place = [
         format!("http://{}", node.addr),
         node.credentials.key_id.clone(),
@@ -88,5 +88,5 @@ fn the_program_of_the_guide_inserts_and_reads() {
         .set(place)
         .expect("nobody else sets it");
     program_of_the_guide::run();
-    assert_eq!(program.ok("get partition1 sort-key1").text(), "value data");
+    assert_eq!(binary.ok("get partition1 sort-key1").text(), "value data");
 }

@@ -6,8 +6,8 @@
     reason = "a test that cannot go on has failed"
 )]
 
+mod binary;
 mod faulty_proxy;
-mod program;
 
 mod arguments;
 mod conditions;
@@ -19,13 +19,13 @@ mod endpoints;
 mod exit_codes;
 mod garage;
 mod guide;
+mod interactive;
 mod manual;
-mod particulars;
-mod people;
 mod profiles;
 mod real_data;
 mod recorded;
 mod records;
+mod rust_only;
 mod scripts;
 mod terminal;
 mod transfer;

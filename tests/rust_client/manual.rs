@@ -1,6 +1,6 @@
 //! Help, completions and man pages.
 
-use crate::program::Program;
+use crate::binary::Binary;
 use troupe_harness::{Home, Node};
 
 const COMMANDS: [&str; 37] = [
@@ -45,20 +45,20 @@ const COMMANDS: [&str; 37] = [
 
 #[test]
 fn every_command_has_help_a_completion_and_a_man_page() {
-    let program = Program::nowhere();
+    let binary = Binary::nowhere();
     let home = Home::new();
     let directory = home.path().join("man1");
-    program.ok_args(&["man", directory.to_str().unwrap()]);
-    let offered = completed(&program, &["k2v-cli", ""]);
+    binary.ok_args(&["man", directory.to_str().unwrap()]);
+    let offered = completed(&binary, &["k2v-cli", ""]);
     for command in COMMANDS {
-        let help = program.ok_args(&[command, "--help"]).text();
+        let help = binary.ok_args(&[command, "--help"]).text();
         assert!(help.contains("Usage: k2v-cli"), "{command}: {help}");
         assert!(offered.iter().any(|word| word == command), "{command}");
         let page = std::fs::read_to_string(directory.join(format!("k2v-cli-{command}.1"))).unwrap();
         assert!(page.contains(".SH NAME"), "{command}");
     }
     for shell in ["zsh", "fish", "elvish", "powershell"] {
-        let script = program.ok_args(&["completions", shell]).text();
+        let script = binary.ok_args(&["completions", shell]).text();
         assert!(
             script.contains("k2v-cli") && !script.contains("target/"),
             "{shell}: {script}"
@@ -67,8 +67,8 @@ fn every_command_has_help_a_completion_and_a_man_page() {
 }
 
 /// The examples at the end of a command's help.
-fn examples(program: &Program, command: &str) -> Vec<String> {
-    let help = program.ok(&format!("{command} --help")).text();
+fn examples(binary: &Binary, command: &str) -> Vec<String> {
+    let help = binary.ok(&format!("{command} --help")).text();
     let (_, examples) = help
         .rsplit_once("Examples:\n")
         .unwrap_or_else(|| panic!("{command}: {help}"));
@@ -87,8 +87,8 @@ fn the_two_examples_of_each_command_work_one_after_the_other() {
         delete-range,rm,take";
     let node = Node::dev();
     let home = Home::new();
-    Program::at(&node, "archive");
-    let program = Program::at(&node, "examples").with("HOME", home.path().to_str().unwrap());
+    Binary::at(&node, "archive");
+    let binary = Binary::at(&node, "examples").with("HOME", home.path().to_str().unwrap());
     home.write("ann.jpg", "a photo");
     home.write("old.secret", &node.credentials.secret);
     let mut script = format!("cd '{}'\n", home.path().display());
@@ -99,7 +99,7 @@ fn the_two_examples_of_each_command_work_one_after_the_other() {
         marker=$(k2v-cli poll-range carts -a -j | sed -n 's/.*"seen_marker": "\(.*\)",/\1/p')
     "#;
     for command in IN_TURN.split(',') {
-        let examples = examples(&program, command);
+        let examples = examples(&binary, command);
         assert_eq!(examples.len(), 2, "{command}: {examples:?}");
         if command == "poll-item" {
             script += "k2v-cli put carts eve '2 pears'\n";
@@ -107,10 +107,10 @@ fn the_two_examples_of_each_command_work_one_after_the_other() {
         script += &format!("echo '# {command}'\n{}\n", examples.join("\n"));
     }
     // `watch` runs for ever. It is enough that its examples parse.
-    for example in examples(&program, "watch") {
+    for example in examples(&binary, "watch") {
         script += &format!("{example} --help | grep -q Usage\n");
     }
-    let ran = program.shell(&script);
+    let ran = binary.shell(&script);
     assert_eq!(
         ran.code,
         0,
@@ -122,7 +122,7 @@ fn the_two_examples_of_each_command_work_one_after_the_other() {
 
 #[test]
 fn help_shows_the_commands_in_groups_those_of_people_first() {
-    let help = Program::nowhere().ok("--help").text();
+    let help = Binary::nowhere().ok("--help").text();
     let at = |words: &str| {
         help.find(words)
             .unwrap_or_else(|| panic!("{words}: {help}"))
@@ -148,13 +148,13 @@ fn help_shows_the_commands_in_groups_those_of_people_first() {
 
 #[test]
 fn completions_are_a_script_that_bash_understands() {
-    let program = Program::nowhere();
-    let ran = program.shell("k2v-cli completions bash | bash -n");
+    let binary = Binary::nowhere();
+    let ran = binary.shell("k2v-cli completions bash | bash -n");
     assert_eq!((ran.code, ran.err.as_str()), (0, ""), "{ran:?}");
 }
 
 /// What a real bash offers for the last word.
-fn completed(program: &Program, words: &[&str]) -> Vec<String> {
+fn completed(binary: &Binary, words: &[&str]) -> Vec<String> {
     let script = r#"
         source <(k2v-cli completions bash)
         COMP_WORDS=("$@"); COMP_CWORD=$(($# - 1))
@@ -170,7 +170,7 @@ fn completed(program: &Program, words: &[&str]) -> Vec<String> {
         script.replace('\'', "'\\''"),
         words.join(" ")
     );
-    let ran = program.shell(&line);
+    let ran = binary.shell(&line);
     assert_eq!((ran.code, ran.err.as_str()), (0, ""), "{ran:?}");
     ran.text()
         .lines()
@@ -180,9 +180,9 @@ fn completed(program: &Program, words: &[&str]) -> Vec<String> {
 
 #[test]
 fn bash_completes_commands_options_and_values_after_a_command() {
-    let program = Program::nowhere();
+    let binary = Binary::nowhere();
     let check = |words: &[&str], offered: &[&str], not_offered: &[&str]| {
-        let found = completed(&program, words);
+        let found = completed(&binary, words);
         for word in offered {
             assert!(
                 found.iter().any(|found| found == word),
@@ -230,14 +230,14 @@ fn tab_offers_the_profiles() {
     let home = Home::new();
     std::fs::create_dir(home.path().join("k2v")).unwrap();
     home.write("k2v/config.toml", "[profile.home]\n[profile.work]\n");
-    let program = Program::nowhere().with("XDG_CONFIG_HOME", home.path().to_str().unwrap());
+    let binary = Binary::nowhere().with("XDG_CONFIG_HOME", home.path().to_str().unwrap());
     for words in [
         &["k2v-cli", "--profile", ""][..],
         &["k2v-cli", "get", "pk", "--profile", ""],
         &["k2v-cli", "profile", "use", ""],
         &["k2v-cli", "copy", "--to-profile", ""],
     ] {
-        let offered = completed(&program, words);
+        let offered = completed(&binary, words);
         assert!(
             ["home", "work"]
                 .iter()
@@ -249,8 +249,8 @@ fn tab_offers_the_profiles() {
 
 #[test]
 fn help_shows_no_value_of_the_environment() {
-    let program = Program::nowhere().with("AWS_SECRET_ACCESS_KEY", "hush-hush-hush");
-    let help = program.ok("--help").text();
+    let binary = Binary::nowhere().with("AWS_SECRET_ACCESS_KEY", "hush-hush-hush");
+    let help = binary.ok("--help").text();
     assert!(help.contains("AWS_SECRET_ACCESS_KEY") && !help.contains("hush-hush-hush"));
     assert!(help.contains("4  conflict"), "{help}");
 }

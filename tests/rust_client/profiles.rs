@@ -1,6 +1,6 @@
 //! `profile add`, `ls` and `use`.
 
-use crate::program::Program;
+use crate::binary::Binary;
 use std::fs;
 use troupe_harness::{Home, shared_node, unique};
 
@@ -8,7 +8,7 @@ use troupe_harness::{Home, shared_node, unique};
 fn a_profile_keeps_what_dev_prints_and_is_used_without_a_variable() {
     let node = shared_node();
     let home = Home::new();
-    let here = Program::at(&node, &unique("profile"))
+    let here = Binary::at(&node, &unique("profile"))
         .with("XDG_CONFIG_HOME", home.path().to_str().unwrap());
     here.ok("put pk sk value");
     let added = here.ok("profile add home");
@@ -26,7 +26,7 @@ fn a_profile_keeps_what_dev_prints_and_is_used_without_a_variable() {
         );
     }
 
-    let nowhere = Program::nowhere().with("XDG_CONFIG_HOME", home.path().to_str().unwrap());
+    let nowhere = Binary::nowhere().with("XDG_CONFIG_HOME", home.path().to_str().unwrap());
     assert_eq!(nowhere.ok("get pk sk").text(), "value");
 
     let again = here.run("profile add home");
@@ -108,8 +108,8 @@ fn a_profile_keeps_what_dev_prints_and_is_used_without_a_variable() {
 fn settings_are_cleaned_alike_wherever_they_come_from() {
     let node = shared_node();
     let home = Home::new();
-    let program = Program::at(&node, &unique("untidy"));
-    program.ok("put pk sk value");
+    let binary = Binary::at(&node, &unique("untidy"));
+    binary.ok("put pk sk value");
     let untidy = |text: &str| {
         [
             format!("{text}\n"),
@@ -123,22 +123,22 @@ fn settings_are_cleaned_alike_wherever_they_come_from() {
         ("AWS_REGION", node.credentials.region.clone()),
         ("AWS_ACCESS_KEY_ID", node.credentials.key_id.clone()),
         ("AWS_SECRET_ACCESS_KEY", secret.clone()),
-        ("K2V_BUCKET", program.bucket().to_owned()),
+        ("K2V_BUCKET", binary.bucket().to_owned()),
     ] {
         for text in untidy(&text) {
             assert_eq!(
-                program.with(name, &text).ok("get pk sk").text(),
+                binary.with(name, &text).ok("get pk sk").text(),
                 "value",
                 "{name}={text:?}"
             );
         }
     }
     assert_eq!(
-        program.with("AWS_REGION", "\n").ok("get pk sk").text(),
+        binary.with("AWS_REGION", "\n").ok("get pk sk").text(),
         "value",
         "that is no region"
     );
-    let without = program
+    let without = binary
         .with("AWS_SECRET_ACCESS_KEY", "")
         .with("XDG_CONFIG_HOME", home.path().to_str().unwrap());
     for secret in untidy(secret)
@@ -168,7 +168,7 @@ fn settings_are_cleaned_alike_wherever_they_come_from() {
         );
     }
     // What cannot be cleaned is named, not sent.
-    let two_lines = program.with(
+    let two_lines = binary.with(
         "AWS_SECRET_ACCESS_KEY",
         &format!("{}\n{secret}", node.credentials.key_id),
     );

@@ -1,6 +1,6 @@
 //! The command of docs/how-to/clients.md, as it is printed there.
 
-use crate::program::{Program, binary};
+use crate::binary::{Binary, binary};
 use std::path::Path;
 use troupe_harness::Node;
 
@@ -10,7 +10,7 @@ fn the_debian_package_list_comes_back_byte_for_byte() {
     let node = Node::dev();
     // The lists of all installable packages are a hundred times as long, which is too slow for a
     // test.
-    let program = Program::at(&node, "another").with("DEBIAN_INSTALLED_ONLY", "1");
+    let program = Binary::at(&node, "another").with("DEBIAN_INSTALLED_ONLY", "1");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/shell/debian-packages.sh");
     let program = program
         .with("K2V_CLI", binary().to_str().unwrap())

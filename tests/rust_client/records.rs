@@ -1,14 +1,14 @@
 //! `import` and `export` of CSV, TSV, JSON lines and JSON arrays.
 
-use crate::program::Program;
+use crate::binary::Binary;
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt, symlink};
 use std::process::Command;
 use troupe_harness::{Home, Ran};
 
-fn at_home(what: &str) -> (Program, Home) {
+fn at_home(what: &str) -> (Binary, Home) {
     let home = Home::new();
-    (Program::shared(what).inside(home.path()), home)
+    (Binary::shared(what).inside(home.path()), home)
 }
 
 #[track_caller]
@@ -21,24 +21,24 @@ fn check(ran: &Ran, code: i32, phrases: &[&str]) {
 
 #[test]
 fn a_spreadsheet_comes_back_the_same_in_every_form() {
-    let (program, home) = at_home("forms");
+    let (binary, home) = at_home("forms");
     home.write(
         "in",
         "\u{feff}town;id;note\r\nKöln;007;\"a\nb\"\r\nOslo;007;\r\n",
     );
     let keys = "--pk-field town --sk-field id";
-    program.ok(&format!("import in {keys}"));
+    binary.ok(&format!("import in {keys}"));
     assert_eq!(
-        program.ok("get Köln 007").text(),
+        binary.ok("get Köln 007").text(),
         r#"{"town":"Köln","id":"007","note":"a\nb"}"#
     );
 
     for format in ["csv", "jsonl", "json"] {
-        let printed = program.ok(&format!("export --format {format}")).out;
-        program.ok(&format!("export --format {format} --file out {keys}"));
+        let printed = binary.ok(&format!("export --format {format}")).out;
+        binary.ok(&format!("export --format {format} --file out {keys}"));
         assert_eq!(fs::read(home.path().join("out")).unwrap(), printed);
         check(
-            &program.run(&format!("import out {keys}")),
+            &binary.run(&format!("import out {keys}")),
             0,
             &["0 written, 2 the same"],
         );
@@ -57,16 +57,16 @@ fn suggested(ran: &Ran) -> Vec<&str> {
 type Suggestions<'a> = (&'a str, &'a str, &'a [&'a str]);
 
 fn check_suggestions(cases: &[Suggestions<'_>]) {
-    let (program, _home) = at_home("suggested");
+    let (binary, _home) = at_home("suggested");
     for (file, options, tables) in cases {
-        let ran = program.shell(&format!("({file}) >in; k2v-cli import in {options}"));
+        let ran = binary.shell(&format!("({file}) >in; k2v-cli import in {options}"));
         assert_ne!(ran.code, 0, "{file}: {ran:?}");
         let commands = suggested(&ran);
         assert_eq!(commands.len(), tables.len(), "{file}: {ran:?}");
 
         for (command, table) in commands.iter().zip(*tables) {
             let export = "k2v-cli export in --format csv; k2v-cli rm in --all --yes >&2";
-            let ran = program.shell(&format!("{command} || true; {export}"));
+            let ran = binary.shell(&format!("{command} || true; {export}"));
             assert_eq!(ran.text(), *table, "{file}: {command}: {ran:?}");
         }
     }
@@ -147,8 +147,8 @@ fn the_commands_that_errors_suggest_import_the_file() {
 
 #[test]
 fn a_second_attempt_does_not_collide_with_the_records_of_the_first() {
-    let (program, _home) = at_home("second-attempt");
-    program.ok("set i-2 other data");
+    let (binary, _home) = at_home("second-attempt");
+    binary.ok("set i-2 other data");
     // The file, the options, which suggestion is taken, and the partition with its table after it.
     for (file, options, choice, partition, table) in [
         (
@@ -222,28 +222,28 @@ fn a_second_attempt_does_not_collide_with_the_records_of_the_first() {
             "id\nö\n",
         ),
     ] {
-        let first = program.shell(&format!("printf '{file}' >in; k2v-cli import in {options}"));
+        let first = binary.shell(&format!("printf '{file}' >in; k2v-cli import in {options}"));
         check(&first, 1, &[]);
-        check(&program.shell(suggested(&first)[choice]), 0, &[]);
+        check(&binary.shell(suggested(&first)[choice]), 0, &[]);
 
-        let export = program.ok(&format!("export {partition} --format csv"));
+        let export = binary.ok(&format!("export {partition} --format csv"));
         assert_eq!(export.text(), table, "{file}: {first:?}");
     }
 }
 
 #[test]
 fn the_empty_rows_of_a_single_column_keep_their_numbers() {
-    let (program, home) = at_home("empty-rows");
+    let (binary, home) = at_home("empty-rows");
     home.write("in", "n\na\n\nc\n\n");
     check(
-        &program.run("import in --pk p --sk-row-number"),
+        &binary.run("import in --pk p --sk-row-number"),
         0,
         &["4 written"],
     );
-    assert_eq!(program.ok("get p 0000000003").json()["n"], "c");
+    assert_eq!(binary.ok("get p 0000000003").json()["n"], "c");
 
     check(
-        &program.run("import in --pk q --sk-field n"),
+        &binary.run("import in --pk q --sk-field n"),
         0,
         &["2 written"],
     );
@@ -251,7 +251,7 @@ fn the_empty_rows_of_a_single_column_keep_their_numbers() {
 
 #[test]
 #[ignore = "needs converters"]
-fn the_suggested_commands_that_call_other_programs_import_the_file() {
+fn the_suggested_commands_that_call_other_tools_import_the_file() {
     let one = "id,n\n1,ö\n";
     let rows = r#"echo '{"rows":[{"id":1,"n":"ö"}]}'"#;
     check_suggestions(&[
@@ -273,79 +273,76 @@ fn the_suggested_commands_that_call_other_programs_import_the_file() {
 
 #[test]
 fn a_suggested_command_keeps_the_bucket_and_the_dry_run_and_shows_no_secret() {
-    let (program, home) = at_home("kept-options");
+    let (binary, home) = at_home("kept-options");
     home.write("it's", "id\tn\n1\t\"x\"\n");
-    let options = format!("--pk=-p --sk-row-number -n --bucket {}", program.bucket());
-    let program = program.with("K2V_BUCKET", "other");
+    let options = format!("--pk=-p --sk-row-number -n --bucket {}", binary.bucket());
+    let binary = binary.with("K2V_BUCKET", "other");
 
-    let ran = program.shell(&format!(
+    let ran = binary.shell(&format!(
         r#"k2v-cli -s "$AWS_SECRET_ACCESS_KEY" import "it's" {options}"#
     ));
     let command = suggested(&ran)[0].replace("SECRET", "$AWS_SECRET_ACCESS_KEY");
-    check(&program.shell(&command), 0, &["1 would be written"]);
+    check(&binary.shell(&command), 0, &["1 would be written"]);
 }
 
 #[test]
 fn numbered_records_keep_their_order_and_replace_no_other_file() {
-    let (program, home) = at_home("numbered");
+    let (binary, home) = at_home("numbered");
     let rows: String = (0..12).map(|row| format!("k\t\"{row}\t\t\n")).collect();
     let file = format!("id\tn\t\t\n{rows}");
     home.write("in", &file);
 
     // The first record is imported under its key, before the second one repeats it.
-    let ran = program.run("import in --pk p --sk-field id --format tsv-plain");
-    check(&program.shell(suggested(&ran)[0]), 0, &["12 written"]);
-    assert_eq!(program.ok("export p-rows --format tsv-plain").text(), file);
+    let ran = binary.run("import in --pk p --sk-field id --format tsv-plain");
+    check(&binary.shell(suggested(&ran)[0]), 0, &["12 written"]);
+    assert_eq!(binary.ok("export p-rows --format tsv-plain").text(), file);
 
     // An invalid record keeps its number free.
     let import = "import in --pk p-rows --sk-row-number --format tsv-plain --skip-errors";
     home.write("in", &file.replace("k\t\"3\t\t", "k"));
-    check(&program.run(import), 1, &["0 written, 11 the same"]);
+    check(&binary.run(import), 1, &["0 written, 11 the same"]);
 
     home.write("in", "other\nfile\n");
-    check(&program.run(import), 1, &["1 kept", "another partition"]);
-    assert_eq!(program.ok("get p-rows 0000000001").json()["n"], "\"0");
+    check(&binary.run(import), 1, &["1 kept", "another partition"]);
+    assert_eq!(binary.ok("get p-rows 0000000001").json()["n"], "\"0");
 }
 
 #[test]
 fn a_cell_that_needs_quotes_is_not_exported_without_them() {
-    let (program, _home) = at_home("needs-quotes");
-    program.ok(r#"set p a {"m":"","n":"x\ty"}"#);
-    let ran = program.run("export p --format tsv-plain --file out");
+    let (binary, _home) = at_home("needs-quotes");
+    binary.ok(r#"set p a {"m":"","n":"x\ty"}"#);
+    let ran = binary.run("export p --format tsv-plain --file out");
     check(&ran, 1, &["p / a holds a tab"]);
 
     let format = ran.err.split('`').nth(1).unwrap();
-    program.ok(&format!("export p {format} --file out"));
-    let ran = program.run(&format!("import out --pk q --sk-row-number {format}"));
+    binary.ok(&format!("export p {format} --file out"));
+    let ran = binary.run(&format!("import out --pk q --sk-row-number {format}"));
     check(&ran, 0, &["1 written"]);
-    assert_eq!(
-        program.ok("get q 0000000001").out,
-        program.ok("get p a").out
-    );
+    assert_eq!(binary.ok("get q 0000000001").out, binary.ok("get p a").out);
 }
 
 #[test]
 fn a_merge_does_not_conflict_with_a_deletion() {
-    let (program, home) = at_home("merge-deleted");
+    let (binary, home) = at_home("merge-deleted");
     home.write("in", "id,n\na,1\nb,2\nb,3\n");
     let import = "import in --pk p --sk-field id --existing merge";
-    program.ok(import);
-    let first = program.ok("export p").out;
+    binary.ok(import);
+    let first = binary.ok("export p").out;
 
-    program.ok("rm p --all --yes");
-    program.ok(import);
-    assert_eq!(program.ok("export p").out, first);
+    binary.ok("rm p --all --yes");
+    binary.ok(import);
+    assert_eq!(binary.ok("export p").out, first);
 }
 
 #[test]
 fn the_records_of_an_array_on_one_line_are_named_by_their_numbers() {
-    let (program, home) = at_home("one-line");
+    let (binary, home) = at_home("one-line");
     let long = "k".repeat(1025);
     home.write(
         "in",
         &format!(r#"[{{"id":1}},{{"id":"{long}"}},{{"id":1}},5]"#),
     );
-    let import = |options| program.run(&format!("import in --pk p --sk-field id {options}"));
+    let import = |options| binary.run(&format!("import in --pk p --sk-field id {options}"));
 
     check(&import(""), 1, &["line 1 (record 2), item", ": 1 written"]);
     check(
@@ -360,11 +357,11 @@ fn the_records_of_an_array_on_one_line_are_named_by_their_numbers() {
 
 #[test]
 fn a_repeated_key_replaces_nothing_however_the_import_is_run() {
-    let (program, home) = at_home("repeated");
+    let (binary, home) = at_home("repeated");
     // The two records are in different requests.
     let filler: String = (0..600).map(|number| format!("{number},\n")).collect();
     home.write("in", &format!("id,n\nk,1\n{filler}k,2\nlast,\n"));
-    let import = |options| program.run(&format!("import in --pk p --sk-field id {options}"));
+    let import = |options| binary.run(&format!("import in --pk p --sk-field id {options}"));
 
     for (options, counts) in [
         ("--dry-run", "601 would be written"),
@@ -378,30 +375,30 @@ fn a_repeated_key_replaces_nothing_however_the_import_is_run() {
             &["line 603 repeats the key p / k of line 2", counts],
         );
     }
-    assert_eq!(program.ok("get p k").json()["n"], "1");
+    assert_eq!(binary.ok("get p k").json()["n"], "1");
 
     check(&import("--existing merge"), 0, &["1 written"]);
-    check(&program.run("get p k"), 4, &["2 concurrent values"]);
+    check(&binary.run("get p k"), 4, &["2 concurrent values"]);
 }
 
 #[test]
 fn invalid_records_end_the_import_or_are_skipped() {
-    let (program, home) = at_home("invalid");
+    let (binary, home) = at_home("invalid");
     home.write("in", "id,n\na,1\n,2\nc\nd,4\n");
     let import = "import in --pk p --sk-field id";
-    check(&program.run(import), 1, &["line 3 has no key"]);
-    assert_eq!(program.ok("ls p -o raw").text(), "a\n");
+    check(&binary.run(import), 1, &["line 3 has no key"]);
+    assert_eq!(binary.ok("ls p -o raw").text(), "a\n");
 
-    let ran = program.run(&format!("{import} --skip-errors"));
+    let ran = binary.run(&format!("{import} --skip-errors"));
     check(&ran, 1, &["line 4 has 1 cell", "not imported: 3, 4"]);
-    assert_eq!(program.ok("ls p -o raw").text(), "a\nd\n");
+    assert_eq!(binary.ok("ls p -o raw").text(), "a\nd\n");
 }
 
 #[test]
 fn an_item_that_is_no_record_ends_the_export_until_it_is_corrected() {
-    let (program, home) = at_home("unfit");
+    let (binary, home) = at_home("unfit");
     let file = home.write("out", "earlier");
-    program.ok(r#"set p a {"n":1} --ttl 1d"#);
+    binary.ok(r#"set p a {"n":1} --ttl 1d"#);
     let export = "export p --format csv --sk-field id --file out";
 
     for (write, phrases) in [
@@ -410,42 +407,42 @@ fn an_item_that_is_no_record_ends_the_export_until_it_is_corrected() {
         (r#"set p b {"id":1}"#, ["is not its key", "another name"]),
         ("put --blind p b {}", ["2 concurrent values", "lossless"]),
     ] {
-        program.ok(write);
-        check(&program.run(export), 1, &phrases);
+        binary.ok(write);
+        check(&binary.run(export), 1, &phrases);
         assert_eq!(fs::read_to_string(&file).unwrap(), "earlier");
     }
 
-    program.ok(r#"set p b {"m":2}"#);
-    check(&program.run(export), 0, &["resuming", "1 item will expire"]);
+    binary.ok(r#"set p b {"m":2}"#);
+    check(&binary.run(export), 0, &["resuming", "1 item will expire"]);
     assert_eq!(fs::read_to_string(&file).unwrap(), "id,n,m\na,1,\nb,,2\n");
 }
 
 #[test]
 fn an_export_keeps_the_mode_of_its_file_and_the_links_to_it() {
-    let (program, home) = at_home("mode");
+    let (binary, home) = at_home("mode");
     let path = |name: &str| home.path().join(name);
     let mode = |name| fs::metadata(path(name)).unwrap().permissions().mode() & 0o777;
     fs::create_dir(path("links")).unwrap();
     symlink("../out", path("links/out")).unwrap();
-    program.ok("set p a {}");
-    program.ok("export p --file links/out");
+    binary.ok("set p a {}");
+    binary.ok("export p --file links/out");
 
     for (export, kept) in [("export p --format json", 0o440), ("export p", 0o660)] {
         fs::set_permissions(path("out"), fs::Permissions::from_mode(kept)).unwrap();
-        program.ok(&format!("{export} --file links/out"));
-        assert_eq!(fs::read(path("out")).unwrap(), program.ok(export).out);
+        binary.ok(&format!("{export} --file links/out"));
+        assert_eq!(fs::read(path("out")).unwrap(), binary.ok(export).out);
         assert_eq!(mode("out"), kept);
     }
 
-    program.ok("set p b 5");
-    let ran = program.run("export p --format json --file links/out");
+    binary.ok("set p b 5");
+    let ran = binary.run("export p --format json --file links/out");
     check(&ran, 1, &["not a JSON object"]);
     assert_eq!(mode("out.partial"), 0o600);
 }
 
 #[test]
 fn an_export_replaces_only_regular_files() {
-    let (program, home) = at_home("fifo");
+    let (binary, home) = at_home("fifo");
     let fifo = home.path().join("fifo");
     assert!(
         Command::new("mkfifo")
@@ -458,22 +455,22 @@ fn an_export_replaces_only_regular_files() {
     symlink("loop", home.path().join("loop")).unwrap();
 
     for name in ["fifo", "link", "."] {
-        let ran = program.run(&format!("export --file {name}"));
+        let ran = binary.run(&format!("export --file {name}"));
         check(&ran, 2, &["not a regular file"]);
     }
-    check(&program.run("export --file loop"), 1, &["write loop"]);
+    check(&binary.run("export --file loop"), 1, &["write loop"]);
     assert!(fs::metadata(fifo).unwrap().file_type().is_fifo());
     assert_eq!(fs::read_dir(home.path()).unwrap().count(), 3);
 }
 
 #[test]
 fn a_dry_run_refuses_the_same_sizes_as_the_server() {
-    let (program, home) = at_home("sizes");
+    let (binary, home) = at_home("sizes");
     let largest = "x".repeat(1024 * 1024 - r#"{"id":"a","n":""}"#.len());
     let long_key = "k".repeat(1025);
     home.write("in", &format!("id,n\na,{largest}\nb,{largest}x\nc,\n"));
     home.write("key", &format!("id\n{long_key}\n"));
-    let import = |options| program.run(&format!("import --pk p --sk-field id {options}"));
+    let import = |options| binary.run(&format!("import --pk p --sk-field id {options}"));
 
     for (options, phrases) in [
         ("key -n", ["0 would be written", "line 2"]),
@@ -487,10 +484,10 @@ fn a_dry_run_refuses_the_same_sizes_as_the_server() {
 
 #[test]
 fn a_fault_is_skipped_only_if_the_start_of_the_next_record_is_certain() {
-    let (program, home) = at_home("unclosed");
+    let (binary, home) = at_home("unclosed");
     let import = |content: &str| {
         home.write("in", content);
-        program.run("import in --pk p --sk-field id --skip-errors")
+        binary.run("import in --pk p --sk-field id --skip-errors")
     };
 
     for (content, cause) in [
@@ -509,12 +506,12 @@ fn a_fault_is_skipped_only_if_the_start_of_the_next_record_is_certain() {
 /// `serde_json::Value` would parse the string under this name as a further document.
 #[test]
 fn the_private_field_name_of_the_json_library_is_ordinary_data() {
-    let (program, home) = at_home("raw-value");
+    let (binary, home) = at_home("raw-value");
     let field = r#""$serde_json::private::RawValue":"[1]""#;
     let record = format!(r#"{{{field},"id":1,"nested":{{{field}}}}}"#);
     for content in [&record, &format!("[{record}]")] {
         home.write("in", content);
-        program.ok("import in --pk p --sk-field id");
-        assert_eq!(program.ok("export p --format jsonl").text().trim(), record);
+        binary.ok("import in --pk p --sk-field id");
+        assert_eq!(binary.ok("export p --format jsonl").text().trim(), record);
     }
 }

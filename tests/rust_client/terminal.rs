@@ -1,6 +1,6 @@
 //! A real terminal: width, colours, questions, progress.
 
-use crate::program::Program;
+use crate::binary::Binary;
 use std::process::Command;
 use troupe_harness::{Home, wait_for_text};
 
@@ -10,10 +10,10 @@ struct Terminal {
 }
 
 impl Terminal {
-    fn open(program: &Program, home: &Home, width: usize) -> Self {
+    fn open(binary: &Binary, home: &Home, width: usize) -> Self {
         let script = home.write(
             "environment.sh",
-            &format!("{}PS1='ready> '\n", program.exports()),
+            &format!("{}PS1='ready> '\n", binary.exports()),
         );
         let terminal = Self {
             socket: home.path().join("tmux.sock").display().to_string(),
@@ -84,11 +84,11 @@ impl Drop for Terminal {
 #[test]
 #[ignore = "needs tmux"]
 fn tables_fit_the_terminal_and_have_colours_unless_they_are_unwanted() {
-    let program = Program::shared("table");
+    let binary = Binary::shared("table");
     let home = Home::new();
-    program.ok_args(&["put", "pk", "key-1", &"wide ".repeat(100)]);
-    program.ok_args(&["put", "pk", "key-2", "\x1b[31mred\x1b[0m\x07"]);
-    let terminal = Terminal::open(&program, &home, 60);
+    binary.ok_args(&["put", "pk", "key-1", &"wide ".repeat(100)]);
+    binary.ok_args(&["put", "pk", "key-2", "\x1b[31mred\x1b[0m\x07"]);
+    let terminal = Terminal::open(&binary, &home, 60);
     terminal.enter("clear; k2v-cli ls pk; echo do\"\"ne");
     let screen = terminal.wait_for("done");
     let row = screen
@@ -127,14 +127,14 @@ fn tables_fit_the_terminal_and_have_colours_unless_they_are_unwanted() {
 #[test]
 #[ignore = "needs tmux"]
 fn wide_output_is_cut_at_eighty_columns_and_whole_in_a_pipe() {
-    let program = Program::shared("wide");
+    let binary = Binary::shared("wide");
     let home = Home::new();
     let key = |last: &str| format!("{}{last}", "long-key-".repeat(20));
     for last in ["1", "2"] {
-        program.ok_args(&["put", &key(last), &key(last), "x"]);
-        program.ok_args(&["put", &key(last), &key(last), &"y".repeat(300), "--blind"]);
+        binary.ok_args(&["put", &key(last), &key(last), "x"]);
+        binary.ok_args(&["put", &key(last), &key(last), &"y".repeat(300), "--blind"]);
     }
-    let terminal = Terminal::open(&program, &home, 80);
+    let terminal = Terminal::open(&binary, &home, 80);
     terminal.enter("clear; k2v-cli ls; k2v-cli du; k2v-cli conflicts ls; k2v-cli doctor; k2v-cli get nope nope; echo do\"\"ne");
     terminal.wait_for("done");
     // A line that was wrapped by the terminal would be joined again.
@@ -166,71 +166,71 @@ fn wide_output_is_cut_at_eighty_columns_and_whole_in_a_pipe() {
     for row in screen.lines() {
         assert!(row.chars().count() <= 80, "{row:?} in {screen}");
     }
-    let piped = program.ok("ls -o table").text();
+    let piped = binary.ok("ls -o table").text();
     assert!(piped.contains(&key("1")) && !piped.contains('…'), "{piped}");
 }
 
 #[test]
 #[ignore = "needs tmux"]
 fn a_deletion_is_asked_for_at_a_terminal() {
-    let program = Program::shared("ask");
+    let binary = Binary::shared("ask");
     let home = Home::new();
-    program.ok("put pk a x");
-    program.ok("put pk b x");
-    let terminal = Terminal::open(&program, &home, 100);
+    binary.ok("put pk a x");
+    binary.ok("put pk b x");
+    let terminal = Terminal::open(&binary, &home, 100);
     terminal.enter("k2v-cli rm pk --all");
     terminal.wait_for("Delete 2 items of pk? [y/N]");
     terminal.enter("n");
     terminal.wait_for("nothing was done");
-    assert_eq!(program.ok("ls pk -o raw").text(), "a\nb\n");
+    assert_eq!(binary.ok("ls pk -o raw").text(), "a\nb\n");
     terminal.enter("clear; k2v-cli rm pk --prefix a");
     terminal.wait_for("Delete 1 item of pk? [y/N]");
     terminal.enter("y");
     terminal.wait_for("1 item deleted");
     terminal.enter("k2v-cli rm pk --all --yes && echo fin\"\"ished");
     terminal.wait_for("finished");
-    assert_eq!(program.ok("ls pk -o raw").text(), "");
-    program.ok("put pk a x");
+    assert_eq!(binary.ok("ls pk -o raw").text(), "");
+    binary.ok("put pk a x");
     let question = format!(
         "Delete all 1 item in 1 partition of the bucket {}? [y/N]",
-        program.bucket()
+        binary.bucket()
     );
     terminal.enter("clear; k2v-cli rm --all-partitions");
     terminal.wait_for(&question);
     terminal.enter("n");
     terminal.wait_for("nothing was done");
-    assert_eq!(program.ok("ls -o raw").text(), "pk\n");
+    assert_eq!(binary.ok("ls -o raw").text(), "pk\n");
     terminal.enter("clear; k2v-cli rm --all-partitions");
     terminal.wait_for(&question);
     terminal.enter("y");
     terminal.wait_for("1 item deleted");
-    assert_eq!(program.ok("ls -o raw").text(), "");
+    assert_eq!(binary.ok("ls -o raw").text(), "");
 }
 
 #[test]
 #[ignore = "needs tmux"]
 fn a_conflict_is_resolved_by_an_answer_at_the_terminal() {
-    let program = Program::shared("answer");
+    let binary = Binary::shared("answer");
     let home = Home::new();
-    program.ok("put pk sk pear");
-    program.ok("put --blind pk sk apple");
-    let terminal = Terminal::open(&program, &home, 100);
+    binary.ok("put pk sk pear");
+    binary.ok("put --blind pk sk apple");
+    let terminal = Terminal::open(&binary, &home, 100);
     terminal.enter("unset VISUAL EDITOR; k2v-cli resolve pk sk; echo do\"\"ne");
     terminal.wait_for("Keep which one?");
     terminal.enter("2");
     terminal.wait_for("done");
-    assert_eq!(program.ok("get pk sk").text(), "pear");
+    assert_eq!(binary.ok("get pk sk").text(), "pear");
 
-    program.ok("put --blind pk sk quince");
+    binary.ok("put --blind pk sk quince");
     terminal.enter("clear; EDITOR='sed -i /quince/d' k2v-cli resolve pk sk; echo ed\"\"ited");
     terminal.wait_for("edited");
-    assert_eq!(program.ok("get pk sk").text(), "pear");
+    assert_eq!(binary.ok("get pk sk").text(), "pear");
 }
 
 #[test]
 #[ignore = "needs tmux"]
 fn long_work_shows_its_progress_at_a_terminal_and_nowhere_else() {
-    let program = Program::shared("progress");
+    let binary = Binary::shared("progress");
     let home = Home::new();
     let line = |number: usize| {
         format!(
@@ -240,7 +240,7 @@ fn long_work_shows_its_progress_at_a_terminal_and_nowhere_else() {
         )
     };
     let file = home.write("items.jsonl", &(0..20_000).map(line).collect::<String>());
-    let terminal = Terminal::open(&program, &home, 100);
+    let terminal = Terminal::open(&binary, &home, 100);
     terminal.enter(&format!("k2v-cli import {}", file.display()));
     let screen = terminal.wait_for("iB/s, ");
     let bar = screen.lines().find(|line| line.contains(" left")).unwrap();
@@ -250,13 +250,13 @@ fn long_work_shows_its_progress_at_a_terminal_and_nowhere_else() {
         !screen.contains(" left"),
         "the bar is gone when the work is done: {screen}"
     );
-    let quiet = program.ok_args(&["import", file.to_str().unwrap()]);
+    let quiet = binary.ok_args(&["import", file.to_str().unwrap()]);
     assert_eq!(
         quiet.err,
         "20000 items read: 0 written, 20000 the same already\n"
     );
     assert_eq!(
-        program
+        binary
             .ok_args(&["--quiet", "import", file.to_str().unwrap()])
             .err,
         ""

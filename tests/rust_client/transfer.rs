@@ -1,6 +1,6 @@
 //! Moving data: export, import, copy; twice, and interrupted.
 
-use crate::program::Program;
+use crate::binary::Binary;
 use serde_json::json;
 use std::fs;
 use std::io::Write;
@@ -29,8 +29,8 @@ fn variety(items: usize) -> String {
 }
 
 /// The lines of an export, sorted.
-fn content(program: &Program) -> Vec<String> {
-    let mut lines: Vec<_> = program
+fn content(binary: &Binary) -> Vec<String> {
+    let mut lines: Vec<_> = binary
         .ok("export --tombstones")
         .text()
         .lines()
@@ -43,8 +43,8 @@ fn content(program: &Program) -> Vec<String> {
 #[test]
 fn an_import_restores_the_export_and_is_idempotent() {
     let node = shared_node();
-    let one = Program::at(&node, &unique("one"));
-    let two = Program::at(&node, &unique("two"));
+    let one = Binary::at(&node, &unique("one"));
+    let two = Binary::at(&node, &unique("two"));
     let lines = variety(2_000);
     let first = one.run_with_input(&["import"], lines.as_bytes());
     assert!(
@@ -66,12 +66,12 @@ fn an_import_restores_the_export_and_is_idempotent() {
 
 #[test]
 fn what_differs_is_replaced_kept_or_added_to() {
-    let program = Program::shared("existing");
+    let binary = Binary::shared("existing");
     let import = |how: &str, value: &str| {
         let line = format!("{{\"pk\":\"p\",\"sk\":\"s\",\"v\":[\"{value}\"]}}\n");
-        let ran = program.run_with_input(&["import", "--existing", how], line.as_bytes());
+        let ran = binary.run_with_input(&["import", "--existing", how], line.as_bytes());
         assert_eq!(ran.code, 0, "{ran:?}");
-        program.ok("get p s -o json").json()["v"].clone()
+        binary.ok("get p s -o json").json()["v"].clone()
     };
     assert_eq!(import("keep", "b25l"), json!(["b25l"]));
     assert_eq!(import("keep", "dHdv"), json!(["b25l"]));
@@ -79,35 +79,35 @@ fn what_differs_is_replaced_kept_or_added_to() {
     assert_eq!(import("merge", "dHdv"), json!(["b25l", "dHdv"]));
     assert_eq!(import("replace", "dHJlcw=="), json!(["dHJlcw=="]));
     let dry = br#"{"pk":"p","sk":"s","v":["b25l"]}"#;
-    let ran = program.run_with_input(&["import", "--existing", "replace", "--dry-run"], dry);
+    let ran = binary.run_with_input(&["import", "--existing", "replace", "--dry-run"], dry);
     assert!(ran.err.contains("1 would be written"), "{ran:?}");
     assert_eq!(
-        program.ok("get p s -o json").json()["v"],
+        binary.ok("get p s -o json").json()["v"],
         json!(["dHJlcw=="])
     );
 }
 
 #[test]
 fn an_import_replaces_no_value_unless_it_is_told_to() {
-    let program = Program::shared("not-replaced");
+    let binary = Binary::shared("not-replaced");
     for command in ["put p newer kept", "put p deleted x", "rm p deleted"] {
-        program.ok(command);
+        binary.ok(command);
     }
     let lines = ["newer", "deleted", "absent"]
         .map(|sk| line(sk, "b25l"))
         .concat();
-    let ran = program.run_with_input(&["import"], lines.as_bytes());
+    let ran = binary.run_with_input(&["import"], lines.as_bytes());
     assert!(
         ran.code == 1 && ran.err.contains("--existing replace"),
         "{ran:?}"
     );
-    let values = ["newer", "deleted", "absent"].map(|sk| program.ok(&format!("get p {sk}")).text());
+    let values = ["newer", "deleted", "absent"].map(|sk| binary.ok(&format!("get p {sk}")).text());
     assert_eq!(values, ["kept", "one", "one"]);
 }
 
 #[test]
 fn a_line_that_is_no_item_ends_the_import_and_is_named() {
-    let program = Program::shared("lines");
+    let binary = Binary::shared("lines");
     for bad in [
         "{\"pk\":\"p\"}",
         "nonsense",
@@ -116,7 +116,7 @@ fn a_line_that_is_no_item_ends_the_import_and_is_named() {
         "{\"pk\":\"p\",\"sk\":\"s\",\"v\":[\"?\"]}",
     ] {
         let lines = format!("{{\"pk\":\"p\",\"sk\":\"s\",\"v\":[\"b25l\"]}}\n{bad}\n");
-        let ran = program.run_with_input(&["import"], lines.as_bytes());
+        let ran = binary.run_with_input(&["import"], lines.as_bytes());
         assert!(ran.code == 1 && ran.err.contains("line 2"), "{ran:?}");
     }
 }
@@ -124,12 +124,12 @@ fn a_line_that_is_no_item_ends_the_import_and_is_named() {
 #[test]
 fn an_import_that_was_killed_goes_on_when_it_is_started_again() {
     let node = shared_node();
-    let program = Program::at(&node, &unique("killed"));
+    let binary = Binary::at(&node, &unique("killed"));
     let home = Home::new();
     let lines = variety(20_000);
     let file = home.write("items.jsonl", &lines);
     // The import cannot end, because half of its input never comes.
-    let mut running = program.start_with_input(&["import"], Stdio::piped());
+    let mut running = binary.start_with_input(&["import"], Stdio::piped());
     running
         .child
         .stdin
@@ -137,24 +137,23 @@ fn an_import_that_was_killed_goes_on_when_it_is_started_again() {
         .unwrap()
         .write_all(&lines.as_bytes()[..lines.len() / 2])
         .unwrap();
-    wait_for_text("a//b", || program.ok("ls -o raw").text());
+    wait_for_text("a//b", || binary.ok("ls -o raw").text());
     drop(running);
-    let before = program.ok("du -o json").json()["total"]["entries"]
+    let before = binary.ok("du -o json").json()["total"]["entries"]
         .as_u64()
         .unwrap();
     assert!(before < 20_000, "it was interrupted");
-    let again = program.ok_args(&["import", file.to_str().unwrap()]);
+    let again = binary.ok_args(&["import", file.to_str().unwrap()]);
     assert!(!again.err.contains(" 0 the same"), "{again:?}");
     let mut sorted: Vec<_> = lines.lines().map(str::to_owned).collect();
     sorted.sort();
-    assert_eq!(content(&program), sorted);
+    assert_eq!(content(&binary), sorted);
 }
 
 /// Starts an export into a file and kills it when a part of it is written.
-fn kill_within(program: &Program, file: &Path, more: &[&str]) {
+fn kill_within(binary: &Binary, file: &Path, more: &[&str]) {
     let partial = file.with_added_extension("partial");
-    let mut running =
-        program.start(&[&["export", "--file", file.to_str().unwrap()], more].concat());
+    let mut running = binary.start(&[&["export", "--file", file.to_str().unwrap()], more].concat());
     while !fs::metadata(&partial).is_ok_and(|partial| partial.len() > 0) {
         assert!(
             running.child.try_wait().unwrap().is_none(),
@@ -169,19 +168,19 @@ fn kill_within(program: &Program, file: &Path, more: &[&str]) {
 #[test]
 fn an_export_that_was_interrupted_goes_on_and_never_mixes_with_another() {
     let node = shared_node();
-    let program = Program::at(&node, &unique("export"));
-    let other = Program::at(&node, &unique("export-other"));
+    let binary = Binary::at(&node, &unique("export"));
+    let other = Binary::at(&node, &unique("export-other"));
     assert_eq!(
-        program
+        binary
             .run_with_input(&["import"], variety(20_000).as_bytes())
             .code,
         0
     );
     other.ok("put elsewhere sk x");
-    let whole = program.ok("export").text();
+    let whole = binary.ok("export").text();
     let home = Home::new();
     let file = home.path().join("dump.jsonl");
-    kill_within(&program, &file, &[]);
+    kill_within(&binary, &file, &[]);
     let partial = file.with_added_extension("partial");
     let kept = fs::read(&partial).unwrap();
 
@@ -192,11 +191,11 @@ fn an_export_that_was_interrupted_goes_on_and_never_mixes_with_another() {
         "{refused:?}"
     );
     assert!(
-        refused.err.contains(program.bucket()) && refused.err.contains("--restart"),
+        refused.err.contains(binary.bucket()) && refused.err.contains("--restart"),
         "{refused:?}"
     );
     for more in [["--tombstones"].as_slice(), &["--prefix", "a"], &["a"]] {
-        let refused = program.run_args(&[arguments.as_slice(), more].concat());
+        let refused = binary.run_args(&[arguments.as_slice(), more].concat());
         assert!(
             refused.code == 2 && refused.err.contains("interrupted export"),
             "{more:?}: {refused:?}"
@@ -208,7 +207,7 @@ fn an_export_that_was_interrupted_goes_on_and_never_mixes_with_another() {
         "what is refused changes nothing"
     );
 
-    let ran = program.ok_args(&arguments);
+    let ran = binary.ok_args(&arguments);
     assert!(
         ran.err.contains("resuming the export that was started "),
         "{ran:?}"
@@ -222,14 +221,14 @@ fn an_export_that_was_interrupted_goes_on_and_never_mixes_with_another() {
     assert_eq!(names, ["dump.jsonl"], "nothing else is left");
 
     fs::remove_file(&file).unwrap();
-    kill_within(&program, &file, &[]);
+    kill_within(&binary, &file, &[]);
     let anew = other.ok_args(&[arguments.as_slice(), &["--restart"]].concat());
     assert_eq!(anew.err, "1 item exported\n");
     assert_eq!(fs::read(&file).unwrap(), other.ok("export").out);
 
     // Lines without a record of where they are from.
     home.write("dump.jsonl.partial", &whole[..1_000]);
-    let refused = program.run_args(&arguments);
+    let refused = binary.run_args(&arguments);
     assert!(
         refused.code == 2 && refused.err.contains("does not say which export"),
         "{refused:?}"
@@ -239,13 +238,13 @@ fn an_export_that_was_interrupted_goes_on_and_never_mixes_with_another() {
 
 #[test]
 fn an_export_without_items_replaces_no_earlier_one() {
-    let program = Program::shared("export-nothing");
+    let binary = Binary::shared("export-nothing");
     let home = Home::new();
     let file = home.path().join("dump.jsonl");
     let arguments = ["export", "mistyped", "--file", file.to_str().unwrap()];
-    program.ok_args(&arguments);
+    binary.ok_args(&arguments);
     fs::write(&file, "earlier").unwrap();
-    let ran = program.run_args(&arguments);
+    let ran = binary.run_args(&arguments);
     assert!(
         ran.code == 1 && ran.err.contains("no item was found"),
         "{ran:?}"
@@ -255,9 +254,9 @@ fn an_export_without_items_replaces_no_earlier_one() {
 
 #[test]
 fn two_exports_into_one_file_do_not_run_at_once() {
-    let program = Program::shared("export-twice");
+    let binary = Binary::shared("export-twice");
     assert_eq!(
-        program
+        binary
             .run_with_input(&["import"], variety(20_000).as_bytes())
             .code,
         0
@@ -265,21 +264,21 @@ fn two_exports_into_one_file_do_not_run_at_once() {
     let home = Home::new();
     let file = home.path().join("dump.jsonl");
     let arguments = ["export", "--file", file.to_str().unwrap()];
-    let mut first = program.start(&arguments);
+    let mut first = binary.start(&arguments);
     while !fs::metadata(file.with_added_extension("partial")).is_ok_and(|partial| partial.len() > 0)
     {
         assert!(first.child.try_wait().unwrap().is_none(), "it was too fast");
         std::thread::sleep(Duration::from_millis(1));
     }
     first.signal("STOP");
-    let second = program.run_args(&arguments);
+    let second = binary.run_args(&arguments);
     first.signal("CONT");
     assert!(
         second.code == 1 && second.err.contains("another export is writing"),
         "{second:?}"
     );
     assert!(first.child.wait().unwrap().success());
-    assert_eq!(fs::read(&file).unwrap(), program.ok("export").out);
+    assert_eq!(fs::read(&file).unwrap(), binary.ok("export").out);
 }
 
 /// A line of the partition `p`.
@@ -299,17 +298,17 @@ fn what_the_server_refuses_is_named_and_only_the_rest_is_counted() {
     ];
     let lines = lines.concat() + &line("c", "b25l");
 
-    let program = Program::shared("refused");
-    let stopped = program.run_with_input(&["import"], lines.as_bytes());
+    let binary = Binary::shared("refused");
+    let stopped = binary.run_with_input(&["import"], lines.as_bytes());
     assert!(
         stopped.code == 1 && stopped.err.contains("line 2, item p / xxx"),
         "{stopped:?}"
     );
-    assert_eq!(program.ok("ls p -o raw").text(), "a\n");
+    assert_eq!(binary.ok("ls p -o raw").text(), "a\n");
     assert!(stopped.err.contains(": 1 written"), "{stopped:?}");
 
-    let program = Program::shared("skipped");
-    let skipped = program.run_with_input(&["import", "--skip-errors"], lines.as_bytes());
+    let binary = Binary::shared("skipped");
+    let skipped = binary.run_with_input(&["import", "--skip-errors"], lines.as_bytes());
     assert_eq!(skipped.code, 1, "{skipped:?}");
     for words in [
         "line 2, item p / xxx",
@@ -320,15 +319,15 @@ fn what_the_server_refuses_is_named_and_only_the_rest_is_counted() {
     ] {
         assert!(skipped.err.contains(words), "{words}: {skipped:?}");
     }
-    assert_eq!(program.ok("ls p -o raw").text(), "a\nb\nc\n");
-    let again = program.run_with_input(&["import", "--skip-errors"], lines.as_bytes());
+    assert_eq!(binary.ok("ls p -o raw").text(), "a\nb\nc\n");
+    let again = binary.run_with_input(&["import", "--skip-errors"], lines.as_bytes());
     assert!(
         again
             .err
             .contains("0 written, 3 the same already, 3 skipped"),
         "{again:?}"
     );
-    let counted = program
+    let counted = binary
         .run_with_input(
             &["import", "--skip-errors", "-o", "jsonl"],
             lines.as_bytes(),
@@ -345,7 +344,7 @@ fn what_the_server_refuses_is_named_and_only_the_rest_is_counted() {
     skipped.sort_by_key(|line| line.as_u64());
     assert_eq!(skipped, [2, 4, 5]);
 
-    let reader = program.with("AWS_SECRET_ACCESS_KEY", "wrong");
+    let reader = binary.with("AWS_SECRET_ACCESS_KEY", "wrong");
     let denied = reader.run_with_input(&["import", "--skip-errors"], lines.as_bytes());
     assert!(
         denied.code == 5 && denied.err.contains(": 0 written"),
@@ -367,11 +366,11 @@ fn a_key_that_comes_twice_is_treated_alike_however_far_apart() {
         ("merge", &["b25l", "dHdv"]),
     ] {
         for between in ["", filler.as_str()] {
-            let program = Program::at(&node, &unique("twice"));
+            let binary = Binary::at(&node, &unique("twice"));
             let lines = [first.as_str(), between, &second].concat();
-            let ran = program.run_with_input(&["import", "--existing", how], lines.as_bytes());
+            let ran = binary.run_with_input(&["import", "--existing", how], lines.as_bytes());
             assert_eq!(ran.code, 0, "{ran:?}");
-            let values = &program.ok("get p k -o json").json()["v"];
+            let values = &binary.ok("get p k -o json").json()["v"];
             assert_eq!(
                 *values,
                 json!(expected),
@@ -386,8 +385,8 @@ fn a_key_that_comes_twice_is_treated_alike_however_far_apart() {
 fn a_copy_to_another_server_keeps_siblings_and_tombstones_and_is_verified() {
     let here = shared_node();
     let there = Node::dev();
-    let source = Program::at(&here, &unique("source"));
-    let target = Program::at(&there, "target");
+    let source = Binary::at(&here, &unique("source"));
+    let target = Binary::at(&there, "target");
     assert_eq!(
         source
             .run_with_input(&["import"], variety(3_000).as_bytes())
@@ -432,16 +431,16 @@ fn a_copy_to_another_server_keeps_siblings_and_tombstones_and_is_verified() {
 #[test]
 fn an_import_into_a_full_store_counts_what_was_acknowledged_and_no_more() {
     let node = Node::dev_in(Home::new(), &[("TROUPE_LMDB_MAP_SIZE", "8MiB")]);
-    let program = Program::at(&node, "full");
+    let binary = Binary::at(&node, "full");
     let lines: String = (0..1_000)
         .map(|number| line(&format!("{number:04}"), &"A".repeat(20_000)))
         .collect();
-    let ran = program.run_with_input(&["import", "--skip-errors"], lines.as_bytes());
+    let ran = binary.run_with_input(&["import", "--skip-errors"], lines.as_bytes());
     assert!(
         ran.code == 6 && ran.err.contains("Free space on the server's disk"),
         "{ran:?}"
     );
-    let items = program.ok("du -o json").json()["total"]["entries"]
+    let items = binary.ok("du -o json").json()["total"]["entries"]
         .as_u64()
         .unwrap();
     assert!(
@@ -457,8 +456,8 @@ fn an_import_into_a_full_store_counts_what_was_acknowledged_and_no_more() {
 }
 
 #[test]
-fn an_export_that_another_program_has_saved_is_read_or_named() {
-    let program = Program::shared("encodings");
+fn an_export_that_another_application_has_saved_is_read_or_named() {
+    let binary = Binary::shared("encodings");
     let lines = line("a", "b25l") + &line("b", "dHdv");
     // A byte order mark, Windows line ends, and a second file appended to the first.
     let saved = format!(
@@ -466,7 +465,7 @@ fn an_export_that_another_program_has_saved_is_read_or_named() {
         lines.replace('\n', "\r\n"),
         line("c", "dHdv")
     );
-    let ran = program.run_with_input(&["import"], saved.as_bytes());
+    let ran = binary.run_with_input(&["import"], saved.as_bytes());
     assert!(ran.code == 0 && ran.err.contains("3 written"), "{ran:?}");
     let utf_16 = |mark: &[u16]| -> Vec<u8> {
         mark.iter()
@@ -475,14 +474,14 @@ fn an_export_that_another_program_has_saved_is_read_or_named() {
             .flat_map(u16::to_le_bytes)
             .collect()
     };
-    let ran = program.run_with_input(&["import"], &utf_16(&[0xfeff]));
+    let ran = binary.run_with_input(&["import"], &utf_16(&[0xfeff]));
     assert!(ran.code == 0 && ran.err.contains("2 the same"), "{ran:?}");
     for (bytes, words) in [
         (utf_16(&[]), "k2v-cli import --encoding utf-16le"),
         (b"\x1f\x8b\x08\0\0\0\0\0".to_vec(), "gunzip"),
         (b"PK\x03\x04\x14\0".to_vec(), "save its sheet as CSV"),
     ] {
-        let ran = program.run_with_input(&["import", "--skip-errors"], &bytes);
+        let ran = binary.run_with_input(&["import", "--skip-errors"], &bytes);
         assert!(ran.code == 1 && ran.err.contains(words), "{ran:?}");
         assert!(
             !ran.err.contains("same import again"),
@@ -500,20 +499,20 @@ fn a_large_value_goes_by_itself_and_the_advice_fits_what_was_refused() {
         ("TROUPE_BODY_BYTES_MAX", "1000000"),
     ];
     let node = Node::dev_in(Home::new(), &limits);
-    let program = Program::at(&node, "large");
+    let binary = Binary::at(&node, "large");
     let value = |bytes: usize| "AAAA".repeat(bytes / 3);
     let lines = line("a", "b25l") + &line("large", &value(900_000)) + &line("z", "dHdv");
     for counts in ["3 written, 0 the same", "0 written, 3 the same"] {
-        let ran = program.run_with_input(&["import"], lines.as_bytes());
+        let ran = binary.run_with_input(&["import"], lines.as_bytes());
         assert!(
             ran.code == 0 && ran.err.contains(counts),
             "{counts}: {ran:?}"
         );
     }
-    assert_eq!(program.ok("get p large").out.len(), 900_000);
+    assert_eq!(binary.ok("get p large").out.len(), 900_000);
 
     let check = |lines: &str, advice: &str| {
-        let ran = program.run_with_input(&["import"], lines.as_bytes());
+        let ran = binary.run_with_input(&["import"], lines.as_bytes());
         assert!(
             ran.code == 1 && ran.err.contains(advice) && ran.err.contains("--skip-errors"),
             "{ran:?}"
@@ -526,7 +525,7 @@ fn a_large_value_goes_by_itself_and_the_advice_fits_what_was_refused() {
     check(&line("larger", &value(900_003)), "raise the server's limit");
     check(&line(&"k".repeat(5_000), "b25l"), "Shorten the keys");
     check("nonsense\n", "Correct the line");
-    let away = program.with("K2V_ENDPOINT", "http://127.0.0.1:9");
+    let away = binary.with("K2V_ENDPOINT", "http://127.0.0.1:9");
     let ran = away.run_with_input(&["--quiet", "import"], b"");
     assert_eq!(ran.code, 0, "there was nothing to ask it: {ran:?}");
 }

@@ -1,6 +1,6 @@
 //! Following a partition while its node is killed and started again.
 
-use crate::program::Program;
+use crate::binary::Binary;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -33,10 +33,10 @@ fn every_keys_final_state_is_printed_though_the_node_is_killed_and_restarted() {
     let node = Node::dev();
     let addr = node.addr;
     let bucket = unique("watch");
-    let program = Program::at(&node, &bucket);
-    program.ok("put pk w-early x");
-    program.ok("put pk other x");
-    let mut watch = program.start(&["watch", "pk", "--prefix", "w"]);
+    let binary = Binary::at(&node, &bucket);
+    binary.ok("put pk w-early x");
+    binary.ok("put pk other x");
+    let mut watch = binary.start(&["watch", "pk", "--prefix", "w"]);
     let mut events = BufReader::new(watch.child.stdout.take().unwrap()).lines();
     let first: serde_json::Value = serde_json::from_str(&events.next().unwrap().unwrap()).unwrap();
     assert_eq!(
@@ -47,7 +47,7 @@ fn every_keys_final_state_is_printed_though_the_node_is_killed_and_restarted() {
     let write = |rounds| {
         // As many lines as one comparison takes: each write is one of its own.
         for chunk in lines(rounds).lines().collect::<Vec<_>>().chunks(KEYS) {
-            let ran = program.run_with_input(
+            let ran = binary.run_with_input(
                 &["import", "--existing", "replace"],
                 (chunk.join("\n") + "\n").as_bytes(),
             );
@@ -61,7 +61,7 @@ fn every_keys_final_state_is_printed_though_the_node_is_killed_and_restarted() {
     let _again = Process::start(command, &home.path().join("again.log"));
     // The first import waits until the node is back.
     write(WRITES / 2..WRITES);
-    program.ok("put pk w-last x");
+    binary.ok("put pk w-last x");
 
     // A separate reader, so that a missing state fails the test instead of hanging it.
     let (sender, receiver) = mpsc::channel();
@@ -104,10 +104,10 @@ fn every_keys_final_state_is_printed_though_the_node_is_killed_and_restarted() {
 #[test]
 fn a_watch_goes_on_from_the_marker_of_an_earlier_one() {
     let node = Node::dev();
-    let program = Program::at(&node, "markers");
-    program.ok("put pk a x");
+    let binary = Binary::at(&node, "markers");
+    binary.ok("put pk a x");
     let next_lines = |arguments: &[&str], count: usize| -> Vec<serde_json::Value> {
-        let mut watch = program.start(arguments);
+        let mut watch = binary.start(arguments);
         let lines = BufReader::new(watch.child.stdout.take().unwrap()).lines();
         lines
             .take(count)
@@ -119,7 +119,7 @@ fn a_watch_goes_on_from_the_marker_of_an_earlier_one() {
         (seen[0]["sk"].as_str(), seen[1]["event"].as_str()),
         (Some("a"), Some("seen"))
     );
-    program.ok("put pk b x");
+    binary.ok("put pk b x");
     let marker = seen[1]["marker"].as_str().unwrap();
     let later = next_lines(&["watch", "pk", "--since", marker], 1);
     assert_eq!(
@@ -136,9 +136,9 @@ fn a_watch_goes_on_from_the_marker_of_an_earlier_one() {
 
 #[test]
 fn a_watch_prints_a_table_and_runs_a_command_for_each_change() {
-    let program = Program::shared("watch-people");
-    program.ok("put pk a one");
-    let mut watch = program.start(&["watch", "pk", "-o", "table"]);
+    let binary = Binary::shared("watch-people");
+    binary.ok("put pk a one");
+    let mut watch = binary.start(&["watch", "pk", "-o", "table"]);
     let mut lines = BufReader::new(watch.child.stdout.take().unwrap())
         .lines()
         .map(Result::unwrap);
@@ -155,12 +155,12 @@ fn a_watch_prints_a_table_and_runs_a_command_for_each_change() {
         words(lines.next().unwrap()),
         ["snapshot", "a", "3", "B", "one"]
     );
-    program.ok("put pk a two");
+    binary.ok("put pk a two");
     assert_eq!(
         words(lines.next().unwrap()),
         ["change", "a", "3", "B", "two"]
     );
-    program.ok("rm pk a");
+    binary.ok("rm pk a");
     assert_eq!(
         words(lines.next().unwrap()),
         ["change", "a", "0", "B", "(deleted)"]
@@ -168,8 +168,8 @@ fn a_watch_prints_a_table_and_runs_a_command_for_each_change() {
 
     // The first change makes it fail, which does not end the watch.
     let command = r#"read -r line; echo "$K2V_EVENT $K2V_PARTITION_KEY $K2V_SORT_KEY $line"; [ "$K2V_SORT_KEY" != b ]"#;
-    program.ok("put pk b x");
-    let mut watch = program.start(&["watch", "pk", "--prefix", "b", "--exec", command]);
+    binary.ok("put pk b x");
+    let mut watch = binary.start(&["watch", "pk", "--prefix", "b", "--exec", command]);
     let mut lines = BufReader::new(watch.child.stdout.take().unwrap())
         .lines()
         .map(Result::unwrap);
@@ -178,15 +178,15 @@ fn a_watch_prints_a_table_and_runs_a_command_for_each_change() {
         first.starts_with("snapshot pk b {\"event\":\"snapshot\",\"pk\":\"pk\",\"sk\":\"b\""),
         "{first}"
     );
-    program.ok("put pk b2 x");
+    binary.ok("put pk b2 x");
     let second = lines.next().unwrap();
     assert!(
         second.starts_with("change pk b2 {") && second.ends_with("\"v\":[\"eA==\"]}"),
         "{second}"
     );
 
-    assert_eq!(program.run("watch pk --markers -o table").code, 2);
-    let refused = program.run("watch pk --prefix a --since forged");
+    assert_eq!(binary.run("watch pk --markers -o table").code, 2);
+    let refused = binary.run("watch pk --prefix a --since forged");
     assert!(
         refused.code != 0 && refused.err.contains("leave --since out"),
         "{refused:?}"

@@ -1,11 +1,11 @@
 //! A cluster ships a continuous backup under faults. Restores to ten random times must agree with
 //! the recorded history.
 
-use crate::arena::Arena;
 use crate::caller::{Caller, bucket, entry};
+use crate::cluster::TestCluster;
 use crate::driver::{self, Options, Pace};
 use crate::faults::ALL;
-use crate::history::Outcome;
+use crate::history::Result;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
@@ -35,7 +35,7 @@ const LEFT_OUT: [&str; 2] = ["clock", "suspend"];
 struct Call {
     began: Timestamp,
     ended: Timestamp,
-    outcome: Outcome,
+    result: Result,
 }
 
 #[derive(Debug)]
@@ -63,9 +63,9 @@ pub(crate) fn run() {
     options.extra += &format!("\nbackup = {{ repository = '{repository}', interval = '1s' }}");
     println!("TROUPE_TORTURE_SEED={} draws the same faults", options.seed);
     let mut first = Timestamp::MIN;
-    let (mut arena, history) = driver::disturb(&options, |arena| {
+    let (mut cluster, history) = driver::disturb(&options, |cluster| {
         let plan = || {
-            arena.command(
+            cluster.command(
                 0,
                 &[
                     "backup",
@@ -82,9 +82,9 @@ pub(crate) fn run() {
         let end = Instant::now() + Duration::from_secs(options.seconds);
         let start = |writer| {
             let caller = Caller::new(
-                arena.addrs(),
-                &arena.credentials,
-                &arena.findings,
+                cluster.addrs(),
+                &cluster.credentials,
+                &cluster.violations,
                 options.seed + writer,
             );
             std::thread::spawn(move || write(caller, writer, end))
@@ -97,23 +97,23 @@ pub(crate) fn run() {
                 .collect()
         })
     });
-    arena
+    cluster
         .wait_until_whole()
-        .unwrap_or_else(|error| arena.findings.add(error));
+        .unwrap_or_else(|error| cluster.violations.add(error));
     let caller = RefCell::new(Caller::new(
-        arena.addrs(),
-        &arena.credentials,
-        &arena.findings,
+        cluster.addrs(),
+        &cluster.credentials,
+        &cluster.violations,
         options.seed,
     ));
-    let recovered = arena.wait_until("the backups go on", |arena| {
+    let recovered = cluster.wait_until("the backups go on", |cluster| {
         // An idle cluster writes few manifests.
         transfer(&mut caller.borrow_mut());
-        arena
+        cluster
             .command(0, &["backup", "verify", &repository, "--max-age", "3s"])
             .map(drop)
     });
-    arena.findings.check("the repository", recovered);
+    cluster.violations.check("the repository", recovered);
     let mut rng = StdRng::seed_from_u64(options.seed);
     let span = Duration::from_secs(options.seconds);
     let mut times = BTreeSet::new();
@@ -121,21 +121,21 @@ pub(crate) fn run() {
         .map(|_| first + span.mul_f64(rng.random()))
         .chain([Timestamp::now()])
     {
-        let checked = check(&arena, &repository, at, &history);
-        arena.findings.check(
+        let checked = check(&cluster, &repository, at, &history);
+        cluster.violations.check(
             &format!("the restore to {at}"),
             checked.map(|time| _ = times.insert(time)),
         );
     }
     if times.len() < 3 {
-        arena.findings.add(format!(
+        cluster.violations.add(format!(
             "hardly any backup was taken under the faults: {times:?}"
         ));
     }
-    if !arena.findings.all().is_empty() {
-        driver::keep_logs(&arena);
+    if !cluster.violations.all().is_empty() {
+        driver::keep_logs(&cluster);
     }
-    assert_eq!(arena.findings.all(), Vec::<String>::new());
+    assert_eq!(cluster.violations.all(), Vec::<String>::new());
 }
 
 /// Inserts batches, and deletes a third of them later.
@@ -149,10 +149,10 @@ fn write(mut caller: Caller, writer: u64, end: Instant) -> Vec<(String, Batch)> 
         Call {
             began,
             ended: Timestamp::now(),
-            outcome: if is_done {
-                Outcome::Done
+            result: if is_done {
+                Result::Done
             } else {
-                Outcome::Unknown
+                Result::Unknown
             },
         }
     };
@@ -174,7 +174,7 @@ fn write(mut caller: Caller, writer: u64, end: Instant) -> Vec<(String, Batch)> 
         let old = caller.rng.random_range(0..2 * batches.len());
         if let Some((key, batch)) = batches
             .get_mut(old)
-            .filter(|(_, old)| old.inserted.outcome == Outcome::Done && old.deleted.is_none())
+            .filter(|(_, old)| old.inserted.result == Result::Done && old.deleted.is_none())
         {
             let queries = PARTITIONS
                 .map(|pk| json!({ "partitionKey": pk, "start": key, "singleItem": true }));
@@ -195,25 +195,25 @@ fn transfer(caller: &mut Caller) {
     let to = caller.rng.random_range(1..ACCOUNTS).to_string();
     let body = json!({ "ops": [{ "sk": "0", "add": -1 }, { "sk": to, "add": 1 }] });
     let request = Request::new("POST", &format!("/{BUCKET}/{BANK}"), "transact=");
-    let patience = Duration::from_micros(caller.rng.random_range(100..5000));
+    let time_limit = Duration::from_micros(caller.rng.random_range(100..5000));
     let node = caller.pick();
-    caller.call_within(node, request.with_body(body.to_string()), patience);
+    caller.call_within(node, request.with_body(body.to_string()), time_limit);
 }
 
 /// Returns the time of the backup that it has compared.
 fn check(
-    arena: &Arena,
+    cluster: &TestCluster,
     repository: &str,
     at: Timestamp,
     history: &BTreeMap<String, Batch>,
 ) -> Result<Timestamp, String> {
-    let node = arena.replicas()[0];
+    let node = cluster.replicas()[0];
     let name = format!("at-{}", at.as_nanosecond());
     let line = format!(
         "-o json backup restore {repository} --bucket {BUCKET} --into {name} --at {at} --yes"
     );
     let report: Value =
-        serde_json::from_str(&arena.command(node, &line.split(' ').collect::<Vec<_>>())?)
+        serde_json::from_str(&cluster.command(node, &line.split(' ').collect::<Vec<_>>())?)
             .expect("JSON");
     let [complete, time] = ["completeUntil", "time"].map(|field| {
         report[field]
@@ -221,7 +221,7 @@ fn check(
             .and_then(|time| time.parse::<Timestamp>().ok())
             .expect("a time")
     });
-    arena.command(
+    cluster.command(
         node,
         &[
             "bucket",
@@ -229,12 +229,12 @@ fn check(
             &name,
             "--read",
             "--key",
-            &arena.credentials.key_id,
+            &cluster.credentials.key_id,
         ],
     )?;
     let client = Client::new(
-        arena.network.address(node, crate::arena::K2V_PORT),
-        arena.credentials.clone(),
+        cluster.network.address(node, crate::cluster::K2V_PORT),
+        cluster.credentials.clone(),
         &name,
     );
     let accounts = client
@@ -268,12 +268,12 @@ fn check(
         }
         *parts.entry(key).or_default() += 1;
     }
-    arena.say(&format!(
+    cluster.say(&format!(
         "the backup {:#} before {at} has {} batches",
         at.duration_since(time),
         parts.len()
     ));
-    let is_certain = |call: &Call| call.outcome == Outcome::Done && call.ended < complete;
+    let is_certain = |call: &Call| call.result == Result::Done && call.ended < complete;
     for (key, batch @ Batch { inserted, deleted }) in history {
         let deleted = deleted.as_ref().filter(|call| call.began <= time);
         let found = parts.get(key).copied().unwrap_or(0);
@@ -282,7 +282,7 @@ fn check(
         } else if is_certain(inserted) && deleted.is_none() {
             found == PARTITIONS.len()
         } else {
-            found % PARTITIONS.len() == 0 || deleted.unwrap_or(inserted).outcome != Outcome::Done
+            found % PARTITIONS.len() == 0 || deleted.unwrap_or(inserted).result != Result::Done
         };
         if !is_right || time > at {
             return Err(format!(

@@ -1,7 +1,7 @@
 //! One client's access to all nodes: its connections, its deadlines, and the outcome of each write.
 
-use crate::arena::K2V_PORT;
-use crate::history::{Outcome, Values};
+use crate::cluster::K2V_PORT;
+use crate::history::{Result, Values};
 use base64::Engine;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -18,12 +18,12 @@ const TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Promises that were broken, as they were seen.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Findings(Arc<Mutex<Vec<String>>>);
+pub(crate) struct Violations(Arc<Mutex<Vec<String>>>);
 
-impl Findings {
-    pub(crate) fn add(&self, finding: String) {
-        eprintln!("BROKEN: {finding}");
-        troupe_base::lock(&self.0).push(finding);
+impl Violations {
+    pub(crate) fn add(&self, violation: String) {
+        eprintln!("BROKEN: {violation}");
+        troupe_base::lock(&self.0).push(violation);
     }
 
     pub(crate) fn check(&self, place: &str, result: Result<(), String>) {
@@ -74,14 +74,14 @@ pub(crate) struct Caller {
     pub(crate) allows_unknown: bool,
     /// Whether the last request found a connection.
     was_sent: bool,
-    pub(crate) findings: Findings,
+    pub(crate) violations: Violations,
 }
 
 impl Caller {
     pub(crate) fn new(
         addrs: Vec<IpAddr>,
         credentials: &Credentials,
-        findings: &Findings,
+        violations: &Violations,
         seed: u64,
     ) -> Caller {
         Caller {
@@ -93,7 +93,7 @@ impl Caller {
             allows_damage: false,
             allows_unknown: true,
             was_sent: false,
-            findings: findings.clone(),
+            violations: violations.clone(),
         }
     }
 
@@ -111,7 +111,7 @@ impl Caller {
             if self.allows_unknown {
                 TIMEOUT
             } else {
-                crate::arena::TIMEOUT
+                crate::cluster::TIMEOUT
             },
         )
     }
@@ -165,41 +165,41 @@ impl Caller {
     }
 
     /// The outcome of a write, from its response.
-    pub(crate) fn outcome(&mut self, place: &str, answer: Option<&Response>) -> Outcome {
+    pub(crate) fn result(&mut self, place: &str, answer: Option<&Response>) -> Result {
         match answer.map(|answer| answer.status) {
             Some(200 | 204) => {
                 self.count.acknowledged += 1;
-                Outcome::Done
+                Result::Done
             }
             // Too many values, no free space, a clock that is far off, a revoked key, or a node
             // that stops.
-            Some(409 | 507 | 403 | 408) => Outcome::Refused,
+            Some(409 | 507 | 403 | 408) => Result::Refused,
             None | Some(503) if !self.allows_unknown => {
                 if !self.was_sent
                     || answer.is_some_and(|answer| answer.header("x-troupe-applied") == Some("no"))
                 {
-                    return Outcome::Refused;
+                    return Result::Refused;
                 }
                 self.count.unknown += 1;
-                self.findings.add(format!(
+                self.violations.add(format!(
                     "{place}: an unknown outcome: {:?}",
                     answer.map(ToString::to_string)
                 ));
-                Outcome::Unknown
+                Result::Unknown
             }
             None | Some(503) => {
                 self.count.unknown += 1;
-                Outcome::Unknown
+                Result::Unknown
             }
             Some(500) if self.allows_damage => {
                 self.count.unknown += 1;
-                Outcome::Unknown
+                Result::Unknown
             }
             Some(_) => {
                 let answer = answer.map_or_else(String::new, ToString::to_string);
-                self.findings
+                self.violations
                     .add(format!("{place}: no answer that a write may get: {answer}"));
-                Outcome::Unknown
+                Result::Unknown
             }
         }
     }
@@ -256,7 +256,7 @@ impl Caller {
         let is_allowed =
             matches!(answer.status, 503 | 403 | 408) || answer.status == 500 && self.allows_damage;
         if !is_allowed {
-            self.findings
+            self.violations
                 .add(format!("{place}: no answer that a read may get: {answer}"));
         }
         None

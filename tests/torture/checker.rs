@@ -1,9 +1,9 @@
 //! The checks of a cluster that has settled after the last fault.
 
-use crate::arena::Arena;
 use crate::caller::{Caller, bucket};
 use crate::clients::Books;
-use crate::holdings::{Holdings, ResourceUse};
+use crate::cluster::TestCluster;
+use crate::resources::{ResourceUse, Resources};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -20,56 +20,62 @@ type Partition = BTreeMap<String, Vec<Option<String>>>;
 
 /// Runs every check, and records failures as findings. Returns how long the replicas took to become
 /// equal.
-pub(crate) fn check(arena: &mut Arena, mut books: Books, at_rest: &Holdings) -> Option<Duration> {
+pub(crate) fn check(
+    cluster: &mut TestCluster,
+    mut books: Books,
+    quiescent: &Resources,
+) -> Option<Duration> {
     let faults_ended = Instant::now();
-    let findings = arena.findings.clone();
-    let calm = arena
+    let violations = cluster.violations.clone();
+    let calm = cluster
         .wait_until_linked()
-        .and_then(|()| arena.wait_until_whole())
-        .and_then(|()| arena.wait_until_equal(faults_ended));
+        .and_then(|()| cluster.wait_until_whole())
+        .and_then(|()| cluster.wait_until_equal(faults_ended));
     if let Err(error) = &calm {
-        findings.add(error.clone());
+        violations.add(error.clone());
     }
     // A node with a wrong clock refuses the signatures of clients, who are about to ask every node.
-    for at in 0..arena.members.len() {
-        arena.members[at].clock_offset_s = 0;
-        arena.set_clock(at, 0);
+    for at in 0..cluster.members.len() {
+        cluster.members[at].clock_offset_s = 0;
+        cluster.set_clock(at, 0);
     }
-    arena.say("the books of the clients are compared with what each node shows");
-    let addrs: Vec<IpAddr> = arena
+    cluster.say("the books of the clients are compared with what each node shows");
+    let addrs: Vec<IpAddr> = cluster
         .replicas()
         .iter()
-        .map(|&at| arena.members[at].addr)
+        .map(|&at| cluster.members[at].addr)
         .collect();
-    books.check(&addrs, arena.lost_data, &findings);
+    books.check(&addrs, cluster.lost_data, &violations);
     drop(books);
-    arena.say("the index is compared with a full count");
-    let mut caller = Caller::new(addrs.clone(), &arena.credentials, &findings, 0);
-    caller.allows_damage = arena.allows_damage;
+    cluster.say("the index is compared with a full count");
+    let mut caller = Caller::new(addrs.clone(), &cluster.credentials, &violations, 0);
+    caller.allows_damage = cluster.allows_damage;
     let index = check_index(&mut caller, &addrs);
     drop(caller);
-    arena.say("layouts, files and memory are checked");
-    check_layouts(arena);
-    check_leaks(arena, at_rest);
-    arena.say("each replica is asked alone");
-    check_replicas(arena, &index);
-    check_logs(arena);
+    cluster.say("layouts, files and memory are checked");
+    check_layouts(cluster);
+    check_leaks(cluster, quiescent);
+    cluster.say("each replica is asked alone");
+    check_replicas(cluster, &index);
+    check_logs(cluster);
     calm.ok()
 }
 
 /// Checks that no node has panicked, or has reported damage that was not injected.
-pub(crate) fn check_logs(arena: &Arena) {
-    for at in 0..arena.members.len() {
-        if let Some(line) = arena
+pub(crate) fn check_logs(cluster: &TestCluster) {
+    for at in 0..cluster.members.len() {
+        if let Some(line) = cluster
             .log(at)
             .lines()
             .find(|line| line.contains("panicked at"))
         {
-            arena.findings.add(format!("node {at} panicked: {line}"));
+            cluster
+                .violations
+                .add(format!("node {at} panicked: {line}"));
         }
-        if !arena.members[at].was_damaged {
-            let checked = check_no_report(&arena.meta(at), &arena.log(at));
-            arena.findings.check(&format!("node {at}"), checked);
+        if !cluster.members[at].was_damaged {
+            let checked = check_no_report(&cluster.meta(at), &cluster.log(at));
+            cluster.violations.check(&format!("node {at}"), checked);
         }
     }
 }
@@ -80,14 +86,14 @@ fn check_index(caller: &mut Caller, nodes: &[IpAddr]) -> BTreeSet<String> {
     for &node in nodes {
         let Some(index) = index(caller, node) else {
             caller
-                .findings
+                .violations
                 .add(format!("the index cannot be read at {node}"));
             continue;
         };
         for (pk, counters) in &index {
             let counted = caller.list(node, pk, "").map(|items| count(&items));
             if counted != Some(*counters) {
-                caller.findings.add(format!(
+                caller.violations.add(format!(
                     "{pk} at {node}: the index says {counters:?}, and a count {counted:?}"
                 ));
             }
@@ -140,10 +146,10 @@ fn count(items: &Partition) -> [u64; 4] {
 }
 
 /// All nodes know the same layout, but for those that were removed.
-fn check_layouts(arena: &Arena) {
-    let insiders = arena.insiders().into_iter();
+fn check_layouts(cluster: &TestCluster) {
+    let insiders = cluster.insiders().into_iter();
     let layouts: BTreeSet<String> = insiders
-        .map(|at| match arena.ask(at, "/v2/GetClusterLayout") {
+        .map(|at| match cluster.ask(at, "/v2/GetClusterLayout") {
             Ok(answer) => {
                 let layout = answer.json();
                 format!("version {} of {}", layout["version"], layout["roles"])
@@ -152,18 +158,18 @@ fn check_layouts(arena: &Arena) {
         })
         .collect();
     if layouts.len() != 1 {
-        arena
-            .findings
+        cluster
+            .violations
             .add(format!("nodes know different layouts: {layouts:?}"));
     }
 }
 
-fn check_leaks(arena: &Arena, at_rest: &Holdings) {
+fn check_leaks(cluster: &TestCluster, quiescent: &Resources) {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
-        let now = Holdings::of(arena);
+        let now = Resources::of(cluster);
         let is_more = |at: &usize, held: &ResourceUse| {
-            let first = at_rest.0.get(at).copied().unwrap_or_default();
+            let first = quiescent.0.get(at).copied().unwrap_or_default();
             held.files > first.files + FILES_MORE_MAX
                 || held.memory_kib > first.memory_kib + KIB_MORE_MAX
         };
@@ -176,9 +182,9 @@ fn check_leaks(arena: &Arena, at_rest: &Holdings) {
             return;
         }
         if Instant::now() > deadline {
-            arena.findings.add(format!(
+            cluster.violations.add(format!(
                 "held at rest: {leaking:?}, in the beginning: {:?}",
-                at_rest.0
+                quiescent.0
             ));
             return;
         }
@@ -188,21 +194,21 @@ fn check_leaks(arena: &Arena, at_rest: &Holdings) {
 }
 
 /// Each replica holds the same. Nodes that read one replica alone (`degraded`) read their own.
-fn check_replicas(arena: &mut Arena, partitions: &BTreeSet<String>) {
-    if let Err(error) = read_one_replica(arena) {
-        arena.findings.add(error);
+fn check_replicas(cluster: &mut TestCluster, partitions: &BTreeSet<String>) {
+    if let Err(error) = read_one_replica(cluster) {
+        cluster.violations.add(error);
         return;
     }
-    let nodes: Vec<IpAddr> = arena
+    let nodes: Vec<IpAddr> = cluster
         .replicas()
         .iter()
-        .map(|&at| arena.members[at].addr)
+        .map(|&at| cluster.members[at].addr)
         .collect();
-    let mut caller = Caller::new(nodes.clone(), &arena.credentials, &arena.findings, 0);
-    caller.allows_damage = arena.allows_damage;
+    let mut caller = Caller::new(nodes.clone(), &cluster.credentials, &cluster.violations, 0);
+    caller.allows_damage = cluster.allows_damage;
     // Each replica collects tombstones by itself, so one may still hold some that another has
     // collected.
-    let forgets = arena.extra.contains("tombstone_delay_seconds");
+    let forgets = cluster.extra.contains("tombstone_delay_seconds");
     for pk in partitions {
         let list = |node: &IpAddr| {
             let mut items = caller.list(*node, pk, "")?;
@@ -212,7 +218,7 @@ fn check_replicas(arena: &mut Arena, partitions: &BTreeSet<String>) {
         let held: Vec<Option<Partition>> = nodes.iter().map(list).collect();
         if let Some(other) = held.iter().position(|items| *items != held[0]) {
             let differing = difference(held[0].as_ref(), held[other].as_ref());
-            arena.findings.add(format!(
+            cluster.violations.add(format!(
                 "{pk} differs at {} and {}: {differing}",
                 nodes[0], nodes[other]
             ));
@@ -221,16 +227,16 @@ fn check_replicas(arena: &mut Arena, partitions: &BTreeSet<String>) {
 }
 
 /// Makes a layout version by which reads ask one replica.
-fn read_one_replica(arena: &mut Arena) -> Result<(), String> {
-    let by = arena.replicas()[0];
-    let layout = arena
+fn read_one_replica(cluster: &mut TestCluster) -> Result<(), String> {
+    let by = cluster.replicas()[0];
+    let layout = cluster
         .ask(by, "/v2/GetClusterLayout")
         .map_err(|error| error.to_string())?;
     let version = layout.json()["version"]
         .as_u64()
         .ok_or_else(|| layout.to_string())?
         + 1;
-    arena.command(
+    cluster.command(
         by,
         &[
             "layout",
@@ -240,8 +246,8 @@ fn read_one_replica(arena: &mut Arena) -> Result<(), String> {
             "--yes",
         ],
     )?;
-    arena.command(by, &["layout", "apply", "--version", &version.to_string()])?;
-    arena.wait_until_whole()
+    cluster.command(by, &["layout", "apply", "--version", &version.to_string()])?;
+    cluster.wait_until_whole()
 }
 
 fn difference(one: Option<&Partition>, other: Option<&Partition>) -> String {

@@ -1,16 +1,16 @@
 //! One run: a cluster, clients at work, faults drawn from a seed, calm, and the checker.
 
-use crate::arena::{Arena, Plan, REPLICAS};
-use crate::caller::Findings;
+use crate::caller::Violations;
 use crate::checker;
 use crate::clients::Clients;
-use crate::course::Course;
+use crate::cluster::{Plan, REPLICAS, TestCluster};
 use crate::faults::{
     ALL, Fault, Kind, named, needs_block_device, needs_fake_clocks, needs_volatile_disks,
 };
-use crate::holdings::Holdings;
 use crate::hostile_user::HostileUser;
 use crate::report::Report;
+use crate::resource_trend::ResourceTrend;
+use crate::resources::Resources;
 use crate::service::Service;
 use crate::standing::StandingCondition;
 use crate::{number, set};
@@ -83,12 +83,12 @@ impl Options {
 }
 
 struct Run {
-    arena: Arena,
+    cluster: TestCluster,
     rng: StdRng,
     chosen: Vec<&'static Fault>,
     /// What strikes next: each fault once, then each again in another order.
     coming: VecDeque<&'static Fault>,
-    course: Option<Course>,
+    resource_trend: Option<ResourceTrend>,
     at_once: &'static [usize],
     spares_first: bool,
     report: Report,
@@ -112,8 +112,8 @@ pub(crate) fn run_and_judge(options: &Options) {
 /// Starts a cluster and `work` on it, and injects faults until the work has ended.
 pub(crate) fn disturb<T>(
     options: &Options,
-    work: impl FnOnce(&Arena) -> JoinHandle<T>,
-) -> (Arena, T) {
+    work: impl FnOnce(&TestCluster) -> JoinHandle<T>,
+) -> (TestCluster, T) {
     let mut report = Report::default();
     let chosen = choose(options, &mut report.not_done);
     assert!(
@@ -122,7 +122,7 @@ pub(crate) fn disturb<T>(
         report.not_done
     );
     let mut run = Run::start(options, chosen, report);
-    let work = work(&run.arena);
+    let work = work(&run.cluster);
     run.rest(500..1500);
     while !work.is_finished() {
         run.strike();
@@ -140,8 +140,8 @@ pub(crate) fn disturb<T>(
             .map(|struck| struck.times)
             .sum::<u64>()
     );
-    let result = work.join().inspect_err(|_| keep_logs(&run.arena));
-    (run.arena, result.expect("the work does not panic"))
+    let result = work.join().inspect_err(|_| keep_logs(&run.cluster));
+    (run.cluster, result.expect("the work does not panic"))
 }
 
 fn run(options: &Options) -> Report {
@@ -162,17 +162,17 @@ fn run(options: &Options) -> Report {
         return report;
     }
     let mut run = Run::start(options, chosen, report);
-    let service = Arc::clone(&run.arena.service);
-    let findings = run.arena.findings.clone();
-    let at_rest = Holdings::of(&run.arena);
+    let service = Arc::clone(&run.cluster.service);
+    let violations = run.cluster.violations.clone();
+    let quiescent = Resources::of(&run.cluster);
     let clients = Clients::start(
-        &run.arena,
+        &run.cluster,
         &service,
-        &findings,
+        &violations,
         options.seed,
         options.pace.client_rest,
     );
-    let hostile = HostileUser::start(&run.arena, options.seed, options.pace.client_rest);
+    let hostile = HostileUser::start(&run.cluster, options.seed, options.pace.client_rest);
     let end = Instant::now() + Duration::from_secs(options.seconds);
     run.rest(500..1500);
     while Instant::now() < end || run.owes(options) {
@@ -180,13 +180,13 @@ fn run(options: &Options) -> Report {
         run.rest(options.pace.calm_ms.clone());
         run.note_gap(&begun);
     }
-    run.arena.say("nothing is done any more");
+    run.cluster.say("nothing is done any more");
     let books = clients.finish();
     service.expect(false, Instant::now());
     let Run {
-        mut arena,
+        mut cluster,
         mut report,
-        course,
+        resource_trend,
         ..
     } = run;
     report.hostile_calls = hostile.finish();
@@ -196,17 +196,17 @@ fn run(options: &Options) -> Report {
     report.operations = books.count.operations;
     report.acknowledged = books.count.acknowledged;
     report.unknown = books.count.unknown;
-    report.equal_after = checker::check(&mut arena, books, &at_rest);
-    if let Some(course) = course {
-        course
-            .verdict()
+    report.equal_after = checker::check(&mut cluster, books, &quiescent);
+    if let Some(resource_trend) = resource_trend {
+        resource_trend
+            .decision()
             .into_iter()
-            .for_each(|grown| findings.add(grown));
-        report.held = course.looks;
+            .for_each(|grown| violations.add(grown));
+        report.held = resource_trend.looks;
     }
-    report.violations = findings.all();
+    report.violations = violations.all();
     if !report.violations.is_empty() {
-        keep_logs(&arena);
+        keep_logs(&cluster);
     }
     report
 }
@@ -267,11 +267,11 @@ impl Run {
             extra: options.extra.clone(),
         };
         Run {
-            arena: Arena::start(&plan, Arc::new(Service::new()), &Findings::default()),
+            cluster: TestCluster::start(&plan, Arc::new(Service::new()), &Violations::default()),
             rng: StdRng::seed_from_u64(options.seed),
             chosen,
             coming: VecDeque::new(),
-            course: options.pace.is_watched.then(Course::new),
+            resource_trend: options.pace.is_watched.then(ResourceTrend::new),
             at_once: options.pace.at_once,
             spares_first: options.pace.spares_first,
             report,
@@ -315,7 +315,7 @@ impl Run {
     /// Injects one fault, or several at once, and ends them.
     fn strike(&mut self) -> Vec<&'static Fault> {
         let faults = self.draw();
-        let replicas = self.arena.replicas();
+        let replicas = self.cluster.replicas();
         let targets = if self.spares_first {
             &replicas[1..]
         } else {
@@ -325,31 +325,31 @@ impl Run {
         let mut begun = Vec::new();
         for (number, &fault) in faults.iter().enumerate() {
             let at = targets[(first + number) % targets.len()];
-            self.arena.say(&format!("{} of node {at}", fault.name));
+            self.cluster.say(&format!("{} of node {at}", fault.name));
             self.report.struck.entry(fault.name).or_default().times += 1;
-            let result = (fault.begin)(&mut self.arena, at, &mut self.rng);
+            let result = (fault.begin)(&mut self.cluster, at, &mut self.rng);
             self.note(fault, result);
             begun.push((fault, at));
         }
         self.rest(500..4000);
         while let Some((fault, at)) = begun.pop() {
-            self.arena
+            self.cluster
                 .say(&format!("the end of {} of node {at}", fault.name));
-            let result = (fault.end)(&mut self.arena, at, &mut self.rng);
+            let result = (fault.end)(&mut self.cluster, at, &mut self.rng);
             self.note(fault, result);
         }
         // Two replicas that lose data at the same time may lose acknowledged writes.
         if faults.iter().any(|fault| fault.kind == Kind::Data)
-            && let Err(error) = self.arena.wait_until_whole()
+            && let Err(error) = self.cluster.wait_until_whole()
         {
-            self.arena.findings.add(error);
+            self.cluster.violations.add(error);
         }
         faults
     }
 
     fn note(&mut self, fault: &Fault, result: Result<(), String>) {
         if let Err(error) = result {
-            self.arena.say(&format!("{}: {error}", fault.name));
+            self.cluster.say(&format!("{}: {error}", fault.name));
             let why = format!("{}: {error}", fault.name);
             if !self.report.not_done.contains(&why) {
                 self.report.not_done.push(why);
@@ -359,7 +359,7 @@ impl Run {
 
     /// The longest time without service since these faults began.
     fn note_gap(&mut self, faults: &[&'static Fault]) {
-        let gap = self.arena.service.take_lately(Instant::now());
+        let gap = self.cluster.service.take_lately(Instant::now());
         for fault in faults {
             let struck = self.report.struck.entry(fault.name).or_default();
             struck.gap = struck.gap.max(gap);
@@ -370,9 +370,9 @@ impl Run {
     fn rest(&mut self, milliseconds: Range<u64>) {
         let end = Instant::now() + Duration::from_millis(self.rng.random_range(milliseconds));
         while Instant::now() < end {
-            self.arena.look_after_processes();
-            if let Some(course) = &mut self.course {
-                course.look(&self.arena);
+            self.cluster.look_after_processes();
+            if let Some(resource_trend) = &mut self.resource_trend {
+                resource_trend.look(&self.cluster);
             }
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -392,12 +392,12 @@ fn may_go_together(one: &Fault, other: &Fault) -> bool {
 }
 
 /// Keeps the evidence of a broken promise after the cluster is gone.
-pub(crate) fn keep_logs(arena: &Arena) {
+pub(crate) fn keep_logs(cluster: &TestCluster) {
     let folder = std::path::Path::new(env!("CARGO_TARGET_TMPDIR"))
         .join(format!("torture-{}", std::process::id()));
-    for at in 0..arena.members.len() {
+    for at in 0..cluster.members.len() {
         let kept = std::fs::create_dir_all(&folder)
-            .and_then(|()| std::fs::write(folder.join(format!("node-{at}.log")), arena.log(at)));
+            .and_then(|()| std::fs::write(folder.join(format!("node-{at}.log")), cluster.log(at)));
         if kept.is_err() {
             return;
         }

@@ -4,8 +4,8 @@
 //! It writes to a fixed set of items and holds a bounded number of connections, so a run may have
 //! any length. Its partitions take part in the final comparisons like any others.
 
-use crate::arena::{Arena, K2V_PORT};
-use crate::caller::{Findings, bucket, call, entry};
+use crate::caller::{Violations, bucket, call, entry};
+use crate::cluster::{K2V_PORT, TestCluster};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -122,20 +122,20 @@ pub(crate) struct HostileUser {
 
 impl HostileUser {
     /// The seed alone determines the calls and their nodes: no draw depends on an answer.
-    pub(crate) fn start(arena: &Arena, seed: u64, client_rest: Duration) -> HostileUser {
+    pub(crate) fn start(cluster: &TestCluster, seed: u64, client_rest: Duration) -> HostileUser {
         let client = |ip| {
             Client::new(
                 SocketAddr::new(ip, K2V_PORT),
-                arena.credentials.clone(),
+                cluster.credentials.clone(),
                 BUCKET,
             )
         };
         let mut attacker = Attacker {
             rng: StdRng::seed_from_u64(!seed),
-            nodes: arena.addrs().into_iter().map(client).collect(),
+            nodes: cluster.addrs().into_iter().map(client).collect(),
             held: VecDeque::new(),
             calls: HostileCalls::default(),
-            findings: arena.findings.clone(),
+            violations: cluster.violations.clone(),
         };
         let (running, stopped) = mpsc::channel();
         let thread = std::thread::spawn(move || {
@@ -144,7 +144,7 @@ impl HostileUser {
                 attacker.turn();
             }
             for attack in attacker.calls.ineffective() {
-                attacker.findings.add(format!(
+                attacker.violations.add(format!(
                     "the hostile user's {attack:?} never had its intended answer"
                 ));
             }
@@ -169,7 +169,7 @@ struct Attacker {
     nodes: Vec<Client>,
     held: VecDeque<(Attack, BufReader<TcpStream>)>,
     calls: HostileCalls,
-    findings: Findings,
+    violations: Violations,
 }
 
 impl Attacker {
@@ -192,7 +192,7 @@ impl Attacker {
             if let Some(status) = status
                 && !attack.allows(status)
             {
-                self.findings
+                self.violations
                     .add(format!("{attack:?} of {prefix} got {status}: {target}"));
             }
         }

@@ -1,7 +1,7 @@
 //! What distance costs: calls of one client, one after the other, to nodes that lie apart.
 
-use crate::arena::{Arena, Plan};
-use crate::caller::{Caller, Findings, call};
+use crate::caller::{Caller, Violations, call};
+use crate::cluster::{Plan, TestCluster};
 use crate::number;
 use crate::service::Service;
 use crate::standing::StandingCondition;
@@ -39,24 +39,26 @@ pub(crate) fn run() {
         extra: String::new(),
         standing: StandingCondition::None,
     };
-    let findings = Findings::default();
-    let mut arena = Arena::start(&plan, Arc::new(Service::new()), &findings);
-    arena.cli(0).run(&[
+    let violations = Violations::default();
+    let mut cluster = TestCluster::start(&plan, Arc::new(Service::new()), &violations);
+    cluster.cli(0).run(&[
         "layout",
         "assign",
         "-z",
         "edge",
         "-g",
-        &arena.members[NODES].id,
+        &cluster.members[NODES].id,
     ]);
-    arena.cli(0).run(&["layout", "apply", "--version", "2"]);
-    arena.members[NODES].has_role = true;
-    arena.wait_until_whole().expect("the gateway serves");
-    let near = KINDS.map(|kind| measure(&arena, &findings, kind));
+    cluster.cli(0).run(&["layout", "apply", "--version", "2"]);
+    cluster.members[NODES].has_role = true;
+    cluster.wait_until_whole().expect("the gateway serves");
+    let near = KINDS.map(|kind| measure(&cluster, &violations, kind));
     for (from, to) in (0..=NODES).flat_map(|from| (0..=NODES).map(move |to| (from, to))) {
-        arena.network.change(from, to, |link| link.delay = one_way);
+        cluster
+            .network
+            .change(from, to, |link| link.delay = one_way);
     }
-    let apart = KINDS.map(|kind| measure(&arena, &findings, kind));
+    let apart = KINDS.map(|kind| measure(&cluster, &violations, kind));
     println!(
         "Apart, a packet takes {one_way:?} from node to node. The client is next to the node that it asks."
     );
@@ -72,11 +74,11 @@ pub(crate) fn run() {
 }
 
 fn measure(
-    arena: &Arena,
-    findings: &Findings,
+    cluster: &TestCluster,
+    violations: &Violations,
     (name, through, at, method, status): (&str, &str, usize, &str, u16),
 ) -> Took {
-    let mut caller = Caller::new(arena.addrs(), &arena.credentials, findings, 0);
+    let mut caller = Caller::new(cluster.addrs(), &cluster.credentials, violations, 0);
     let mut took: Vec<f64> = (0..CALLS)
         .map(|n| {
             let mut request = call(
@@ -88,7 +90,7 @@ fn measure(
                 request = request.with_body("x".repeat(256));
             }
             let begun = Instant::now();
-            let answer = caller.call(arena.members[at].addr, request);
+            let answer = caller.call(cluster.members[at].addr, request);
             assert_eq!(
                 answer.map(|answer| answer.status),
                 Some(status),

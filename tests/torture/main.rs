@@ -14,23 +14,23 @@
 #![cfg(target_os = "linux")]
 #![expect(clippy::expect_used, reason = "a run that cannot go on has failed")]
 
-mod arena;
 mod backups;
 mod caller;
-mod calm;
 mod checker;
 mod clients;
-mod course;
+mod cluster;
+mod converge;
 mod driver;
 mod faults;
 mod history;
-mod holdings;
 mod hostile_user;
 mod latency;
 mod many;
 mod power;
 mod race;
 mod report;
+mod resource_trend;
+mod resources;
 mod service;
 mod soak;
 mod standing;
@@ -42,7 +42,7 @@ mod volatile;
 use driver::{Options, Pace};
 use standing::StandingCondition;
 use troupe_harness::network;
-use upgrade::NewProgram;
+use upgrade::NewBinary;
 
 fn set(name: &str) -> Option<String> {
     std::env::var(format!("TROUPE_TORTURE_{name}"))
@@ -85,8 +85,8 @@ fn whatever_is_done_to_a_cluster_it_keeps_its_promises() {
         "race" => race::run(),
         "soak" => soak::run(),
         "takeover" => takeover::run(),
-        "upgrade" => upgrade::run(NewProgram::Release),
-        "rehearsal" => upgrade::run(NewProgram::Rehearsal),
+        "upgrade" => upgrade::run(NewBinary::Release),
+        "rehearsal" => upgrade::run(NewBinary::Rehearsal),
         "latency" => latency::run(),
         other => {
             panic!(

@@ -1,7 +1,7 @@
 //! What a run was and what came of it: a row to read, and a line of JSON for a table.
 
-use crate::holdings::Holdings;
 use crate::hostile_user::HostileCalls;
+use crate::resources::Resources;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -40,7 +40,7 @@ pub(crate) struct Report {
     /// Why faults could not be done, if so.
     pub(crate) not_done: Vec<String>,
     /// What the nodes held meanwhile, where that was watched.
-    pub(crate) held: Vec<(Duration, Holdings)>,
+    pub(crate) held: Vec<(Duration, Resources)>,
 }
 
 impl Report {

@@ -1,11 +1,11 @@
 //! How long one fault stops the transactions of the nodes that still reach a majority, under a
 //! standing condition.
 
-use crate::arena::{Arena, Plan};
-use crate::caller::{Caller, Findings, call};
+use crate::caller::{Caller, Violations, call};
+use crate::cluster::{Plan, TestCluster};
 use crate::driver::keep_logs;
 use crate::faults::named;
-use crate::history::Outcome;
+use crate::history::Result;
 use crate::number;
 use crate::service::Service;
 use crate::standing::StandingCondition;
@@ -42,11 +42,11 @@ pub(crate) fn run() {
         extra: String::new(),
         standing,
     };
-    let mut arena = Arena::start(&plan, Arc::new(Service::new()), &Findings::default());
+    let mut cluster = TestCluster::start(&plan, Arc::new(Service::new()), &Violations::default());
     let mut rng = StdRng::seed_from_u64(seed);
     // Each leader gets its ballot first.
-    gaps_during(&mut arena, None, None, |_| sleep(CALM));
-    let gaps = gaps_during(&mut arena, None, None, |_| sleep(CALM));
+    gaps_during(&mut cluster, None, None, |_| sleep(CALM));
+    let gaps = gaps_during(&mut cluster, None, None, |_| sleep(CALM));
     // A fault can leave no majority without the farthest site, so the slowest client counts.
     let calm = gaps
         .into_iter()
@@ -64,19 +64,19 @@ pub(crate) fn run() {
         .zip((0..NODES).cycle().skip(seed as usize % NODES))
     {
         let fault = named(name).expect("there is such a fault");
-        let gaps = gaps_during(&mut arena, Some(at), Some(name), |arena| {
-            (fault.begin)(arena, at, &mut rng).expect("the fault strikes");
+        let gaps = gaps_during(&mut cluster, Some(at), Some(name), |cluster| {
+            (fault.begin)(cluster, at, &mut rng).expect("the fault strikes");
             sleep(if name == "small-mtu" {
                 3 * bound
             } else {
                 bound + CALM / 2
             });
-            (fault.end)(arena, at, &mut rng).expect("the fault ends");
-            arena.wait_until_whole().expect("the node returns");
+            (fault.end)(cluster, at, &mut rng).expect("the fault ends");
+            cluster.wait_until_whole().expect("the node returns");
             sleep(CALM);
         });
         let gap = gaps.into_iter().flatten().max().expect("there are clients");
-        arena.say(&format!(
+        cluster.say(&format!(
             "{name} of node {at}: no success for {gap:.1?}, and {calm:.1?} when calm"
         ));
         // Each of the two links fails at its own first large packet, and so the second may begin to
@@ -87,14 +87,14 @@ pub(crate) fn run() {
             bound
         };
         if gap > promised(bound) {
-            arena.findings.add(format!(
+            cluster.violations.add(format!(
                 "{name} of node {at} stopped transactions for more than {bound:.1?}"
             ));
         }
     }
-    let violations = arena.findings.all();
+    let violations = cluster.violations.all();
     if !violations.is_empty() {
-        keep_logs(&arena);
+        keep_logs(&cluster);
     }
     assert!(
         violations.is_empty(),
@@ -111,17 +111,22 @@ fn median(mut gaps: Vec<Duration>) -> Duration {
 /// Counts in each partition through each node but the `struck` one. Returns each client's waits for
 /// its next success.
 fn gaps_during(
-    arena: &mut Arena,
+    cluster: &mut TestCluster,
     struck: Option<usize>,
     fault: Option<&str>,
-    act: impl FnOnce(&mut Arena),
+    act: impl FnOnce(&mut TestCluster),
 ) -> Vec<Vec<Duration>> {
     let is_over = &AtomicBool::new(false);
     scope(|scope| {
         let mut clients = Vec::new();
         for at in (0..NODES).filter(|at| Some(*at) != struck) {
             for partition in 0..PARTITIONS {
-                let mut caller = Caller::new(arena.addrs(), &arena.credentials, &arena.findings, 0);
+                let mut caller = Caller::new(
+                    cluster.addrs(),
+                    &cluster.credentials,
+                    &cluster.violations,
+                    0,
+                );
                 caller.allows_unknown = !matches!(fault, None | Some("stop" | "slow-flushes"));
                 // One large value for each node blocks its link, and fits into a thin uplink.
                 let is_large = fault == Some("small-mtu") && partition == 0;
@@ -131,7 +136,7 @@ fn gaps_during(
             }
         }
         // A panic must end the clients too.
-        let acted = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| act(arena)));
+        let acted = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| act(cluster)));
         is_over.store(true, Ordering::Relaxed);
         acted.expect("the fault is carried out");
         clients
@@ -160,7 +165,7 @@ fn count(
     let mut since = Instant::now();
     while !is_over.load(Ordering::Relaxed) {
         let answer = caller.call(caller.addrs[at], request.clone());
-        if caller.outcome(&format!("{partition} at node {at}"), answer.as_ref()) == Outcome::Done {
+        if caller.result(&format!("{partition} at node {at}"), answer.as_ref()) == Result::Done {
             gaps.push(since.elapsed());
             since = Instant::now() + CLIENT_REST;
         }

@@ -48,7 +48,7 @@ pub enum ShardTask {
 pub(crate) struct Counterpart {
     pub(crate) peer: NodeId,
     /// Whether it was complete when the comparison began.
-    pub(crate) is_complete: bool,
+    pub(crate) is_in_sync: bool,
     /// When the comparison began, in this node's logical time.
     pub(crate) began: u64,
 }
@@ -235,7 +235,7 @@ impl CatchUp {
     ) -> Option<Transition> {
         let Counterpart {
             peer,
-            is_complete,
+            is_in_sync,
             began,
         } = with;
         let is_recent = since.is_some_and(|since| began >= since.max(self.since));
@@ -247,10 +247,10 @@ impl CatchUp {
                 .is_none_or(|(oldest, _)| *oldest >= target)
         };
         let counts = match self.task {
-            ShardTask::Recover(_) if is_recent && is_complete => true,
+            ShardTask::Recover(_) if is_recent && is_in_sync => true,
             ShardTask::NotHeld | ShardTask::Recover(_) | ShardTask::Remove => return None,
             ShardTask::Receive | ShardTask::Maintain(_) => {
-                is_recent && (is_complete || self.target.is_some_and(is_oldest))
+                is_recent && (is_in_sync || self.target.is_some_and(is_oldest))
             }
         };
 

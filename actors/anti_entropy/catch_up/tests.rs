@@ -1,7 +1,7 @@
 use super::*;
 use std::collections::BTreeMap;
 use troupe_control::layout::Skipped;
-use troupe_shard::Completeness;
+use troupe_shard::SyncState;
 
 fn node(id: u8) -> NodeId {
     NodeId([id; 32])
@@ -21,7 +21,7 @@ fn view(sets: &[(u64, &[u8])]) -> ShardView {
 fn with(peer: u8, began: u64) -> Counterpart {
     Counterpart {
         peer: node(peer),
-        is_complete: true,
+        is_in_sync: true,
         began,
     }
 }
@@ -121,7 +121,7 @@ fn a_gained_shard_is_complete_once_compared_with_all_older_replicas() {
     assert_eq!(
         catch_up.compared(
             Counterpart {
-                is_complete: false,
+                is_in_sync: false,
                 ..with(4, 6)
             },
             ME,
@@ -234,8 +234,8 @@ fn replicas_that_stay_compare_for_a_version_that_reads_fewer_of_them() {
 }
 
 /// A shard that has just lost data, and its progress, which learned of that at moment 10.
-fn recovering(view: &ShardView) -> (Completeness, CatchUp) {
-    let mut shard = Completeness::new(ShardState::Live);
+fn recovering(view: &ShardView) -> (SyncState, CatchUp) {
+    let mut shard = SyncState::new(ShardState::Live);
     let mut catch_up = CatchUp::new(Some(shard.status()));
     catch_up.layout_changed(ME, view);
     shard.apply(Transition::DataLost);
@@ -264,7 +264,7 @@ fn a_replica_that_lost_data_compares_with_every_other_one() {
 }
 
 #[test]
-fn a_second_loss_voids_the_comparisons_so_far() {
+fn a_second_loss_invalidates_the_comparisons_so_far() {
     let view = view(&[(1, &[1, 2, 3])]);
     let (mut shard, mut catch_up) = recovering(&view);
     catch_up.compared(with(2, 11), ME, &view, Some(0));
@@ -292,7 +292,7 @@ fn an_operator_may_end_the_wait() {
 /// A gained shard with its progress, and the transitions on their way from one to the other.
 #[derive(Clone)]
 struct Race {
-    shard: Completeness,
+    shard: SyncState,
     catch_up: CatchUp,
     in_flight: Vec<Transition>,
     moment: u64,
@@ -376,7 +376,7 @@ fn in_every_interleaving_a_shard_votes_only_after_comparisons_that_follow_its_la
     let view = view(&[(1, &[2, 3]), (2, &[1, 2, 3])]);
     let mut catch_up = CatchUp::new(None);
     let in_flight = catch_up.layout_changed(ME, &view).into_iter().collect();
-    let shard = Completeness::new(ShardState::Live);
+    let shard = SyncState::new(ShardState::Live);
     Race {
         shard,
         catch_up,
@@ -406,7 +406,7 @@ fn a_removed_shard_that_comes_back_with_the_oldest_version_is_told_that_it_is_co
     let mut catch_up = doing(ShardTask::NotHeld);
     assert_eq!(catch_up.layout_changed(ME, &view(&[(1, &[1, 2])])), None);
     assert_eq!(catch_up.layout_changed(ME, &view(&[(2, &[2, 3])])), None);
-    catch_up.removed(Completeness::new(ShardState::Receiving).status());
+    catch_up.removed(SyncState::new(ShardState::Receiving).status());
     assert_eq!(
         catch_up.layout_changed(ME, &view(&[(3, &[1, 2])])),
         CAUGHT_UP
@@ -414,8 +414,8 @@ fn a_removed_shard_that_comes_back_with_the_oldest_version_is_told_that_it_is_co
 }
 
 /// A replica that a salvage has marked, as it is opened.
-fn clockless() -> (Completeness, CatchUp) {
-    let mut shard = Completeness::new(ShardState::Live);
+fn clockless() -> (SyncState, CatchUp) {
+    let mut shard = SyncState::new(ShardState::Live);
     shard.lose_clock();
     let catch_up = CatchUp::new(Some(shard.status()));
     (shard, catch_up)
@@ -463,7 +463,7 @@ fn a_clockless_replica_that_gains_a_shard_alone_fetches_it_from_the_older_replic
 
 #[test]
 fn a_sole_replica_that_is_only_recovering_becomes_complete_at_once() {
-    let shard = Completeness::new(ShardState::Recovering);
+    let shard = SyncState::new(ShardState::Recovering);
     let mut catch_up = CatchUp::new(Some(shard.status()));
     assert_eq!(catch_up.layout_changed(ME, &view(&[(1, &[1])])), CAUGHT_UP);
 }

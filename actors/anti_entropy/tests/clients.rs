@@ -169,7 +169,7 @@ impl Clients {
     }
 
     /// Voids the acks of a node that lost data.
-    pub(super) fn void_acks(&mut self, node: usize) {
+    pub(super) fn invalidate_acks(&mut self, node: usize) {
         for write in self
             .writes
             .values_mut()
@@ -188,12 +188,12 @@ impl Clients {
         };
         let newest =
             |plan: &[(u64, BTreeSet<usize>)]| plan.last().map_or(0, |(version, _)| *version);
-        let under_way = self
+        let in_progress = self
             .writes
             .values()
             .filter(|write| !is_over(write))
             .map(|write| newest(&write.plan));
-        under_way
+        in_progress
             .chain([newest(&world.versions)])
             .min()
             .unwrap_or(0)

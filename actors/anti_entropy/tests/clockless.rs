@@ -11,9 +11,9 @@ use troupe_shard::{LossCount, Moment, ReplicaStatus, View};
 use troupe_store::rows::{Keyspace, RowChange};
 use troupe_store::segments::Segment;
 use troupe_store::tree::Tree;
-use troupe_store::{Epoch, SerialNumber, ShardState, Store, StoreError, StoreSnapshot, Write};
-use troupe_test_kit::model::{Model, commit, key};
-use troupe_test_kit::store::{MemoryStore, memory_store};
+use troupe_store::{Epoch, SequenceNumber, ShardState, Store, StoreError, StoreSnapshot, Write};
+use troupe_test_fakes::model::{Model, commit, key};
+use troupe_test_fakes::store::{MemoryStore, memory_store};
 
 /// The same rows with and without a clock.
 struct TestShards<'s> {
@@ -66,7 +66,7 @@ impl<'s> StoredShards for TestShards<'s> {
         0
     }
 
-    fn under_way(&self, _: ShardIndex) -> BTreeSet<WriterId> {
+    fn in_progress(&self, _: ShardIndex) -> BTreeSet<WriterId> {
         BTreeSet::new()
     }
 }
@@ -120,7 +120,7 @@ fn a_clockless_replica_reports_other_digests_that_still_add_up() {
         Write::put_item(
             partition.clone(),
             sort_key,
-            SerialNumber(1),
+            SequenceNumber(1),
             &Item::empty(),
             &item,
         )

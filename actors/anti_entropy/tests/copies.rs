@@ -184,14 +184,14 @@ fn a_copy_does_not_prove_that_the_source_has_what_the_empty_replica_knows() {
     assert!(world.nodes[0].replica.disk.rows.is_empty());
     // The rounds of the other replica must not come first.
     world.step(1, Event::Rate(Rate { bytes_per_s: 1 }));
-    let rounds = |world: &World| {
+    let repairs = |world: &World| {
         world.nodes[0]
             .core
             .progress(0, &world.nodes[0].replica)
-            .rounds
+            .repairs
     };
-    let before = rounds(&world);
-    until(&mut world, |world| rounds(world) > before);
+    let before = repairs(&world);
+    until(&mut world, |world| repairs(world) > before);
     assert!(world.nodes[1].replica.live().is_empty());
 }
 
@@ -211,6 +211,6 @@ fn a_read_that_runs_after_the_removal_of_its_shard_began_is_declined() {
         })
     };
     assert_eq!(declined(replica), [false; 2]);
-    replica.completeness.apply(Transition::Dropped);
+    replica.sync_state.apply(Transition::Dropped);
     assert_eq!(declined(replica), [true; 2]);
 }

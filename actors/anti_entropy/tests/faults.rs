@@ -6,8 +6,8 @@ use crate::ShardTask;
 use crate::core::AntiEntropyCore;
 use crate::event::Event;
 use troupe_causality::Context;
-use troupe_shard::{Completeness, Transition, may_collect};
-use troupe_store::{SerialNumber, ShardState};
+use troupe_shard::{SyncState, Transition, may_collect};
+use troupe_store::{SequenceNumber, ShardState};
 
 impl World {
     /// Crashes a node and restarts it after `down_ms`. `disk`, if given, replaces its disk.
@@ -18,15 +18,15 @@ impl World {
         let is_rollback = disk.is_some();
         let own = &mut self.nodes[node];
         let disk = disk.unwrap_or_else(|| own.replica.disk.clone());
-        let state = own.replica.completeness.status().state;
+        let state = own.replica.sync_state.status().state;
         own.replica = TestReplica::open(disk, writer);
-        own.replica.completeness = Completeness::new(state);
+        own.replica.sync_state = SyncState::new(state);
         own.boot += 1;
         own.merges.clear();
         own.acks.clear();
         own.incarnation += u64::from(is_rollback);
         own.is_being_removed = false;
-        let status = own.replica.completeness.status();
+        let status = own.replica.sync_state.status();
         let stored = (own.core.task(shard()) != ShardTask::NotHeld).then_some((shard(), status));
         own.core = AntiEntropyCore::new(id(node), own.boot, self.limits, stored);
         own.down_until_ms = if down_ms == 0 {
@@ -39,11 +39,11 @@ impl World {
         if is_rollback || status.is_recovering() {
             self.nodes[node]
                 .replica
-                .completeness
+                .sync_state
                 .apply(Transition::DataLost);
             self.step(node, Event::StatusChanged);
             for peer in self.members() {
-                self.step(node, Event::Voided { peer: id(peer) });
+                self.step(node, Event::Invalidated { peer: id(peer) });
             }
         }
         if down_ms == 0 {
@@ -65,7 +65,7 @@ impl World {
             own.replica = TestReplica::new(self.next_writer);
             own.is_being_removed = false;
             own.image = None;
-            own.replica.completeness.removed();
+            own.replica.sync_state.removed();
             self.step(node, Event::Removed(shard()));
         }
     }
@@ -75,9 +75,9 @@ impl World {
         if self.status(node).state == ShardState::Dropping {
             return;
         }
-        let upto = SerialNumber(self.now_ms.saturating_sub(DELAY_MS));
+        let upto = SequenceNumber(self.now_ms.saturating_sub(DELAY_MS));
         let may_go = |row: &Row, clock: &Context| {
-            may_collect(&row.item, SerialNumber(row.changed_ms), upto, clock)
+            may_collect(&row.item, SequenceNumber(row.changed_ms), upto, clock)
         };
         self.nodes[node].replica.collect_tombstones(may_go);
     }
@@ -85,7 +85,7 @@ impl World {
     /// Takes a disk image, which may be restored later.
     pub(super) fn take_image(&mut self, node: usize) {
         let own = &mut self.nodes[node];
-        if own.image.is_none() && own.replica.completeness.status().state != ShardState::Dropping {
+        if own.image.is_none() && own.replica.sync_state.status().state != ShardState::Dropping {
             own.image = Some(own.replica.disk.clone());
             self.log(&format!("image of node {node}"));
         }

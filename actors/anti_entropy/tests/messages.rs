@@ -2,7 +2,7 @@
 
 use crate::{
     AntiEntropyRequest, AntiEntropyResponse, ClockDigest, ComparisonSide, CopiedPage,
-    ExpectedSides, ListedRows, MalformedAntiEntropyMessage, RoundStart, Span, SpanListing,
+    ExpectedSides, ListedRows, MalformedAntiEntropyMessage, RepairStart, Span, SpanListing,
 };
 use proptest::prelude::*;
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
@@ -14,10 +14,10 @@ fn side(seed: u64) -> ComparisonSide {
     ComparisonSide {
         writer: WriterId(seed),
         committed: 300,
-        is_complete: seed.is_multiple_of(2),
+        is_in_sync: seed.is_multiple_of(2),
         digest: 5,
         learned: Moment(6),
-        under_way: [WriterId(4)].into(),
+        in_progress: [WriterId(4)].into(),
         clock_digest: seed.is_multiple_of(3).then(|| ClockDigest {
             reached: [WriterId(3)].into(),
             hash: [8; 8],
@@ -27,7 +27,7 @@ fn side(seed: u64) -> ComparisonSide {
         wants_register: false,
         register: None,
         items: 9,
-        outcomes_upto_ms: None,
+        idempotency_records_upto_ms: None,
         is_returning: false,
     }
 }
@@ -62,7 +62,7 @@ fn shard() -> ShardIndex {
 }
 
 fn questions(name: &str, number: u64) -> Vec<AntiEntropyRequest> {
-    let began = RoundStart {
+    let began = RepairStart {
         boot: number,
         moment: 2,
     };
@@ -85,9 +85,9 @@ fn questions(name: &str, number: u64) -> Vec<AntiEntropyRequest> {
             asked: side(3),
         },
         AntiEntropyRequest::Copy(shard(), vec![span]),
-        AntiEntropyRequest::Outcomes(
+        AntiEntropyRequest::IdempotencyRecords(
             shard(),
-            troupe_store::outcomes::OutcomeSpan {
+            troupe_store::idempotency::IdempotencySpan {
                 after: None,
                 upto_ms: number,
             },
@@ -97,7 +97,7 @@ fn questions(name: &str, number: u64) -> Vec<AntiEntropyRequest> {
 
 fn answers(name: &str, number: u64) -> Vec<AntiEntropyResponse> {
     let writer = WriterId(number);
-    let began = RoundStart {
+    let began = RepairStart {
         boot: 1,
         moment: number,
     };

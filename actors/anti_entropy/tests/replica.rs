@@ -6,10 +6,8 @@ use std::ops::ControlFlow;
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::SHARD_SEGMENTS;
 use troupe_causality::{Context, Dot, Item, Value};
-use troupe_shard::{
-    Completeness, ItemState, Register, ReplicaStatus, RoundEnd, ShardClock, States,
-};
-use troupe_store::outcomes::{OutcomeSpan, Outcomes};
+use troupe_shard::{ItemState, Register, RepairEnd, ReplicaStatus, ShardClock, States, SyncState};
+use troupe_store::idempotency::{IdempotencyRecords, IdempotencySpan};
 use troupe_store::partition::item_digest;
 use troupe_store::segments::Segment;
 use troupe_store::{ShardState, StoreError};
@@ -46,10 +44,10 @@ pub(super) enum Change {
 pub(super) struct TestReplica {
     pub(super) disk: Disk,
     pub(super) clock: ShardClock,
-    pub(super) completeness: Completeness,
+    pub(super) sync_state: SyncState,
     pub(super) pending: VecDeque<(u64, Change)>,
     pub(super) register: Register,
-    pub(super) newest_outcome_ms: Option<u64>,
+    pub(super) newest_idempotency_record_ms: Option<u64>,
     /// Whether scans return the rows in the wrong order, as a damaged tree may.
     pub(super) is_scan_reversed: bool,
     /// The newest uncommitted state of each item.
@@ -95,10 +93,10 @@ impl TestReplica {
         TestReplica {
             disk,
             clock,
-            completeness: Completeness::new(ShardState::Live),
+            sync_state: SyncState::new(ShardState::Live),
             pending: VecDeque::new(),
             register: Register::default(),
-            newest_outcome_ms: None,
+            newest_idempotency_record_ms: None,
             is_scan_reversed: false,
             overlay: BTreeMap::new(),
             minted: 0,
@@ -168,8 +166,8 @@ impl TestReplica {
         self.next_batch
     }
 
-    pub(super) fn round_is_stored(&mut self, end: &RoundEnd) {
-        self.clock.round_is_stored(end);
+    pub(super) fn repair_is_stored(&mut self, end: &RepairEnd) {
+        self.clock.repair_is_stored(end);
         self.store_clock();
     }
 
@@ -292,24 +290,24 @@ fn encoded(partition: &Partition, key: &ItemKey, item: &Item<'_>) -> ItemState {
 
 impl LocalReplica for TestReplica {
     fn status(&self, _: ShardIndex) -> ReplicaStatus {
-        self.completeness.status()
+        self.sync_state.status()
     }
 
     fn register(&self, _: ShardIndex) -> Register {
         self.register.clone()
     }
 
-    fn newest_outcome_ms(&self, _: ShardIndex) -> Result<Option<u64>, StoreError> {
-        Ok(self.newest_outcome_ms)
+    fn newest_idempotency_record_ms(&self, _: ShardIndex) -> Result<Option<u64>, StoreError> {
+        Ok(self.newest_idempotency_record_ms)
     }
 
-    fn outcomes(
+    fn idempotency_records(
         &self,
         _: ShardIndex,
-        _: OutcomeSpan,
+        _: IdempotencySpan,
         _: usize,
         _: usize,
-    ) -> Result<(Outcomes, bool), StoreError> {
+    ) -> Result<(IdempotencyRecords, bool), StoreError> {
         Ok(Default::default())
     }
 
@@ -320,7 +318,7 @@ impl LocalReplica for TestReplica {
             .iter()
             .fold(0, |sum, (key, row)| sum ^ digest(key, &row.item));
         let empty = Item::empty();
-        let under_way = self.pending.iter().flat_map(|(_, change)| match change {
+        let in_progress = self.pending.iter().flat_map(|(_, change)| match change {
             Change::Item { key, item, .. } => {
                 let stored = self.disk.rows.get(key).map_or(&empty, |row| &row.item);
                 item.writers_of_other_values(stored)
@@ -328,15 +326,15 @@ impl LocalReplica for TestReplica {
             }
             Change::Clock(_) | Change::Drop(_) => Vec::new(),
         });
-        let under_way = under_way.collect();
+        let in_progress = in_progress.collect();
         Ok(ShardSummary {
             finished: 0,
             writer: self.writer(),
             committed: self.clock.committed(),
             learned: self.clock.moment(),
-            may_vote: self.completeness.status().may_vote(),
+            may_vote: self.sync_state.status().may_vote(),
             digest,
-            under_way,
+            in_progress,
         })
     }
 

@@ -21,9 +21,9 @@ use troupe_shard::{ItemWrite, MergeServer, ShardLimits, ShardParts, Shards, Writ
 use troupe_store::committer::CommitterHandle;
 use troupe_store::committer::actor::CommitterActor;
 use troupe_store::{Epoch, ShardState, Snapshot, Store};
-use troupe_test_kit::layouts::held_by;
-use troupe_test_kit::network::MemoryNetwork;
-use troupe_test_kit::store::{MemoryStore, memory_store};
+use troupe_test_fakes::layouts::held_by;
+use troupe_test_fakes::network::MemoryNetwork;
+use troupe_test_fakes::store::{MemoryStore, memory_store};
 use troupe_transport::{Peers, Services, Subsystem};
 
 const NODES: usize = 3;
@@ -98,8 +98,8 @@ fn start_with_shards_on(
         quotas: Arc::new(|_| None),
     };
     let shards = Shards::start(parts, &mut rng).unwrap();
-    let holders = Arc::clone(layout);
-    let holds = Arc::new(move |shard| holders.read().unwrap().is_holder(id(node), shard));
+    let replica_nodes = Arc::clone(layout);
+    let holds = Arc::new(move |shard| replica_nodes.read().unwrap().is_replica(id(node), shard));
     let layout = Arc::clone(layout);
     let layout = Arc::new(move || layout.read().unwrap().clone());
     let synced = Arc::new(Mutex::default());
@@ -110,7 +110,7 @@ fn start_with_shards_on(
         shards: shards.clone(),
         peers,
         layout,
-        voided_by: Arc::new(BTreeSet::new),
+        invalidated_by: Arc::new(BTreeSet::new),
         on_synced: Arc::new(move |_, shards| *reported.lock().unwrap() = shards),
     };
     let (entropy, service) = AntiEntropy::start(parts, &here).unwrap();
@@ -455,10 +455,10 @@ fn a_busy_shard_receives_only_the_last_comparison() {
         let _other = start(&network, 1, &layout);
         let (go_on, is_over) = std::sync::mpsc::channel::<()>();
         arbiter.spawn_fn(move || _ = is_over.recv());
-        for round in 1..=4 {
+        for repair in 1..=4 {
             busy.entropy.compare_now(CompareNow::All);
             until("nothing is compared", || {
-                busy.entropy.progress().comparisons >= round * SHARD_COUNT as u64
+                busy.entropy.progress().comparisons >= repair * SHARD_COUNT as u64
             })
             .await;
         }

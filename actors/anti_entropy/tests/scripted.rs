@@ -13,9 +13,9 @@ use troupe_base::ids::{NodeId, ShardIndex, WriterId};
 use troupe_base::limits::ANTI_ENTROPY_PUSHES_MAX;
 use troupe_causality::Context;
 use troupe_shard::{ItemState, Proposal, Register, States, Transition};
-use troupe_store::outcomes::{OutcomeSpan, TransactionId};
+use troupe_store::idempotency::{IdempotencySpan, TransactionId};
 
-const START: RoundStart = RoundStart { boot: 0, moment: 0 };
+const START: RepairStart = RepairStart { boot: 0, moment: 0 };
 const THEIRS: WriterId = WriterId(2);
 /// How long [`Scene::wait`] waits at most.
 const NEVER: u64 = 3_000;
@@ -80,7 +80,7 @@ impl Scene {
 
     /// Both replicas have an item that the other lacks, and the round has asked for the peer's
     /// segments.
-    fn in_a_round() -> Scene {
+    fn in_a_repair() -> Scene {
         let mut scene = Scene::new();
         add(&mut scene.own, &["a"]);
         add(&mut scene.peer, &["b"]);
@@ -91,7 +91,7 @@ impl Scene {
     fn recovering() -> Scene {
         let mut scene = Scene::new();
         scene.compare(|_| {});
-        scene.own.completeness.apply(Transition::DataLost);
+        scene.own.sync_state.apply(Transition::DataLost);
         scene.step(Event::StatusChanged);
         scene
     }
@@ -119,16 +119,16 @@ impl Scene {
                 Effect::Ask { question, .. } | Effect::Read { question, .. } => variant(question),
                 Effect::Reply { answer, .. } => variant(answer),
                 Effect::Transition { transition, .. } => variant(transition),
-                Effect::Merge { .. } | Effect::RoundStored { .. } | Effect::Remove { .. } => {
+                Effect::Merge { .. } | Effect::RepairStored { .. } | Effect::Remove { .. } => {
                     variant(&effect)
                 }
             });
             match effect {
                 Effect::Ask { ask, question, .. } => self.asks.push_back((ask, question)),
                 Effect::Merge { merge, states, .. } => self.merges.push_back((merge, states)),
-                Effect::Transition { transition, .. } => self.own.completeness.apply(transition),
+                Effect::Transition { transition, .. } => self.own.sync_state.apply(transition),
                 Effect::Reply { answer, .. } => self.reply = Some(answer),
-                Effect::Read { .. } | Effect::RoundStored { .. } | Effect::Remove { .. } => {}
+                Effect::Read { .. } | Effect::RepairStored { .. } | Effect::Remove { .. } => {}
             }
         }
         names.join(", ")
@@ -152,24 +152,24 @@ impl Scene {
             committed,
             learned,
             digest,
-            under_way,
+            in_progress,
             finished,
             ..
         } = self.peer.summary(shard()).unwrap();
         ComparisonSide {
             writer,
             committed,
-            is_complete: true,
+            is_in_sync: true,
             digest,
             learned,
-            under_way,
+            in_progress,
             clock_digest: None,
             clock: Some(Context::empty()),
             finished,
             wants_register: false,
             register: Some(Box::default()),
             items: self.peer.items(shard()),
-            outcomes_upto_ms: None,
+            idempotency_records_upto_ms: None,
             is_returning: false,
         }
     }
@@ -217,13 +217,13 @@ impl Scene {
         self.compare(|_| {})
     }
 
-    fn merged(&mut self, outcome: MergeOutcome) -> String {
+    fn merged(&mut self, result: MergeResult) -> String {
         let (merge, states) = self.merges.pop_front().unwrap();
-        if outcome == MergeOutcome::Stored {
+        if result == MergeResult::Stored {
             self.own.merge(&states);
             while self.own.commit(0).is_some() {}
         }
-        self.step(Event::Merged { merge, outcome })
+        self.step(Event::Merged { merge, result })
     }
 
     fn asked(&mut self, from: NodeId, question: AntiEntropyRequest) -> String {
@@ -278,7 +278,7 @@ fn equal_replicas_are_idle_until_the_next_comparison_unless_an_operator_asks_for
     );
     assert_eq!(
         scene.answer_with(Some(scene.true_answer()), 7),
-        "RoundStored"
+        "RepairStored"
     );
     scene.now_ms += 10;
     scene.step(Event::Tick);
@@ -316,7 +316,7 @@ fn equal_replicas_are_idle_until_the_next_comparison_unless_an_operator_asks_for
         (CompareNow::All, "0 Compare"),
     ] {
         scene.step(Event::CompareNow(what));
-        assert_eq!([scene.wait(), scene.answer()], [next, "RoundStored"]);
+        assert_eq!([scene.wait(), scene.answer()], [next, "RepairStored"]);
     }
     scene.wait();
     let too_many = AntiEntropyResponse::Compared(START, vec![Some(scene.side()); 2]);
@@ -327,25 +327,25 @@ fn equal_replicas_are_idle_until_the_next_comparison_unless_an_operator_asks_for
 }
 
 #[test]
-fn a_round_fetches_and_pushes_what_still_differs_after_a_pause() {
-    let mut scene = Scene::in_a_round();
+fn a_repair_fetches_and_pushes_what_still_differs_after_a_pause() {
+    let mut scene = Scene::in_a_repair();
     assert_eq!(
         (scene.progress().running, scene.core.is_idle_until(0)),
         (1, false)
     );
     scene.until_the_fetch();
     assert_eq!(
-        [scene.answer(), scene.merged(MergeOutcome::Stored)],
+        [scene.answer(), scene.merged(MergeResult::Stored)],
         ["Merge", "Push"]
     );
-    assert_eq!(scene.answer(), "RoundStored, Finish");
+    assert_eq!(scene.answer(), "RepairStored, Finish");
     let AntiEntropyProgress {
-        rounds,
+        repairs,
         items,
         running,
         ..
     } = scene.progress();
-    assert_eq!((rounds, items, running), (1, 2, 0));
+    assert_eq!((repairs, items, running), (1, 2, 0));
 }
 
 #[test]
@@ -363,11 +363,11 @@ fn an_item_is_not_pushed_to_a_peer_that_has_overwritten_it_during_the_pause() {
         [scene.wait(), scene.answer(), scene.answer()],
         ["60 Digests", "Fetch", "Merge"]
     );
-    assert_eq!(scene.merged(MergeOutcome::Stored), "RoundStored, Finish");
+    assert_eq!(scene.merged(MergeResult::Stored), "RepairStored, Finish");
 }
 
 #[test]
-fn a_round_that_fails_hangs_or_is_restarted_is_counted_and_tried_again() {
+fn a_repair_that_fails_hangs_or_is_restarted_is_counted_and_tried_again() {
     type End = fn(&mut Scene) -> String;
     let ends: [(End, &str); 4] = [
         (|scene| scene.answer_with(None, 0), "150 Compare"),
@@ -382,7 +382,7 @@ fn a_round_that_fails_hangs_or_is_restarted_is_counted_and_tried_again() {
         ),
     ];
     for (end, next) in ends {
-        let mut scene = Scene::in_a_round();
+        let mut scene = Scene::in_a_repair();
         assert_eq!([end(&mut scene), scene.wait()], ["", next]);
         let AntiEntropyProgress {
             failures,
@@ -390,7 +390,7 @@ fn a_round_that_fails_hangs_or_is_restarted_is_counted_and_tried_again() {
             last_failure,
             ..
         } = scene.progress();
-        let failure = RoundFailure {
+        let failure = RepairFailure {
             shard: shard(),
             peer: id(1),
             at_ms: scene.now_ms - 150,
@@ -400,7 +400,7 @@ fn a_round_that_fails_hangs_or_is_restarted_is_counted_and_tried_again() {
             (1, 1, Some(failure))
         );
     }
-    let mut scene = Scene::in_a_round();
+    let mut scene = Scene::in_a_repair();
     scene.lay_out(&[&[0, 2]], 1);
     assert_eq!(
         scene.progress().running,
@@ -410,9 +410,9 @@ fn a_round_that_fails_hangs_or_is_restarted_is_counted_and_tried_again() {
 }
 
 #[test]
-fn the_late_answer_of_an_earlier_round_does_not_touch_the_next_one() {
+fn the_late_answer_of_an_earlier_repair_does_not_touch_the_next_one() {
     for is_failure in [false, true] {
-        let mut scene = Scene::in_a_round();
+        let mut scene = Scene::in_a_repair();
         let answer = Some(scene.true_answer()).filter(|_| !is_failure);
         let (ask, _) = scene.asks.pop_front().unwrap();
         assert_eq!(scene.compare(|_| {}), "Segments");
@@ -431,9 +431,9 @@ fn the_late_answer_of_an_earlier_round_does_not_touch_the_next_one() {
 }
 
 #[test]
-fn an_answer_with_no_rows_or_more_than_were_asked_for_ends_the_round() {
+fn an_answer_with_no_rows_or_more_than_were_asked_for_ends_the_repair() {
     for (is_fetch, count) in [(false, 0), (false, 2), (true, 0), (true, 3)] {
-        let mut scene = Scene::in_a_round();
+        let mut scene = Scene::in_a_repair();
         if is_fetch {
             scene.until_the_fetch();
         } else {
@@ -456,7 +456,7 @@ fn an_answer_with_no_rows_or_more_than_were_asked_for_ends_the_round() {
 }
 
 #[test]
-fn requests_and_new_rounds_wait_until_the_rate_allows_them() {
+fn requests_and_new_repairs_wait_until_the_rate_allows_them() {
     let limits = AntiEntropyLimits {
         rate: Rate { bytes_per_s: 1000 },
         running_max: 1,
@@ -484,11 +484,11 @@ fn requests_and_new_rounds_wait_until_the_rate_allows_them() {
 }
 
 #[test]
-fn a_paused_round_lends_its_slot_to_another_and_goes_on_when_that_is_free() {
+fn a_paused_repair_lends_its_slot_to_another_and_goes_on_when_that_is_free() {
     let mut scene = Scene::of(
         2,
         AntiEntropyLimits {
-            rounds_max: 1,
+            repairs_max: 1,
             ..limits()
         },
         &[&[0, 1]],
@@ -530,16 +530,16 @@ fn a_copy_asks_for_one_page_ahead_and_compares_again_when_all_are_stored() {
         ["Merge, Copy", "Merge"]
     );
     assert_eq!(
-        [scene.merged(MergeOutcome::Stored), scene.answer()],
+        [scene.merged(MergeResult::Stored), scene.answer()],
         ["Copy", "Merge"]
     );
     assert_eq!(
-        [(); 2].map(|()| scene.merged(MergeOutcome::Stored)),
+        [(); 2].map(|()| scene.merged(MergeResult::Stored)),
         ["", "Segments"]
     );
     assert_eq!(
         (scene.answer().as_str(), scene.progress().items),
-        ("RoundStored, Finish", 3)
+        ("RepairStored, Finish", 3)
     );
 }
 
@@ -553,7 +553,7 @@ fn a_full_disk_pauses_the_comparisons_until_a_probe_of_one_item_is_stored() {
     );
     assert_eq!(
         [
-            scene.merged(MergeOutcome::DiskFull),
+            scene.merged(MergeResult::DiskFull),
             scene.wait(),
             scene.answer()
         ],
@@ -567,23 +567,23 @@ fn a_full_disk_pauses_the_comparisons_until_a_probe_of_one_item_is_stored() {
 fn a_disk_that_has_space_again_is_compared_at_once() {
     let mut scene = Scene::new();
     scene.compare(|_| {});
-    for (outcome, answer) in [
-        (MergeOutcome::DiskFull, "DiskFull"),
-        (MergeOutcome::Stored, "Pushed"),
+    for (result, answer) in [
+        (MergeResult::DiskFull, "DiskFull"),
+        (MergeResult::Stored, "Pushed"),
     ] {
-        assert_eq!([scene.pushed(), scene.merged(outcome)], ["Merge", answer]);
+        assert_eq!([scene.pushed(), scene.merged(result)], ["Merge", answer]);
     }
     assert_eq!(scene.wait(), "0 Compare");
 }
 
 #[test]
-fn a_peer_that_stores_a_push_again_is_compared_at_once_even_if_the_round_has_ended() {
-    let mut scene = Scene::in_a_round();
+fn a_peer_that_stores_a_push_again_is_compared_at_once_even_if_the_repair_has_ended() {
+    let mut scene = Scene::in_a_repair();
     scene.answer_with(Some(AntiEntropyResponse::DiskFull(THEIRS)), 0);
     assert_eq!(scene.compare(|_| {}), "Segments");
     let (ask, _) = scene.asks.pop_front().unwrap();
     scene.peer.disk.rows = scene.own.disk.rows.clone();
-    assert_eq!(scene.compare(|_| {}), "RoundStored");
+    assert_eq!(scene.compare(|_| {}), "RepairStored");
     scene.step(Event::Answered {
         ask,
         answer: Some(AntiEntropyResponse::Pushed(THEIRS)),
@@ -596,7 +596,7 @@ fn a_peer_that_stores_a_push_again_is_compared_at_once_even_if_the_round_has_end
 fn a_complete_replica_leaves_the_repair_to_a_peer_that_fetches() {
     let mut scene = Scene::new();
     add(&mut scene.peer, &["a"]);
-    scene.compare(|side| side.is_complete = false);
+    scene.compare(|side| side.is_in_sync = false);
     assert_eq!(scene.wait(), "1000 Compare");
     let mut in_step = Scene::new();
     in_step.compare(|_| {});
@@ -657,7 +657,7 @@ fn a_returning_replica_fetches_and_a_peer_that_stayed_leaves_the_repair_to_it() 
         (true, "0 Compare")
     );
     scene.pushed();
-    scene.merged(MergeOutcome::DiskFull);
+    scene.merged(MergeResult::DiskFull);
     assert!(!is_returning(&mut scene), "it starts no rounds");
 }
 
@@ -680,7 +680,7 @@ fn one_hash_stands_for_the_shards_that_have_not_changed_and_proves_as_much_as_th
     let mut scene = Scene::of(3, limits(), &[&[0, 1]]);
     scene.compare(|_| {});
     scene.own.clock.observe(WriterId(9));
-    let stored = ["RoundStored"; 3].join(", ");
+    let stored = ["RepairStored"; 3].join(", ");
     assert_eq!(
         (scene.wait().as_str(), listed_and_expected(&scene)),
         ("1000 Compare", (0, 3))
@@ -709,15 +709,15 @@ fn a_repeated_comparison_is_reported_to_the_shard_only_if_its_clock_has_learned_
     let repeat = |scene: &mut Scene| scene.compare(|side| side.clock = None);
     assert_eq!(
         [repeat(&mut scene), repeat(&mut scene)],
-        ["RoundStored", ""]
+        ["RepairStored", ""]
     );
     scene.own.clock.observe(WriterId(9));
     assert_eq!(
         [repeat(&mut scene), repeat(&mut scene)],
-        ["RoundStored", ""]
+        ["RepairStored", ""]
     );
     scene.lay_out(&[&[0, 1]], 1);
-    assert_eq!(repeat(&mut scene), "RoundStored");
+    assert_eq!(repeat(&mut scene), "RepairStored");
 }
 
 #[test]
@@ -767,7 +767,7 @@ fn a_replica_that_has_changed_or_wants_something_sends_its_side() {
     let changes: [fn(&mut Scene); 3] = [
         |scene| add(&mut scene.own, &["a"]),
         |scene| _ = scene.lay_out(&[&[0, 1, 2]], 1),
-        |scene| scene.own.completeness.apply(Transition::DataLost),
+        |scene| scene.own.sync_state.apply(Transition::DataLost),
     ];
     for change in changes {
         let mut scene = Scene::new();
@@ -840,8 +840,8 @@ fn quiet_shards_that_were_compared_at_different_times_come_to_share_a_hash() {
 }
 
 #[test]
-fn a_recovery_ends_with_an_answer_that_has_clock_and_register_and_was_asked_for_after_the_voiding()
-{
+fn a_recovery_ends_with_an_answer_that_has_clock_and_register_and_was_asked_for_after_the_invalidation()
+ {
     let mut scene = Scene::recovering();
     assert_eq!(
         (scene.progress().recovering, scene.wait().as_str()),
@@ -850,15 +850,15 @@ fn a_recovery_ends_with_an_answer_that_has_clock_and_register_and_was_asked_for_
     let AntiEntropyRequest::Compare(sides, _) = &scene.asks[0].1 else {
         panic!()
     };
-    assert!(!sides[0].1.is_complete && sides[0].1.wants_register);
-    scene.step(Event::Voided { peer: id(1) });
-    assert_eq!(scene.answer(), "RoundStored");
+    assert!(!sides[0].1.is_in_sync && sides[0].1.wants_register);
+    scene.step(Event::Invalidated { peer: id(1) });
+    assert_eq!(scene.answer(), "RepairStored");
     let omissions: [fn(&mut ComparisonSide); 2] =
         [|side| side.clock = None, |side| side.register = None];
     for omit in omissions {
         assert_eq!(
             [scene.wait(), scene.compared(omit)],
-            ["150 Compare", "RoundStored"]
+            ["150 Compare", "RepairStored"]
         );
     }
     assert_eq!(
@@ -866,11 +866,11 @@ fn a_recovery_ends_with_an_answer_that_has_clock_and_register_and_was_asked_for_
             id(1),
             AntiEntropyRequest::Compare(vec![(shard(), scene.side())], None)
         ),
-        "RoundStored, Compared"
+        "RepairStored, Compared"
     );
     assert_eq!(
         [scene.compare(|_| {}), scene.wait()],
-        ["RoundStored, CaughtUp", "1000 Compare"]
+        ["RepairStored, CaughtUp", "1000 Compare"]
     );
 }
 
@@ -882,18 +882,21 @@ fn a_gained_shard_is_compared_again_once_all_nodes_write_to_it() {
         (scene.progress().receiving, scene.progress().dropping),
         (1, 0)
     );
-    assert_eq!(scene.compare(|_| {}), "RoundStored");
+    assert_eq!(scene.compare(|_| {}), "RepairStored");
     scene.lay_out(versions, 1);
     assert_eq!(
         [scene.wait(), scene.answer()],
-        ["1000 Compare", "RoundStored"]
+        ["1000 Compare", "RepairStored"]
     );
     scene.step(Event::CompareNow(CompareNow::Incomplete));
-    assert_eq!([scene.wait(), scene.answer()], ["0 Compare", "RoundStored"]);
+    assert_eq!(
+        [scene.wait(), scene.answer()],
+        ["0 Compare", "RepairStored"]
+    );
     scene.lay_out(versions, 2);
     assert_eq!(
         [scene.wait(), scene.answer()],
-        ["0 Compare", "RoundStored, CaughtUp"]
+        ["0 Compare", "RepairStored, CaughtUp"]
     );
 }
 
@@ -922,7 +925,7 @@ fn the_progress_of_a_fill_is_kept_until_the_shard_is_complete() {
             ..FillProgress::default()
         }
     );
-    scene.own.completeness.apply(Transition::LossAccepted);
+    scene.own.sync_state.apply(Transition::LossAccepted);
     assert_eq!(
         [scene.step(Event::StatusChanged), scene.step(Event::Tick)],
         ["CaughtUp", ""]
@@ -931,9 +934,13 @@ fn the_progress_of_a_fill_is_kept_until_the_shard_is_complete() {
 }
 
 #[test]
-fn outcomes_are_copied_page_by_page_and_only_by_a_replica_that_catches_up() {
-    let has_outcomes = |side: &mut ComparisonSide| side.outcomes_upto_ms = Some(9);
-    assert_eq!(Scene::new().compare(has_outcomes), "RoundStored");
+fn idempotency_records_are_copied_page_by_page_and_only_by_a_replica_that_catches_up() {
+    let has_idempotency_records =
+        |side: &mut ComparisonSide| side.idempotency_records_upto_ms = Some(9);
+    assert_eq!(
+        Scene::new().compare(has_idempotency_records),
+        "RepairStored"
+    );
     let request = |time_ms| TransactionId {
         time_ms,
         hash: [0; 16],
@@ -941,7 +948,7 @@ fn outcomes_are_copied_page_by_page_and_only_by_a_replica_that_catches_up() {
     let page = |time_ms, is_cut, items| {
         let mut states = States::new(Context::empty(), items);
         states
-            .outcomes
+            .idempotency_records
             .recorded
             .push((request(time_ms), ByteBuf::new()));
         Some(AntiEntropyResponse::Copied(
@@ -962,19 +969,22 @@ fn outcomes_are_copied_page_by_page_and_only_by_a_replica_that_catches_up() {
         (page(6, false, vec![item]), ""),
     ] {
         let mut scene = Scene::recovering();
-        assert_eq!(scene.compare(has_outcomes), "Outcomes");
+        assert_eq!(scene.compare(has_idempotency_records), "Outcomes");
         assert_eq!(
             scene.answer_with(page(5, true, vec![]), 0),
             "Merge, Outcomes"
         );
-        let rest = OutcomeSpan {
+        let rest = IdempotencySpan {
             after: Some(request(5)),
             upto_ms: 9,
         };
-        assert_eq!(scene.asks[0].1, AntiEntropyRequest::Outcomes(shard(), rest));
+        assert_eq!(
+            scene.asks[0].1,
+            AntiEntropyRequest::IdempotencyRecords(shard(), rest)
+        );
         assert_eq!(
             [
-                scene.merged(MergeOutcome::Stored),
+                scene.merged(MergeResult::Stored),
                 scene.answer_with(second, 0)
             ],
             ["", effects]
@@ -985,7 +995,7 @@ fn outcomes_are_copied_page_by_page_and_only_by_a_replica_that_catches_up() {
 #[test]
 fn a_peer_gets_the_clock_and_as_many_proposals_as_fit_if_it_asks_for_them() {
     let mut states = States::default();
-    states.outcomes.recorded.push((
+    states.idempotency_records.recorded.push((
         TransactionId {
             time_ms: 0,
             hash: [0; 16],
@@ -1014,12 +1024,12 @@ fn a_peer_gets_the_clock_and_as_many_proposals_as_fit_if_it_asks_for_them() {
         &[&[0, 1]],
     );
     scene.own.register = register;
-    scene.own.newest_outcome_ms = Some(9);
+    scene.own.newest_idempotency_record_ms = Some(9);
     let mut told = |wants: bool| {
         let sides = scene.sides_for(
             id(1),
             &ComparisonSide {
-                is_complete: !wants,
+                is_in_sync: !wants,
                 wants_register: wants,
                 ..scene.side()
             },
@@ -1028,7 +1038,7 @@ fn a_peer_gets_the_clock_and_as_many_proposals_as_fit_if_it_asks_for_them() {
             (
                 side.clock.is_some(),
                 side.register.is_some(),
-                side.outcomes_upto_ms,
+                side.idempotency_records_upto_ms,
             )
         };
         sides.into_iter().flatten().map(told).collect::<Vec<_>>()
@@ -1069,9 +1079,9 @@ fn only_a_replica_of_a_shard_that_is_held_is_served() {
 }
 
 #[test]
-fn the_end_of_a_peers_round_counts_only_for_the_boot_and_writer_that_it_began_with() {
+fn the_end_of_a_peers_repair_counts_only_for_the_boot_and_writer_that_it_began_with() {
     for (from, boot, writer, effects) in [
-        (1, 0, 1, "RoundStored, Finished"),
+        (1, 0, 1, "RepairStored, Finished"),
         (1, 1, 1, "Declined"),
         (1, 0, 7, "Declined"),
         (2, 0, 1, "Declined"),
@@ -1084,7 +1094,7 @@ fn the_end_of_a_peers_round_counts_only_for_the_boot_and_writer_that_it_began_wi
         };
         let finish = AntiEntropyRequest::Finish {
             shard: shard(),
-            began: RoundStart { boot, ..START },
+            began: RepairStart { boot, ..START },
             asker,
             asked,
         };
@@ -1093,7 +1103,7 @@ fn the_end_of_a_peers_round_counts_only_for_the_boot_and_writer_that_it_began_wi
 }
 
 #[test]
-fn a_round_repairs_a_full_page_of_items_before_it_lists_more() {
+fn a_repair_finishes_a_full_page_of_items_before_it_lists_more() {
     for (response_rows, next) in [(2, ""), (3, "List")] {
         let answers = ResponseLimits {
             response_rows,

@@ -8,7 +8,7 @@ use crate::ShardTask;
 use rand::RngExt;
 use std::collections::BTreeSet;
 use troupe_causality::Dot;
-use troupe_test_kit::effort::tried;
+use troupe_test_fakes::effort::tried;
 
 /// The most layout versions that are live at once.
 const LIVE_VERSIONS_MAX: usize = 4;
@@ -107,7 +107,7 @@ impl Run {
                 "has an old disk"
             }
         ));
-        self.clients.void_acks(node);
+        self.clients.invalidate_acks(node);
         let disk = image.filter(|_| !is_wiped).unwrap_or_default();
         self.world.crash(node, Some(disk), 0);
     }
@@ -121,13 +121,13 @@ impl Run {
             .iter()
             .nth(self.world.rng.random_range(0..nodes.len()))
             .unwrap();
-        let newcomer = (0..self.world.nodes.len())
+        let new_replica = (0..self.world.nodes.len())
             .find(|node| !nodes.contains(node))
             .unwrap();
         let next: BTreeSet<usize> = nodes
             .into_iter()
             .filter(|node| *node != leaver)
-            .chain([newcomer])
+            .chain([new_replica])
             .collect();
         self.world
             .log(&format!("layout version {}: {next:?}", number + 1));
@@ -228,10 +228,10 @@ impl Run {
 /// Returns the promise that a run broke, with the end of its log.
 fn run(seed: u64, steps: usize) -> Result<(), String> {
     let mut run = Run::new(seed);
-    let outcome = (0..steps)
+    let result = (0..steps)
         .try_for_each(|_| run.step())
         .and_then(|()| run.rest());
-    outcome.map_err(|broken| format!("seed {seed}: {broken}\n{}", run.world.history()))
+    result.map_err(|broken| format!("seed {seed}: {broken}\n{}", run.world.history()))
 }
 
 fn trace(seed: u64) -> Vec<Vec<Dot>> {

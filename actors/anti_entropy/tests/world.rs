@@ -2,7 +2,7 @@
 
 use super::replica::{Disk, TestReplica, shard};
 use crate::core::AntiEntropyCore;
-use crate::event::{AntiEntropyView, AskId, Effect, Event, IncomingId, MergeId, MergeOutcome};
+use crate::event::{AntiEntropyView, AskId, Effect, Event, IncomingId, MergeId, MergeResult};
 use crate::{
     AntiEntropyLimits, AntiEntropyRequest, AntiEntropyResponse, Rate, ResponseLimits, ShardView,
     respond,
@@ -24,9 +24,9 @@ pub(super) fn limits() -> AntiEntropyLimits {
         interval_ms: 1_000,
         retry_ms: 150,
         recheck_ms: 60,
-        full_pause_ms: 500,
+        full_backoff_ms: 500,
         ask_ms: 500,
-        rounds_max: 2,
+        repairs_max: 2,
         running_max: 2,
         answers: ResponseLimits {
             list_rows: 2,
@@ -185,7 +185,7 @@ impl World {
     }
 
     pub(super) fn status(&self, node: usize) -> ReplicaStatus {
-        self.nodes[node].replica.completeness.status()
+        self.nodes[node].replica.sync_state.status()
     }
 
     /// Whether a node's copy counts in read quorums.
@@ -308,7 +308,7 @@ impl World {
                     node,
                     Event::Merged {
                         merge,
-                        outcome: MergeOutcome::DiskFull,
+                        result: MergeResult::DiskFull,
                     },
                 );
             }
@@ -326,16 +326,16 @@ impl World {
                 let batch = self.nodes[node].replica.merge(&states);
                 self.nodes[node].merges.push((batch, merge));
             }
-            Effect::RoundStored { end, .. } => self.nodes[node].replica.round_is_stored(&end),
+            Effect::RepairStored { end, .. } => self.nodes[node].replica.repair_is_stored(&end),
             Effect::Transition { transition, .. } => {
                 self.history
                     .push(format!("{} node {node}: {transition:?}", self.now_ms));
-                self.nodes[node].replica.completeness.apply(transition);
+                self.nodes[node].replica.sync_state.apply(transition);
             }
             Effect::Remove { .. } => {
                 let own = &mut self.nodes[node];
                 own.replica
-                    .completeness
+                    .sync_state
                     .apply(troupe_shard::Transition::Dropped);
                 own.is_being_removed = true;
             }
@@ -514,7 +514,7 @@ impl World {
                 node,
                 Event::Merged {
                     merge,
-                    outcome: MergeOutcome::Stored,
+                    result: MergeResult::Stored,
                 },
             );
         }

@@ -81,7 +81,7 @@ impl ClusterTime {
 
     /// Whether the time is known, and more than [`CLOCK_CORRECTION_MS_MAX`] before `then`. Values
     /// that were hidden then may be shown again, although no write has touched them.
-    pub fn has_gone_back_from(&self, then: WallMs) -> bool {
+    pub fn is_rolled_back_from(&self, then: WallMs) -> bool {
         self.latest.is_ok() && self.earliest.0 + CLOCK_CORRECTION_MS_MAX < then.0
     }
 

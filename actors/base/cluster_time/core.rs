@@ -10,8 +10,8 @@
 //! |---|---|---|
 //! | the wall clock leaps ahead | `MayHaveSlept`; each further jump starts its wait again | `Wakefulness::at` |
 //! | the wall clock returns | `Awake` | `Wakefulness::at` |
-//! | a peer reports, [`PEER_CLOCK_SETBACK_MS`] after the leap | `Awake` | `report` |
-//! | a peer's monotonic clock has outrun this node's | a pause: the other peers' clocks lag | `note_pause` |
+//! | a peer reports, [`PEER_CLOCK_BACKWARD_STEP_MS`] after the leap | `Awake` | `report` |
+//! | a peer's monotonic clock has outrun this node's | a pause: the other peers' clocks lag | `record_interval` |
 //! | most peers trust the time that this clock went back to | the clock is trusted, and `Awake` | `tick` |
 //! | most peers trust a time as late as this clock's | its stops and leaps are trusted | `tick` |
 //! | an operator confirms the clock | the clock is trusted, and `Awake` | `trust` |
@@ -22,7 +22,7 @@ use super::own::{ClockReading, OwnClock, SavedTime, is_ahead, offset};
 use super::peer::{ClockReport, Pause, PeerClock, ReportSource};
 use crate::clock::WallMs;
 use crate::ids::NodeId;
-use crate::limits::{CLOCK_CORRECTION_MS_MAX, CLOCK_JUMP_MS_MIN, PEER_CLOCK_SETBACK_MS};
+use crate::limits::{CLOCK_CORRECTION_MS_MAX, CLOCK_JUMP_MS_MIN, PEER_CLOCK_BACKWARD_STEP_MS};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What a node knows of the clocks of its cluster.
@@ -95,14 +95,14 @@ impl ClockCore {
 
     /// The time, if it is known and more than [`CLOCK_CORRECTION_MS_MAX`] before one that this node
     /// has gone by. Something may then be dated in the future.
-    pub fn set_back_to(&self, now: ClockReading) -> Option<WallMs> {
+    pub fn moved_back_to(&self, now: ClockReading) -> Option<WallMs> {
         let current = self.estimate().at(now).current().ok()?;
         (current.0 + CLOCK_CORRECTION_MS_MAX < self.highest.0).then_some(current)
     }
 
     /// A correction to `time` is recorded, so the dates that are far after it have been dealt with.
     /// Nearer ones still count [for revocations](ClusterTime::for_revocations).
-    pub fn accept_set_back(&mut self, now: ClockReading, time: WallMs) {
+    pub fn accept_moved_back(&mut self, now: ClockReading, time: WallMs) {
         self.tick(now);
         if time.0 + CLOCK_CORRECTION_MS_MAX < self.highest.0 {
             self.highest = time;
@@ -137,7 +137,7 @@ impl ClockCore {
 
         // A clock that went back from 12:30 to 12:00, while the peers trust 12:00, has been corrected.
         let wall = offset(now.wall, now);
-        if self.own.has_gone_back() && self.is_confirmed(|peer| peer.confirms(wall)) {
+        if self.own.is_rolled_back() && self.is_confirmed(|peer| peer.confirms(wall)) {
             self.trust(now);
         }
 
@@ -146,7 +146,7 @@ impl ClockCore {
         let earliest = self.own.earliest();
         let has_reached =
             |peer: &PeerClock| peer.vote().is_some_and(|vote| !is_ahead(earliest, vote));
-        if !self.own.has_gone_back() && self.is_confirmed(has_reached) {
+        if !self.own.is_rolled_back() && self.is_confirmed(has_reached) {
             self.own.confirm_gaps();
         }
         self.assert_invariants(now);
@@ -165,7 +165,7 @@ impl ClockCore {
         // A report of 12:00 can lie in the socket while the machine sleeps until 20:00. So only one
         // that arrives three seconds after the leap shows what the peers' clocks are now.
         self.wakefulness = self.wakefulness.at(now);
-        if counts && self.wakefulness.waited_ms(now) >= PEER_CLOCK_SETBACK_MS {
+        if counts && self.wakefulness.waited_ms(now) >= PEER_CLOCK_BACKWARD_STEP_MS {
             self.wakefulness = Wakefulness::awake(now);
         }
 
@@ -175,7 +175,7 @@ impl ClockCore {
                 return;
             }
             if counts && let Some(pause) = clock.pause_since(known) {
-                self.note_pause(now, pause);
+                self.record_interval(now, pause);
             }
         }
         self.clocks.insert(source.peer, clock);
@@ -219,7 +219,7 @@ impl ClockCore {
     }
 
     /// One peer's word raises only the latest time, so it makes nothing expire.
-    fn note_pause(&mut self, now: ClockReading, pause: Pause) {
+    fn record_interval(&mut self, now: ClockReading, pause: Pause) {
         let before = self.estimate().at(now).latest;
         for clock in self.clocks.values_mut() {
             clock.allow_for(pause);

@@ -92,14 +92,14 @@ impl ClusterClock {
         self.core().to_save(read(self.shared.started))
     }
 
-    /// See [`ClockCore::set_back_to`].
-    pub fn set_back_to(&self) -> Option<WallMs> {
-        self.core().set_back_to(read(self.shared.started))
+    /// See [`ClockCore::moved_back_to`].
+    pub fn moved_back_to(&self) -> Option<WallMs> {
+        self.core().moved_back_to(read(self.shared.started))
     }
 
-    /// See [`ClockCore::accept_set_back`].
-    pub fn accept_set_back(&self, time: WallMs) {
-        self.change(|core, now| core.accept_set_back(now, time));
+    /// See [`ClockCore::accept_moved_back`].
+    pub fn accept_moved_back(&self, time: WallMs) {
+        self.change(|core, now| core.accept_moved_back(now, time));
     }
 
     /// See [`ClockCore::set_peers`].

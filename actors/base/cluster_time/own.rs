@@ -23,7 +23,7 @@ pub struct ClockReading {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct UntrustedClock {
     /// How far the clock has been set back.
-    pub set_back_ms: Option<u64>,
+    pub moved_back_ms: Option<u64>,
     /// How far it has moved ahead in stops and leaps. Deletion lags by this much.
     pub gap_ms: Option<u64>,
     /// The time that a clock which is behind has to pass.
@@ -57,7 +57,7 @@ pub(super) struct OwnClock {
     /// The wall clock at the last reading.
     wall: i64,
     /// The wall clock as if it had not been set back.
-    without_set_back: i64,
+    without_moved_back: i64,
     /// The time as if none had passed in stops and leaps ahead; `None` unless these are untrusted.
     without_gaps: Option<i64>,
     /// The monotonic time from which the wall clock is believed.
@@ -91,7 +91,7 @@ enum ClockState {
     /// because nobody has trusted the year.
     LeapUndone,
     /// It shows 11:58. Either time may be right, so the node keeps both.
-    SetBack,
+    MovedBack,
     /// It shows 20:00. The machine has probably slept, so the node serves by 20:00. But the clock may
     /// be wrong, so it deletes by 12:00.
     LeaptAhead,
@@ -105,7 +105,7 @@ enum Distance {
     FarBeforeProven,
     /// Within a second of it.
     AtProven,
-    /// Neither, and this many milliseconds after [`OwnClock::without_set_back`].
+    /// Neither, and this many milliseconds after [`OwnClock::without_moved_back`].
     FromShown(i64),
 }
 
@@ -119,7 +119,7 @@ impl OwnClock {
         let wall = offset(now.wall, now);
         OwnClock {
             wall,
-            without_set_back: wall,
+            without_moved_back: wall,
             without_gaps: None,
             trusted_from_ms: 0,
             behind: None,
@@ -131,7 +131,7 @@ impl OwnClock {
         let mut clock = OwnClock::trusted(now);
         let before = offset(saved.trusted, now);
         if is_behind(clock.wall, before) {
-            clock.without_set_back = before;
+            clock.without_moved_back = before;
             clock.behind = Some(Behind {
                 mark: saved.trusted,
                 since_start: true,
@@ -176,7 +176,7 @@ impl OwnClock {
             ClockState::Trusted => self = OwnClock::trusted(now),
             ClockState::Behind(behind) => self.behind = Some(behind),
             ClockState::LeapUndone => self.go_on_from(self.wall.max(self.proven())),
-            ClockState::SetBack => self.go_on_from(self.without_set_back),
+            ClockState::MovedBack => self.go_on_from(self.without_moved_back),
             ClockState::LeaptAhead => {
                 self.without_gaps = Some(self.proven());
                 self.go_on_from(self.wall);
@@ -185,7 +185,7 @@ impl OwnClock {
         }
 
         debug_assert!(
-            self.wall <= self.without_set_back,
+            self.wall <= self.without_moved_back,
             "a setback only makes a clock earlier"
         );
         self
@@ -197,8 +197,8 @@ impl OwnClock {
     }
 
     /// Whether the wall clock is more than [`CLOCK_OFF_MS`] earlier than the node expected.
-    pub(super) fn has_gone_back(&self) -> bool {
-        is_behind(self.wall, self.without_set_back)
+    pub(super) fn is_rolled_back(&self) -> bool {
+        is_behind(self.wall, self.without_moved_back)
     }
 
     /// The offset that the time has reached, whatever the wall clock has done.
@@ -216,14 +216,14 @@ impl OwnClock {
 
     /// The offset that the time has not passed; `None` if the clock is behind.
     pub(super) fn latest(&self) -> Option<i64> {
-        self.behind.is_none().then_some(self.without_set_back)
+        self.behind.is_none().then_some(self.without_moved_back)
     }
 
     pub(super) fn untrusted(&self) -> UntrustedClock {
-        let set_back_ms = self.without_set_back.abs_diff(self.wall);
+        let moved_back_ms = self.without_moved_back.abs_diff(self.wall);
         let gap_ms = self.earliest().abs_diff(self.certain());
         UntrustedClock {
-            set_back_ms: (set_back_ms > 0).then_some(set_back_ms),
+            moved_back_ms: (moved_back_ms > 0).then_some(moved_back_ms),
             gap_ms: (gap_ms > 0).then_some(gap_ms),
             mark: self.behind.map(|behind| behind.mark),
         }
@@ -276,7 +276,7 @@ impl OwnClock {
             (false, Distance::AtProven) => ClockState::Trusted,
             (false, Distance::FromShown(ms)) => match ms {
                 ..FAR_BACK_MS => ClockState::LeapUndone,
-                FAR_BACK_MS..JUMP_BACK_MS => ClockState::SetBack,
+                FAR_BACK_MS..JUMP_BACK_MS => ClockState::MovedBack,
                 JUMP_BACK_MS..=JUMP_AHEAD_MS => ClockState::RunningOn,
                 _ => ClockState::LeaptAhead,
             },
@@ -287,19 +287,19 @@ impl OwnClock {
         match self.wall.saturating_sub(self.proven()) {
             ..FAR_BACK_MS => Distance::FarBeforeProven,
             JUMP_BACK_MS..=JUMP_AHEAD_MS => Distance::AtProven,
-            _ => Distance::FromShown(self.wall.saturating_sub(self.without_set_back)),
+            _ => Distance::FromShown(self.wall.saturating_sub(self.without_moved_back)),
         }
     }
 
     /// The clock is not behind, and would have this offset if it had not been set back.
-    fn go_on_from(&mut self, without_set_back: i64) {
-        self.without_set_back = without_set_back;
+    fn go_on_from(&mut self, without_moved_back: i64) {
+        self.without_moved_back = without_moved_back;
         self.behind = None;
     }
 
     /// The last trusted time, plus the time for which the node has run since.
     fn proven(&self) -> i64 {
-        self.without_set_back
+        self.without_moved_back
             .min(self.without_gaps.unwrap_or(i64::MAX))
     }
 }

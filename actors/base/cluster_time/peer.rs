@@ -16,8 +16,8 @@ use super::own::{ClockReading, is_behind, offset};
 use crate::clock::WallMs;
 use crate::ids::NodeId;
 use crate::limits::{
-    CLOCK_JUMP_MS_MIN, CLOCK_OFF_MS, CLOCK_UNTRUSTED_MS, PEER_CLOCK_DELAY_MS_MAX,
-    PEER_CLOCK_SETBACK_MS, WALL_MS_MAX,
+    CLOCK_JUMP_MS_MIN, CLOCK_OFF_MS, CLOCK_UNTRUSTED_MS, PEER_CLOCK_BACKWARD_STEP_MS,
+    PEER_CLOCK_DELAY_MS_MAX, WALL_MS_MAX,
 };
 
 /// What a node tells its peers of its clocks.
@@ -144,7 +144,7 @@ impl PeerClock {
             return true;
         }
         let since_ms = *self.early_since_ms.get_or_insert(next.arrived_ms);
-        next.arrived_ms.saturating_sub(since_ms) >= PEER_CLOCK_SETBACK_MS
+        next.arrived_ms.saturating_sub(since_ms) >= PEER_CLOCK_BACKWARD_STEP_MS
     }
 
     /// The pause of this machine since the peer's `earlier` report, if there was one.
@@ -155,13 +155,13 @@ impl PeerClock {
     pub(super) fn pause_since(&self, earlier: &PeerClock) -> Option<Pause> {
         let there_ms = self.sent_ms.saturating_sub(earlier.sent_ms);
         let here_ms = self.arrived_ms.saturating_sub(earlier.arrived_ms);
-        let pause_ms = there_ms.saturating_sub(here_ms);
-        if self.boot != earlier.boot || pause_ms <= CLOCK_JUMP_MS_MIN {
+        let delay_ms = there_ms.saturating_sub(here_ms);
+        if self.boot != earlier.boot || delay_ms <= CLOCK_JUMP_MS_MIN {
             return None;
         }
 
         let from = earlier.shown;
-        let without_steps = from.saturating_add_unsigned(pause_ms.saturating_add(self.lag_ms));
+        let without_steps = from.saturating_add_unsigned(delay_ms.saturating_add(self.lag_ms));
         let to = self.latest()?.min(without_steps);
         Some(Pause { from, to })
     }

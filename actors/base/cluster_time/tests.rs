@@ -3,7 +3,7 @@ use crate::clock::WallMs;
 use crate::ids::NodeId;
 use crate::limits::{
     CLOCK_CORRECTION_MS_MAX, CLOCK_JUMP_MS_MIN, CLOCK_START_GAP_MS_MAX, CLOCK_UNTRUSTED_MS,
-    PEER_CLOCK_DELAY_MS_MAX, PEER_CLOCK_SETBACK_MS,
+    PEER_CLOCK_BACKWARD_STEP_MS, PEER_CLOCK_DELAY_MS_MAX,
 };
 use proptest::prelude::*;
 
@@ -512,12 +512,12 @@ fn most_clocks_must_be_set_before_a_cluster_knows_the_time() {
 fn a_saved_time_that_was_wrong_gives_way_to_the_peers() {
     let mut core = restarted(node(DAY, &[]).to_save(reading(0, DAY)), 0, 0);
     core.set_peers([peer(0), peer(1)]);
-    for (number, set_back_ms) in [(0, Some(DAY.cast_unsigned())), (1, None)] {
+    for (number, moved_back_ms) in [(0, Some(DAY.cast_unsigned())), (1, None)] {
         report(&mut core, reading(0, 0), peer(number), trusted(0, 0));
         core.tick(reading(0, 0));
         assert_eq!(
-            core.estimate().untrusted(reading(0, 0)).set_back_ms,
-            set_back_ms
+            core.estimate().untrusted(reading(0, 0)).moved_back_ms,
+            moved_back_ms
         );
     }
 }
@@ -633,17 +633,17 @@ fn a_clock_that_returns_from_a_short_leap_is_trusted() {
 }
 
 #[test]
-fn a_clock_that_is_set_back_shortens_no_time_to_live() {
+fn a_clock_that_is_moved_back_shortens_no_time_to_live() {
     assert_eq!(errors(&node(0, &[]), reading(5, -5000)), [-5000, 0, -5000]);
     assert_eq!(errors(&node(0, &[]), reading(5, -DAY)), [0, UNKNOWN, NEVER]);
 }
 
 /// A limit that `docs/design/time.md` states.
 #[test]
-fn clocks_that_are_set_back_together_start_a_time_to_live_at_the_new_time() {
+fn clocks_that_are_moved_back_together_start_a_time_to_live_at_the_new_time() {
     let step = -300_000;
     let mut core = node(0, &[Some(0), Some(0)]);
-    for at_ms in [5, 5 + PEER_CLOCK_SETBACK_MS] {
+    for at_ms in [5, 5 + PEER_CLOCK_BACKWARD_STEP_MS] {
         let now = reading(at_ms, step);
         assert_eq!(errors(&core, now)[1], 0);
         for number in 0..2 {
@@ -690,7 +690,7 @@ fn a_peer_that_has_just_come_back_from_a_jump_does_not_confirm_a_wrong_clock() {
 }
 
 #[test]
-fn a_clock_that_was_set_back_is_reported_as_it_is() {
+fn a_clock_that_was_moved_back_is_reported_as_it_is() {
     assert_eq!(jumped(5, -5000), trusted(5, -5000));
     assert_eq!(
         jumped(5, -DAY),
@@ -708,7 +708,7 @@ fn messages_that_waited_during_a_pause_do_not_set_the_time_back() {
         report(&mut core, reading(60_000, 0), peer(0), trusted(sent_ms, 0));
         assert_eq!(errors(&core, reading(60_000, 0)), [0, 0, 0]);
     }
-    let later_ms = 60_000 + PEER_CLOCK_SETBACK_MS;
+    let later_ms = 60_000 + PEER_CLOCK_BACKWARD_STEP_MS;
     report(
         &mut core,
         reading(later_ms, 0),
@@ -871,21 +871,21 @@ fn a_peer_that_dies_while_its_clock_is_behind_is_forgotten_after_an_hour() {
 fn a_node_remembers_that_it_went_by_a_later_time_until_that_is_dealt_with() {
     let right = reading(0, 0);
     let ahead = restarted(node(0, &[]).to_save(right), 0, DAY);
-    assert_eq!(ahead.set_back_to(reading(0, DAY)), None);
-    assert_eq!(ahead.set_back_to(reading(0, -DAY)), None, "it is behind");
+    assert_eq!(ahead.moved_back_to(reading(0, DAY)), None);
+    assert_eq!(ahead.moved_back_to(reading(0, -DAY)), None, "it is behind");
 
     for mut core in [restarted(ahead.to_save(reading(0, DAY)), 0, 0), ahead] {
-        assert_eq!(core.set_back_to(right), Some(right.wall));
-        core.accept_set_back(right, right.wall);
+        assert_eq!(core.moved_back_to(right), Some(right.wall));
+        core.accept_moved_back(right, right.wall);
         assert_eq!(
-            restarted(core.to_save(right), 0, 0).set_back_to(right),
+            restarted(core.to_save(right), 0, 0).moved_back_to(right),
             None
         );
     }
 }
 
 #[test]
-fn a_revocation_covers_what_was_issued_before_the_clock_was_set_back() {
+fn a_revocation_covers_what_was_issued_before_the_clock_was_moved_back() {
     const STEP: i64 = -300_000;
     let date = |core: &ClockCore, now| core.estimate().at(now).for_revocations();
     let mut core = node(0, &[]);
@@ -897,7 +897,7 @@ fn a_revocation_covers_what_was_issued_before_the_clock_was_set_back() {
 
     let restarted = restarted(core.to_save(now), 60_000, STEP);
     core.trust(now);
-    core.accept_set_back(now, now.wall);
+    core.accept_moved_back(now, now.wall);
     for core in [restarted, core] {
         assert_eq!(date(&core, now), Ok(last_issue));
         let later = reading(400_000, STEP);

@@ -11,7 +11,7 @@ pub const ANTI_ENTROPY_RETRY_MS: u64 = 1_000;
 
 /// Milliseconds for which a replica with a full disk is sent no states. After that, one message
 /// probes for free space.
-pub const ANTI_ENTROPY_FULL_PAUSE_MS: u64 = 30_000;
+pub const ANTI_ENTROPY_FULL_BACKOFF_MS: u64 = 30_000;
 
 /// How long a difference must last before it is repaired, in milliseconds: writes in flight to the
 /// other replica look like differences for as long as a commit takes. The round trip of the second
@@ -25,11 +25,11 @@ pub const ANTI_ENTROPY_ASK_MS: u64 = 30_000;
 
 /// Shards that this node repairs at the same time. Each holds up to [`ANTI_ENTROPY_COPY_PAGES`]
 /// pages of states.
-pub const ANTI_ENTROPY_ROUNDS_MAX: usize = 8;
+pub const ANTI_ENTROPY_REPAIRS_MAX: usize = 8;
 
 /// Rounds in progress, including those that pause before they recheck a difference. Each holds its
 /// keys: 200 KiB, or 2 MiB with the longest keys.
-pub const ANTI_ENTROPY_ROUNDS_BEGUN_MAX: usize = 64;
+pub const ANTI_ENTROPY_REPAIRS_BEGUN_MAX: usize = 64;
 
 /// Spans with at most this many items are listed key by key. Longer ones are returned as digests of
 /// runs of this length.
@@ -74,7 +74,7 @@ pub const ANTI_ENTROPY_CHUNK_BYTES: usize = 256 << 10;
 pub const ANTI_ENTROPY_RESTS_MAX: u32 = 3;
 
 /// Milliseconds for which a page of states yields. After that it goes ahead, so that a repair ends
-/// under any load: with [`ANTI_ENTROPY_ROUNDS_MAX`] rounds, at 4,000 items or 2 MiB a second or
+/// under any load: with [`ANTI_ENTROPY_REPAIRS_MAX`] rounds, at 4,000 items or 2 MiB a second or
 /// more. Well below [`ANTI_ENTROPY_ASK_MS`].
 pub const ANTI_ENTROPY_PAGE_YIELD_MS_MAX: u64 = 4_000;
 
@@ -121,4 +121,4 @@ pub const TOMBSTONE_STEP_ROWS: usize = 4_096;
 
 /// After each step, tombstone collection pauses this many times as long as the step took. It thus
 /// uses a tenth of a core.
-pub const TOMBSTONE_PAUSE_FACTOR: u32 = 9;
+pub const TOMBSTONE_DELAY_FACTOR: u32 = 9;

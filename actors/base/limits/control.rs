@@ -9,7 +9,7 @@ pub const CUT_OFF_AFTER_MS: u64 = 60_000;
 /// change, in milliseconds. Writes that need those nodes get 503 meanwhile. It exceeds
 /// [`CUT_OFF_AFTER_MS`], with a margin for clocks that run at different rates, so a node that is
 /// only cut off has stopped serving by then.
-pub const NEWCOMER_ABSENT_MS: u64 = CUT_OFF_AFTER_MS + 2000;
+pub const JOINING_NODE_ABSENT_MS: u64 = CUT_OFF_AFTER_MS + 2000;
 
 /// How far a peer's timestamp may pull this node's clock ahead of the cluster time, in
 /// milliseconds. A register with a later timestamp is still accepted, and is overwritten with a

@@ -8,7 +8,7 @@ pub const IDLE_DEBTORS_MAX: usize = 128;
 
 /// Microseconds that a thread gives to long requests before it looks for new ones. Each look is a
 /// system call.
-pub const PROCESSOR_ROUND_US: u64 = 500;
+pub const CPU_ROUND_US: u64 = 500;
 
 /// The least that a time slice of a request is expected to take, and the most that it is charged,
 /// in microseconds. During a longer one the system has usually run another thread.

@@ -18,7 +18,7 @@ pub const ADDRESS_SPACE_PARTS: u64 = 4;
 
 /// Bytes that a scrub or a recount reads from one snapshot. Pages freed while a snapshot is open
 /// cannot be reused.
-pub const AUDIT_STEP_BYTES: usize = 4 << 20;
+pub const RECOUNT_STEP_BYTES: usize = 4 << 20;
 
 /// Default for the bytes of items that a scrub or a recount reads per second: a tenth of what an
 /// ordinary disk reads.
@@ -54,7 +54,7 @@ pub const PAGE_CHECK_BYTES_PER_S: u64 = 4 << 20;
 
 /// The background page check sleeps at least this many times as long as it has worked. On a slow
 /// disk, this limits the check more than [`PAGE_CHECK_BYTES_PER_S`] does.
-pub const PAGE_CHECK_PAUSE_FACTOR: u32 = 4;
+pub const PAGE_CHECK_INTERVAL_FACTOR: u32 = 4;
 
 /// The longest pause of background work that rests in proportion to its last step, in milliseconds.
 /// A step that calls for more has met a stalled disk or a stopped process. Its length then says
@@ -90,7 +90,7 @@ pub const QUOTA_PAGE_ROWS: usize = 1024;
 
 /// The pause after a longer count, in milliseconds for each of its steps: many times as long as the
 /// step takes.
-pub const QUOTA_PAGE_PAUSE_MS: u64 = 50;
+pub const QUOTA_PAGE_DELAY_MS: u64 = 50;
 
 /// What a new job reserves for the parts of its key that the leader adds. Bytes.
 pub const QUOTA_JOB_KEY_BYTES: usize = 64;

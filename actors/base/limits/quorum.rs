@@ -33,7 +33,7 @@ pub const HEAD_SCAN_COST_MAX: usize = 4 << 20;
 /// The shortest and the longest pause of a waiting take that no write wakes, in milliseconds. A job
 /// may be due by this node's clock and not yet by the leader's, and a clock may be set during a
 /// pause.
-pub const TAKE_PAUSE_MS: [u64; 2] = [10, 10_000];
+pub const TAKE_BACKOFF_MS: [u64; 2] = [10, 10_000];
 
 /// The longest delay or lease of a job, in milliseconds: ten years. A longer one is a date by
 /// mistake. Beyond it: 400.
@@ -50,45 +50,45 @@ pub const JOB_QUOTA_LEFT_DIVISOR: u64 = 4;
 /// If the cluster's time goes back by less than this many milliseconds, the time of jobs waits for
 /// it. Estimates of other clocks vary with the delay of their reports, which would otherwise hide
 /// and reorder new jobs.
-pub const JOB_TIME_SETBACK_MS_MAX: u64 = 5000;
+pub const JOB_TIME_BACKWARD_STEP_MS_MAX: u64 = 5000;
 
 /// How long the outcome of a request is kept after the time in its id, in milliseconds: the ten
 /// minutes that are promised, and five for a client whose clock is slow. Later repetitions: 409
-/// `RequestIdExpired`.
-pub const OUTCOME_KEPT_MS: u64 = 15 * 60_000;
+/// `IdempotencyKeyExpired`.
+pub const IDEMPOTENCY_KEPT_MS: u64 = 15 * 60_000;
 
 /// How far the time in a request id may be ahead, in milliseconds. Its outcome is kept that much
 /// longer. Beyond it: 400.
-pub const REQUEST_ID_AHEAD_MS_MAX: u64 = 5 * 60_000;
+pub const IDEMPOTENCY_KEY_AHEAD_MS_MAX: u64 = 5 * 60_000;
 
 /// The users of a key leave its share of a ledger divided by this to the key's own credentials.
 pub const KEY_RESERVE_DIVISOR: u64 = 16;
 
-/// Bytes of each kind of outcomes that one leader records within [`OUTCOME_KEPT_MS`]. Beyond it:
+/// Bytes of each kind of outcomes that one leader records within [`IDEMPOTENCY_KEPT_MS`]. Beyond it:
 /// 429 for new requests with an id.
-pub const OUTCOME_BYTES_MAX: u64 = 8 << 30;
+pub const IDEMPOTENCY_BYTES_MAX: u64 = 8 << 30;
 
 /// What a leader records of each kind however little space is free. A full store refuses outcomes
 /// itself, with 507.
-pub const OUTCOME_BYTES_MIN: u64 = 4 << 20;
+pub const IDEMPOTENCY_BYTES_MIN: u64 = 4 << 20;
 
 /// Bytes of outcomes that a key may hold for each free one. A single key gets 7 MB or 50,000 small
 /// requests a second.
-pub const OUTCOME_BYTES_PER_FREE: u64 = 3;
+pub const IDEMPOTENCY_BYTES_PER_FREE: u64 = 3;
 
 /// Bytes of outcomes that a user may hold beyond its share, because those of others cannot be taken
 /// back: some hundred small requests.
-pub const OUTCOME_USER_BYTES_ASSURED: u64 = 64 << 10;
+pub const IDEMPOTENCY_USER_BYTES_ASSURED: u64 = 64 << 10;
 
-/// What an outcome and each of its results count towards [`OUTCOME_BYTES_MAX`], beside keys and
+/// What an outcome and each of its results count towards [`IDEMPOTENCY_BYTES_MAX`], beside keys and
 /// values.
-pub const OUTCOME_PART_BYTES: usize = 64;
+pub const IDEMPOTENCY_PART_BYTES: usize = 64;
 
 /// Seconds between two purges of old outcomes.
-pub const OUTCOME_PURGE_INTERVAL_S: u64 = 60;
+pub const IDEMPOTENCY_PURGE_INTERVAL_S: u64 = 60;
 
 /// Outcomes that one commit purges.
-pub const OUTCOME_PURGE_ROWS: usize = 4096;
+pub const IDEMPOTENCY_PURGE_ROWS: usize = 4096;
 
 /// Spans of time by which a shard remembers its purged request ids. Further spans are joined.
 pub const FORGOTTEN_SPANS_MAX: usize = 16;
@@ -138,11 +138,11 @@ pub const OFFER_DELAY_US_MAX: u64 = 2000;
 
 /// The shortest round trip, in microseconds, that an early outcome saves. Between nearer nodes the
 /// processor limits the rate of transactions, and one more message would lower it.
-pub const EARLY_OUTCOME_ROUND_TRIP_US_MIN: u64 = 5000;
+pub const EARLY_RESULT_ROUND_TRIP_US_MIN: u64 = 5000;
 
 /// Bytes of the early outcomes of one group. They travel twice, which delays the next group on a
 /// thin link. The other requests wait for the leader's answer.
-pub const EARLY_OUTCOME_BYTES_MAX: usize = 16 << 10;
+pub const EARLY_RESULT_BYTES_MAX: usize = 16 << 10;
 
 /// Bytes of a proposal for which a leader waits one more millisecond before it asks another replica
 /// too, up to [`STALLED_AFTER_MS`]. No link's rate is measured, and a wrong guess only costs time
@@ -164,11 +164,11 @@ pub const TAKEOVER_MS_MAX: u64 = 4000;
 
 /// The bounds of the random part of an outbid leader's pauses, in milliseconds. After the last one:
 /// 503, nothing applied.
-pub const CONDITIONAL_PAUSES_MS: [u64; 5] = [8, 32, 128, 256, 512];
+pub const CONDITIONAL_BACKOFFS_MS: [u64; 5] = [8, 32, 128, 256, 512];
 
 /// Pauses of a leader whose proposal may have been chosen. The longest pause is repeated. After
 /// them: 503, outcome unknown.
-pub const CONDITIONAL_PAUSES_IN_DOUBT_MAX: usize = 12;
+pub const CONDITIONAL_BACKOFFS_IN_DOUBT_MAX: usize = 12;
 
 /// Leaders whose newest proposals a register names. A leader cannot find out what became of its
 /// proposal once this many others have decided writes after it. Then: 503, outcome unknown.
@@ -193,7 +193,7 @@ pub const RECOVERY_COMMITS: u32 = 3;
 
 /// Milliseconds between two attempts to send a large packet over a link that has returned. An
 /// attempt fails at once while the bulk link is still down.
-pub const LINK_TRIAL_PAUSE_MS: u64 = 200;
+pub const LINK_PROBE_INTERVAL_MS: u64 = 200;
 
 /// Seconds between two log lines on changes of leaders. One fault moves hundreds of shards.
 pub const LEADER_LOG_INTERVAL_S: u64 = 5;
@@ -220,7 +220,7 @@ pub const STALL_WAIT_S: u64 = 15;
 
 /// How long a leader waits for another one to settle its proposal, in seconds, beyond the time of
 /// one or two takeovers. It then tries again itself.
-pub const SETTLE_TIMEOUT_S: u64 = 3;
+pub const RESOLVE_TIMEOUT_S: u64 = 3;
 
 /// How long transactions wait at a node that has just started and does not vote yet, in
 /// milliseconds: a few round trips and flushes of its peers. Beyond it, the next replica leads.
@@ -282,7 +282,7 @@ pub const SUBSCRIBE_TIMEOUT_MS: u64 = 5_000;
 
 /// If a replica answers a poll's read but refuses its subscription, the poll tries again after this
 /// many milliseconds.
-pub const RESUBSCRIBE_PAUSE_MS: u64 = 1_000;
+pub const RESUBSCRIBE_BACKOFF_MS: u64 = 1_000;
 
 /// How long a replica waits before it retries a commit signal that found the link's queue full, in
 /// milliseconds.

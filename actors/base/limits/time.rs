@@ -40,7 +40,7 @@ pub const EXPIRY_BACKLOG_DIVISOR: usize = 16;
 
 /// Rows of one full page that overtake. The rest wait, so that a backlog cannot hold up the cursor
 /// that passes it.
-pub const EXPIRY_OVERTAKING_ROWS_MAX: usize = 64;
+pub const EXPIRY_OUT_OF_ORDER_ROWS_MAX: usize = 64;
 
 /// A page of the index with up to this many partitions looks up the due values of each. A longer
 /// one first asks which partitions have any.
@@ -52,11 +52,11 @@ pub const EXPIRY_INDEX_ROWS_MAX: usize = 1024;
 
 /// After such a page, that thread pauses this many times as long as the page took. So it takes a
 /// quarter of a processor at most.
-pub const LONG_READ_PAUSE_FACTOR: u32 = 3;
+pub const LONG_READ_DELAY_FACTOR: u32 = 3;
 
 /// After each commit, the deletion of expired values pauses this many times as long as that took.
 /// So it takes at most half of a committer's time.
-pub const EXPIRY_PAUSE_FACTOR: u32 = 1;
+pub const EXPIRY_DELAY_FACTOR: u32 = 1;
 
 /// A wall clock that moves by more than this against the monotonic clock has jumped. Time servers
 /// correct a running clock by less.
@@ -89,4 +89,4 @@ pub const PEER_CLOCK_DELAY_MS_MAX: u64 = 100;
 
 /// How long a peer's clock must seem to have fallen back before that is believed. A queue of
 /// delayed messages drains sooner.
-pub const PEER_CLOCK_SETBACK_MS: u64 = 3000;
+pub const PEER_CLOCK_BACKWARD_STEP_MS: u64 = 3000;

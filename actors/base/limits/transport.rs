@@ -142,7 +142,7 @@ pub const HANDSHAKE_MS_MAX: u64 = 5000;
 /// in milliseconds. A constant, so that a machine returning from a power cut is admitted within
 /// [`HANDSHAKE_MS_MAX`]. A process that answers later only loses its link: it dials again, and
 /// stays if it is the older one.
-pub const RIVAL_ANSWER_MS_MAX: u64 = 1500;
+pub const COMPETITOR_ANSWER_MS_MAX: u64 = 1500;
 
 /// How long a duplicate node stays reported, in milliseconds. A service manager that restarts the
 /// copy renews the report.
@@ -166,7 +166,7 @@ pub const CONNECT_MS_MAX: u64 = HANDSHAKE_MS_MAX + 1000;
 /// Pause between two attempts to connect to a peer, in milliseconds. It starts at the lower bound
 /// and doubles after each failure up to the upper bound. Up to half is added as jitter. Together
 /// with the attempt itself it stays below the 10 s within which reconnected nodes must serve.
-pub const DIAL_PAUSE_MS: std::ops::RangeInclusive<u64> = 200..=2_000;
+pub const DIAL_BACKOFF_MS: std::ops::RangeInclusive<u64> = 200..=2_000;
 
 /// Milliseconds for which one address of a name is tried before the next one is tried as well: the
 /// value of RFC 8305. If the round trip is longer, that only costs a connection.

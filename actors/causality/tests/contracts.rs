@@ -153,7 +153,7 @@ fn a_token_with_the_most_writers_opens_although_values_have_expired() {
 }
 
 #[test]
-fn a_marker_keeps_its_serial_numbers_and_its_latest_time_of_issue() {
+fn a_marker_keeps_its_sequence_numbers_and_its_latest_time_of_issue() {
     let marker = SeenMarker {
         seen: vec![(WriterId(1), 5), (WriterId(2), 6)],
     };
@@ -162,7 +162,7 @@ fn a_marker_keeps_its_serial_numbers_and_its_latest_time_of_issue() {
         (marker.issued(), reissued.issued()),
         (None, Some(WallMs(200)))
     );
-    assert_eq!(reissued.serial_numbers().collect::<Vec<_>>(), marker.seen);
+    assert_eq!(reissued.sequence_numbers().collect::<Vec<_>>(), marker.seen);
 }
 
 #[test]

@@ -47,11 +47,11 @@ fn touched(state: &ControlState, change: &ImportChange) -> Vec<Imported> {
             vec![Imported::Key(*key), Imported::Bucket(*id)]
         }
         ImportChange::Alias(key, alias, target) => {
-            let holder = key.map_or_else(
+            let replica = key.map_or_else(
                 || state.global_target(alias),
                 |key| state.local_target(key, alias),
             );
-            holder
+            replica
                 .into_iter()
                 .chain(*target)
                 .map(Imported::Bucket)

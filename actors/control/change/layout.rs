@@ -108,14 +108,14 @@ pub(super) fn apply(
     if current.number == 0 {
         // The first version's id is the cluster id. The timestamp is unique, so the id is too.
         next.parent = LayoutId(Sha256::digest(timestamp.encode()).into());
-        delta.electorate = next.number;
+        delta.voter_version = next.number;
     }
     delta.layouts.insert(next.number, Arc::new(next));
     Ok(delta)
 }
 
 /// Makes the next version a copy of `back_to`, the one that is read.
-pub(super) fn withdraw(
+pub(super) fn cancel(
     state: &ControlState,
     version: u64,
     back_to: u64,
@@ -123,9 +123,9 @@ pub(super) fn withdraw(
 ) -> Result<ControlState, ControlError> {
     let next = state
         .layout()
-        .withdrawal(version)
+        .cancellation(version)
         .filter(|(read, _)| *read == back_to);
-    let (_, next) = next.ok_or(ControlError::NotUnderWay(version))?;
+    let (_, next) = next.ok_or(ControlError::NotInProgress(version))?;
 
     let mut delta = ControlState::default();
     let leaving = dead.iter().filter(|node| !next.roles.contains_key(node));
@@ -139,35 +139,35 @@ pub(super) fn withdraw(
 }
 
 /// Withdraws a version without an operator, and records that for one.
-pub(super) fn withdraw_stalled(
+pub(super) fn cancel_stalled(
     state: &ControlState,
     timestamp: Timestamp,
     version: u64,
     back_to: u64,
 ) -> Result<ControlState, ControlError> {
-    let withdrawn = Some(Latest::after(
-        state.withdrawn.as_ref(),
+    let cancelled = Some(Latest::after(
+        state.cancelled.as_ref(),
         timestamp,
         Some(version),
     ));
     Ok(ControlState {
-        withdrawn,
-        ..withdraw(state, version, back_to, &[])?
+        cancelled,
+        ..cancel(state, version, back_to, &[])?
     })
 }
 
-pub(super) fn move_electorate(state: &ControlState, version: u64) -> ControlState {
+pub(super) fn move_voter_version(state: &ControlState, version: u64) -> ControlState {
     let can_vote = state
         .layouts
         .get(&version)
         .is_some_and(|version| !version.storage_nodes().is_empty());
-    let electorate = if can_vote && version > state.electorate {
+    let voter_version = if can_vote && version > state.voter_version {
         version
     } else {
         0
     };
     ControlState {
-        electorate,
+        voter_version,
         ..ControlState::default()
     }
 }
@@ -210,8 +210,8 @@ pub(super) fn revert(state: &ControlState, timestamp: Timestamp) -> ControlState
         stage_role(state, &mut delta, timestamp, *node, StagedRole::Unchanged);
     }
     stage_parameters(state, &mut delta, timestamp, ParameterChanges::default());
-    if state.withdrawn_version().is_some() {
-        delta.withdrawn = Some(Latest::after(state.withdrawn.as_ref(), timestamp, None));
+    if state.cancelled_version().is_some() {
+        delta.cancelled = Some(Latest::after(state.cancelled.as_ref(), timestamp, None));
     }
     delta
 }
@@ -264,8 +264,8 @@ impl ControlState {
 
     /// The version that the nodes withdrew by themselves, until an operator applies or reverts a
     /// change.
-    pub(crate) fn withdrawn_version(&self) -> Option<u64> {
-        *self.withdrawn.as_ref()?.get()
+    pub(crate) fn cancelled_version(&self) -> Option<u64> {
+        *self.cancelled.as_ref()?.get()
     }
 
     /// What the next version will change about its parameters.

@@ -150,13 +150,13 @@ pub(super) fn delta_of(
             may_miss_data,
         } => layout::skip_dead_nodes(state, timestamp, &nodes, version, may_miss_data),
         Command::ApplyLayout { version } => layout::apply(state, timestamp, first, version),
-        Command::WithdrawLayout {
+        Command::CancelLayout {
             version,
             back_to,
             dead,
-        } => layout::withdraw(state, version, back_to, &dead),
-        Command::WithdrawStalledLayout { version, back_to } => {
-            layout::withdraw_stalled(state, timestamp, version, back_to)
+        } => layout::cancel(state, version, back_to, &dead),
+        Command::CancelStalledLayout { version, back_to } => {
+            layout::cancel_stalled(state, timestamp, version, back_to)
         }
         Command::FinalizeUpgrade { version } => upgrade::finalize(state, version),
         Command::ActivateFormat { version, raised } => {
@@ -168,6 +168,6 @@ pub(super) fn delta_of(
         } => Ok(backup::set_node(state, timestamp, node, has_repository)),
         Command::RetireBackup => Ok(backup::retire(state, timestamp)),
         Command::RevertLayout => Ok(layout::revert(state, timestamp)),
-        Command::MoveElectorate { version } => Ok(layout::move_electorate(state, version)),
+        Command::MoveVoterVersion { version } => Ok(layout::move_voter_version(state, version)),
     }
 }

@@ -1,31 +1,31 @@
 //! Nodes learn of each step of a layout change at slightly different times. A request that finds
 //! two nodes at different steps waits for the slower one, instead of failing.
 
-use crate::limits::LAYOUT_LAG_PAUSES_MS;
+use crate::limits::LAYOUT_LAG_BACKOFFS_MS;
 use std::time::Duration;
 
 /// The bounded wait of one request for a node whose layout may be behind.
 #[derive(Debug, Default)]
 pub struct LayoutLag {
-    pauses_made: usize,
+    backoffs_made: usize,
 }
 
 impl LayoutLag {
     /// Pauses before the next attempt. Returns `false` at once if the request has waited enough.
-    pub async fn pause(&mut self) -> bool {
-        let Some(pause_ms) = LAYOUT_LAG_PAUSES_MS.get(self.pauses_made) else {
+    pub async fn backoff(&mut self) -> bool {
+        let Some(delay_ms) = LAYOUT_LAG_BACKOFFS_MS.get(self.backoffs_made) else {
             return false;
         };
-        self.pauses_made += 1;
+        self.backoffs_made += 1;
         // Boxed, so that the future of every request stays small.
-        Box::pin(tokio::time::sleep(Duration::from_millis(*pause_ms))).await;
+        Box::pin(tokio::time::sleep(Duration::from_millis(*delay_ms))).await;
         true
     }
 
     /// Pauses until `has_arrived`. Returns `false` if the request has waited enough before that.
     pub async fn until(&mut self, has_arrived: impl Fn() -> bool) -> bool {
         while !has_arrived() {
-            if !self.pause().await {
+            if !self.backoff().await {
                 return false;
             }
         }

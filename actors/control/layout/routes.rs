@@ -133,13 +133,13 @@ impl Layout {
     /// Like [`Layout::of`], but shares unchanged parts with `before`. A layout change takes many
     /// small steps, and every node recomputes its layout at each.
     ///
-    /// The retired versions from `electorate` on [are draining](Layout::is_draining).
+    /// The retired versions from `voter_version` on [are draining](Layout::is_draining).
     pub fn following(
         before: Option<&Layout>,
         versions: impl IntoIterator<Item = Arc<LayoutVersion>>,
         progress: BTreeMap<NodeId, NodeProgress>,
         retired_below: u64,
-        electorate: u64,
+        voter_version: u64,
     ) -> Layout {
         let before = before.map(|before| &*before.shared);
         let known = before.map_or(&[][..], |before| &before.live.versions);
@@ -167,7 +167,7 @@ impl Layout {
         let versions: Vec<ExpandedVersion> = versions.into_iter().map(expand).collect();
         let live = LiveVersions::of(&versions, &progress, retired_below);
 
-        let undrained = electorate..live.versions[0].version.number;
+        let undrained = voter_version..live.versions[0].version.number;
         let all = retired
             .into_iter()
             .chain(versions.into_iter().map(|it| it.version));
@@ -235,7 +235,7 @@ impl Layout {
                 version.replicas(shard),
                 version.version.parameters.consistency,
             );
-            let read_quorum = if live.is_complete(index) {
+            let read_quorum = if live.is_in_sync(index) {
                 set.read_quorum
             } else {
                 0
@@ -269,7 +269,7 @@ impl Layout {
     /// Plans the withdrawal of `version`: returns the number of the version that is read, and a
     /// copy of it as the next version. `None` unless `version` is the newest one and was never
     /// read.
-    pub fn withdrawal(&self, version: u64) -> Option<(u64, LayoutVersion)> {
+    pub fn cancellation(&self, version: u64) -> Option<(u64, LayoutVersion)> {
         let live = &self.shared.live;
         let read = &live.versions[live.read_by].version;
         let newest = self.version();
@@ -286,7 +286,7 @@ impl Layout {
     }
 
     /// Every node that a live version gives `shard`, in the order of their ids.
-    pub fn holders(&self, shard: ShardIndex) -> BTreeSet<NodeId> {
+    pub fn replica_nodes(&self, shard: ShardIndex) -> BTreeSet<NodeId> {
         self.write_sets(shard)
             .iter()
             .flat_map(|set| set.nodes.iter().copied())
@@ -403,7 +403,7 @@ impl Layout {
     }
 
     /// Whether a live version gives `shard` to `node`.
-    pub fn is_holder(&self, node: NodeId, shard: ShardIndex) -> bool {
+    pub fn is_replica(&self, node: NodeId, shard: ShardIndex) -> bool {
         self.write_sets(shard)
             .iter()
             .any(|set| set.nodes.binary_search(&node).is_ok())
@@ -411,7 +411,7 @@ impl Layout {
 
     /// Whether every live version gives `shard` to `node` alone. `false` before a layout is known,
     /// as other nodes may hold it.
-    pub fn is_sole_holder(&self, node: NodeId, shard: ShardIndex) -> bool {
+    pub fn is_sole_replica(&self, node: NodeId, shard: ShardIndex) -> bool {
         self.is_assigned()
             && self
                 .write_sets(shard)
@@ -421,7 +421,7 @@ impl Layout {
 
     /// Whether `node` is the sole holder of some shard.
     pub fn holds_any_alone(&self, node: NodeId) -> bool {
-        ShardIndex::all().any(|shard| self.is_sole_holder(node, shard))
+        ShardIndex::all().any(|shard| self.is_sole_replica(node, shard))
     }
 
     /// Returns whether `node` may have acknowledged writes that no other node has stored, because a
@@ -442,7 +442,7 @@ impl Layout {
     /// Whether `node` stores what other nodes send it for `shard`. Otherwise it drops its rows, and
     /// any that arrived later would stay for ever.
     pub fn keeps(&self, node: NodeId, shard: ShardIndex) -> bool {
-        self.is_holder(node, shard) || self.is_draining(node, shard)
+        self.is_replica(node, shard) || self.is_draining(node, shard)
     }
 
     /// Whether no request uses a retired version, at the nodes with a role for which `is_awaited`.
@@ -647,7 +647,7 @@ impl LiveVersions {
             .find(|number| is_acked(*number))
             .unwrap_or(oldest);
 
-        let complete = complete_shards(&versions, progress);
+        let complete = synced_shards(&versions, progress);
         // Reads go by the newest version in which every shard is complete.
         let read_by = complete
             .iter()
@@ -662,7 +662,7 @@ impl LiveVersions {
     }
 
     /// Whether all shards are complete in the version with this index.
-    fn is_complete(&self, index: usize) -> bool {
+    fn is_in_sync(&self, index: usize) -> bool {
         self.complete[index].len() == SHARD_COUNT
     }
 
@@ -678,7 +678,7 @@ impl LiveVersions {
                     .is_some_and(|node| node.has_released(version))
             };
             let all_released = readers.iter().all(has_released);
-            is_acked && self.is_complete(*index) && all_released
+            is_acked && self.is_in_sync(*index) && all_released
         };
         (0..self.versions.len()).rfind(is_released).unwrap_or(0)
     }
@@ -706,12 +706,12 @@ fn nodes_with_roles(versions: &[ExpandedVersion]) -> BTreeSet<NodeId> {
 ///
 /// Having the same replicas as an older version is not enough: a node that has not received the
 /// newest version may retire the older one and write only by the versions in between.
-fn complete_shards(versions: &[ExpandedVersion], progress: &ProgressByNode) -> Vec<ShardSet> {
+fn synced_shards(versions: &[ExpandedVersion], progress: &ProgressByNode) -> Vec<ShardSet> {
     let mut complete: Vec<ShardSet> = vec![ShardIndex::all().collect()];
     for (index, pair) in versions.windows(2).enumerate() {
         let before = &pair[0];
         let live = &pair[1];
-        let is_complete = |shard: &ShardIndex| {
+        let is_in_sync = |shard: &ShardIndex| {
             let replicas = live.replicas(*shard);
             let is_unchanged = complete[index].contains(*shard)
                 && replicas == before.replicas(*shard)
@@ -742,7 +742,7 @@ fn complete_shards(versions: &[ExpandedVersion], progress: &ProgressByNode) -> V
             };
             is_unchanged || (replicas.iter().all(is_synced) && loses_nothing_else())
         };
-        let shards = ShardIndex::all().filter(is_complete).collect();
+        let shards = ShardIndex::all().filter(is_in_sync).collect();
         complete.push(shards);
     }
     complete

@@ -6,8 +6,8 @@ use tokio::sync::mpsc;
 use troupe_store::committer::actor::CommitterActor;
 use troupe_store::committer::{Batch, CommitterHandle, Owner, PersistAll, PersistError};
 use troupe_store::{CommitError, Epoch, Failure, FailureCause, Snapshot};
-use troupe_test_kit::no_peers::NoPeers;
-use troupe_test_kit::store::{MemoryStore, memory_store};
+use troupe_test_fakes::no_peers::NoPeers;
+use troupe_test_fakes::store::{MemoryStore, memory_store};
 
 fn options(token_key: u8) -> ControlOptions {
     ControlOptions {

@@ -12,7 +12,7 @@ use troupe_base::format::{FormatRange, FormatVersion};
 use troupe_base::limits::{CONTROL_CONFIRM_S, CONTROL_TICK_MS};
 use troupe_store::CommitError;
 use troupe_store::committer::PersistError;
-use troupe_test_kit::effort::tried;
+use troupe_test_fakes::effort::tried;
 
 /// An acknowledged change, as it must appear in the rows.
 #[derive(Clone, Debug)]
@@ -69,7 +69,7 @@ pub(super) struct Cluster {
     pub(super) promises: Vec<Promise>,
     next: u64,
     /// Nodes that came later, and never get a role.
-    strangers: BTreeSet<NodeId>,
+    unknown_peers: BTreeSet<NodeId>,
     /// The secret keys of the nodes whose ids are real public keys.
     node_keys: BTreeMap<NodeId, [u8; 32]>,
     /// The decrees that nodes announced as chosen, by number.
@@ -77,7 +77,7 @@ pub(super) struct Cluster {
     /// Its disk completes no write.
     pub(super) stalled: Option<NodeId>,
     /// The installed programs other than [`OLD`].
-    pub(super) programs: BTreeMap<NodeId, FormatRange>,
+    pub(super) builds: BTreeMap<NodeId, FormatRange>,
     /// The format versions of the stores that were raised.
     pub(super) raised: BTreeMap<NodeId, FormatVersion>,
     pub(super) broken: Option<String>,
@@ -105,11 +105,11 @@ impl Cluster {
             cut_off: None,
             promises: Vec::new(),
             next: 0,
-            strangers: BTreeSet::new(),
+            unknown_peers: BTreeSet::new(),
             node_keys: BTreeMap::new(),
             chosen: BTreeMap::new(),
             stalled: None,
-            programs: BTreeMap::new(),
+            builds: BTreeMap::new(),
             raised: BTreeMap::new(),
             broken: None,
         };
@@ -123,7 +123,7 @@ impl Cluster {
     fn start(&mut self, node: NodeId, disk: StoredRows, clock_ms: i64, has_lost_data: bool) {
         let mut core =
             ControlCore::load(node, LayoutParameters::replicated(1), &listed(&disk)).unwrap();
-        core = core.of_program(self.programs.get(&node).copied().unwrap_or(OLD));
+        core = core.of_build(self.builds.get(&node).copied().unwrap_or(OLD));
         if let Some(key) = self.node_keys.get(&node) {
             core = core.signing_with(key);
         }
@@ -244,7 +244,7 @@ impl Cluster {
     fn attack(&mut self, from: NodeId) {
         let to = self.any_member();
         let mut change = ControlState::default();
-        if self.strangers.contains(&from) {
+        if self.unknown_peers.contains(&from) {
             change.admin_tokens.insert(FORGED_TOKEN, Lifetime::Deleted);
             self.forge(
                 from,
@@ -428,28 +428,31 @@ impl Cluster {
         {
             return Some("a node without a role made a change".to_owned());
         }
-        let mut of_strangers = self.strangers.iter().filter_map(|node| states.get(node));
-        if of_strangers.any(|state| !state.keys.is_empty() || !state.buckets.is_empty()) {
+        let mut of_unknown_peers = self
+            .unknown_peers
+            .iter()
+            .filter_map(|node| states.get(node));
+        if of_unknown_peers.any(|state| !state.keys.is_empty() || !state.buckets.is_empty()) {
             return Some("a node without a role holds keys or buckets".to_owned());
         }
         let voters = states
             .values()
-            .max_by_key(|state| state.electorate)
+            .max_by_key(|state| state.voter_version)
             .map(|state| state.voters());
         let voters = voters.unwrap_or_default();
         let forgets = |node: &NodeId| self.members[node].has_lost_data;
         self.promises.iter().find_map(|promise| {
             let holds = |voter: &&NodeId| is_kept(states[*voter], promise) || forgets(voter);
-            let holders = voters.iter().filter(holds).count();
-            (holders <= voters.len() / 2)
-                .then(|| format!("{promise:?} is held by {holders} of {}", voters.len()))
+            let replica_nodes = voters.iter().filter(holds).count();
+            (replica_nodes <= voters.len() / 2)
+                .then(|| format!("{promise:?} is held by {replica_nodes} of {}", voters.len()))
         })
     }
 
     fn disturb(&mut self) {
         let node = self.any_member();
         match self.random.random_range(0..1_000) {
-            0..2 => return self.meet_a_stranger(),
+            0..2 => return self.meet_an_unknown_peer(),
             2..5 if self.members.values().all(Member::is_fully_recovered) => {
                 return self.lose_disk(node);
             }
@@ -474,26 +477,26 @@ impl Cluster {
     }
 
     /// Starts an additional node with the same configuration and an empty disk.
-    fn meet_a_stranger(&mut self) {
+    fn meet_an_unknown_peer(&mut self) {
         if let Some(node) = [101, 102]
             .map(|number| NodeId([number; 32]))
             .into_iter()
-            .find(|node| !self.strangers.contains(node))
+            .find(|node| !self.unknown_peers.contains(node))
         {
-            self.strangers.insert(node);
+            self.unknown_peers.insert(node);
             self.start(node, StoredRows::default(), 0, false);
         }
     }
 
-    /// Kills a node and starts it with `program`, unless that refuses the store.
-    pub(super) fn install(&mut self, node: NodeId, program: FormatRange) {
+    /// Kills a node and starts it with `build`, unless that refuses the store.
+    pub(super) fn install(&mut self, node: NodeId, build: FormatRange) {
         let Some(member) = self.end(node) else { return };
         if self
             .raised
             .get(&node)
-            .is_none_or(|store| program.contains(*store))
+            .is_none_or(|store| build.contains(*store))
         {
-            self.programs.insert(node, program);
+            self.builds.insert(node, build);
         }
         self.start(node, member.disk, member.clock_ms, member.has_lost_data);
     }
@@ -520,7 +523,7 @@ impl Cluster {
             node,
             StoredRows::default(),
             member.clock_ms,
-            !self.strangers.contains(&node),
+            !self.unknown_peers.contains(&node),
         );
     }
 
@@ -727,7 +730,7 @@ impl Cluster {
     /// change.
     pub(super) fn calm(&mut self) {
         self.rest(15);
-        let asked = self.promises.len() + self.members.len() - self.strangers.len();
+        let asked = self.promises.len() + self.members.len() - self.unknown_peers.len();
         for node in self.members.keys().copied().collect::<Vec<_>>() {
             self.create_bucket_at(node);
         }
@@ -763,7 +766,7 @@ impl Cluster {
         let with_role = self
             .members
             .keys()
-            .filter(|node| !self.strangers.contains(node));
+            .filter(|node| !self.unknown_peers.contains(node));
         let states: Vec<&ControlState> = with_role.map(|node| self.state(*node)).collect();
         let rows: BTreeSet<Row> = states.iter().flat_map(|state| state.to_rows()).collect();
         let is_everywhere = |(key, value): &Row| {
@@ -775,7 +778,7 @@ impl Cluster {
             return Some(format!("the nodes differ in {}", hex::encode(key)));
         }
         if self
-            .strangers
+            .unknown_peers
             .iter()
             .any(|node| self.state(*node).current_layout() != states[0].current_layout())
         {

@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use troupe_base::limits::CONTROL_TICK_MS;
-use troupe_test_kit::effort::tried;
+use troupe_test_fakes::effort::tried;
 
 const NODES: usize = 3;
 
@@ -143,8 +143,8 @@ impl TimedCluster {
                         Ok(()) => self.latencies_ms[index].push(self.now_ms - self.sent_ms[index]),
                         Err(error) => self.errors.push(error),
                     }
-                    let pause_ms = self.random.random_range(0..200);
-                    self.schedule_client(self.now_ms + pause_ms, index);
+                    let delay_ms = self.random.random_range(0..200);
+                    self.schedule_client(self.now_ms + delay_ms, index);
                 }
                 Effect::Publish(_) | Effect::Report(_) => {}
             }

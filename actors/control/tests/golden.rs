@@ -293,7 +293,7 @@ fn how_far_nodes_are_with_a_layout() {
         "01 04 03",
     );
     check(
-        with(|d| d.withdrawn = Some(Latest::new(AT, Some(2)))),
+        with(|d| d.cancelled = Some(Latest::new(AT, Some(2)))),
         "14",
         "01 01 S 01 02",
     );
@@ -325,7 +325,7 @@ fn what_was_provisioned_and_who_votes() {
         "11 056b65792078",
         "01",
     );
-    check(with(|d| d.electorate = 300), "12", "01 ac02");
+    check(with(|d| d.voter_version = 300), "12", "01 ac02");
 }
 
 #[test]

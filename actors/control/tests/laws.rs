@@ -234,10 +234,10 @@ fn progress() -> impl Strategy<Value = ControlState> {
         )))),
     );
     parts.prop_map(
-        |(incarnations, trackers, skipped, closing, quotas, withdrawn, backup_nodes)| {
+        |(incarnations, trackers, skipped, closing, quotas, cancelled, backup_nodes)| {
             ControlState {
                 backup_nodes,
-                withdrawn,
+                cancelled,
                 closing,
                 quotas,
                 incarnations,
@@ -290,7 +290,7 @@ fn state() -> impl Strategy<Value = ControlState> {
         |(names, layout, progress, imports, (key_limits, revoked_up_to_ms, clock_corrections))| {
             let (secrets, buckets, global_aliases, keys, local_aliases, permissions, admin_tokens) =
                 names;
-            let (layouts, staged_roles, staged_parameters, provisioned, electorate) = layout;
+            let (layouts, staged_roles, staged_parameters, provisioned, voter_version) = layout;
             ControlState {
                 secrets: Secrets::from_iter(secrets),
                 closing: progress.closing,
@@ -311,16 +311,16 @@ fn state() -> impl Strategy<Value = ControlState> {
                 incarnations: progress.incarnations,
                 trackers: progress.trackers,
                 skipped: progress.skipped,
-                withdrawn: progress.withdrawn,
+                cancelled: progress.cancelled,
                 backup_nodes: progress.backup_nodes,
                 provisioned,
                 imported: imports.0,
                 import_revision: imports.1,
                 format: crate::ClusterFormat {
-                    active: FormatVersion(FormatVersion::FIRST.0 + (electorate % 3) as u8),
+                    active: FormatVersion(FormatVersion::FIRST.0 + (voter_version % 3) as u8),
                     target: FormatVersion(FormatVersion::FIRST.0 + (imports.1 % 3) as u8),
                 },
-                electorate,
+                voter_version,
             }
         },
     )

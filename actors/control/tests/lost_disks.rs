@@ -5,7 +5,7 @@
 use super::cluster::{Cluster, is_kept};
 use super::*;
 use troupe_base::limits::CUT_OFF_AFTER_MS;
-use troupe_test_kit::effort::tried;
+use troupe_test_fakes::effort::tried;
 
 const CHANGES: usize = 8;
 

@@ -6,7 +6,7 @@ use super::*;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use troupe_base::format::{FormatRange, FormatVersion};
-use troupe_test_kit::effort::tried;
+use troupe_test_fakes::effort::tried;
 
 const NEW: FormatRange = OLD.next();
 const FINALIZE: Command = Command::FinalizeUpgrade {
@@ -122,7 +122,7 @@ fn a_node_whose_disk_hangs_before_its_store_is_raised_is_waited_for() {
 }
 
 #[test]
-fn an_empty_store_takes_the_version_of_its_cluster_and_not_of_its_program() {
+fn an_empty_store_takes_the_version_of_its_cluster_and_not_of_its_build() {
     let mut cluster = upgraded(0);
     cluster.lose_disk(NODES[2]);
     cluster.rest(5);
@@ -154,7 +154,7 @@ fn a_node_without_a_role_does_not_hold_up_an_upgrade() {
 }
 
 #[test]
-fn a_new_cluster_runs_the_newest_version_of_its_program() {
+fn a_new_cluster_runs_the_newest_version_of_its_build() {
     let mut cluster = Cluster::new(0, 3);
     NODES
         .into_iter()

@@ -32,8 +32,8 @@ use troupe_store::committer::actor::CommitterActor;
 use troupe_store::journalled::{Durability, JournalOptions, NodeStore};
 use troupe_store::lmdb::LmdbOptions;
 use troupe_store::{CommitError, Epoch};
-use troupe_test_kit::layouts::held_by;
-use troupe_test_kit::no_peers::NoPeers;
+use troupe_test_fakes::layouts::held_by;
+use troupe_test_fakes::no_peers::NoPeers;
 
 /// Computed once, because a plan holds a whole layout.
 static PLAN: LazyLock<WritePlan> = LazyLock::new(|| WritePlan::new(held_by(&[NODE])));
@@ -115,7 +115,7 @@ fn open(dir: &Path) -> Arc<NodeStore> {
     };
     let journal = JournalOptions {
         bytes_max: JOURNAL_BYTES_MAX,
-        durability: Durability::Commit,
+        durability: Durability::Strict,
     };
     Arc::new(NodeStore::open(dir, &options, journal).unwrap())
 }

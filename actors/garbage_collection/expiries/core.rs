@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{ItemKey, ShardIndex, SortKey};
 use troupe_base::limits::{
-    EXPIRY_BACKLOG_DIVISOR, EXPIRY_COMMIT_ROWS, EXPIRY_LATE_MS, EXPIRY_OVERTAKING_ROWS_MAX,
+    EXPIRY_BACKLOG_DIVISOR, EXPIRY_COMMIT_ROWS, EXPIRY_LATE_MS, EXPIRY_OUT_OF_ORDER_ROWS_MAX,
     EXPIRY_STEP_BYTES, EXPIRY_STEP_ROWS,
 };
 use troupe_causality::Expiry;
@@ -76,7 +76,7 @@ impl ExpiryPass {
     /// Like [`ExpiryPass::next_page`], but a full page loses the rows under the prefixes of
     /// partition keys that fill it. The store knows no users, but the partitions of one user have a
     /// common prefix.
-    pub fn next_overtaking(
+    pub fn next_out_of_order(
         &mut self,
         snapshot: &impl Snapshot,
     ) -> Result<Option<DuePage>, StoreError> {
@@ -179,7 +179,7 @@ fn keep_outliers<T>(rows: &mut Vec<T>, name: impl Fn(&T) -> Vec<u8>) {
     let kept: BTreeSet<_> = small
         .into_iter()
         .flatten()
-        .take(EXPIRY_OVERTAKING_ROWS_MAX)
+        .take(EXPIRY_OUT_OF_ORDER_ROWS_MAX)
         .collect();
 
     let numbered = std::mem::take(rows).into_iter().enumerate();
@@ -243,7 +243,7 @@ mod tests {
         keep_outliers(&mut rows, |row| row.clone().into_bytes());
         assert_eq!(
             (rows.len(), rows.last().unwrap().as_str()),
-            (EXPIRY_OVERTAKING_ROWS_MAX, "u/zoe/x")
+            (EXPIRY_OUT_OF_ORDER_ROWS_MAX, "u/zoe/x")
         );
     }
 }

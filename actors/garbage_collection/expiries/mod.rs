@@ -17,7 +17,7 @@ use troupe_base::cluster_time::ClusterTime;
 use troupe_base::job;
 use troupe_base::job::Progress;
 use troupe_base::limits::{
-    CLOCK_JUMP_MS_MIN, EXPIRY_IDLE_INTERVAL_MS, EXPIRY_PASS_INTERVAL_MS, EXPIRY_PAUSE_FACTOR,
+    CLOCK_JUMP_MS_MIN, EXPIRY_DELAY_FACTOR, EXPIRY_IDLE_INTERVAL_MS, EXPIRY_PASS_INTERVAL_MS,
     EXPIRY_RETRY_MS,
 };
 use troupe_shard::Shards;
@@ -86,12 +86,12 @@ async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
                 .saturating_add(EXPIRY_IDLE_INTERVAL_MS + EXPIRY_PASS_INTERVAL_MS),
         );
         let is_idle = announcer.is_none() && is_any_due(&**shards.store(), soon) == Ok(false);
-        let pause_ms = if is_idle {
+        let delay_ms = if is_idle {
             EXPIRY_IDLE_INTERVAL_MS
         } else {
             EXPIRY_PASS_INTERVAL_MS
         };
-        Some((began + Duration::from_millis(pause_ms)).saturating_duration_since(monotonic_now()))
+        Some((began + Duration::from_millis(delay_ms)).saturating_duration_since(monotonic_now()))
     })
     .await;
 }
@@ -115,27 +115,27 @@ async fn pass(
 ) -> Result<(), String> {
     let mut pass = ExpiryPass::new(upto);
     let mut ahead = None;
-    let mut outcome = Ok(());
+    let mut result = Ok(());
     let store = &**shards.store();
 
     loop {
         let latest = shards.time().now().deletes_upto;
         let Some(page) = read(store, |snapshot| pass.next_page(snapshot))? else {
-            return outcome;
+            return result;
         };
         progress.lock().lag_ms = latest.0.saturating_sub(page.oldest.moment().0);
         let has_backlog = page.is_full;
-        outcome = delete(shards, upto, page, progress).await.and(outcome);
+        result = delete(shards, upto, page, progress).await.and(result);
 
         // A second cursor runs ahead of a backlog, so that other users' values do not wait for it.
         if has_backlog {
             let ahead = ahead.get_or_insert_with(|| pass.clone());
             ahead.extend_to(latest);
-            while let Some(mut page) = read(store, |snapshot| ahead.next_overtaking(snapshot))? {
+            while let Some(mut page) = read(store, |snapshot| ahead.next_out_of_order(snapshot))? {
                 // The time may have gone back since the cursor was extended.
                 page.rows
                     .retain(|_, rows| rows.iter().all(|row| row.at.is_due(latest)));
-                outcome = delete(shards, latest, page, progress).await.and(outcome);
+                result = delete(shards, latest, page, progress).await.and(result);
             }
         }
     }
@@ -202,7 +202,7 @@ async fn announce(shards: &Shards, announcer: &mut Option<Announcer>) -> Result<
         });
         let stored: Result<(), _> = join_all(batches).await.into_iter().collect();
         stored.map_err(|error| error.with_source())?;
-        job::rest(began, EXPIRY_PAUSE_FACTOR).await;
+        job::rest(began, EXPIRY_DELAY_FACTOR).await;
     }
     Ok(())
 }
@@ -219,7 +219,7 @@ async fn delete(
         return Ok(());
     }
 
-    let mut outcome = Ok(());
+    let mut result = Ok(());
     for commit in page.into_commits(shards.time().now().deletes_upto) {
         let began = monotonic_now();
         let batches = commit.into_iter().map(|(shard, rows)| async move {
@@ -230,13 +230,13 @@ async fn delete(
                 Ok(()) => progress.lock().expired += rows,
                 Err(error) => {
                     progress.lock().failures += rows;
-                    outcome = Err(error.with_source());
+                    result = Err(error.with_source());
                 }
             }
         }
-        job::rest(began, EXPIRY_PAUSE_FACTOR).await;
+        job::rest(began, EXPIRY_DELAY_FACTOR).await;
     }
-    outcome
+    result
 }
 
 fn read<T>(

@@ -8,18 +8,18 @@ use troupe_base::limits::{ANTI_ENTROPY_REMOVED_ROWS, TOMBSTONE_STEP_ROWS};
 use troupe_shard::StoredShards;
 use troupe_shard::may_collect;
 use troupe_store::range::KeyRange;
-use troupe_store::{SerialNumber, Snapshot, StoreError};
+use troupe_store::{SequenceNumber, Snapshot, StoreError};
 
 /// The result of one step of a [`Sweep`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct SweepPage {
     /// The newest serial number of any tombstone.
-    pub newest: SerialNumber,
+    pub newest: SequenceNumber,
     /// Rows to remove now.
     pub rows: Vec<(Partition, SortKey)>,
     /// The newest serial number among the tombstones that the next pass may collect; zero if there
     /// are none.
-    pub next: SerialNumber,
+    pub next: SequenceNumber,
     /// The number of tombstone rows that may not be collected yet.
     pub kept: u64,
     /// The newest time of a conditional write in the old tombstones among those; zero if this
@@ -33,24 +33,27 @@ pub(crate) struct SweepPage {
 /// ahead after a wrong clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TombstoneAges {
-    old_upto: SerialNumber,
+    old_upto: SequenceNumber,
     /// A serial number that the shard has reached, and the monotonic time at which it is old.
-    aging: Option<(SerialNumber, Instant)>,
+    aging: Option<(SequenceNumber, Instant)>,
 }
 
 impl TombstoneAges {
     /// A sweep has found tombstones up to `newest`, so these are old at `old_at`.
-    pub(crate) fn note(&mut self, newest: SerialNumber, old_at: Instant) {
+    pub(crate) fn note(&mut self, newest: SequenceNumber, old_at: Instant) {
         if newest > self.old_upto {
             self.aging.get_or_insert((newest, old_at));
         }
     }
 
     /// The serial number up to which tombstones are old at `now`.
-    pub(crate) fn old_upto(&mut self, now: Instant) -> SerialNumber {
-        if let Some((serial_number, _)) = self.aging.take_if(|(_, old_at)| *old_at <= now) {
-            debug_assert!(serial_number > self.old_upto, "an old tombstone stays old");
-            self.old_upto = serial_number;
+    pub(crate) fn old_upto(&mut self, now: Instant) -> SequenceNumber {
+        if let Some((sequence_number, _)) = self.aging.take_if(|(_, old_at)| *old_at <= now) {
+            debug_assert!(
+                sequence_number > self.old_upto,
+                "an old tombstone stays old"
+            );
+            self.old_upto = sequence_number;
         }
         self.old_upto
     }
@@ -62,8 +65,8 @@ pub(crate) struct Sweep {
     shard: ShardIndex,
     /// Rows that changed up to this serial number are collected now; those up to `upto` in the next
     /// pass.
-    collectable_upto: SerialNumber,
-    upto: SerialNumber,
+    collectable_upto: SequenceNumber,
+    upto: SequenceNumber,
     /// The last partition that was visited.
     after: Option<PartitionHash>,
     /// The current partition and its remaining range.
@@ -75,14 +78,14 @@ impl Sweep {
     pub(crate) fn new(
         shards: &impl StoredShards,
         shard: ShardIndex,
-        upto: SerialNumber,
+        upto: SequenceNumber,
     ) -> Result<Sweep, StoreError> {
         let meta = match shards.store().snapshot()?.shard_meta(shard) {
             // The mark of a salvage stays until the shard stores its row again.
             Err(StoreError::Corrupt { .. }) if shards.status(shard).is_clockless() => None,
             meta => meta?,
         };
-        let announced = meta.map_or(SerialNumber(0), |meta| meta.collected_upto);
+        let announced = meta.map_or(SequenceNumber(0), |meta| meta.collected_upto);
         Ok(Sweep {
             shard,
             collectable_upto: announced.min(upto),

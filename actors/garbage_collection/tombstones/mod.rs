@@ -15,12 +15,12 @@ use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::job;
 use troupe_base::job::Progress;
 use troupe_base::limits::{
-    TOMBSTONE_PASS_INTERVAL_MS, TOMBSTONE_PASSES_PER_DELAY, TOMBSTONE_PAUSE_FACTOR,
+    TOMBSTONE_DELAY_FACTOR, TOMBSTONE_PASS_INTERVAL_MS, TOMBSTONE_PASSES_PER_DELAY,
 };
 use troupe_base::process::used_shards;
 use troupe_control::layout::CurrentLayout;
 use troupe_shard::{Removal, Shards};
-use troupe_store::SerialNumber;
+use troupe_store::SequenceNumber;
 
 /// What the tombstone collector depends on.
 pub struct CollectorParts {
@@ -79,10 +79,10 @@ async fn pass(
         *reported.lock() = progress;
 
         let layout = (parts.layout)();
-        if !layout.is_holder(parts.node, shard) {
+        if !layout.is_replica(parts.node, shard) {
             continue;
         }
-        let is_sole_replica = layout.is_sole_holder(parts.node, shard);
+        let is_sole_replica = layout.is_sole_replica(parts.node, shard);
         // A layout that is held during the sweep would delay a layout change.
         drop(layout);
 
@@ -106,11 +106,11 @@ async fn sweep(
     // A tombstone is old by its serial number, or because a sweep saw it a whole delay ago.
     let delay_ms = u64::try_from(parts.delay.as_millis()).unwrap_or(u64::MAX);
     let now = parts.shards.time().now().deletes_upto;
-    let by_time = SerialNumber(now.0.saturating_sub(delay_ms));
+    let by_time = SequenceNumber(now.0.saturating_sub(delay_ms));
     let upto = by_time.max(ages.old_upto(monotonic_now()));
 
-    let mut newest = SerialNumber(0);
-    let mut next = SerialNumber(0);
+    let mut newest = SequenceNumber(0);
+    let mut next = SequenceNumber(0);
     let mut sweep = Sweep::new(&parts.shards, shard, upto).map_err(|error| error.to_string())?;
     loop {
         let began = monotonic_now();
@@ -139,7 +139,7 @@ async fn sweep(
         if page.is_last {
             break;
         }
-        job::rest(began, TOMBSTONE_PAUSE_FACTOR).await;
+        job::rest(began, TOMBSTONE_DELAY_FACTOR).await;
     }
 
     if let Some(old_at) = monotonic_now().checked_add(parts.delay) {
@@ -148,7 +148,7 @@ async fn sweep(
 
     // Announce what the next pass may remove. A sole replica has no rounds, so this is also when it
     // closes its ended writer ids.
-    if next > SerialNumber(0) || is_sole_replica {
+    if next > SequenceNumber(0) || is_sole_replica {
         // An error only means that the shard has stopped.
         let _ = parts
             .shards

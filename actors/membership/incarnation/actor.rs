@@ -209,9 +209,9 @@ impl IncarnationActor {
                             .tell(to, troupe_transport::Subsystem::Membership, body);
                 }
                 Effect::Save(state) => self.save(state, context),
-                Effect::VoidAcks(peer) => {
-                    let voiding = self.parts.shards.void_acks(peer);
-                    self.report_when(voiding, Event::AcksVoided(peer), context);
+                Effect::InvalidateAcks(peer) => {
+                    let invalidating = self.parts.shards.invalidate_acks(peer);
+                    self.report_when(invalidating, Event::AcksInvalidated(peer), context);
                 }
                 Effect::Recover => {
                     self.cancel_recovery(context);
@@ -263,7 +263,7 @@ impl IncarnationActor {
         context.spawn(
             written
                 .into_actor(self)
-                .map(|outcome, actor, context| match outcome {
+                .map(|result, actor, context| match result {
                     Ok(()) => actor.run(Event::Saved, context),
                     Err(error) => {
                         log::error!("cannot save the incarnation file, retrying: {error}");
@@ -362,7 +362,7 @@ impl IncarnationHandle {
 pub trait LocalShards: Send + Sync + 'static {
     /// `peer` has restarted and may have lost data. Resolves once its acknowledgements of
     /// unanswered writes are void.
-    fn void_acks(&self, peer: NodeId) -> BoxFuture<'static, ()>;
+    fn invalidate_acks(&self, peer: NodeId) -> BoxFuture<'static, ()>;
 
     /// Reports data loss to every shard that has other replicas and that the node may have held
     /// before the loss. Resolves once the node knows these shards, and none is recovering any more.

@@ -25,8 +25,8 @@ pub(crate) enum Event {
         from: NodeId,
         message: Message,
     },
-    /// An [`Effect::VoidAcks`] has finished.
-    AcksVoided(NodeId),
+    /// An [`Effect::InvalidateAcks`] has finished.
+    AcksInvalidated(NodeId),
     /// The last [`Effect::Save`] is durable.
     Saved,
     /// A second has passed.
@@ -46,8 +46,8 @@ pub(crate) enum Effect {
     /// flight.
     Save(IncarnationRecord),
     /// Make every shard void `peer`'s acknowledgements of unanswered writes, then report
-    /// [`Event::AcksVoided`]. The peer's query is answered only after that.
-    VoidAcks(NodeId),
+    /// [`Event::AcksInvalidated`]. The peer's query is answered only after that.
+    InvalidateAcks(NodeId),
     /// Make every shard that the node may have held before the loss recover from its other
     /// replicas, then report [`Event::Recovered`]. A node without a layout must first learn which
     /// shards those are. A comparison counts if it began after its peer appeared in
@@ -78,7 +78,7 @@ pub(crate) struct IncarnationCore {
     /// The boot of each peer that the shards know of.
     boots: BTreeMap<NodeId, u64>,
     /// Peers whose query waits until the shards know of their current boot.
-    voiding: BTreeMap<NodeId, u64>,
+    invalidating: BTreeMap<NodeId, u64>,
     saving: Saving,
     /// Heartbeats wait for this. Otherwise a restart would resume verifying from an old position,
     /// and take the commits reported since for lost.
@@ -142,7 +142,7 @@ impl IncarnationCore {
             reconnected: BTreeSet::new(),
             answered: BTreeMap::new(),
             boots: BTreeMap::new(),
-            voiding: BTreeMap::new(),
+            invalidating: BTreeMap::new(),
             saving: Saving::Idle,
             is_state_durable: true,
             has_unsaved_reports: false,
@@ -220,8 +220,8 @@ impl IncarnationCore {
                 Message::Heartbeat(report) => self.heartbeat_received(from, report, &mut effects),
                 Message::Contradiction(heard) => _ = self.compare(&heard, &mut effects),
             },
-            Event::AcksVoided(peer) => {
-                if let Some(boot) = self.voiding.remove(&peer) {
+            Event::AcksInvalidated(peer) => {
+                if let Some(boot) = self.invalidating.remove(&peer) {
                     self.boots.insert(peer, boot);
                     self.answer(peer, &mut effects);
                 }
@@ -319,8 +319,8 @@ impl IncarnationCore {
         let is_known = self.boots.get(&from) == Some(&report.boot);
         if is_known || !shares_shards {
             self.answer(from, effects);
-        } else if self.voiding.insert(from, report.boot).is_none() {
-            effects.push(Effect::VoidAcks(from));
+        } else if self.invalidating.insert(from, report.boot).is_none() {
+            effects.push(Effect::InvalidateAcks(from));
         }
     }
 

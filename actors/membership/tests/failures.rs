@@ -3,7 +3,7 @@ use foca::{AccumulatingRuntime, Foca, Member, PostcardCodec, State};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::time::Duration;
-use troupe_test_kit::gossip::{AdvertisedAddr, Event, MemberState, World, node_id};
+use troupe_test_fakes::gossip::{AdvertisedAddr, Event, MemberState, World, node_id};
 
 const SECOND: Duration = Duration::from_secs(1);
 

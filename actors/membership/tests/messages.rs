@@ -2,7 +2,7 @@ use super::{About, AdvertisedAddr, Effect, Event, MemberId, MembershipCore, Mess
 use proptest::prelude::*;
 use std::time::Duration;
 use troupe_base::limits::PEER_ADDR_BYTES_MAX;
-use troupe_test_kit::gossip::{self, World, node_id, received};
+use troupe_test_fakes::gossip::{self, World, node_id, received};
 
 fn message() -> impl Strategy<Value = Message> {
     let gossip = (

@@ -4,7 +4,7 @@ use super::{About, Effect, Event, MemberId, MemberState, MembershipCore, Message
 use crate::Dropped;
 use std::time::Duration;
 use troupe_base::cluster_time::ClockReport;
-use troupe_test_kit::gossip::node_id;
+use troupe_test_fakes::gossip::node_id;
 
 const WALL_MS: u64 = 1_000_000;
 

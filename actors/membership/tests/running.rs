@@ -4,7 +4,7 @@ use crate::incarnation::actor::OpenedIncarnation;
 use std::sync::Arc;
 use std::time::Duration;
 use troupe_base::cluster_time::ClusterClock;
-use troupe_test_kit::network::MemoryNetwork;
+use troupe_test_fakes::network::MemoryNetwork;
 use troupe_transport::{Environment, Services, Subsystem};
 
 const A: NodeId = NodeId([1; 32]);

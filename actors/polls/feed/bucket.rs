@@ -274,7 +274,11 @@ impl BucketFeed {
     /// Whether the clocks were ahead at this date of a stamp. No log names the values that they
     /// have hidden from the client.
     fn is_from_the_future(&self, issued: WallMs) -> bool {
-        self.router.shards().time().now().has_gone_back_from(issued)
+        self.router
+            .shards()
+            .time()
+            .now()
+            .is_rolled_back_from(issued)
     }
 
     /// Makes the next event a reset.
@@ -492,17 +496,17 @@ impl Feed for BucketFeed {
         }
 
         // The step gives the stamp a new date, so a correction during it must be noticed here.
-        let mut outcome = self.step(item_bytes_max, emit).await;
+        let mut result = self.step(item_bytes_max, emit).await;
         if !starts_over && self.is_from_the_future(issued) {
             self.start_over();
-            outcome = outcome.map(|_| false);
+            result = result.map(|_| false);
         }
 
         if let Some(error) = self.stamps.take_gaps().error() {
             self.next_reset = ResetReason::Expired;
-            outcome = Err(error.into());
+            result = Err(error.into());
         }
-        match outcome {
+        match result {
             // The store has gone back, or a logged tombstone was collected before it was sent.
             Err(ReadError::Poll(PollError::MarkerExpired)) => {
                 self.start_over();

@@ -130,11 +130,11 @@ enum Phase {
         read: ItemsRead,
         candidates: Vec<SortKey>,
     },
-    /// Waiting until enough replicas hold the page. `holders` lists, per item, the replicas that
+    /// Waiting until enough replicas hold the page. `replica_nodes` lists, per item, the replicas that
     /// held it before.
     Storing {
         page: ChangedPage,
-        holders: Vec<BTreeSet<NodeId>>,
+        replica_nodes: Vec<BTreeSet<NodeId>>,
     },
 }
 
@@ -211,7 +211,7 @@ impl ChangesRead {
     }
 
     pub(crate) fn next_page(&mut self) -> Vec<Effect> {
-        if self.rest.is_void() {
+        if self.rest.is_empty() {
             self.is_begun = true;
             return vec![Effect::Emit(ChangedPage {
                 items: Vec::new(),
@@ -237,10 +237,10 @@ impl ChangesRead {
     /// Whether the page no longer waits for other repairs than those that the replicas in `stored`
     /// have merged.
     pub(crate) fn is_repaired(&self, stored: &BTreeSet<NodeId>) -> bool {
-        let Phase::Storing { holders, .. } = &self.phase else {
+        let Phase::Storing { replica_nodes, .. } = &self.phase else {
             return true;
         };
-        holders
+        replica_nodes
             .iter()
             .all(|held| self.is_safe(&held.union(stored).copied().collect()))
     }
@@ -284,10 +284,10 @@ impl ChangesRead {
 
                 // A replica may have received its state after it listed its changes. Then it is no
                 // evidence that the client has seen the state, so the replicas are asked again.
-                let witnesses = self
-                    .witnesses()
+                let reports = self
+                    .reports()
                     .map(|replica| (replica.node, self.seen.seen.clone()));
-                let again = Effect::List(Selection::Keys(candidates.clone()), witnesses.collect());
+                let again = Effect::List(Selection::Keys(candidates.clone()), reports.collect());
                 self.phase = Phase::Rechecking {
                     lists,
                     read,
@@ -303,12 +303,12 @@ impl ChangesRead {
                 },
                 Event::Listed(answers),
             ) => {
-                let witnesses = self
+                let reports = self
                     .replicas
                     .iter()
                     .zip(&mut lists)
                     .filter(|(replica, _)| knows_marker(replica));
-                for ((_, list), later) in witnesses.zip(answers) {
+                for ((_, list), later) in reports.zip(answers) {
                     // A key that a replica did not cover counts as changed.
                     let is_listed = |key: &SortKey| {
                         let upto = later.as_ref().map(|later| later.upto.as_deref());
@@ -325,11 +325,17 @@ impl ChangesRead {
 
                 self.decide(&lists, read)
             }
-            (Phase::Storing { page, holders }, Event::Repaired(stored)) => {
+            (
+                Phase::Storing {
+                    page,
+                    replica_nodes,
+                },
+                Event::Repaired(stored),
+            ) => {
                 let is_stored = |held: &BTreeSet<NodeId>| {
                     self.is_readable(&held.union(&stored).copied().collect())
                 };
-                if holders.iter().all(is_stored) {
+                if replica_nodes.iter().all(is_stored) {
                     return vec![self.emit(page)];
                 }
                 vec![Effect::Unavailable]
@@ -477,7 +483,7 @@ impl ChangesRead {
         };
         let unseen: Vec<ItemEntry<'static>> =
             read.items.iter().filter(is_unseen).cloned().collect();
-        let holders = |(key, item): &ItemEntry<'static>| -> BTreeSet<NodeId> {
+        let replica_nodes = |(key, item): &ItemEntry<'static>| -> BTreeSet<NodeId> {
             let hash = item.state_hash();
             let holds = |hashes: &BTreeMap<String, u64>| {
                 hashes.get(key.as_ref()).copied().unwrap_or(0) == hash
@@ -496,7 +502,7 @@ impl ChangesRead {
         let mut now: BTreeMap<NodeId, Vec<(SortKey, Item<'static>)>> = BTreeMap::new();
         let mut later = now.clone();
         for row in &unseen {
-            let held = holders(row);
+            let held = replica_nodes(row);
             if !self.is_safe(&held) {
                 add(
                     &mut now,
@@ -518,7 +524,7 @@ impl ChangesRead {
             let returned: BTreeSet<NodeId> = read.hashes.iter().map(|(node, _)| *node).collect();
             add(
                 &mut later,
-                returned.difference(&holders(row)),
+                returned.difference(&replica_nodes(row)),
                 row,
                 &read.clock,
             );
@@ -540,7 +546,7 @@ impl ChangesRead {
         let page = self.page(unseen, upto);
         self.phase = Phase::Storing {
             page,
-            holders: awaited,
+            replica_nodes: awaited,
         };
         effects
     }
@@ -560,15 +566,16 @@ impl ChangesRead {
 
     /// Whether these holders are enough for every later read to return the state, in any live
     /// layout version.
-    fn is_safe(&self, holders: &BTreeSet<NodeId>) -> bool {
-        let is_held = |set: &ReplicaSet| set.count(holders) >= set.repair_quorum;
-        self.quorums.read.count(holders) >= self.wanted() && self.quorums.others.iter().all(is_held)
+    fn is_safe(&self, replica_nodes: &BTreeSet<NodeId>) -> bool {
+        let is_held = |set: &ReplicaSet| set.count(replica_nodes) >= set.repair_quorum;
+        self.quorums.read.count(replica_nodes) >= self.wanted()
+            && self.quorums.others.iter().all(is_held)
     }
 
     /// Whether these holders are enough to emit the state when no further repair succeeds.
-    fn is_readable(&self, holders: &BTreeSet<NodeId>) -> bool {
-        let is_enough = |set: &ReplicaSet| set.count(holders) >= set.read_quorum;
-        self.quorums.read.count(holders) >= self.wanted()
+    fn is_readable(&self, replica_nodes: &BTreeSet<NodeId>) -> bool {
+        let is_enough = |set: &ReplicaSet| set.count(replica_nodes) >= set.read_quorum;
+        self.quorums.read.count(replica_nodes) >= self.wanted()
             && self.quorums.others.iter().all(is_enough)
     }
 
@@ -609,7 +616,7 @@ impl ChangesRead {
         Effect::Emit(page)
     }
 
-    fn witnesses(&self) -> impl Iterator<Item = &ReplicaChanges> {
+    fn reports(&self) -> impl Iterator<Item = &ReplicaChanges> {
         self.replicas.iter().filter(|replica| knows_marker(replica))
     }
 
@@ -642,9 +649,9 @@ impl ChangesRead {
                 hashes,
             })
         };
-        let witnesses: Vec<ReplicaEvidence<'_>> =
+        let reports: Vec<ReplicaEvidence<'_>> =
             self.replicas.iter().zip(lists).filter_map(of).collect();
-        let is_seen = |(key, item): &&ItemEntry<'_>| !is_unseen(key, item.state_hash(), &witnesses);
+        let is_seen = |(key, item): &&ItemEntry<'_>| !is_unseen(key, item.state_hash(), &reports);
 
         // A value that is hidden but not deleted has the same hash as before its end. So a replica
         // whose row has not changed proves that the client has seen the value, but not its end.

@@ -110,12 +110,12 @@ pub(crate) struct ReplicaEvidence<'w> {
 }
 
 /// Whether the client has not seen the merged state of an item.
-pub(crate) fn is_unseen(key: &str, merged_hash: u64, witnesses: &[ReplicaEvidence<'_>]) -> bool {
-    let was_seen = |witness: &ReplicaEvidence<'_>| {
-        let is_unchanged = !witness.changed.keys.contains(key);
-        witness.knows_marker && is_unchanged && witness.hashes.get(key) == Some(&merged_hash)
+pub(crate) fn is_unseen(key: &str, merged_hash: u64, reports: &[ReplicaEvidence<'_>]) -> bool {
+    let was_seen = |report: &ReplicaEvidence<'_>| {
+        let is_unchanged = !report.changed.keys.contains(key);
+        report.knows_marker && is_unchanged && report.hashes.get(key) == Some(&merged_hash)
     };
-    !witnesses.iter().any(was_seen)
+    !reports.iter().any(was_seen)
 }
 
 /// The next marker: the serial numbers of the replicas that answered, plus as many of the client's
@@ -131,7 +131,7 @@ pub(crate) fn next_marker(
         .collect();
     let silent = replica_count.saturating_sub(replicas.len());
     let others: Vec<_> = seen
-        .serial_numbers()
+        .sequence_numbers()
         .filter(|(writer, _)| !pairs.contains_key(writer))
         .take(silent)
         .collect();
@@ -180,12 +180,12 @@ mod tests {
     }
 
     #[test]
-    fn an_item_is_unseen_unless_a_replica_had_the_same_state_at_its_serial_number() {
+    fn an_item_is_unseen_unless_a_replica_had_the_same_state_at_its_sequence_number() {
         let changed = keys(&["k"], None);
         let unchanged = keys(&[], None);
         let same = BTreeMap::from([("k".to_owned(), 5)]);
         let other = BTreeMap::from([("k".to_owned(), 4)]);
-        let witness = |knows_marker, changed, hashes| ReplicaEvidence {
+        let report = |knows_marker, changed, hashes| ReplicaEvidence {
             knows_marker,
             changed,
             hashes,
@@ -195,8 +195,8 @@ mod tests {
             "k",
             5,
             &[
-                witness(true, &changed, &same),
-                witness(true, &unchanged, &same)
+                report(true, &changed, &same),
+                report(true, &unchanged, &same)
             ]
         ));
         // It was written.
@@ -204,24 +204,21 @@ mod tests {
             "k",
             5,
             &[
-                witness(true, &changed, &same),
-                witness(true, &unchanged, &other)
+                report(true, &changed, &same),
+                report(true, &unchanged, &other)
             ]
         ));
         assert!(is_unseen(
             "k",
             5,
-            &[
-                witness(true, &changed, &same),
-                witness(true, &changed, &same)
-            ]
+            &[report(true, &changed, &same), report(true, &changed, &same)]
         ));
         // A replica that does not recognise the marker is no evidence.
-        let stranger = [
-            witness(true, &changed, &same),
-            witness(false, &unchanged, &same),
+        let unknown_peer = [
+            report(true, &changed, &same),
+            report(false, &unchanged, &same),
         ];
-        assert!(is_unseen("k", 5, &stranger));
+        assert!(is_unseen("k", 5, &unknown_peer));
     }
 
     #[test]

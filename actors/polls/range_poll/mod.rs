@@ -58,7 +58,7 @@ pub fn renewal_of(seen: &SeenMarker, now: WallMs, age_max: Duration) -> Option<E
 
 /// What a poll of a range does after a page.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PollVerdict {
+pub enum PollDecision {
     /// Start the response: there is an unseen item, or the client needs a new marker.
     Respond,
     /// No unseen item so far: read the next page.
@@ -67,15 +67,15 @@ pub enum PollVerdict {
     Unchanged,
 }
 
-impl PollVerdict {
+impl PollDecision {
     /// `needs_marker`: the client sent no marker or an aging one, and gets a new one without
     /// waiting.
-    pub fn of(has_items: bool, is_last: bool, needs_marker: bool) -> PollVerdict {
+    pub fn of(has_items: bool, is_last: bool, needs_marker: bool) -> PollDecision {
         match (has_items, is_last) {
-            (true, _) => PollVerdict::Respond,
-            (false, false) => PollVerdict::ReadMore,
-            (false, true) if needs_marker => PollVerdict::Respond,
-            (false, true) => PollVerdict::Unchanged,
+            (true, _) => PollDecision::Respond,
+            (false, false) => PollDecision::ReadMore,
+            (false, true) if needs_marker => PollDecision::Respond,
+            (false, true) => PollDecision::Unchanged,
         }
     }
 }
@@ -412,8 +412,8 @@ impl ChangePages {
 /// Whether a marker was issued while the clocks were ahead. Its holder may then lack values that
 /// were hidden too early, and no serial number tells which.
 pub(crate) fn is_from_the_future(router: &Router, marker: &SeenMarker) -> bool {
-    let has_gone_back = |issued| router.shards().time().now().has_gone_back_from(issued);
-    marker.issued().is_some_and(has_gone_back)
+    let is_rolled_back = |issued| router.shards().time().now().is_rolled_back_from(issued);
+    marker.issued().is_some_and(is_rolled_back)
 }
 
 /// Asks every replica what changed since `seen`. After the hedge delay, a write quorum of answers
@@ -688,7 +688,7 @@ async fn store_page(
     while !read.is_repaired(&stored) {
         tokio::select! {
             biased;
-            Some(outcome) = pending.next() => stored.extend(outcome.ok().flatten()),
+            Some(result) = pending.next() => stored.extend(result.ok().flatten()),
             () = &mut hedge_delay, if !stand_ins.is_empty() => {
                 // A replica is slow. What the stand-ins lack is unknown, so they get every state.
                 let all = repairs.iter().flat_map(|(_, states)| states.clone());

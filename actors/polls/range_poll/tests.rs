@@ -66,10 +66,10 @@ fn key() -> SortKey {
 }
 
 /// The replies of replicas that hold the item, and of those that do not.
-fn returned(holders: &[NodeId]) -> Event {
+fn returned(replica_nodes: &[NodeId]) -> Event {
     let held = BTreeMap::from([("k".to_owned(), written().state_hash())]);
     let hashes = |node: &NodeId| {
-        if holders.contains(node) {
+        if replica_nodes.contains(node) {
             held.clone()
         } else {
             BTreeMap::new()
@@ -79,7 +79,11 @@ fn returned(holders: &[NodeId]) -> Event {
     Event::Read(Ok(ItemsRead {
         items: row.clone(),
         upto: None,
-        differing: if holders.len() < 3 { row } else { Vec::new() },
+        differing: if replica_nodes.len() < 3 {
+            row
+        } else {
+            Vec::new()
+        },
         clock: Context::empty(),
         hashes: NODES.iter().map(|node| (*node, hashes(node))).collect(),
         time: ClusterTime::default(),
@@ -172,7 +176,7 @@ fn returned_by_the_first() -> Event {
 }
 
 #[test]
-fn a_replica_that_has_reported_the_hash_of_the_merged_item_is_not_read_and_counts_as_its_holder() {
+fn a_replica_that_has_reported_the_hash_of_the_merged_item_is_not_read_and_counts_as_storing_it() {
     let hash = Some(written().state_hash());
     let mut read = read_with_hashes([hash; 3]);
     assert_eq!(

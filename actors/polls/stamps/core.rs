@@ -7,7 +7,7 @@
 //! Each answer to a read says how far its store has come. If the stamp names `{A:40, B:17}`, and the
 //! read is answered at `A:45` and `B:17`, neither replica has restarted. So nothing can have been
 //! lost, and no further message is needed. If a answers at `D:45`, it has restarted, perhaps from a
-//! snapshot of `A:30`. Then the replicas are asked what they vouch for, and `verdict.rs` judges.
+//! snapshot of `A:30`. Then the replicas are asked what they vouch for, and `decision.rs` judges.
 //!
 //! ```text
 //! begin ─▶ query ─┬─ None ────────────────────────┬─▶ finish
@@ -35,8 +35,8 @@
 //! | cannot be reached, and reads need no majority | the old one | `kept_change` |
 //! | is silent otherwise | none | `kept_change` |
 
+use super::decision::{Decision, ReplicaReports, has_quorum, is_covered, judge, needed};
 use super::held::{HeldStamp, HeldStamps};
-use super::verdict::{Verdict, Witnesses, has_quorum, is_vouched, judge, needed};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{NodeId, ShardIndex};
@@ -196,7 +196,7 @@ impl StampCore {
             scope.needed = None;
         }
 
-        if !self.needs_witnesses(layout, scope, &answered(contacts)) {
+        if !self.needs_reports(layout, scope, &answered(contacts)) {
             return None;
         }
 
@@ -212,11 +212,11 @@ impl StampCore {
 
     /// Whether the shell may stop waiting for slow replicas. It never may if something seems lost:
     /// with a at `A:30` and b at `B:17`, only the slow c can tell whether `{A:40, C:25}` survives.
-    pub(super) fn are_enough(&self, layout: &Layout, witnesses: &Witnesses) -> bool {
-        let has_majority = |set: &ReplicaSet| count_in(set, witnesses) >= set.majority();
+    pub(super) fn are_enough(&self, layout: &Layout, reports: &ReplicaReports) -> bool {
+        let has_majority = |set: &ReplicaSet| count_in(set, reports) >= set.majority();
         self.write_sets(layout).all(has_majority)
-            && self.has_quorums(layout, witnesses)
-            && self.losses(layout, witnesses).is_empty()
+            && self.has_quorums(layout, reports)
+            && self.losses(layout, reports).is_empty()
     }
 
     /// Judges the answers to the query, and notes the [`Gaps`]. Returns the stamps that prove a
@@ -227,24 +227,24 @@ impl StampCore {
     pub(super) fn check(
         &mut self,
         layout: &Layout,
-        witnesses: &Witnesses,
+        reports: &ReplicaReports,
     ) -> Result<Vec<HistoryStamp>, ReadError> {
         debug_assert_ne!(self.state, StampState::Checked, "a query has unchecked it");
-        if !self.has_quorums(layout, witnesses) {
+        if !self.has_quorums(layout, reports) {
             return Err(ReadError::Unavailable);
         }
 
-        let losses = self.losses(layout, witnesses);
+        let losses = self.losses(layout, reports);
         let mut proofs = Vec::new();
         let mut gaps = Gaps::default();
-        for &(shard, held, verdict) in &losses {
-            if verdict == Verdict::RolledBack && proofs.last() != Some(&held.stamp) {
+        for &(shard, held, decision) in &losses {
+            if decision == Decision::RolledBack && proofs.last() != Some(&held.stamp) {
                 proofs.push(held.stamp.clone());
             }
 
             // Something is gone, so a silent replica no longer gets the benefit of the doubt.
-            let is_vouched = |change| is_vouched(change, shard, layout.read_set(shard), witnesses);
-            if held.stamp.received().missing(is_vouched) > 0 {
+            let is_covered = |change| is_covered(change, shard, layout.read_set(shard), reports);
+            if held.stamp.received().missing(is_covered) > 0 {
                 gaps.lost.insert(shard);
             } else if held.cursors.contains(shard) {
                 gaps.expired.insert(shard);
@@ -260,7 +260,7 @@ impl StampCore {
         Ok(proofs)
     }
 
-    /// Ends a renewal, and returns the stamp for a read that has found nothing. `witnesses` are
+    /// Ends a renewal, and returns the stamp for a read that has found nothing. `reports` are
     /// those of [`StampCore::check`], and the `contacts` then include their answers.
     ///
     /// # Errors
@@ -270,17 +270,17 @@ impl StampCore {
         layout: &Layout,
         mut scope: Scope,
         contacts: &Contacts,
-        witnesses: Option<&Witnesses>,
+        reports: Option<&ReplicaReports>,
         issued: WallMs,
     ) -> Result<HistoryStamp, PollError> {
         debug_assert!(
-            witnesses.is_some() || self.state != StampState::Doubted,
+            reports.is_some() || self.state != StampState::Doubted,
             "only the replicas can end a doubt"
         );
 
         let name = |(node, contact): (&NodeId, &Contact)| {
-            let next = match witnesses {
-                Some(witnesses) => self.next_change(layout, witnesses, *node, contact),
+            let next = match reports {
+                Some(reports) => self.next_change(layout, reports, *node, contact),
                 None => contact.answered,
             };
             let change = next.or_else(|| self.kept_change(layout, *node, contact))?;
@@ -339,7 +339,7 @@ impl StampCore {
         sets.filter(move |set| previous.replace(*set) != Some(*set))
     }
 
-    fn needs_witnesses(&self, layout: &Layout, scope: &Scope, answered: &LastChanges) -> bool {
+    fn needs_reports(&self, layout: &Layout, scope: &Scope, answered: &LastChanges) -> bool {
         // While a shard moves from a, b, c to d, e, f, reads ask only the old three. But the stamp
         // must name the new ones too, because they may soon be all that is left.
         if scope.is_moving {
@@ -363,23 +363,23 @@ impl StampCore {
         }
     }
 
-    fn has_quorums(&self, layout: &Layout, witnesses: &Witnesses) -> bool {
+    fn has_quorums(&self, layout: &Layout, reports: &ReplicaReports) -> bool {
         let mut shards = self.shards.indexes();
-        shards.all(|shard| has_quorum(shard, layout.read_set(shard), witnesses))
+        shards.all(|shard| has_quorum(shard, layout.read_set(shard), reports))
     }
 
     /// The shards in which the store lacks what it had at a stamp's read, ordered by the stamp.
     fn losses(
         &self,
         layout: &Layout,
-        witnesses: &Witnesses,
-    ) -> Vec<(ShardIndex, &HeldStamp, Verdict)> {
+        reports: &ReplicaReports,
+    ) -> Vec<(ShardIndex, &HeldStamp, Decision)> {
         let mut losses = Vec::new();
         for held in self.stamps.iter() {
             for shard in held.shards.indexes() {
-                let verdict = judge(&held.stamp.read, shard, layout.read_set(shard), witnesses);
-                if verdict != Verdict::Contained {
-                    losses.push((shard, held, verdict));
+                let decision = judge(&held.stamp.read, shard, layout.read_set(shard), reports);
+                if decision != Decision::Contained {
+                    losses.push((shard, held, decision));
                 }
             }
         }
@@ -390,7 +390,7 @@ impl StampCore {
     fn next_change(
         &self,
         layout: &Layout,
-        witnesses: &Witnesses,
+        reports: &ReplicaReports,
         node: NodeId,
         contact: &Contact,
     ) -> Option<StoreChange> {
@@ -401,7 +401,7 @@ impl StampCore {
 
         // Say that a has lost its disk after `A:40`, and is at `D:3` while it is filled. `D:3` would
         // survive a rollback of b and c, and so vouch for items that a does not have yet.
-        let incomplete = self.shards.without(&witnesses.get(&node)?.complete);
+        let incomplete = self.shards.without(&reports.get(&node)?.complete);
         let is_read = |shard| layout.read_set(shard).nodes.contains(&node);
         if incomplete.indexes().any(is_read) {
             return self.stamps.newest_named(node);

@@ -8,15 +8,15 @@
 //! ```
 
 mod core;
+mod decision;
 mod held;
 #[cfg(test)]
 mod tests;
-mod verdict;
 
 pub(crate) use self::core::Gaps;
 
 use self::core::{Contact, Contacts, StampCore, may_hide_a_loss, with_progress};
-use self::verdict::{Witness, Witnesses};
+use self::decision::{ReplicaReport, ReplicaReports};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::sync::Arc;
 use troupe_base::ids::NodeId;
@@ -93,7 +93,7 @@ impl StampKeeper {
         let mut scope = self.core.begin(&layout)?;
         let mut contacts = self.contacts(scope.replicas());
 
-        let mut witnesses = None;
+        let mut reports = None;
         if let Some(query) = self.core.query(&layout, &mut scope, &contacts) {
             // Boxed, so that a waiting subscriber does not carry the memory for it.
             let answers = Box::pin(self.ask(&layout, scope.replicas(), query)).await;
@@ -101,13 +101,13 @@ impl StampKeeper {
                 self.router.history().report_rollback(&proof);
             }
             contacts = self.contacts(scope.replicas());
-            witnesses = Some(answers);
+            reports = Some(answers);
         }
 
         let now = self.router.shards().time().now().earliest;
         let finished = self
             .core
-            .finish(&layout, scope, &contacts, witnesses.as_ref(), now);
+            .finish(&layout, scope, &contacts, reports.as_ref(), now);
         Ok(finished?)
     }
 
@@ -140,7 +140,12 @@ impl StampKeeper {
     }
 
     /// Asks all replicas. It gives up on a slow one only if the others show that nothing is lost.
-    async fn ask(&self, layout: &Layout, replicas: &[NodeId], query: HistoryQuery) -> Witnesses {
+    async fn ask(
+        &self,
+        layout: &Layout,
+        replicas: &[NodeId],
+        query: HistoryQuery,
+    ) -> ReplicaReports {
         let query = &query;
         let router = &*self.router;
         let nodes = router.nearest(replicas);
@@ -148,18 +153,18 @@ impl StampKeeper {
         let ask = |node| async move { (node, router.history_of(node, query).await) };
         let mut pending: FuturesUnordered<_> = nodes.into_iter().map(ask).collect();
 
-        let mut witnesses = Witnesses::new();
+        let mut reports = ReplicaReports::new();
         let mut is_late = false;
-        while !(pending.is_empty() || (is_late && self.core.are_enough(layout, &witnesses))) {
+        while !(pending.is_empty() || (is_late && self.core.are_enough(layout, &reports))) {
             tokio::select! {
                 biased;
                 answer = pending.next() => if let Some((node, Some(answer))) = answer {
-                    let vouched = query.changes.iter().copied().zip(answer.vouched).collect();
-                    witnesses.insert(node, Witness { complete: answer.complete, vouched });
+                    let covered = query.changes.iter().copied().zip(answer.covered).collect();
+                    reports.insert(node, ReplicaReport { complete: answer.complete, covered });
                 },
                 () = &mut hedge_delay, if !is_late => is_late = true,
             }
         }
-        witnesses
+        reports
     }
 }

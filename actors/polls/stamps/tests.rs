@@ -1,7 +1,7 @@
 //! Renewals on the core alone. Nodes are small letters, and `A40` is commit 40 of timeline A.
 
 use super::core::{Contact, Contacts, StampCore, may_hide_a_loss, with_progress};
-use super::verdict::{Witness, Witnesses};
+use super::decision::{ReplicaReport, ReplicaReports};
 use std::collections::BTreeMap;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{NodeId, ShardIndex};
@@ -9,7 +9,7 @@ use troupe_causality::{Frontier, HistoryStamp, NodeTag, StoreChange, Timeline};
 use troupe_control::layout::{Layout, ShardSet};
 use troupe_quorum::ReadError;
 use troupe_shard::PollError;
-use troupe_test_kit::layouts::versions_of;
+use troupe_test_fakes::layouts::versions_of;
 
 /// A subscriber of one shard, and the replicas of that.
 struct Scene {
@@ -117,15 +117,15 @@ impl Scene {
         let query = self.core.query(&self.layout, &mut scope, &contacts);
         self.has_asked = query.is_some();
 
-        let witnesses = query.map(|query| self.ask(&query.changes));
-        if let Some(witnesses) = &witnesses {
-            self.proofs = self.core.check(&self.layout, witnesses)?;
+        let reports = query.map(|query| self.ask(&query.changes));
+        if let Some(reports) = &reports {
+            self.proofs = self.core.check(&self.layout, reports)?;
             contacts = self.contacts(scope.replicas());
         }
-        let witnesses = witnesses.as_ref();
+        let reports = reports.as_ref();
         let finished = self
             .core
-            .finish(&self.layout, scope, &contacts, witnesses, WallMs(0));
+            .finish(&self.layout, scope, &contacts, reports, WallMs(0));
         Ok(finished?)
     }
 
@@ -143,9 +143,9 @@ impl Scene {
         nodes.iter().map(contact).collect()
     }
 
-    fn ask(&mut self, changes: &[StoreChange]) -> Witnesses {
+    fn ask(&mut self, changes: &[StoreChange]) -> ReplicaReports {
         let shard_if = |holds| if holds { shard() } else { ShardSet::default() };
-        let mut witnesses = Witnesses::new();
+        let mut reports = ReplicaReports::new();
         for (node, replica) in &mut self.replicas {
             if replica.link == LinkUse::Down {
                 continue;
@@ -153,13 +153,13 @@ impl Scene {
 
             replica.link = LinkUse::Answering;
             let has = |change| replica.history.iter().any(|last| last.continues(change));
-            let witness = Witness {
+            let report = ReplicaReport {
                 complete: shard_if(!replica.is_recovering),
-                vouched: changes.iter().map(|it| (*it, shard_if(has(*it)))).collect(),
+                covered: changes.iter().map(|it| (*it, shard_if(has(*it)))).collect(),
             };
-            witnesses.insert(*node, witness);
+            reports.insert(*node, report);
         }
-        witnesses
+        reports
     }
 }
 
@@ -299,8 +299,8 @@ fn a_slow_replica_is_awaited_only_if_something_seems_lost() {
         let mut scene = Scene::of_three();
         scene.answers('a', history);
         scene.replica('c').link = LinkUse::Down;
-        let witnesses = scene.ask(&named);
-        assert_eq!(scene.core.are_enough(&scene.layout, &witnesses), is_enough);
+        let reports = scene.ask(&named);
+        assert_eq!(scene.core.are_enough(&scene.layout, &reports), is_enough);
     }
 }
 

@@ -3,7 +3,7 @@
 
 mod record;
 
-pub use record::{merge_entries, vouched_shards};
+pub use record::{covered_shards, merge_entries};
 
 use crate::message::{HistoryAnswer, HistoryEntry, HistoryPurpose, HistoryQuery, decode, encode};
 use record::AdoptedHistory;
@@ -31,7 +31,7 @@ const ROLLBACK_ALARM: Duration = Duration::from_secs(24 * 3600);
 pub struct HeardMark(u64);
 
 /// This node's history, and how far it has heard that its peers have come.
-pub struct History {
+pub struct CommitHistory {
     node: NodeId,
     shards: Shards,
     /// As it is stored.
@@ -45,7 +45,7 @@ pub struct History {
     is_unconfirmed_copy: AtomicBool,
     /// The newest layout version for which this process has received shards.
     received_for: AtomicU64,
-    /// The shards that [`History::received`] has recorded in this process, by layout version.
+    /// The shards that [`CommitHistory::received`] has recorded in this process, by layout version.
     received_shards: Mutex<BTreeMap<u64, ShardSet>>,
     /// The newest stamp that proves a rollback, until it is handled.
     rollback_proof: Mutex<Option<HistoryStamp>>,
@@ -54,10 +54,10 @@ pub struct History {
     rollback_alarm: Mutex<Option<Instant>>,
 }
 
-impl History {
-    pub(crate) fn open(node: NodeId, shards: Shards) -> History {
+impl CommitHistory {
+    pub(crate) fn open(node: NodeId, shards: Shards) -> CommitHistory {
         let stored = shards.store().timelines().adopted_at_opening();
-        History {
+        CommitHistory {
             node,
             shards,
             adopted: Mutex::new(decode(&stored).unwrap_or_default()),
@@ -84,11 +84,11 @@ impl History {
             self.move_past_hand_over().await;
         }
 
-        let vouched = query.changes.iter().map(|it| self.shards_with(*it));
+        let covered = query.changes.iter().map(|it| self.shards_with(*it));
         HistoryAnswer {
             progress: self.timelines().progress(),
             complete,
-            vouched: vouched.collect(),
+            covered: covered.collect(),
             entries,
             is_unconfirmed_copy: self.is_unconfirmed_copy.load(Ordering::Relaxed),
         }
@@ -101,9 +101,9 @@ impl History {
         let (last_mark, known) = heard.entry(node).or_insert((mark, progress));
         *last_mark = mark;
 
-        let is_overtaken = known.running == progress.running
+        let is_superseded = known.running == progress.running
             && known.last.commit_number > progress.last.commit_number;
-        if !is_overtaken {
+        if !is_superseded {
             *known = progress;
         }
     }
@@ -304,8 +304,8 @@ impl History {
         let own = self.timelines().ends().into_iter();
         own.map(|end| (end, adopted.shards_owned_at(end.commit_number)))
             .chain(adopted.entries().iter().copied())
-            .map(|(end, vouched)| (end, vouched.within(shards)))
-            .filter(|(_, vouched)| !vouched.is_empty())
+            .map(|(end, covered)| (end, covered.within(shards)))
+            .filter(|(_, covered)| !covered.is_empty())
             .take(HISTORY_ENTRIES_MAX)
             .collect()
     }

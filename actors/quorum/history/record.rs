@@ -50,7 +50,7 @@ impl AdoptedHistory {
 
     /// The shards for which another store's change was adopted.
     pub(super) fn shards_with(&self, change: StoreChange) -> ShardSet {
-        vouched_shards(&self.entries, change)
+        covered_shards(&self.entries, change)
     }
 
     /// The shards for which the store's own change at `commit_number` counts.
@@ -66,10 +66,10 @@ impl AdoptedHistory {
     pub(super) fn forget(&mut self, shards: &ShardSet, upto: u64) {
         self.disowned_upto
             .extend(shards.indexes().map(|shard| (shard, upto)));
-        for (_, vouched) in &mut self.entries {
-            *vouched = vouched.without(shards);
+        for (_, covered) in &mut self.entries {
+            *covered = covered.without(shards);
         }
-        self.entries.retain(|(_, vouched)| !vouched.is_empty());
+        self.entries.retain(|(_, covered)| !covered.is_empty());
 
         debug_assert!(
             shards.without(&self.shards_owned_at(upto)) == *shards,
@@ -94,7 +94,7 @@ impl AdoptedHistory {
 }
 
 /// The shards for which `entries` vouch for `change`.
-pub fn vouched_shards(entries: &[HistoryEntry], change: StoreChange) -> ShardSet {
+pub fn covered_shards(entries: &[HistoryEntry], change: StoreChange) -> ShardSet {
     let mut shards = ShardSet::default();
     for (end, more) in entries {
         if end.continues(change) {

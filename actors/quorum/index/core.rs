@@ -133,7 +133,7 @@ impl IndexRead {
         let asks: Vec<_> = asks.collect();
         if !asks.is_empty() {
             debug_assert!(
-                asks.iter().all(|(_, range)| !range.is_void()),
+                asks.iter().all(|(_, range)| !range.is_empty()),
                 "a source without keys left has ended"
             );
             return Some(IndexStep::Ask(asks));
@@ -171,7 +171,7 @@ impl IndexRead {
             (Some(key), Some(rest)) => rest.pass(&key),
             (_, rest) => *rest = None,
         }
-        source.rest = source.rest.take().filter(|rest| !rest.is_void());
+        source.rest = source.rest.take().filter(|rest| !rest.is_empty());
     }
 
     /// A node did not answer. Spare nodes replace it from the current key on.
@@ -304,7 +304,7 @@ impl IndexRead {
                 };
                 let source = Source {
                     rows: VecDeque::new(),
-                    rest: Some(self.rest.clone()).filter(|rest| !rest.is_void()),
+                    rest: Some(self.rest.clone()).filter(|rest| !rest.is_empty()),
                     voteless: BTreeSet::new(),
                 };
                 self.sources.insert(node, source);

@@ -107,7 +107,7 @@ pub struct ItemRead {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Repairing {
     merged: Item<'static>,
-    holders: BTreeSet<NodeId>,
+    replica_nodes: BTreeSet<NodeId>,
     /// Replicas that were asked to merge it.
     asked: BTreeSet<NodeId>,
     /// Those of them that have not answered.
@@ -195,11 +195,11 @@ impl ItemRead {
             Event::Repaired(node, is_durable) if repairing.awaited.contains(node) => {
                 repairing.awaited.remove(node);
                 if *is_durable {
-                    repairing.holders.insert(*node);
+                    repairing.replica_nodes.insert(*node);
                 }
-                if self.is_safe(&repairing.holders) {
+                if self.is_safe(&repairing.replica_nodes) {
                     debug_assert!(
-                        self.holding(&repairing.holders) >= self.needed,
+                        self.holding(&repairing.replica_nodes) >= self.needed,
                         "a read quorum holds an answer"
                     );
                     return vec![Effect::Answer(repairing.merged)];
@@ -223,7 +223,7 @@ impl ItemRead {
         // No repair is outstanding and no replica can stand in, so a read quorum of holders has to
         // do.
         if repairing.awaited.is_empty() {
-            let is_returned = self.is_readable(&repairing.holders);
+            let is_returned = self.is_readable(&repairing.replica_nodes);
             return vec![if is_returned {
                 Effect::Answer(repairing.merged)
             } else {
@@ -240,11 +240,12 @@ impl ItemRead {
     /// Picks a replica of the read set that has not been sent the repair yet, unless enough
     /// replicas hold the state.
     fn stand_in(&mut self, repairing: &mut Repairing) -> Option<NodeId> {
-        if self.holding(&repairing.holders) >= self.wanted {
+        if self.holding(&repairing.replica_nodes) >= self.wanted {
             return None;
         }
-        let is_free =
-            |node: &&NodeId| !repairing.asked.contains(node) && !repairing.holders.contains(node);
+        let is_free = |node: &&NodeId| {
+            !repairing.asked.contains(node) && !repairing.replica_nodes.contains(node)
+        };
         let node = self
             .replicas
             .keys()
@@ -306,23 +307,26 @@ impl ItemRead {
             self.readers().len() >= self.needed,
             "an answer includes a read quorum"
         );
-        let holders = self
+        let replica_nodes = self
             .replicas
             .keys()
             .copied()
             .filter(|node| self.is_answer_of(*node));
-        let holders: BTreeSet<NodeId> = holders.collect();
+        let replica_nodes: BTreeSet<NodeId> = replica_nodes.collect();
 
         // A missing item needs no repair in other versions: no later read can return something
         // older.
         if merged.sibling_count() == 0 {
             self.others.clear();
         }
-        if !self.is_safe(&holders) {
-            let lacking = self.others.iter().filter(|set| !is_held(set, &holders));
+        if !self.is_safe(&replica_nodes) {
+            let lacking = self
+                .others
+                .iter()
+                .filter(|set| !is_held(set, &replica_nodes));
             let lacking = lacking
                 .flat_map(|set| set.nodes.iter())
-                .filter(|node| !holders.contains(node));
+                .filter(|node| !replica_nodes.contains(node));
             let awaited: BTreeSet<NodeId> = lacking.copied().chain(behind).collect();
             effects.push(Effect::Repair(
                 awaited.iter().copied().collect(),
@@ -330,7 +334,7 @@ impl ItemRead {
             ));
             self.repairing = Some(Repairing {
                 merged,
-                holders,
+                replica_nodes,
                 asked: awaited.clone(),
                 awaited,
             });
@@ -338,7 +342,7 @@ impl ItemRead {
         }
 
         debug_assert!(
-            holders.len() >= self.needed,
+            replica_nodes.len() >= self.needed,
             "a read quorum holds an answer"
         );
         if !behind.is_empty() {
@@ -358,24 +362,24 @@ impl ItemRead {
     }
 
     /// How many of the replicas that were read are among these.
-    fn holding(&self, holders: &BTreeSet<NodeId>) -> usize {
+    fn holding(&self, replica_nodes: &BTreeSet<NodeId>) -> usize {
         self.replicas
             .keys()
-            .filter(|node| holders.contains(node))
+            .filter(|node| replica_nodes.contains(node))
             .count()
     }
 
     /// Whether these holders are enough for every later read to return the state, in any live
     /// layout version.
-    fn is_safe(&self, holders: &BTreeSet<NodeId>) -> bool {
-        self.holding(holders) >= self.expected()
-            && self.others.iter().all(|set| is_held(set, holders))
+    fn is_safe(&self, replica_nodes: &BTreeSet<NodeId>) -> bool {
+        self.holding(replica_nodes) >= self.expected()
+            && self.others.iter().all(|set| is_held(set, replica_nodes))
     }
 
     /// Whether these holders are enough to answer when no further repair succeeds.
-    fn is_readable(&self, holders: &BTreeSet<NodeId>) -> bool {
-        let is_enough = |set: &ReplicaSet| set.count(holders) >= set.read_quorum;
-        self.holding(holders) >= self.needed && self.others.iter().all(is_enough)
+    fn is_readable(&self, replica_nodes: &BTreeSet<NodeId>) -> bool {
+        let is_enough = |set: &ReplicaSet| set.count(replica_nodes) >= set.read_quorum;
+        self.holding(replica_nodes) >= self.needed && self.others.iter().all(is_enough)
     }
 
     /// Fetches the states whose hash differs from `merged`, or one state if there is none yet.
@@ -440,8 +444,8 @@ impl ItemRead {
     }
 }
 
-fn is_held(set: &ReplicaSet, holders: &BTreeSet<NodeId>) -> bool {
-    set.count(holders) >= set.repair_quorum
+fn is_held(set: &ReplicaSet, replica_nodes: &BTreeSet<NodeId>) -> bool {
+    set.count(replica_nodes) >= set.repair_quorum
 }
 
 /// A replica's state of an item and the shard clock that the state was stripped by.

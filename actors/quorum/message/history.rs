@@ -8,7 +8,7 @@ use troupe_store::timelines::StoreProgress;
 /// "Of these shards I have what that store had, up to this change of that timeline."
 pub type HistoryEntry = (StoreChange, ShardSet);
 
-/// The content of [`super::Message::History`].
+/// The content of [`super::Message::CommitHistory`].
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct HistoryQuery {
     /// Of which shards the sender wants to know whether they are complete.
@@ -37,7 +37,7 @@ pub struct HistoryAnswer {
     /// Those of the query's shards in which the node counts towards a read.
     pub complete: ShardSet,
     /// For each of the query's changes, the shards for which the node vouches for it.
-    pub vouched: Vec<ShardSet>,
+    pub covered: Vec<ShardSet>,
     /// If they were wanted: the entries for the shards in `complete`, about the newest first.
     pub entries: Vec<HistoryEntry>,
     /// Whether the node runs on a copy of its store that may be a restore.

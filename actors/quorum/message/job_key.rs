@@ -25,7 +25,7 @@ pub struct JobKey<'k> {
     /// When the job may be taken, in milliseconds since the Unix epoch.
     pub due_ms: u64,
     /// A time of the shard's register, which makes the key unique.
-    pub serial: u64,
+    pub sequence_number: u64,
     /// The length of the delay or lease that ends at `due_ms`.
     pub delay_ms: u64,
     /// How often the job was taken.
@@ -44,9 +44,11 @@ impl<'k> JobKey<'k> {
     pub fn parse(sort_key: &'k str) -> Option<JobKey<'k>> {
         let mut parts = sort_key.strip_prefix(PREFIX)?.splitn(4, '/');
         let due_ms = parts.next().filter(|due| due.len() == 13)?.parse().ok()?;
-        let serial = parts.next()?;
-        let (serial, delay) = serial.split_once('-').unwrap_or((serial, "0"));
-        let serial = u64::from_str_radix(serial, 16).ok()?;
+        let sequence_number = parts.next()?;
+        let (sequence_number, delay) = sequence_number
+            .split_once('-')
+            .unwrap_or((sequence_number, "0"));
+        let sequence_number = u64::from_str_radix(sequence_number, 16).ok()?;
         let delay_ms = u64::from_str_radix(delay, 16).ok()?;
         let attempts = parts.next()?;
         let is_leased = attempts.ends_with('L');
@@ -61,7 +63,7 @@ impl<'k> JobKey<'k> {
 
         Some(JobKey {
             due_ms,
-            serial,
+            sequence_number,
             delay_ms,
             attempts,
             is_leased,
@@ -106,13 +108,17 @@ impl fmt::Display for JobKey<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let JobKey {
             due_ms,
-            serial,
+            sequence_number,
             delay_ms,
             attempts,
             is_leased,
             name,
         } = *self;
-        write!(f, "{PREFIX}{:013}/{serial:013x}", due_ms.min(DUE_MS_MAX))?;
+        write!(
+            f,
+            "{PREFIX}{:013}/{sequence_number:013x}",
+            due_ms.min(DUE_MS_MAX)
+        )?;
         if delay_ms > 0 {
             write!(f, "-{delay_ms:x}")?;
         }
@@ -130,7 +136,7 @@ mod tests {
     fn the_text_of_a_key_never_changes_and_always_fits() {
         let key = JobKey {
             due_ms: 300,
-            serial: 300,
+            sequence_number: 300,
             delay_ms: 0,
             attempts: 2,
             is_leased: true,
@@ -148,7 +154,7 @@ mod tests {
         let name = &"n".repeat(JobKey::NAME_BYTES_MAX);
         let longest = JobKey {
             due_ms: u64::MAX,
-            serial: u64::MAX,
+            sequence_number: u64::MAX,
             delay_ms: DUE_MS_MAX,
             attempts: u32::MAX,
             name,
@@ -178,8 +184,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_job_is_due_from_its_millisecond_on(due_ms in 1..DUE_MS_MAX, serial: u64, delay_ms: u64, attempts: u32, is_leased: bool, name in ".{1,9}") {
-            let key = JobKey { due_ms, serial, delay_ms, attempts, is_leased, name: &name };
+        fn a_job_is_due_from_its_millisecond_on(due_ms in 1..DUE_MS_MAX, sequence_number: u64, delay_ms: u64, attempts: u32, is_leased: bool, name in ".{1,9}") {
+            let key = JobKey { due_ms, sequence_number, delay_ms, attempts, is_leased, name: &name };
             let text = key.to_string();
             prop_assert_eq!(JobKey::parse(&text), Some(key));
             let is_due = [due_ms - 1, due_ms, u64::MAX].map(|now| JobKey::due_range(WallMs(now)).contains(&text));

@@ -31,7 +31,7 @@ pub use selection::{WireQuery, WireRange, WireSelection};
 pub use wire_transaction::WireTransaction;
 pub use write::{WireWrite, WriteAnswer, Written};
 
-use self::transaction::{OutcomePool, RequestOutcome};
+use self::transaction::{IdempotencyPool, RequestResult};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, ShardIndex, SortKey, WriterId};
@@ -154,11 +154,11 @@ pub enum Message<'a> {
         request: RegisterRequest,
     },
     /// Decide a transaction as the leader of its shard. Answered by a
-    /// [`transaction::RequestOutcome`].
+    /// [`transaction::RequestResult`].
     Transact {
         /// The newest layout version that the sender knows.
         version: u64,
-        /// Names the request in [`Message::Withdraw`] and [`Message::EarlyOutcomes`].
+        /// Names the request in [`Message::Cancel`] and [`Message::EarlyResults`].
         call: u64,
         /// Whether a leader whose disk has stalled is to wait for it, because no other replica can
         /// lead.
@@ -181,8 +181,8 @@ pub enum Message<'a> {
         bytes_max: u32,
     },
     /// Find out, as the shard's leader, what becomes of a proposal. Answered by a
-    /// [`transaction::Settlement`].
-    Settle {
+    /// [`transaction::Resolution`].
+    Resolve {
         /// The newest layout version that the sender knows.
         version: u64,
         shard: ShardIndex,
@@ -190,7 +190,7 @@ pub enum Message<'a> {
         register: Box<Register>,
     },
     /// One-way: the client of a request has gone, so nothing more is to be begun for it.
-    Withdraw {
+    Cancel {
         /// The number of the request, unique for the sender as long as it runs.
         call: u64,
     },
@@ -201,10 +201,10 @@ pub enum Message<'a> {
         shards: Box<ShardSet>,
     },
     /// Begins or ends a hold of a bucket's batches. Answered by whether that succeeded, a `bool`.
-    HoldBatches {
+    PauseBatches {
         bucket: BucketId,
         /// Names the hold: a random number.
-        hold: u64,
+        batch_pause: u64,
         /// Whether it begins.
         is_held: bool,
         /// The receiver, and the nodes that the sender cannot reach.
@@ -226,18 +226,18 @@ pub enum Message<'a> {
     Probe { leader: NodeId, padding: &'a str },
     /// Requests the bytes of the outcomes that the receiver has recorded as a leader. Answered by a
     /// `u64`.
-    OutcomeBytes { pool: OutcomePool },
+    IdempotencyBytes { pool: IdempotencyPool },
     /// One-way: a revocation that a write quorum has stored.
     Revoked(Box<Revocation>),
     /// One-way: the leader has stored a chosen proposal, which is finished once the receiver has
     /// stored it too.
-    EarlyOutcomes {
+    EarlyResults {
         proposal: ProposalId,
         /// The receiver's calls of [`Message::Transact`] that it decides, and their answers.
-        outcomes: Vec<(u64, RequestOutcome)>,
+        results: Vec<(u64, RequestResult)>,
     },
     /// Asks what the receiver vouches for. Answered by a [`HistoryAnswer`].
-    History(Box<HistoryQuery>),
+    CommitHistory(Box<HistoryQuery>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -355,7 +355,7 @@ impl<'a> Message<'a> {
                 shard.index() < SHARD_COUNT && request.is_of(*shard),
                 "one shard's items",
             ),
-            Message::Settle {
+            Message::Resolve {
                 shard, register, ..
             } => within(
                 shard.index() < SHARD_COUNT && register.is_of(*shard),
@@ -388,7 +388,7 @@ impl<'a> Message<'a> {
             Message::Changes { marker, .. } => {
                 within(marker.len() <= MARKER_PAIRS_MAX, "pairs of a marker")
             }
-            Message::History(query) => {
+            Message::CommitHistory(query) => {
                 within(query.changes.len() <= HISTORY_ENTRIES_MAX, "changes")
             }
             Message::ChangeLog { bytes_max, .. } => {
@@ -398,14 +398,14 @@ impl<'a> Message<'a> {
             | Message::ItemState { .. }
             | Message::Transact { .. }
             | Message::Probe { .. }
-            | Message::Withdraw { .. }
+            | Message::Cancel { .. }
             | Message::Revoked(_)
             | Message::Subscribe { .. }
             | Message::Unsubscribe { .. }
             | Message::BucketTotals { .. }
-            | Message::OutcomeBytes { .. }
-            | Message::HoldBatches { .. }
-            | Message::EarlyOutcomes { .. }
+            | Message::IdempotencyBytes { .. }
+            | Message::PauseBatches { .. }
+            | Message::EarlyResults { .. }
             | Message::Signal { .. } => Ok(()),
         }
     }

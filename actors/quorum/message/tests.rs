@@ -8,7 +8,7 @@ use troupe_base::ids::{Partition, PartitionKey, SortKey};
 use troupe_base::limits::CONDITIONAL_ITEMS_MAX;
 use troupe_causality::{Context, Dot, ETag, Item, Value};
 use troupe_shard::{Condition, ItemWrite, WrittenVersion};
-use troupe_store::outcomes::TransactionId;
+use troupe_store::idempotency::TransactionId;
 use troupe_store::partition::PartitionCounters;
 use troupe_store::range::KeyRange;
 use troupe_store::timelines::StoreProgress;
@@ -50,7 +50,7 @@ fn the_bytes_of_requests_never_change() {
         used: 4,
         owner: troupe_shard::QuotaOwner::Key,
     });
-    let outcomes = troupe_shard::OutcomeLimits {
+    let idempotency_records = troupe_shard::IdempotencyLimits {
         bucket: None,
         key: Some(9),
         user: None,
@@ -59,15 +59,15 @@ fn the_bytes_of_requests_never_change() {
         items: None,
         bytes,
         tombstone_bytes: None,
-        outcomes,
+        idempotency_records,
     };
-    check(&Message::Withdraw { call: 9 }, "0f09");
-    let early = Message::EarlyOutcomes {
+    check(&Message::Cancel { call: 9 }, "0f09");
+    let early = Message::EarlyResults {
         proposal: ProposalId {
             time: 7,
             ..ProposalId::default()
         },
-        outcomes: vec![(9, Ok(Vec::new()))],
+        results: vec![(9, Ok(Vec::new()))],
     };
     check(&early, "1600000701090000");
     let totals = Message::BucketTotals {
@@ -76,7 +76,7 @@ fn the_bytes_of_requests_never_change() {
     };
     check(&totals, &format!("1001{bucket}{}", "00".repeat(16)));
     check(
-        &Message::Settle {
+        &Message::Resolve {
             version: 3,
             shard: troupe_base::ids::ShardIndex::new(5).unwrap(),
             register: Box::default(),

@@ -6,13 +6,13 @@
 pub use super::job_key::JobKey;
 
 use serde::{Deserialize, Deserializer, Serialize};
-use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, Partition, SortKey};
 use troupe_base::limits::JOB_QUOTA_FACTOR;
+use troupe_base::tenant::Tenant;
 use troupe_causality::{Context, Expiry, Value};
-use troupe_shard::{Condition, Quota, Verdict, WriteError, WrittenVersion};
-use troupe_store::outcomes::TransactionId;
+use troupe_shard::{Condition, ProposalStatus, Quota, WriteError, WrittenVersion};
+use troupe_store::idempotency::TransactionId;
 use troupe_store::range::KeyRange;
 
 /// One step in the order of a partition's conditional writes. All of it takes effect, or nothing.
@@ -157,16 +157,16 @@ pub struct OperationResult {
 }
 
 /// The answer to a transaction: a result for each operation or taken item, or why there is none.
-pub type RequestOutcome = Result<Vec<OperationResult>, WriteError>;
+pub type RequestResult = Result<Vec<OperationResult>, WriteError>;
 
 /// Whose outcomes count together. The order of the variants is the wire format.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum OutcomePool {
+pub enum IdempotencyPool {
     /// Those of all callers.
     Node,
     Bucket(BucketId),
     /// Those of an access key and its users.
-    Key(Account),
+    Key(Tenant),
 }
 
 impl Transaction {
@@ -215,10 +215,10 @@ impl Transaction {
         ) && self.operations().iter().all(ItemOperation::adds_no_value)
     }
 
-    /// Whether `outcome` is final, and so is recorded if the transaction has an id. After any other
+    /// Whether `result` is final, and so is recorded if the transaction has an id. After any other
     /// it may be evaluated again.
-    pub fn ends_with(&self, outcome: &RequestOutcome) -> bool {
-        match outcome {
+    pub fn ends_with(&self, result: &RequestResult) -> bool {
+        match result {
             Ok(results) => {
                 let will_wait = matches!(&self.body, TransactionBody::Take(take) if take.will_wait);
                 !results.is_empty() || !will_wait
@@ -354,23 +354,23 @@ fn owned_values<'de, D: Deserializer<'de>>(
         .collect())
 }
 
-/// The answer to [`Message::Settle`](super::Message::Settle). The order of the variants is the wire
+/// The answer to [`Message::Resolve`](super::Message::Settle). The order of the variants is the wire
 /// format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Settlement {
+pub enum Resolution {
     /// The node could not lead. Another one may.
     Failed,
-    Known(Verdict),
+    Known(ProposalStatus),
     /// The proposal is finished or void, and later ones have displaced the record of which. No
     /// other node can tell either.
     Forgotten,
 }
 
-impl Settlement {
-    pub fn verdict(self) -> Option<Verdict> {
+impl Resolution {
+    pub fn status(self) -> Option<ProposalStatus> {
         match self {
-            Settlement::Known(verdict) => Some(verdict),
-            Settlement::Failed | Settlement::Forgotten => None,
+            Resolution::Known(status) => Some(status),
+            Resolution::Failed | Resolution::Forgotten => None,
         }
     }
 }

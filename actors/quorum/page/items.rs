@@ -138,7 +138,7 @@ impl ItemsReader {
 
     /// The next query, within the page's budget; `None` if no key is left.
     pub fn query(&self, budget: &PageBudget) -> Option<PageQuery<'_>> {
-        (!self.rest.is_void()).then(|| self.query_within(budget.items()))
+        (!self.rest.is_empty()).then(|| self.query_within(budget.items()))
     }
 
     /// The next query, for at most `items_max` items, also if no key is left.

@@ -146,9 +146,9 @@ impl Selection {
     }
 
     /// Whether no key at all is left.
-    pub(crate) fn is_void(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         match self {
-            Selection::Range(range) => range.is_void(),
+            Selection::Range(range) => range.is_empty(),
             Selection::Keys(keys) => keys.is_empty(),
         }
     }

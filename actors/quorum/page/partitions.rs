@@ -99,7 +99,7 @@ pub struct LocalIndexReader {
 impl LocalIndexReader {
     /// A reader of at most `limit` partitions of `range`.
     pub fn new(range: &KeyRange, limit: Option<u64>) -> LocalIndexReader {
-        let rest = (!range.is_void()).then(|| range.clone());
+        let rest = (!range.is_empty()).then(|| range.clone());
         LocalIndexReader {
             rows: VecDeque::new(),
             rest,

@@ -22,7 +22,7 @@ pub(super) struct PageRepair<'r> {
     /// The replicas that were read, or were sent the page.
     asked: BTreeSet<NodeId>,
     /// Those of them that hold all of it.
-    holders: BTreeSet<NodeId>,
+    replica_nodes: BTreeSet<NodeId>,
     /// Each resolves to its replica if that stored the merge.
     pending: FuturesUnordered<BoxFuture<'static, Option<NodeId>>>,
 }
@@ -38,7 +38,7 @@ impl<'r> PageRepair<'r> {
         hashes: &[(NodeId, Hashes)],
     ) -> PageRepair<'r> {
         let asked: BTreeSet<NodeId> = readers.iter().copied().collect();
-        let holders = asked.clone();
+        let replica_nodes = asked.clone();
         let pending = FuturesUnordered::new();
         let mut repair = PageRepair {
             router,
@@ -46,7 +46,7 @@ impl<'r> PageRepair<'r> {
             merged,
             readers,
             asked,
-            holders,
+            replica_nodes,
             pending,
         };
 
@@ -60,7 +60,7 @@ impl<'r> PageRepair<'r> {
                 .filter(is_stale)
                 .collect();
             if !stale.is_empty() {
-                repair.holders.remove(node);
+                repair.replica_nodes.remove(node);
                 repair.send(*node, stale);
             }
         }
@@ -69,7 +69,7 @@ impl<'r> PageRepair<'r> {
 
     /// Whether the replica is known to hold the whole page.
     pub(super) fn is_held_by(&self, node: NodeId) -> bool {
-        self.holders.contains(&node)
+        self.replica_nodes.contains(&node)
     }
 
     /// Waits until enough replicas of every live layout version hold the page. One of `spare`
@@ -86,14 +86,15 @@ impl<'r> PageRepair<'r> {
         let others = layout.other_sets(shard);
         let wanted = set.repair_quorum.min(self.readers.len());
         for other in &others {
-            if other.count(&self.holders) < other.repair_quorum {
+            if other.count(&self.replica_nodes) < other.repair_quorum {
                 other.nodes.iter().for_each(|node| self.send_page(*node));
             }
         }
 
         loop {
-            let is_held = |other: &ReplicaSet| other.count(&self.holders) >= other.repair_quorum;
-            let is_short = set.count(&self.holders) < wanted;
+            let is_held =
+                |other: &ReplicaSet| other.count(&self.replica_nodes) >= other.repair_quorum;
+            let is_short = set.count(&self.replica_nodes) < wanted;
             if !is_short && others.iter().all(is_held) {
                 return true;
             }
@@ -113,7 +114,7 @@ impl<'r> PageRepair<'r> {
             };
 
             match (stored, stand_in) {
-                (Some(Some(node)), _) => _ = self.holders.insert(node),
+                (Some(Some(node)), _) => _ = self.replica_nodes.insert(node),
                 // A repair has failed or is late.
                 (Some(None) | None, Some(node)) => self.send_page(node),
                 // A repair has failed, and others may still succeed.
@@ -123,7 +124,7 @@ impl<'r> PageRepair<'r> {
                     return others
                         .iter()
                         .chain([set])
-                        .all(|set| set.count(&self.holders) >= set.read_quorum);
+                        .all(|set| set.count(&self.replica_nodes) >= set.read_quorum);
                 }
             }
         }

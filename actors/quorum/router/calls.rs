@@ -61,22 +61,22 @@ impl Calls {
     }
 
     /// Like [`Calls::serve`]. If `call` is withdrawn first, `work` is dropped and `None` returned.
-    pub async fn serve_unless_withdrawn<T>(
+    pub async fn serve_unless_cancelled<T>(
         &self,
         call: (NodeId, u64),
         work: impl Future<Output = T>,
     ) -> Result<Option<T>, Refusal> {
-        let (sender, is_withdrawn) = oneshot::channel();
+        let (sender, is_cancelled) = oneshot::channel();
         lock(&self.served).insert(call, sender);
         let _served = ServedCall(self, call);
         tokio::select! {
             biased;
-            _ = is_withdrawn => Ok(None),
-            outcome = self.serve(work) => outcome.map(Some),
+            _ = is_cancelled => Ok(None),
+            result = self.serve(work) => result.map(Some),
         }
     }
 
-    pub fn withdraw(&self, from: NodeId, call: u64) {
+    pub fn cancel(&self, from: NodeId, call: u64) {
         lock(&self.served).remove(&(from, call));
     }
 
@@ -114,7 +114,7 @@ impl Drop for OutgoingCall<'_> {
             let _ = self.peers.tell(
                 to,
                 Subsystem::Replication,
-                Message::Withdraw { call: self.number }.encode().into(),
+                Message::Cancel { call: self.number }.encode().into(),
             );
         }
     }

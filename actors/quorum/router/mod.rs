@@ -8,7 +8,7 @@ pub use self::calls::{Calls, OutgoingCall};
 
 use self::signals::RemoteSubscriptions;
 use crate::error::ReadError;
-use crate::history::History;
+use crate::history::CommitHistory;
 use crate::message::{HistoryAnswer, HistoryQuery, Message, decode};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -37,7 +37,7 @@ pub struct Router {
     runtime: Handle,
     counts: Mutex<ReplicaCounts>,
     calls: Calls,
-    history: Arc<History>,
+    history: Arc<CommitHistory>,
 }
 
 impl Router {
@@ -47,7 +47,7 @@ impl Router {
         let subscriptions = RemoteSubscriptions::new(Arc::clone(&peers), runtime.clone());
         let calls = Calls::new(shards.random());
         Router {
-            history: Arc::new(History::open(node, shards.clone())),
+            history: Arc::new(CommitHistory::open(node, shards.clone())),
             node,
             shards,
             peers,
@@ -83,19 +83,19 @@ impl Router {
         lock(&self.counts)
     }
 
-    pub fn history(&self) -> &Arc<History> {
+    pub fn history(&self) -> &Arc<CommitHistory> {
         &self.history
     }
 
     /// What this node vouches for.
     pub async fn own_history(&self, query: &HistoryQuery) -> HistoryAnswer {
         let layout = self.layout();
-        let is_complete = |shard: &_| {
+        let is_in_sync = |shard: &_| {
             let is_readable =
                 self.shards().may_read(*shard) || self.reads_alone(&layout, *shard) == Ok(true);
-            is_readable && layout.is_holder(self.node(), *shard)
+            is_readable && layout.is_replica(self.node(), *shard)
         };
-        let complete = query.shards.indexes().filter(is_complete).collect();
+        let complete = query.shards.indexes().filter(is_in_sync).collect();
         drop(layout);
 
         self.history().answer(query, complete).await
@@ -107,10 +107,10 @@ impl Router {
             return Some(self.own_history(query).await);
         }
 
-        let body = self.ask(node, &Message::History(Box::new(query.clone())));
+        let body = self.ask(node, &Message::CommitHistory(Box::new(query.clone())));
         let answer: HistoryAnswer = decode(&body.await.ok()?).ok()?;
         self.history().hear(node, answer.progress);
-        (answer.vouched.len() == query.changes.len()).then_some(answer)
+        (answer.covered.len() == query.changes.len()).then_some(answer)
     }
 
     pub fn calls(&self) -> &Calls {
@@ -127,7 +127,7 @@ impl Router {
 
     /// Whether this node is the only replica of the shard in every live layout version.
     pub fn is_sole(&self, layout: &Layout, shard: ShardIndex) -> bool {
-        layout.is_sole_holder(self.node, shard)
+        layout.is_sole_replica(self.node, shard)
     }
 
     /// Returns whether a read of the shard uses only this node's store, because this node is the
@@ -259,9 +259,9 @@ pub struct ReplicaCounts {
     /// Proposals that it sent with its Prepare, to save a round trip.
     pub offers: u64,
     /// Times that it waited before its next ballot, for a rival or for a majority.
-    pub leader_pauses: u64,
+    pub leader_backoffs: u64,
     /// Proposals that it asked another leader to settle.
-    pub hand_overs: u64,
+    pub handovers: u64,
     /// Transactions that this node sent to their leader through a third node.
     pub relayed_transactions: u64,
     /// Transactions of this node that had another leader than the one before in their shard.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::NodeId;
-use troupe_base::limits::RESUBSCRIBE_PAUSE_MS;
+use troupe_base::limits::RESUBSCRIBE_BACKOFF_MS;
 use troupe_causality::Item;
 use troupe_control::layout::ReplicaSet;
 
@@ -61,7 +61,7 @@ pub(super) enum WaitStep {
 enum Extension {
     /// There are none, or the poller was woken after their confirmation.
     #[default]
-    Settled,
+    Resolved,
     /// Other nodes have been asked.
     Requested { retry_at: Instant },
     /// This node's own replica has refused.
@@ -76,14 +76,14 @@ impl WakeCore {
             return false;
         }
 
-        let retry_at = now + Duration::from_millis(RESUBSCRIBE_PAUSE_MS);
+        let retry_at = now + Duration::from_millis(RESUBSCRIBE_BACKOFF_MS);
         self.extension = Extension::Requested { retry_at };
         true
     }
 
     /// This node's own replica has refused to be added.
     pub(super) fn refuse_extension(&mut self) {
-        debug_assert_ne!(self.extension, Extension::Settled, "one has begun");
+        debug_assert_ne!(self.extension, Extension::Resolved, "one has begun");
         if let Extension::Requested { retry_at } = self.extension {
             self.extension = Extension::Refused { retry_at };
         }
@@ -92,17 +92,17 @@ impl WakeCore {
     /// The next step of a poller that waits.
     pub(super) fn next_step(&mut self, remote: RemoteState) -> WaitStep {
         match (self.extension, remote) {
-            (Extension::Settled, RemoteState::Lost) => WaitStep::Wake(WakeReason::Lost),
+            (Extension::Resolved, RemoteState::Lost) => WaitStep::Wake(WakeReason::Lost),
             (Extension::Refused { retry_at }, _)
             | (Extension::Requested { retry_at }, RemoteState::Lost) => WaitStep::LoseAt(retry_at),
 
             // If c was read at 0 ms and has confirmed at 20 ms, it has signalled no commit of
             // 10 ms. Only another read can find that.
             (Extension::Requested { .. }, RemoteState::Confirmed) => {
-                self.extension = Extension::Settled;
+                self.extension = Extension::Resolved;
                 WaitStep::Wake(WakeReason::Signalled)
             }
-            (Extension::Requested { .. } | Extension::Settled, _) => WaitStep::Listen,
+            (Extension::Requested { .. } | Extension::Resolved, _) => WaitStep::Listen,
         }
     }
 
@@ -179,9 +179,9 @@ pub fn is_proven(
         .iter()
         .filter(|(_, theirs)| **theirs == hash)
         .map(|(node, _)| *node);
-    let holders: BTreeSet<NodeId> = others.chain([own]).collect();
+    let replica_nodes: BTreeSet<NodeId> = others.chain([own]).collect();
     sets.iter()
-        .all(|set| set.count(&holders) >= set.repair_quorum)
+        .all(|set| set.count(&replica_nodes) >= set.repair_quorum)
 }
 
 /// The [proven](is_proven) state of an item, unless one of its values may have ended by `now`.

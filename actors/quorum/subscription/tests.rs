@@ -5,7 +5,7 @@ use std::time::Duration;
 use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::cluster_time::{ClusterTime, TimeUnknown};
 use troupe_base::ids::{NodeId, WriterId};
-use troupe_base::limits::RESUBSCRIBE_PAUSE_MS;
+use troupe_base::limits::RESUBSCRIBE_BACKOFF_MS;
 use troupe_causality::{Context, Dot, Expiry, Item, Value};
 use troupe_control::layout::{Consistency, ReplicaSet};
 
@@ -76,7 +76,7 @@ fn the_confirmation_of_an_added_subscription_causes_one_more_read() {
 #[test]
 fn the_refusal_of_an_added_subscription_is_reported_after_a_pause() {
     let now = monotonic_now();
-    let later = now + Duration::from_millis(RESUBSCRIBE_PAUSE_MS);
+    let later = now + Duration::from_millis(RESUBSCRIBE_BACKOFF_MS);
     let mut core = WakeCore::default();
     assert!(core.begin_extension(now, Confirmed));
     assert_eq!(core.next_step(Lost), LoseAt(later), "by another node");

@@ -6,9 +6,9 @@ use troupe_base::ids::{SortKey, WriterId};
 use troupe_causality::{Context, Dot, Expiry, Item, Value};
 use troupe_store::partition::{PartitionCounters, PartitionState};
 use troupe_store::range::KeyRange;
-use troupe_store::{Epoch, SerialNumber, Snapshot, Write};
-use troupe_test_kit::model::{BUCKET, commit, partition};
-use troupe_test_kit::store::memory_store;
+use troupe_store::{Epoch, SequenceNumber, Snapshot, Write};
+use troupe_test_fakes::model::{BUCKET, commit, partition};
+use troupe_test_fakes::store::memory_store;
 
 /// Lists the partitions of a store, `rows_max` at a time.
 fn read(
@@ -63,7 +63,13 @@ fn a_value_leaves_the_index_when_it_expires_although_its_row_is_unchanged() {
     item.write(dot, &Context::empty(), value);
 
     let key = SortKey::new("s").unwrap();
-    let write = Write::put_item(partition("p"), key, SerialNumber(1), &Item::empty(), &item);
+    let write = Write::put_item(
+        partition("p"),
+        key,
+        SequenceNumber(1),
+        &Item::empty(),
+        &item,
+    );
     let store = memory_store(Epoch(1));
     commit(&store, &[write]);
 

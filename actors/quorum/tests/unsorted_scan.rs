@@ -6,8 +6,8 @@ use crate::page::{PageBudget, PageLimits, Selection};
 use troupe_store::range::KeyRange;
 use troupe_store::rows::{Keyspace, RowBounds, RowIter, RowView};
 use troupe_store::{Epoch, StoreError};
-use troupe_test_kit::model::{BUCKET, Model, commit, partition};
-use troupe_test_kit::store::memory_store;
+use troupe_test_fakes::model::{BUCKET, Model, commit, partition};
+use troupe_test_fakes::store::memory_store;
 
 /// A view that scans in the wrong direction.
 struct Reversed<V>(V);

@@ -1,7 +1,7 @@
 use crate::write::core::{Coordination, Effect, WriteAttempt};
 use troupe_base::ids::NodeId;
 use troupe_shard::{UnknownCause, WriteError};
-use troupe_transport::{NotSent, Refusal, UnknownOutcome};
+use troupe_transport::{NotSent, Refusal, UnknownResult};
 
 fn node(number: u8) -> NodeId {
     NodeId([number; 32])
@@ -18,7 +18,7 @@ fn effects(attempts: impl IntoIterator<Item = WriteAttempt>) -> Vec<Effect> {
 const NOT_SENT: WriteAttempt =
     WriteAttempt::NoAnswer(troupe_transport::RequestError::NotSent(NotSent::NoLink));
 const SILENT: WriteAttempt = WriteAttempt::NoAnswer(troupe_transport::RequestError::Unknown(
-    UnknownOutcome::LinkLost,
+    UnknownResult::LinkLost,
 ));
 
 #[test]
@@ -134,7 +134,7 @@ fn without_candidates_the_answer_is_the_first_reason_that_one_gave() {
 #[test]
 fn a_contended_transaction_is_not_retried_at_another_leader() {
     for error in [
-        WriteError::Outbid,
+        WriteError::Preempted,
         WriteError::NotAdmitted,
         WriteError::QueueFull,
         WriteError::OutOfCandidates,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_control::layout::{Layout, LayoutVersion, NodeProgress, Tracker};
 use troupe_shard::WriteError;
-use troupe_test_kit::layouts::{versions, versions_of};
+use troupe_test_fakes::layouts::{versions, versions_of};
 use troupe_transport::LinkState;
 
 fn node(number: u8) -> NodeId {

@@ -92,7 +92,7 @@ impl Writer<'_> {
             quota: self.quota,
             ..WritePlan::new(layout.clone())
         };
-        let (written, mut outcomes) = join(
+        let (written, mut results) = join(
             self.router.shards().write_all(&here, plan),
             join_all(
                 elsewhere
@@ -104,16 +104,16 @@ impl Writer<'_> {
 
         // A part that has failed here goes on to the next candidate, if its error allows that.
         let mut retries = Vec::new();
-        for ((outcome, part), at) in written.into_iter().zip(here).zip(places) {
-            match outcome {
-                Ok(item_versions) => outcomes.push((at, Ok(item_versions))),
+        for ((result, part), at) in written.into_iter().zip(here).zip(places) {
+            match result {
+                Ok(item_versions) => results.push((at, Ok(item_versions))),
                 Err(error) => retries.push(commit(at, part, Some(error))),
             }
         }
-        outcomes.extend(join_all(retries).await);
+        results.extend(join_all(retries).await);
 
-        outcomes.sort_unstable_by_key(|(at, _)| *at);
-        outcomes.into_iter().map(|(_, outcome)| outcome).collect()
+        results.sort_unstable_by_key(|(at, _)| *at);
+        results.into_iter().map(|(_, result)| result).collect()
     }
 
     /// A dry run of a batch: fails if any part would be refused, or if all parts together exceed a
@@ -197,20 +197,20 @@ impl Writer<'_> {
         loop {
             let attempt = match effect {
                 Effect::Ask(node) if node == self.router.node() => {
-                    let outcome = self.write_here(&layout, part.clone(), mode).await;
-                    WriteAttempt::Local(outcome.map(|reported| written = reported))
+                    let result = self.write_here(&layout, part.clone(), mode).await;
+                    WriteAttempt::Local(result.map(|reported| written = reported))
                 }
                 Effect::Ask(node) => match self.write_at(node, &layout, &part, mode).await {
-                    Ok(outcome) => WriteAttempt::Remote(outcome.map(|reported| written = reported)),
+                    Ok(result) => WriteAttempt::Remote(result.map(|reported| written = reported)),
                     Err(error) => WriteAttempt::NoAnswer(error),
                 },
-                Effect::Answer(outcome) => {
-                    if outcome == Err(WriteError::NotHere) && lag.pause().await {
+                Effect::Answer(result) => {
+                    if result == Err(WriteError::NotHere) && lag.backoff().await {
                         layout = Cow::Owned(self.router.layout());
                         (coordination, effect) = start(&layout);
                         continue;
                     }
-                    return outcome
+                    return result
                         .map(|()| written)
                         .inspect_err(|error| self.router.counts().write_failed(error));
                 }
@@ -249,7 +249,7 @@ impl Writer<'_> {
             self.router
                 .ask_within(node, &message, Duration::from_secs(COORDINATE_TIMEOUT_S));
         match WriteAnswer::decode(&answer.await?) {
-            Ok(WriteAnswer(outcome)) => Ok(outcome),
+            Ok(WriteAnswer(result)) => Ok(result),
             Err(_) => Ok(Err(WriteError::Unknown(UnknownCause::Remote))),
         }
     }

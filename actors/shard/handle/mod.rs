@@ -18,7 +18,7 @@ pub use stored::StoredShards;
 use crate::actor::RequestSender;
 use crate::change_log::ChangeLogs;
 use crate::published::PublishedShard;
-use crate::request::{ReplyTo, ShardRequest, WriteOutcome};
+use crate::request::{ReplyTo, ShardRequest, WriteResult};
 use crate::{PollError, QuotaLookup, ShardLimits, UnknownCause, WriteError};
 use actix::ArbiterHandle;
 use siphasher::sip::SipHasher13;
@@ -162,13 +162,13 @@ impl Shards {
         &self,
         shard: ShardIndex,
         request: impl FnOnce(ReplyTo) -> ShardRequest,
-    ) -> WriteOutcome {
+    ) -> WriteResult {
         let (answer, answered) = oneshot::channel();
         self.send_or_refuse(shard, answer.into(), request);
 
-        let patience = Duration::from_secs(WRITE_TIMEOUT_S);
-        match wait_for_peers(&*self.inner.peers, patience, answered).await {
-            Some(Ok(outcome)) => outcome,
+        let time_limit = Duration::from_secs(WRITE_TIMEOUT_S);
+        match wait_for_peers(&*self.inner.peers, time_limit, answered).await {
+            Some(Ok(result)) => result,
             Some(Err(_)) => Err(WriteError::Unknown(UnknownCause::Stopping)),
             None => Err(WriteError::Unknown(UnknownCause::Timeout)),
         }

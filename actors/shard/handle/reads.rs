@@ -1,8 +1,8 @@
 //! Snapshots of a shard, and whether they count towards a quorum. Reads never wait for its actor.
 
 use super::Shards;
-use crate::completeness::ReplicaStatus;
 use crate::published::View;
+use crate::sync_state::ReplicaStatus;
 use troupe_base::change_signal::ChangeListener;
 use troupe_base::ids::ShardIndex;
 use troupe_causality::Context;

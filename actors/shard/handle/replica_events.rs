@@ -2,10 +2,10 @@
 
 use super::Shards;
 use crate::request::ShardRequest;
-use crate::{Event, PollError, RoundEnd, Transition};
+use crate::{Event, PollError, RepairEnd, Transition};
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_control::layout::ReplicaSet;
-use troupe_store::SerialNumber;
+use troupe_store::SequenceNumber;
 
 impl Shards {
     /// Raises the shard's clock, because everything that a round of anti-entropy brought is stored
@@ -13,8 +13,12 @@ impl Shards {
     ///
     /// # Errors
     /// [`PollError::Stopping`].
-    pub async fn round_is_stored(&self, shard: ShardIndex, end: RoundEnd) -> Result<(), PollError> {
-        self.notify(shard, Event::RoundStored(end)).await
+    pub async fn repair_is_stored(
+        &self,
+        shard: ShardIndex,
+        end: RepairEnd,
+    ) -> Result<(), PollError> {
+        self.notify(shard, Event::RepairStored(end)).await
     }
 
     /// Voids a peer's acknowledgements of the shard's unanswered writes, because the peer has lost
@@ -56,7 +60,7 @@ impl Shards {
     pub async fn allow_collection(
         &self,
         shard: ShardIndex,
-        upto: SerialNumber,
+        upto: SequenceNumber,
         is_sole_replica: bool,
     ) -> Result<(), PollError> {
         self.notify(

@@ -2,9 +2,9 @@
 
 use super::Shards;
 use crate::clock::Moment;
-use crate::completeness::ReplicaStatus;
 use crate::published::View;
 use crate::register::Register;
+use crate::sync_state::ReplicaStatus;
 use std::collections::BTreeSet;
 use troupe_base::ids::{ShardIndex, WriterId};
 use troupe_store::{Store, StoreError, StoreSnapshot};
@@ -19,7 +19,7 @@ pub trait StoredShards {
     /// [`StoreError`] if no snapshot can be taken.
     fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError>;
 
-    /// The [`crate::RoundEnd::began`] of a round that begins now.
+    /// The [`crate::RepairEnd::began`] of a round that begins now.
     fn moment(&self, shard: ShardIndex) -> Moment;
 
     /// Whether the shard's answers count towards a read's quorum.
@@ -29,7 +29,7 @@ pub trait StoredShards {
     fn status(&self, shard: ShardIndex) -> ReplicaStatus;
 
     /// The writer ids with values in flight to or from this replica.
-    fn under_way(&self, shard: ShardIndex) -> BTreeSet<WriterId>;
+    fn in_progress(&self, shard: ShardIndex) -> BTreeSet<WriterId>;
 
     /// The shard's register, with everything that it has promised or accepted.
     fn register(&self, shard: ShardIndex) -> Register;
@@ -59,8 +59,8 @@ impl StoredShards for Shards {
         Shards::status(self, shard)
     }
 
-    fn under_way(&self, shard: ShardIndex) -> BTreeSet<WriterId> {
-        self.published(shard).under_way()
+    fn in_progress(&self, shard: ShardIndex) -> BTreeSet<WriterId> {
+        self.published(shard).in_progress()
     }
 
     fn register(&self, shard: ShardIndex) -> Register {

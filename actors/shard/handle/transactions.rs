@@ -15,7 +15,7 @@ use tokio::sync::{Notify, oneshot};
 use troupe_base::ids::ShardIndex;
 use troupe_base::request_context::TimedWrite;
 use troupe_control::layout::Layout;
-use troupe_store::{Snapshot, StoreError, outcomes};
+use troupe_store::{Snapshot, StoreError, idempotency};
 
 impl Shards {
     /// Has the shard's register answer a leader. [`crate::ShardCore::stage_register`] explains
@@ -45,7 +45,7 @@ impl Shards {
                             let _ = snapshot.stored_item(&item.key);
                         }
                         for id in ids {
-                            let _ = outcomes::lookup(snapshot, *shard, *id);
+                            let _ = idempotency::lookup(snapshot, *shard, *id);
                         }
                     },
                 );
@@ -113,12 +113,12 @@ impl Shards {
         let View {
             snapshot, clock, ..
         } = self.view(shard)?;
-        let outcome = &|id| outcomes::lookup(&snapshot, shard, id);
+        let result = &|id| idempotency::lookup(&snapshot, shard, id);
         let rows = read_for_leader(
             items,
             ids,
             self.inner.limits.proposal_bytes_max,
-            outcome,
+            result,
             |query| Ok(query.answer(snapshot.item(&query.key)?.unwrap_or_default())),
         )?;
 

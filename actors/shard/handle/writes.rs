@@ -39,11 +39,11 @@ impl Shards {
             timing: timing.clone(),
             answer,
         };
-        let outcome = self.commit(shard, request).await;
+        let result = self.commit(shard, request).await;
         if let Some(timing) = timing {
             timing.answered();
         }
-        outcome
+        result
     }
 
     /// Like [`Shards::write`] for each part of one client's batch, but wakes the caller only once.
@@ -87,11 +87,11 @@ impl Shards {
         // The plan holds a layout, which would delay a layout change for as long as this waits.
         drop(plan);
 
-        let outcomes = tally.outcomes(&*self.inner.peers).await;
+        let results = tally.results(&*self.inner.peers).await;
         if let Some(timing) = timing {
             timing.answered();
         }
-        outcomes
+        results
     }
 
     /// A dry run of [`Shards::write`], which a batch over several shards does at all of them first.
@@ -203,10 +203,10 @@ impl Shards {
         }
 
         tally
-            .outcomes(&*self.inner.peers)
+            .results(&*self.inner.peers)
             .await
             .into_iter()
-            .map(|outcome| outcome.map(drop))
+            .map(|result| result.map(drop))
             .collect()
     }
 

@@ -35,7 +35,7 @@ fn stage(shard: &mut ShardCore, request: Request) -> (Result<Staged, WriteError>
 fn refusal(request: u64, error: WriteError) -> Vec<Effect> {
     vec![Effect::Answer {
         request: RequestId(request),
-        outcome: Err(error),
+        result: Err(error),
     }]
 }
 
@@ -233,7 +233,7 @@ fn a_new_state_is_encoded_once_for_the_committer_and_all_peers() {
         other @ (Write::RemoveItem { .. }
         | Write::PutShardMeta { .. }
         | Write::PutRegister { .. }
-        | Write::Outcomes { .. }
+        | Write::IdempotencyRecords { .. }
         | Write::PutControl { .. }
         | Write::EmptyChange
         | Write::PutAdoptedHistory(_)

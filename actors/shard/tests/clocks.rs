@@ -1,7 +1,7 @@
 //! What raises a shard clock, and what ends a writer id.
 
 use super::*;
-use crate::{Moment, PeerSide, RoundEnd, ShardClock};
+use crate::{Moment, PeerSide, RepairEnd, ShardClock};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::WriterId;
 use troupe_causality::CLOSED;
@@ -24,20 +24,20 @@ fn side(peer: NodeId, writer: WriterId, committed: u64) -> PeerSide {
         peer,
         writer,
         committed,
-        is_complete: true,
+        is_in_sync: true,
         finished: 0,
     }
 }
 
-fn end(began: Moment, side: PeerSide) -> RoundEnd {
+fn end(began: Moment, side: PeerSide) -> RepairEnd {
     let others = [B, C].into();
-    let under_way = BTreeSet::new();
+    let in_progress = BTreeSet::new();
     let clock = Context::empty();
-    RoundEnd {
+    RepairEnd {
         began,
         side,
         others,
-        under_way,
+        in_progress,
         is_answer: true,
         clock,
         register: Default::default(),
@@ -45,7 +45,7 @@ fn end(began: Moment, side: PeerSide) -> RoundEnd {
 }
 
 fn round(clock: &mut ShardClock, began: Moment, side: PeerSide) {
-    clock.round_is_stored(&end(began, side));
+    clock.repair_is_stored(&end(began, side));
 }
 
 fn round_now(clock: &mut ShardClock, side: PeerSide) {
@@ -131,7 +131,7 @@ fn a_round_with_an_incomplete_replica_closes_no_writer() {
     round_now(
         &mut clock,
         PeerSide {
-            is_complete: false,
+            is_in_sync: false,
             ..side(B, OF_B, 1)
         },
     );
@@ -142,11 +142,11 @@ fn a_round_with_an_incomplete_replica_closes_no_writer() {
 #[test]
 fn a_writer_is_closed_by_no_round_that_missed_values_of_it() {
     let mut clock = ShardClock::open(Context::empty(), OWN, 0, &[ENDED]);
-    let early = RoundEnd {
-        under_way: [ENDED].into(),
+    let early = RepairEnd {
+        in_progress: [ENDED].into(),
         ..end(clock.moment(), side(B, OF_B, 1))
     };
-    clock.round_is_stored(&early);
+    clock.repair_is_stored(&early);
     round_now(&mut clock, side(C, OF_C, 1));
     assert_ne!(clock.advertised().time_of(ENDED), CLOSED);
 
@@ -165,7 +165,7 @@ fn a_request_of_a_peer_raises_the_clock_and_closes_nothing() {
     let mut clock = ShardClock::open(Context::empty(), OWN, 0, &[ENDED]);
     for side in [side(B, OF_B, 4), side(C, OF_C, 1)] {
         let end = end(clock.moment(), side);
-        clock.round_is_stored(&RoundEnd {
+        clock.repair_is_stored(&RepairEnd {
             is_answer: false,
             ..end
         });
@@ -213,7 +213,7 @@ fn crashes_of_a_replica_leave_nothing_in_the_clock_of_an_idle_shard() {
 }
 
 /// Whether four rounds, which show that `writer` has ended, close it.
-fn is_closed_by_rounds(clock: &mut ShardClock, writer: WriterId) -> bool {
+fn is_closed_by_repairs(clock: &mut ShardClock, writer: WriterId) -> bool {
     [B, C, B, C]
         .into_iter()
         .for_each(|peer| round_now(clock, side(peer, OF_B, 0)));
@@ -229,7 +229,7 @@ fn neither_the_own_writer_nor_the_register_nor_one_too_many_is_tracked() {
         .iter()
         .for_each(|writer| clock.observe(*writer));
     (100..=last.0 + 1).for_each(|writer| clock.observe(WriterId(writer)));
-    assert!(is_closed_by_rounds(&mut clock, last));
+    assert!(is_closed_by_repairs(&mut clock, last));
     assert_eq!(
         untracked.map(|writer| clock.advertised().time_of(writer)),
         [0; 3]
@@ -252,7 +252,7 @@ fn a_round_that_began_before_a_writer_was_seen_does_not_show_its_end() {
 #[test]
 fn conditional_writes_are_covered_once_every_complete_replica_knows_them_finished() {
     let mut clock = clock();
-    for (peer, finished, is_complete, covered) in [
+    for (peer, finished, is_in_sync, covered) in [
         (B, 7, true, 0),
         (C, 9, false, 0),
         (C, 5, true, 5),
@@ -263,7 +263,7 @@ fn conditional_writes_are_covered_once_every_complete_replica_knows_them_finishe
             &mut clock,
             PeerSide {
                 finished,
-                is_complete,
+                is_in_sync,
                 ..side(peer, OF_B, 0)
             },
         );
@@ -283,7 +283,7 @@ fn the_clock_of_a_peer_is_adopted_and_stored_except_for_the_own_entry() {
     let mut clock = clock();
     for (writer, time, adopted) in [(OF_C, 7, 7), (ENDED, CLOSED, CLOSED), (OWN, 7, 0)] {
         let theirs = Context::of(Dot { writer, time });
-        clock.round_is_stored(&RoundEnd {
+        clock.repair_is_stored(&RepairEnd {
             clock: theirs,
             ..end(clock.moment(), side(B, OF_B, 0))
         });
@@ -316,7 +316,7 @@ fn overdue_tombstones_are_covered_as_far_as_a_majority_of_complete_replicas_has_
         &mut clock,
         PeerSide {
             finished: 9,
-            is_complete: false,
+            is_in_sync: false,
             ..side(C, OF_C, 0)
         },
     );

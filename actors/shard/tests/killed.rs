@@ -28,8 +28,8 @@ use troupe_store::lmdb::LmdbOptions;
 use troupe_store::segments::SegmentDigests;
 use troupe_store::timelines::Timelines;
 use troupe_store::{CommitError, Epoch, Snapshot, Store, StoreError, StoreSnapshot, Write};
-use troupe_test_kit::layouts::held_by;
-use troupe_test_kit::no_peers::NoPeers;
+use troupe_test_fakes::layouts::held_by;
+use troupe_test_fakes::no_peers::NoPeers;
 
 const NODE: NodeId = NodeId([1; 32]);
 
@@ -56,7 +56,7 @@ impl Store for Stalling {
             Write::RemoveItem { .. }
             | Write::PutShardMeta { .. }
             | Write::PutRegister { .. }
-            | Write::Outcomes { .. }
+            | Write::IdempotencyRecords { .. }
             | Write::PutControl { .. }
             | Write::EmptyChange
             | Write::PutAdoptedHistory(_)
@@ -100,7 +100,7 @@ fn open(dir: &Path, fresh_epoch: u64) -> NodeStore {
         &options,
         JournalOptions {
             bytes_max: 256 << 10,
-            durability: Durability::Commit,
+            durability: Durability::Strict,
         },
     )
     .unwrap()

@@ -97,7 +97,7 @@ impl Replica {
                     Write::PutShardMeta { meta, .. } => self.meta = Some(meta),
                     Write::RemoveItem { .. }
                     | Write::PutRegister { .. }
-                    | Write::Outcomes { .. }
+                    | Write::IdempotencyRecords { .. }
                     | Write::PutControl { .. }
                     | Write::EmptyChange
                     | Write::PutAdoptedHistory(_)
@@ -212,7 +212,7 @@ fn a_merged_item_that_was_seen_is_not_reported_again() {
 }
 
 #[test]
-fn a_restart_within_an_epoch_keeps_the_serial_number_of_a_marker() {
+fn a_restart_within_an_epoch_keeps_the_sequence_number_of_a_marker() {
     let mut replica = Replica::new();
     replica.write("a");
     let marker = replica.marker();
@@ -271,7 +271,7 @@ fn a_marker_counts_in_an_older_image_as_far_as_the_image_reaches() {
 }
 
 #[test]
-fn a_serial_number_of_one_replica_means_nothing_at_another() {
+fn a_sequence_number_of_one_replica_means_nothing_at_another() {
     let mut replica = Replica::new();
     replica.write("a");
     let marker = SeenMarker {

@@ -18,8 +18,8 @@ use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, Shard
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_store::committer::PersistError;
 use troupe_store::partition::CountersDelta;
-use troupe_store::{CommitError, Epoch, SerialNumber, ShardMeta, Write};
-use troupe_test_kit::layouts::held_by;
+use troupe_store::{CommitError, Epoch, SequenceNumber, ShardMeta, Write};
+use troupe_test_fakes::layouts::held_by;
 
 const NOW: WallMs = WallMs(1_000);
 /// The node that holds the replica.
@@ -125,7 +125,7 @@ impl ShardCore {
             Ok(staged) => self.step(Event::Submit { request, staged }),
             Err(error) => vec![Effect::Answer {
                 request,
-                outcome: Err(error),
+                result: Err(error),
             }],
         }
     }
@@ -134,7 +134,7 @@ impl ShardCore {
 fn persisted(batch: u64) -> Event {
     Event::Persisted {
         batch: BatchId(batch),
-        outcome: Ok(()),
+        result: Ok(()),
     }
 }
 
@@ -150,7 +150,7 @@ fn stored_item(effects: &[Effect]) -> Item<'static> {
 }
 
 /// The serial number of the item that a write's first effect stores.
-fn changed_at(effects: &[Effect]) -> SerialNumber {
+fn changed_at(effects: &[Effect]) -> SequenceNumber {
     let [Effect::Persist { writes, .. }, ..] = effects else {
         panic!("nothing is stored: {effects:?}")
     };
@@ -215,7 +215,7 @@ fn a_client_is_answered_and_pollers_are_woken_only_after_the_commit() {
     let effects = shard.feed(NOW, persisted(0));
     let answer = Effect::Answer {
         request: RequestId(1),
-        outcome: Ok(()),
+        result: Ok(()),
     };
     assert_eq!(effects, vec![answer, Effect::Wake { poll: PollId(9) }]);
 }
@@ -240,14 +240,14 @@ fn after_a_refusal_nothing_builds_on_what_was_refused() {
         NOW,
         Event::Persisted {
             batch: BatchId(0),
-            outcome: Err(full.clone()),
+            result: Err(full.clone()),
         },
     );
     assert_eq!(
         effects,
         vec![Effect::Answer {
             request: RequestId(1),
-            outcome: Err(full.into())
+            result: Err(full.into())
         }]
     );
 
@@ -266,7 +266,7 @@ fn after_a_refusal_nothing_builds_on_what_was_refused() {
         NOW,
         Event::Persisted {
             batch: BatchId(1),
-            outcome: Err(PersistError::Fenced),
+            result: Err(PersistError::Fenced),
         },
     );
     let effects = shard.feed(NOW, write(4, "k", &Context::empty(), b"d", None));
@@ -283,12 +283,12 @@ fn one_concurrent_value_too_many_is_refused_and_a_covering_write_is_not() {
     shard.feed(NOW, write(1, "k", &Context::empty(), b"a", None));
     let item = stored_item(&shard.feed(NOW, write(2, "k", &Context::empty(), b"b", None)));
     let effects = shard.feed(NOW, write(3, "k", &Context::empty(), b"c", None));
-    let outcome = Err(WriteError::TooManyConcurrentValues { max: 2 });
+    let result = Err(WriteError::TooManyConcurrentValues { max: 2 });
     assert_eq!(
         effects,
         vec![Effect::Answer {
             request: RequestId(3),
-            outcome
+            result
         }]
     );
     let item = stored_item(&shard.feed(NOW, write(4, "k", &item.token_context(), b"d", None)));
@@ -386,7 +386,7 @@ fn two_replicas_must_be_durable_this_one_among_them() {
     );
     let answer = Effect::Answer {
         request: RequestId(1),
-        outcome: Ok(()),
+        result: Ok(()),
     };
     assert_eq!(shard.feed(NOW, persisted(0)), vec![answer]);
     assert_eq!(

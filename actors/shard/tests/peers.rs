@@ -21,10 +21,10 @@ fn merged(batch: u64, peer: NodeId) -> Event {
     }
 }
 
-fn answer(request: u64, outcome: Result<(), WriteError>) -> Effect {
+fn answer(request: u64, result: Result<(), WriteError>) -> Effect {
     Effect::Answer {
         request: RequestId(request),
-        outcome,
+        result,
     }
 }
 

@@ -63,7 +63,7 @@ fn woken_by(shard: &mut ShardCore, batch: u64, keys: &[&str]) -> Vec<u64> {
         effects.next(),
         Some(Effect::Answer {
             request: RequestId(batch),
-            outcome: Ok(())
+            result: Ok(())
         })
     );
     let poll = |effect| match effect {
@@ -133,14 +133,14 @@ fn a_refused_write_wakes_no_poller() {
         NOW,
         Event::Persisted {
             batch: BatchId(0),
-            outcome: Err(full.clone()),
+            result: Err(full.clone()),
         },
     );
     assert_eq!(
         effects,
         vec![Effect::Answer {
             request: RequestId(1),
-            outcome: Err(full.into())
+            result: Err(full.into())
         }]
     );
 }
@@ -185,7 +185,7 @@ fn a_marker_of_a_writer_that_the_shard_does_not_know_has_seen_nothing() {
 }
 
 #[test]
-fn a_marker_of_any_earlier_writer_keeps_its_serial_number() {
+fn a_marker_of_any_earlier_writer_keeps_its_sequence_number() {
     for epoch in [1, 2] {
         assert_eq!(
             since(&reopened(meta(&[9, 5, 7], 90), epoch), 5, 40),

@@ -8,16 +8,16 @@ use futures_util::FutureExt;
 use rand::SeedableRng;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
-use troupe_base::account::Account;
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::limits::{SHARD_BYTES_IN_FLIGHT_MAX, SHARD_REQUESTS_MAX, SHARD_YIELD_MESSAGES};
-use troupe_base::request_context::{TimedWrite, on_account};
+use troupe_base::request_context::{TimedWrite, for_tenant};
+use troupe_base::tenant::Tenant;
 use troupe_store::Store;
 use troupe_store::committer::{Batch, CommitterHandle, Owner, PersistAll};
 use troupe_store::rows::{Keyspace, RowChange};
 use troupe_store::tree::Tree;
-use troupe_test_kit::no_peers::NoPeers;
-use troupe_test_kit::store::memory_store;
+use troupe_test_fakes::no_peers::NoPeers;
+use troupe_test_fakes::store::memory_store;
 
 const MIB: usize = 1 << 20;
 
@@ -133,13 +133,13 @@ fn a_write_that_the_disk_never_answers_ends_with_an_unknown_outcome() {
         // When idle, a paused clock jumps to the next timer.
         tokio::time::pause();
         let shard = write.partition.shard();
-        let outcome = shards
+        let result = shards
             .write(shard, Arc::new(vec![write]), sole_plan())
             .await
             .map(drop);
         assert!(
-            matches!(&outcome, Err(WriteError::Unknown(UnknownCause::Timeout))),
-            "{outcome:?}"
+            matches!(&result, Err(WriteError::Unknown(UnknownCause::Timeout))),
+            "{result:?}"
         );
     });
 }
@@ -162,7 +162,7 @@ fn a_disk_that_hangs_holds_a_bounded_number_of_bytes_of_one_item() {
         for _ in 0..64 {
             tokio::select! {
                 Some(batch) = batches.recv() => held.push(batch),
-                Some(outcome) = refused.recv() => assert_eq!(outcome, Err(WriteError::Overloaded)),
+                Some(result) = refused.recv() => assert_eq!(result, Err(WriteError::Overloaded)),
             }
         }
         let bytes: usize = held
@@ -188,9 +188,9 @@ fn enqueue_as(
     shards: &Shards,
     write: ItemWrite,
 ) -> oneshot::Receiver<Result<Vec<WrittenVersion>, WriteError>> {
-    let account = Account::of_key([1; 12]).user("app", user);
-    on_account(
-        Some(account),
+    let tenant = Tenant::of_key([1; 12]).user("app", user);
+    for_tenant(
+        Some(tenant),
         futures_util::future::lazy(|_| enqueue(shards, write)),
     )
     .now_or_never()
@@ -225,12 +225,12 @@ fn the_large_writes_of_a_user_let_another_pass_and_leave_half_of_the_shards_byte
 }
 
 #[test]
-fn a_full_inbox_refuses_the_heaviest_user_and_not_the_newcomer() {
+fn a_full_inbox_refuses_the_heaviest_user_and_not_a_new_one() {
     let (sender, channel) = mpsc::channel(2 * SHARD_REQUESTS_MAX);
     let plan = sole_plan();
     let send = |user| {
         let begin = futures_util::future::lazy(|_| TimedWrite::begin());
-        let timing = on_account(Some(Account::of_key([1; 12]).user("app", user)), begin)
+        let timing = for_tenant(Some(Tenant::of_key([1; 12]).user("app", user)), begin)
             .now_or_never()
             .flatten();
         let (answer, answered) = oneshot::channel();
@@ -244,7 +244,7 @@ fn a_full_inbox_refuses_the_heaviest_user_and_not_the_newcomer() {
         answered
     };
     let mut flood: Vec<_> = (0..SHARD_REQUESTS_MAX + 9).map(|_| send("eve")).collect();
-    let mut newcomer = send("ann");
+    let mut new_replica = send("ann");
     let mut inbox = Inbox::new(channel, Arc::default());
     while sender.capacity() < sender.max_capacity() {
         assert!(
@@ -257,7 +257,7 @@ fn a_full_inbox_refuses_the_heaviest_user_and_not_the_newcomer() {
         flood.pop().unwrap().try_recv(),
         Ok(Err(WriteError::Overloaded))
     );
-    assert!(newcomer.try_recv().is_err(), "it has no refusal");
+    assert!(new_replica.try_recv().is_err(), "it has no refusal");
 }
 
 /// Floods the shard of one partition, then writes to another shard. Returns how many writes of the
@@ -281,8 +281,8 @@ fn flood(count: usize, value: Vec<u8>) -> (usize, usize) {
         while at_other.is_none() || at_first.is_none() {
             tokio::select! {
                 biased;
-                outcome = &mut other, if at_other.is_none() => at_other = Some(outcome.unwrap().map(|_| seen)),
-                outcome = &mut first, if at_first.is_none() => at_first = Some(outcome.unwrap().map(|_| seen)),
+                result = &mut other, if at_other.is_none() => at_other = Some(result.unwrap().map(|_| seen)),
+                result = &mut first, if at_first.is_none() => at_first = Some(result.unwrap().map(|_| seen)),
                 Some(Batch { owner, payload, .. }) = batches.recv() => {
                     seen += usize::from(owner == Owner::Shard(flooded));
                     payload.send(Ok(()));

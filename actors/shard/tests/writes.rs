@@ -3,7 +3,7 @@
 use super::*;
 use troupe_base::ids::WriterId;
 use troupe_base::limits::{SHARD_WRITES_IN_FLIGHT_MAX, TOKEN_WRITERS_MAX, WATERMARK_STEP_MS};
-use troupe_store::{FailureCause, SerialNumber};
+use troupe_store::{FailureCause, SequenceNumber};
 
 /// A request of several writes to keys of one partition.
 pub(super) fn batch(request: u64, writes: &[(&str, &Context, &'static [u8])]) -> Request {
@@ -26,7 +26,7 @@ pub(super) fn item_write(key: &str, context: &Context, value: &'static [u8]) -> 
 fn refused(batch: u64, error: PersistError) -> Event {
     Event::Persisted {
         batch: BatchId(batch),
-        outcome: Err(error),
+        result: Err(error),
     }
 }
 
@@ -67,7 +67,7 @@ fn a_batch_is_one_transaction_of_whole_items_and_the_watermark() {
         Write::put_item(
             partition,
             sort_key,
-            SerialNumber(changed),
+            SequenceNumber(changed),
             &Item::empty(),
             item,
         )
@@ -105,7 +105,7 @@ fn the_watermark_is_stored_once_and_again_when_time_overtakes_it() {
             WallMs(now),
             Event::Persisted {
                 batch: *batch,
-                outcome: Ok(()),
+                result: Ok(()),
             },
         );
         (writes.len() > 1, item.token_context().pairs()[0].1)
@@ -144,12 +144,12 @@ fn a_request_that_is_refused_half_way_leaves_nothing_behind() {
             ],
         ),
     );
-    let outcome = Err(WriteError::TooManyConcurrentValues { max: 2 });
+    let result = Err(WriteError::TooManyConcurrentValues { max: 2 });
     assert_eq!(
         effects,
         vec![Effect::Answer {
             request: RequestId(1),
-            outcome
+            result
         }]
     );
     let effects = shard.feed(NOW, batch(2, &[("a", &none, b"only")]));
@@ -199,13 +199,13 @@ fn a_failure_of_the_store_is_an_unknown_outcome_and_a_refusal_is_not() {
     shard.feed(NOW, write(1, "a", &Context::empty(), b"a", None));
     shard.feed(NOW, write(2, "b", &Context::empty(), b"b", None));
     let broken = PersistError::Broken(FailureCause::Io(std::io::Error::other("EIO")).into());
-    let outcome = Err(WriteError::Unknown(UnknownCause::Committer(broken.clone())));
+    let result = Err(WriteError::Unknown(UnknownCause::Committer(broken.clone())));
     let effects = shard.feed(NOW, refused(0, broken));
     assert_eq!(
         effects,
         vec![Effect::Answer {
             request: RequestId(1),
-            outcome
+            result
         }]
     );
     let effects = shard.feed(NOW, refused(1, PersistError::Fenced));
@@ -213,7 +213,7 @@ fn a_failure_of_the_store_is_an_unknown_outcome_and_a_refusal_is_not() {
         effects.as_slice(),
         [Effect::Answer {
             request: RequestId(2),
-            outcome: Err(WriteError::InsufficientStorage(_))
+            result: Err(WriteError::InsufficientStorage(_))
         }]
     ));
 }
@@ -233,14 +233,14 @@ fn a_refusal_here_is_an_unknown_outcome_if_other_replicas_were_sent_the_write() 
     assert!(matches!(
         effects.as_slice(),
         [Effect::Answer {
-            outcome: Err(WriteError::Unknown(_)),
+            result: Err(WriteError::Unknown(_)),
             ..
         }]
     ));
 }
 
 #[test]
-fn an_outcome_that_comes_twice_is_reported_once() {
+fn a_result_that_comes_twice_is_reported_once() {
     let mut shard = shard();
     shard.feed(NOW, write(1, "k", &Context::empty(), b"v", None));
     assert_eq!(shard.feed(NOW, persisted(0)).len(), 1);
@@ -260,12 +260,12 @@ fn a_write_beyond_the_limit_in_flight_is_refused_before_a_dot_is_minted() {
         );
     }
     let one_more = || write(limit, "k", &Context::empty(), b"v", None);
-    let outcome = Err(WriteError::Overloaded);
+    let result = Err(WriteError::Overloaded);
     assert_eq!(
         shard.feed(NOW, one_more()),
         vec![Effect::Answer {
             request: RequestId(limit),
-            outcome
+            result
         }]
     );
     shard.feed(NOW, persisted(0));

@@ -29,7 +29,7 @@ use troupe_base::limits::JOURNAL_BYTES_MAX;
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_store::journalled::{Durability, NodeStore, StoreOptions};
 use troupe_store::range::KeyRange;
-use troupe_store::{Epoch, SerialNumber, Snapshot, Store, StoredItem, Write};
+use troupe_store::{Epoch, SequenceNumber, Snapshot, Store, StoredItem, Write};
 
 const VALUE_BYTES: usize = 256;
 const BUCKET: BucketId = BucketId([7; 32]);
@@ -51,7 +51,7 @@ fn now() -> Instant {
 fn open(dir: &Path) -> NodeStore {
     let options = StoreOptions {
         map_size: 8 << 30,
-        durability: Durability::Commit,
+        durability: Durability::Strict,
         journal_bytes_max: JOURNAL_BYTES_MAX,
         fresh_epoch: Epoch(1),
         may_resume_epoch: true,
@@ -83,14 +83,14 @@ fn put(number: u64, spread: Spread) -> Write {
     Write::put_item(
         partition,
         sort_key,
-        SerialNumber(number),
+        SequenceNumber(number),
         &Item::empty(),
         &item,
     )
 }
 
 /// Seconds of processor time that this process took so far, by Linux's accounts; 0 elsewhere.
-fn processor_seconds() -> f64 {
+fn cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // Fields 14 and 15 of proc(5), counted behind the parenthesised name, in hundredths of a
     // second.
@@ -112,7 +112,7 @@ fn measure(dir: &Path, group: u64, spread: Spread, time: Duration) -> [f64; 3] {
     let dir = tempfile::tempdir_in(dir).unwrap();
     let store = open(dir.path());
     let started = now();
-    let processor_before = processor_seconds();
+    let cpu_before = cpu_seconds();
     let groups = std::thread::scope(|scope| {
         scope.spawn(|| store.run_checkpoints().unwrap());
         let mut groups = 0;
@@ -127,13 +127,9 @@ fn measure(dir: &Path, group: u64, spread: Spread, time: Duration) -> [f64; 3] {
     });
     let seconds = started.elapsed().as_secs_f64();
     store.checkpoint().unwrap();
-    let processor_us = (processor_seconds() - processor_before) * 1e6;
+    let cpu_us = (cpu_seconds() - cpu_before) * 1e6;
     let puts = (groups * group) as f64;
-    [
-        puts / seconds,
-        seconds * 1e6 / groups as f64,
-        processor_us / puts,
-    ]
+    [puts / seconds, seconds * 1e6 / groups as f64, cpu_us / puts]
 }
 
 /// Returns the MiB of journal replayed after a kill, and the milliseconds that opening takes.
@@ -185,21 +181,20 @@ fn measure_sizes(dir: &Path, sizes: &[u64], time: Duration) {
         for size in sizes {
             while commit(1024).0 < *size {}
             let started = now();
-            let processor_before = processor_seconds();
+            let cpu_before = cpu_seconds();
             let mut took = Vec::new();
             while took.is_empty() || started.elapsed() < time {
                 took.push(commit(64).1);
             }
             let per_second = (took.len() * 64) as f64 / started.elapsed().as_secs_f64();
             store.checkpoint().unwrap();
-            let processor_us =
-                (processor_seconds() - processor_before) * 1e6 / (took.len() * 64) as f64;
+            let cpu_us = (cpu_seconds() - cpu_before) * 1e6 / (took.len() * 64) as f64;
             took.sort_unstable();
             let p999_ms = took[took.len() * 999 / 1000].as_secs_f64() * 1e3;
             let file_mib = store.stats().unwrap().tree.file_bytes >> 20;
             let plot = "#".repeat((per_second / 2000.0) as usize);
             println!(
-                "{size:>10} {per_second:>10.0} {p999_ms:>12.1} {processor_us:>12.2} {file_mib:>12} {plot}"
+                "{size:>10} {per_second:>10.0} {p999_ms:>12.1} {cpu_us:>12.2} {file_mib:>12} {plot}"
             );
         }
         store.stop_background();
@@ -229,7 +224,7 @@ fn measure_opening(dir: &Path, partitions: u64) {
                 Write::put_item(
                     partition,
                     sort_key,
-                    SerialNumber(number),
+                    SequenceNumber(number),
                     &Item::empty(),
                     &item,
                 )
@@ -268,7 +263,7 @@ fn measure_reads(dir: &Path) -> (f64, f64, f64) {
             Write::RemoveItem { .. }
             | Write::PutShardMeta { .. }
             | Write::PutRegister { .. }
-            | Write::Outcomes { .. }
+            | Write::IdempotencyRecords { .. }
             | Write::PutControl { .. }
             | Write::PutAdoptedHistory(_)
             | Write::EmptyChange
@@ -344,15 +339,15 @@ fn main() {
             .for_each(|partitions| measure_opening(&folder, partitions));
     }
     let heads = ["in flight", "spread", "puts/s", "µs/commit", "µs cpu/put"];
-    let [in_flight, spread, per_second, commit, processor] = heads;
-    println!("{in_flight:>9} {spread:>14} {per_second:>12} {commit:>12} {processor:>12}");
+    let [in_flight, spread, per_second, commit, cpu] = heads;
+    println!("{in_flight:>9} {spread:>14} {per_second:>12} {commit:>12} {cpu:>12}");
     for spread in [Spread::Partitions, Spread::OnePartition] {
         for in_flight in [1, 16, 64, 256, 1024] {
-            let [per_second, commit_us, processor_us] =
+            let [per_second, commit_us, cpu_us] =
                 measure(&folder, in_flight, spread, time_or(1000));
             let spread = format!("{spread:?}");
             println!(
-                "{in_flight:>9} {spread:>14} {per_second:>12.0} {commit_us:>12.0} {processor_us:>12.2}"
+                "{in_flight:>9} {spread:>14} {per_second:>12.0} {commit_us:>12.0} {cpu_us:>12.2}"
             );
         }
     }

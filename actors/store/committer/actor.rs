@@ -93,7 +93,7 @@ impl CommitterActor {
                     permit.commit_begins();
                 }
                 let began = monotonic_now();
-                let outcome = self.store.commit(&mut writes);
+                let result = self.store.commit(&mut writes);
                 let ended = monotonic_now();
                 if let Some(permit) = first {
                     permit.commit_ends();
@@ -102,7 +102,7 @@ impl CommitterActor {
                 for batch in &group {
                     batch.payload.permit.committed(began, ended);
                 }
-                Some(Event::Committed { group, outcome })
+                Some(Event::Committed { group, result })
             }
             Effect::EndEpoch => {
                 self.store.end_epoch();
@@ -114,13 +114,13 @@ impl CommitterActor {
                     payload: completion,
                     ..
                 },
-                outcome,
+                result,
             ) => {
                 completion.permit.answered();
-                if outcome.is_ok() {
+                if result.is_ok() {
                     completion.done.committed(&writes);
                 }
-                completion.send(outcome);
+                completion.send(result);
                 None
             }
             Effect::ReportBroken(failure) => {

@@ -4,7 +4,7 @@ use crate::range::KeyRange;
 use crate::rows::{RowBounds, RowChange, RowIter};
 use crate::tests::{BlankFile, MemorySnapshot, MemoryTree, store_over};
 use crate::tree::{SpaceNeed, Tree};
-use crate::{CommitError, Epoch, SerialNumber, Snapshot, Store, Write};
+use crate::{CommitError, Epoch, SequenceNumber, Snapshot, Store, Write};
 use proptest::prelude::*;
 use std::cell::Cell;
 use std::ops::ControlFlow;
@@ -145,7 +145,7 @@ impl Queue {
         Write::put_item(
             self.partition.clone(),
             sort_key,
-            SerialNumber(self.time),
+            SequenceNumber(self.time),
             &old,
             &new,
         )

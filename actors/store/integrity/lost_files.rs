@@ -1,6 +1,6 @@
 //! Detects that a store is missing, before a new one would be created in its place.
 
-use super::witness;
+use super::shutdown_marker;
 use crate::lmdb::{OpenError, checksum_file, data_file, replacement, reserve};
 use std::fs;
 use std::io;
@@ -51,7 +51,7 @@ fn find(dir: &Path, was_made: bool) -> io::Result<Option<FileLoss>> {
 /// Whether the folder once held an environment. (`in-use` is created earlier, so an interrupted
 /// first opening leaves it too.)
 fn has_traces(dir: &Path) -> io::Result<bool> {
-    for name in [checksum_file::NAME, reserve::NAME, witness::NAME] {
+    for name in [checksum_file::NAME, reserve::NAME, shutdown_marker::NAME] {
         if fs::exists(dir.join(name))? {
             return Ok(true);
         }

@@ -1,7 +1,7 @@
 //! The store of a node: its place in the node's folder, and its opening.
 
 use super::{Durability, JournalledStore, NodeStats, marks};
-use crate::integrity::{lost_files, witness};
+use crate::integrity::{lost_files, shutdown_marker};
 use crate::journal::disk::{self, DiskFile};
 use crate::journal::{JournalError, JournalHeader};
 use crate::lmdb::{CopyError, LmdbOptions, LmdbTree, OpenError, check_stored_format, copy_rows};
@@ -60,7 +60,7 @@ impl NodeStore {
         lost_files::check(home, &files, was_made)?;
         check_stored_format(&files)?;
         if !options.may_resume_epoch {
-            witness::remove(&files).map_err(|source| OpenError::io(&files, source))?;
+            shutdown_marker::remove(&files).map_err(|source| OpenError::io(&files, source))?;
         }
 
         let tree = LmdbOptions {

@@ -42,7 +42,7 @@ pub struct JournalledStore<T, F> {
     digests: SegmentDigests,
     timelines: Timelines,
     free_bytes: AtomicU64,
-    outcome_bytes: AtomicU64,
+    idempotency_bytes: AtomicU64,
     /// Held while the journal is written and synced.
     writer: Mutex<WriteState<F>>,
     /// A copy of the writer's figures, for callers that must not wait for the disk.
@@ -169,7 +169,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         };
         let store = JournalledStore {
             free_bytes: tree.free_bytes().into(),
-            outcome_bytes: tree.outcome_bytes().into(),
+            idempotency_bytes: tree.idempotency_bytes().into(),
             tree,
             durability,
             deleted_run_rows_min: DELETED_RUN_ROWS_MIN,
@@ -220,7 +220,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     /// peer that learned of it would conclude after the next start that this node lost data.
     pub fn last_commit(&self) -> Lsn {
         match self.durability {
-            Durability::Commit => self.progress().last_durable,
+            Durability::Strict => self.progress().last_durable,
             Durability::Relaxed => self.progress().last,
         }
     }
@@ -299,8 +299,8 @@ impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
     fn check_free_space(&self) -> Result<(), CommitError> {
         self.free_bytes
             .store(self.tree.free_bytes(), Ordering::Relaxed);
-        self.outcome_bytes
-            .store(self.tree.outcome_bytes(), Ordering::Relaxed);
+        self.idempotency_bytes
+            .store(self.tree.idempotency_bytes(), Ordering::Relaxed);
         // A reservation allocates disk blocks, so it is skipped while space is plentiful.
         if self.writer().stalled.is_none() && !self.tree.is_low_on_space() {
             return Ok(());
@@ -316,8 +316,8 @@ impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
         self.free_bytes.load(Ordering::Relaxed)
     }
 
-    fn outcome_bytes(&self) -> u64 {
-        self.outcome_bytes.load(Ordering::Relaxed)
+    fn idempotency_bytes(&self) -> u64 {
+        self.idempotency_bytes.load(Ordering::Relaxed)
     }
 
     fn digests(&self) -> &SegmentDigests {
@@ -408,13 +408,13 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         drop(writer);
 
         // A backup outlives a power cut, so its notes are synced at any durability.
-        let has_note = || {
+        let has_sequence_number = || {
             group
                 .partitions
                 .iter()
-                .any(|(changed, _)| changed.bucket == crate::BACKUP_NOTES)
+                .any(|(changed, _)| changed.bucket == crate::BACKUP_SEQUENCE_NUMBERS)
         };
-        if self.durability == Durability::Relaxed && has_note() {
+        if self.durability == Durability::Relaxed && has_sequence_number() {
             self.sync_journal()
         } else {
             Ok(())
@@ -451,7 +451,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             }
             Err(error) => return Err(writer.mark_broken(FailureCause::Journal(error))),
         };
-        if self.durability == Durability::Commit {
+        if self.durability == Durability::Strict {
             if let Err(error) = writer.journal.file().sync() {
                 return Err(writer.mark_broken(FailureCause::Journal(error)));
             }
@@ -476,7 +476,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
                 self.checkpoint()?;
                 self.tree.reserve_space(self.pending_need().and(need))
             }
-            outcome => outcome,
+            result => result,
         }
     }
 
@@ -546,8 +546,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         let all = rows.iter().chain(summary.iter().map(OwnedRow::change));
 
         let apply = || marks::apply(&self.tree, all, &applied);
-        let outcome = self.digests.commit(rows.summary(), apply);
-        outcome.inspect_err(|error| writer.record_error(error))?;
+        let result = self.digests.commit(rows.summary(), apply);
+        result.inspect_err(|error| writer.record_error(error))?;
 
         writer.journal.skip();
         writer.applied = stamp;
@@ -651,10 +651,10 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             .iter()
             .copied()
             .chain(summary[..summary_rows].iter().map(OwnedRow::change));
-        let outcome = marks::apply(&self.tree, all, &mark);
+        let result = marks::apply(&self.tree, all, &mark);
 
         let mut writer = self.writer();
-        if let Err(error) = outcome {
+        if let Err(error) = result {
             writer.record_error(&error);
             return Err(error);
         }
@@ -708,7 +708,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             .store(Arc::new(self.tables.load().with_frozen(Arc::clone(&table))));
         let last = writer.journal.last();
         let head = writer.journal.head();
-        let is_synced = self.durability == Durability::Commit;
+        let is_synced = self.durability == Durability::Strict;
         Some(Checkpoint {
             table,
             last,
@@ -743,9 +743,9 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         let file = Arc::clone(writer.journal.file());
         let sequence = writer.journal.last().sequence;
         drop(writer);
-        let outcome = file.sync();
+        let result = file.sync();
         let mut writer = self.writer();
-        match outcome {
+        match result {
             Ok(()) => {
                 writer.journal.synced(sequence);
                 self.publish(&writer);
@@ -766,7 +766,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     pub fn run_checkpoints(&self) -> Result<(), CommitError> {
         let mut rows = StepRows::default();
         self.writer().has_checkpointer = true;
-        let outcome = loop {
+        let result = loop {
             if self.wait_until_due() == Wakeup::Stop {
                 break Ok(());
             }
@@ -776,16 +776,16 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         };
         self.writer().has_checkpointer = false;
         self.to_writer.notify_all();
-        outcome
+        result
     }
 
     /// Syncs a relaxed journal every [`RELAXED_SYNC_INTERVAL_MS`] until
-    /// [`JournalledStore::stop_background`]. Returns at once with [`Durability::Commit`].
+    /// [`JournalledStore::stop_background`]. Returns at once with [`Durability::Strict`].
     ///
     /// # Errors
     /// [`CommitError::Broken`]: the journal failed, and the store accepts no more writes.
     pub fn run_syncs(&self) -> Result<(), CommitError> {
-        if self.durability == Durability::Commit {
+        if self.durability == Durability::Strict {
             return Ok(());
         }
         while self.sleep(Duration::from_millis(RELAXED_SYNC_INTERVAL_MS)) == Wakeup::Work {
@@ -809,7 +809,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         let mut writer = self.writer();
         loop {
             let is_small = writer.journal.used_bytes() < CHECKPOINT_SMALL_BYTES;
-            let patience = if is_small {
+            let time_limit = if is_small {
                 Duration::from_millis(CHECKPOINT_SMALL_INTERVAL_MS)
             } else {
                 interval
@@ -817,7 +817,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             let age = writer
                 .active_since
                 .map(|since| monotonic_now().saturating_duration_since(since));
-            let left = age.map_or(interval, |age| patience.saturating_sub(age).min(interval));
+            let left = age.map_or(interval, |age| time_limit.saturating_sub(age).min(interval));
 
             if writer.is_stopping {
                 return Wakeup::Stop;
@@ -1085,7 +1085,7 @@ impl StepRows {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::SerialNumber;
+    use crate::SequenceNumber;
     use crate::journalled::{JournalOptions, NodeStore};
     use crate::lmdb::LmdbOptions;
     use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey};
@@ -1109,7 +1109,7 @@ mod tests {
             Write::put_item(
                 partition.clone(),
                 sort_key,
-                SerialNumber(1),
+                SequenceNumber(1),
                 &Item::empty(),
                 &Item::empty(),
             )

@@ -15,7 +15,7 @@
 
 use super::raw_bounds;
 use crate::range::KeyRange;
-use crate::{SerialNumber, StoreError, StoredItem};
+use crate::{SequenceNumber, StoreError, StoredItem};
 use bytes::Bytes;
 use std::ops::Bound;
 use troupe_base::ids::{PartitionHash, SortKey};
@@ -47,7 +47,7 @@ impl ItemRow {
     pub fn new(
         partition: PartitionHash,
         sort_key: &SortKey,
-        changed: SerialNumber,
+        changed: SequenceNumber,
         item: &Item<'_>,
     ) -> ItemRow {
         let mut row = vec![0; ITEM_AT + item.encoded_bytes()];
@@ -71,8 +71,8 @@ impl ItemRow {
     }
 
     /// The serial number of the change on this node.
-    pub fn changed(&self) -> SerialNumber {
-        SerialNumber(changed(&self.0))
+    pub fn changed(&self) -> SequenceNumber {
+        SequenceNumber(changed(&self.0))
     }
 }
 
@@ -88,7 +88,7 @@ pub(crate) struct OutOfLineValue {
 /// Encodes the row for `key` of an item whose out-of-line values were emptied.
 pub(crate) fn encode_out_of_line(
     key: &[u8],
-    changed: SerialNumber,
+    changed: SequenceNumber,
     references: &[OutOfLineValue],
     item: &Item<'_>,
 ) -> Vec<u8> {
@@ -126,7 +126,7 @@ pub(crate) fn decode<'r>(
     let item = Item::decode(item).ok_or_else(|| corrupt(key))?;
     Ok((
         StoredItem {
-            changed: SerialNumber(changed(row)),
+            changed: SequenceNumber(changed(row)),
             item,
         },
         references,
@@ -134,9 +134,9 @@ pub(crate) fn decode<'r>(
 }
 
 /// Decodes a freshly encoded inline row, without verifying it.
-pub(crate) fn decode_inline(row: &[u8]) -> Option<(SerialNumber, Item<'_>)> {
+pub(crate) fn decode_inline(row: &[u8]) -> Option<(SequenceNumber, Item<'_>)> {
     Some((
-        SerialNumber(changed(row)),
+        SequenceNumber(changed(row)),
         Item::decode(row.get(ITEM_AT..)?)?,
     ))
 }
@@ -262,7 +262,7 @@ mod tests {
         let row = ItemRow::new(
             PartitionHash([7; 16]),
             &SortKey::new("s").unwrap(),
-            SerialNumber(301),
+            SequenceNumber(301),
             &item,
         );
         assert_eq!(
@@ -287,7 +287,7 @@ mod tests {
             sibling: 0,
             checksum: 0x0102_0304,
         }];
-        let row = encode_out_of_line(b"key", SerialNumber(301), &references, &item);
+        let row = encode_out_of_line(b"key", SequenceNumber(301), &references, &item);
         assert_eq!(
             hex::encode(&row),
             "033c7aa7b4000000000000012d0000000100000000010203040101000000000000000001020100"
@@ -296,7 +296,7 @@ mod tests {
             decode(b"key", &row),
             Ok((
                 StoredItem {
-                    changed: SerialNumber(301),
+                    changed: SequenceNumber(301),
                     item
                 },
                 references
@@ -329,11 +329,11 @@ mod tests {
             let sort_key = SortKey::new(&name).unwrap();
             let mut item = Item::empty();
             item.write(Dot { writer: WriterId(1), time }, &Context::empty(), Value::Bytes(b"v".as_slice().into()));
-            let row = ItemRow::new(PartitionHash(partition), &sort_key, SerialNumber(at), &item);
+            let row = ItemRow::new(PartitionHash(partition), &sort_key, SequenceNumber(at), &item);
             let encoded = row.item();
             prop_assert_eq!(Item::decode(&encoded), Some(item.clone()));
-            prop_assert_eq!(row.changed(), SerialNumber(at));
-            prop_assert_eq!(decode(&key, row.as_bytes()), Ok((StoredItem { changed: SerialNumber(at), item }, Vec::new())));
+            prop_assert_eq!(row.changed(), SequenceNumber(at));
+            prop_assert_eq!(decode(&key, row.as_bytes()), Ok((StoredItem { changed: SequenceNumber(at), item }, Vec::new())));
         }
 
         #[test]
@@ -343,7 +343,7 @@ mod tests {
             let sort_key = SortKey::new("s").unwrap();
             let mut item = Item::empty();
             item.write(Dot { writer: WriterId(1), time: 1 }, &Context::empty(), Value::Bytes(b"v".as_slice().into()));
-            let row = ItemRow::new(PartitionHash([7; 16]), &sort_key, SerialNumber(1), &item);
+            let row = ItemRow::new(PartitionHash([7; 16]), &sort_key, SequenceNumber(1), &item);
             prop_assert!(decode(&key([7; 16], "t"), row.as_bytes()).is_err());
             let mut damaged = row.as_bytes().to_vec();
             let at = at.index(damaged.len());

@@ -7,9 +7,9 @@ pub(crate) mod buckets;
 pub(crate) mod deleted_runs;
 pub(crate) mod environment;
 pub(crate) mod expiries;
+pub(crate) mod idempotency;
 pub(crate) mod items;
 pub(crate) mod names;
-pub(crate) mod outcomes;
 pub(crate) mod partitions;
 pub(crate) mod shards;
 pub(crate) mod summary;
@@ -69,7 +69,7 @@ pub(crate) fn name_of(keyspace: Keyspace) -> &'static str {
         Keyspace::DeletedRuns => deleted_runs::NAME,
         Keyspace::Expiries => expiries::NAME,
         Keyspace::Buckets => buckets::NAME,
-        Keyspace::Outcomes => outcomes::NAME,
+        Keyspace::IdempotencyRecords => idempotency::NAME,
         Keyspace::Unlisted => unlisted::NAME,
         Keyspace::PartitionExpiries => expiries::BY_PARTITION,
         Keyspace::History => crate::timelines::NAME,
@@ -107,8 +107,8 @@ mod tests {
             let raw = raw_bounds(&prefix, 4, &range);
             let row = [&prefix, key.as_bytes()].concat();
             prop_assert_eq!(raw.contains(&row), range.contains(&key));
-            let stranger = [&other, key.as_bytes()].concat();
-            prop_assert!(other == prefix || !raw.contains(&stranger));
+            let unknown_peer = [&other, key.as_bytes()].concat();
+            prop_assert!(other == prefix || !raw.contains(&unknown_peer));
         }
     }
 }

@@ -10,7 +10,7 @@
 //! The row has a checksum because a clock that disk damage advanced would declare unseen writes
 //! overwritten.
 
-use crate::{Epoch, SerialNumber, ShardMeta, ShardState};
+use crate::{Epoch, SequenceNumber, ShardMeta, ShardState};
 use serde::{Deserialize, Serialize};
 use troupe_base::ids::{ShardIndex, WriterId};
 use troupe_causality::Context;
@@ -49,7 +49,7 @@ struct ShardRow(
     u64,
     Vec<(WriterId, u64)>,
     ShardState,
-    SerialNumber,
+    SequenceNumber,
     Vec<u64>,
 );
 
@@ -127,7 +127,7 @@ mod tests {
             Context::from_ascending(vec![(WriterId(1), 2), (WriterId(300), u64::MAX)]).unwrap();
         let writers = vec![WriterId(300), WriterId(1)];
         let state = ShardState::Receiving;
-        let collected_upto = SerialNumber(300);
+        let collected_upto = SequenceNumber(300);
         let meta = ShardMeta {
             epoch: Epoch(5),
             writers,
@@ -200,7 +200,7 @@ mod tests {
                 ShardState::Clockless,
             ];
             let state = states[usize::from(state)];
-            let collected_upto = SerialNumber(collected_upto);
+            let collected_upto = SequenceNumber(collected_upto);
             let meta = ShardMeta { epoch: Epoch(epoch), writers, ends, watermark, clock, state, collected_upto };
             let shard = ShardIndex::new(7).unwrap();
             prop_assert_eq!(decode(shard, &encode(shard, &meta)), Some(meta));

@@ -29,7 +29,7 @@ pub(crate) const TOTALS: &[u8] = b"totals";
 pub(crate) const CHANGE_KEY: &[u8] = b"summary";
 /// The key of the row which records that the tree has the summary of all shards. Without that row,
 /// a missing sum is unknown instead of zero.
-pub(crate) const COMPLETE_KEY: &[u8] = b"has-summary";
+pub(crate) const IN_SYNC_KEY: &[u8] = b"has-summary";
 
 type ChangeRow = (
     Vec<(u16, u8, SegmentSum)>,

@@ -28,7 +28,7 @@ impl StoredPartition {
         rows_max: usize,
     ) -> Result<Vec<StoredPartition>, StoreError> {
         let mut page = Vec::new();
-        if range.is_void() {
+        if range.is_empty() {
             return Ok(page);
         }
 

@@ -13,7 +13,7 @@ use super::stored_files::{
 };
 use super::{damage_record, data_file, replacement};
 use crate::Damage;
-use crate::salvage::RebuildOutcome;
+use crate::salvage::RebuildResult;
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
@@ -27,14 +27,14 @@ use troupe_base::whole_file::sync_dir;
 ///
 /// # Errors
 /// [`OpenError::Unusable`] if the roots of the keyspaces are damaged. Nothing is changed then.
-pub(crate) fn rebuild_checksums(dir: &Path) -> Result<RebuildOutcome, OpenError> {
+pub(crate) fn rebuild_checksums(dir: &Path) -> Result<RebuildResult, OpenError> {
     let io = |source| OpenError::io(dir, source);
     let unusable = |damage| OpenError::unusable(dir, Unusable::Structure(damage));
     replacement::finish(dir).map_err(io)?;
     let data = File::open(dir.join(data_file::NAME)).map_err(io)?;
     check_stored_format(dir)?;
     match StoredFiles::read(dir, Verification::Roots) {
-        Ok(_) => return Ok(RebuildOutcome::NotNeeded),
+        Ok(_) => return Ok(RebuildResult::NotNeeded),
         Err(OpenError::Unusable {
             cause: Unusable::Checksums(_),
             ..
@@ -59,7 +59,7 @@ pub(crate) fn rebuild_checksums(dir: &Path) -> Result<RebuildOutcome, OpenError>
         .and_then(|()| fs::rename(&staged, dir.join(checksum_file::NAME)))
         .and_then(|()| sync_dir(dir))
         .map_err(io)?;
-    Ok(RebuildOutcome::Rebuilt)
+    Ok(RebuildResult::Rebuilt)
 }
 
 /// Whether the pages of `data` have the digest in `sealed`. If they do, all pages are intact, and a

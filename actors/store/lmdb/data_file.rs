@@ -68,19 +68,19 @@ impl DataFile {
             return Reservation::Unsupported;
         }
 
-        let mut outcome = Err(Errno::NOSPC);
+        let mut result = Err(Errno::NOSPC);
         // Rounds up if there is space, to avoid a system call every few rows.
         for upto in [bytes.next_multiple_of(STORE_RESERVATION_BYTES), bytes] {
-            outcome = platform::preallocate(&self.file, reserved, upto - reserved);
-            if outcome.is_ok() {
+            result = platform::preallocate(&self.file, reserved, upto - reserved);
+            if result.is_ok() {
                 self.reserved_bytes.fetch_max(upto, Ordering::Relaxed);
             }
-            if outcome != Err(Errno::NOSPC) {
+            if result != Err(Errno::NOSPC) {
                 break;
             }
         }
 
-        match outcome {
+        match result {
             Ok(()) => Reservation::Made,
             Err(Errno::NOSPC | Errno::DQUOT | Errno::FBIG) => Reservation::NoSpace,
             Err(error) => {

@@ -217,7 +217,7 @@ mod tests {
     use crate::lmdb::{LmdbOptions, LmdbTree};
     use crate::rows::{Keyspace, RowChange, RowView};
     use crate::tree::Tree;
-    use crate::{Epoch, SerialNumber, Store, Write};
+    use crate::{Epoch, SequenceNumber, Store, Write};
     use proptest::collection::vec;
     use proptest::prelude::*;
     use std::collections::{BTreeMap, BTreeSet};
@@ -369,7 +369,7 @@ mod tests {
             Write::put_item(
                 partition.clone(),
                 sort_key,
-                SerialNumber(1),
+                SequenceNumber(1),
                 &Item::empty(),
                 &item,
             )

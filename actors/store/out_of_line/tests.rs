@@ -4,7 +4,7 @@ use crate::rows::RowChange;
 use crate::tests::{MemoryStore, memory_store};
 use crate::tree::Tree;
 use crate::write_set::WriteSet;
-use crate::{SerialNumber, Snapshot, Store, Write};
+use crate::{SequenceNumber, Snapshot, Store, Write};
 use proptest::prelude::*;
 use std::ops::Bound;
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, SortKey, WriterId};
@@ -19,7 +19,7 @@ fn sort_key() -> SortKey {
 }
 
 fn put(old: &Item<'_>, new: &Item<'_>) -> Write {
-    Write::put_item(partition(), sort_key(), SerialNumber(1), old, new)
+    Write::put_item(partition(), sort_key(), SequenceNumber(1), old, new)
 }
 
 /// The item with one more value, which covers what is there or not.

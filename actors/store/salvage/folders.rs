@@ -88,7 +88,7 @@ pub fn remove_damaged_files(home: &Path) -> io::Result<()> {
 
 /// The result of [`rebuild_checksums`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RebuildOutcome {
+pub enum RebuildResult {
     /// `data.sums` was missing or damaged, and has been replaced.
     Rebuilt,
     /// `data.sums` is intact, and no file was changed.
@@ -101,7 +101,7 @@ pub enum RebuildOutcome {
 ///
 /// # Errors
 /// [`OpenError`], for example if the node runs. The store is then unchanged.
-pub fn rebuild_checksums(home: &Path) -> Result<RebuildOutcome, OpenError> {
+pub fn rebuild_checksums(home: &Path) -> Result<RebuildResult, OpenError> {
     let dir = files_folder(home);
     let _store_lock = lock_store(home)?;
     finish_interrupted(home)?;

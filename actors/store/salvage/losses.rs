@@ -3,7 +3,7 @@
 use super::Gap;
 use super::names::PartitionNames;
 use crate::StoreError;
-use crate::keys::{items, names, outcomes, shards, summary};
+use crate::keys::{idempotency, items, names, shards, summary};
 use crate::partition::PartitionState;
 use crate::rows::{Keyspace, RowView};
 use crate::segments::{Segment, SegmentDigests, ShardSegments, SummaryChange};
@@ -38,7 +38,7 @@ impl Losses {
         });
     }
 
-    /// Records a row of `shards`, `outcomes` or `history` that has failed its own checksum.
+    /// Records a row of `shards`, `idempotency_records` or `history` that has failed its own checksum.
     pub(super) fn add_row(&mut self, keyspace: Keyspace, key: &[u8]) {
         self.add_gaps_of_other_rows(&[Gap {
             keyspace,
@@ -130,7 +130,7 @@ impl Losses {
         for gap in gaps {
             let (what, has_rows_of): (_, fn(&Gap, ShardIndex) -> bool) = match gap.keyspace {
                 Keyspace::Shards => ("clocks or Paxos registers", has_metadata_of),
-                Keyspace::Outcomes => ("idempotency records", has_outcomes_of),
+                Keyspace::IdempotencyRecords => ("idempotency records", has_idempotency_records_of),
                 Keyspace::History => {
                     self.add_line("a part of the commit history, but no item".to_owned());
                     continue;
@@ -242,11 +242,14 @@ fn has_metadata_of(gap: &Gap, shard: ShardIndex) -> bool {
         || gap.contains(Keyspace::Shards, &shards::register_key(shard))
 }
 
-fn has_outcomes_of(gap: &Gap, shard: ShardIndex) -> bool {
+fn has_idempotency_records_of(gap: &Gap, shard: ShardIndex) -> bool {
     let first = shards::key(shard);
     let end = (u16::from_be_bytes(first) + 1).to_be_bytes();
-    gap.overlaps(Keyspace::Outcomes, &first, Some(&end))
-        || gap.contains(Keyspace::Outcomes, &outcomes::forgotten_key(shard))
+    gap.overlaps(Keyspace::IdempotencyRecords, &first, Some(&end))
+        || gap.contains(
+            Keyspace::IdempotencyRecords,
+            &idempotency::forgotten_key(shard),
+        )
 }
 
 fn describe(partition: &Partition) -> String {

@@ -20,9 +20,7 @@ mod items;
 mod losses;
 mod names;
 
-pub use folders::{
-    RebuildOutcome, SalvageReport, rebuild_checksums, remove_damaged_files, reports,
-};
+pub use folders::{RebuildResult, SalvageReport, rebuild_checksums, remove_damaged_files, reports};
 pub(crate) use folders::{finish_interrupted, lock_store, replace_with_empty, salvage};
 pub use losses::Losses;
 
@@ -30,8 +28,8 @@ use crate::journal::log::{ReplayStart, read_unapplied};
 use crate::journal::{JournalError, JournalFile, JournalHeader};
 use crate::journalled::{JournalledSnapshot, marks};
 use crate::keys::environment::{self, APPLIED_KEY, FORMAT_KEY, JOURNAL_KEY, OPENING_KEY};
-use crate::keys::summary::COMPLETE_KEY;
-use crate::keys::{outcomes, shards};
+use crate::keys::summary::IN_SYNC_KEY;
+use crate::keys::{idempotency, shards};
 use crate::lmdb::OpenError;
 use crate::memtable::Memtable;
 use crate::rows::{Keyspace, RowChange, RowView};
@@ -125,7 +123,7 @@ pub fn copy(
     for keyspace in [
         Keyspace::Shards,
         Keyspace::Control,
-        Keyspace::Outcomes,
+        Keyspace::IdempotencyRecords,
         Keyspace::History,
     ] {
         copy_keyspace(&view, keyspace, destination, &mut losses)?;
@@ -150,7 +148,7 @@ pub fn copy(
 /// Whether the damaged store is known to have a complete summary. A journal does not prove that,
 /// because the first opening of a copy records its journal before it counts the partitions.
 fn has_summary(view: &impl RowView, gaps: &[Gap]) -> Result<bool, StoreError> {
-    let hides_row = |gap: &Gap| gap.contains(Keyspace::Environment, COMPLETE_KEY);
+    let hides_row = |gap: &Gap| gap.contains(Keyspace::Environment, IN_SYNC_KEY);
     Ok(!gaps.iter().any(hides_row) && summary::is_complete(view)?)
 }
 
@@ -235,7 +233,7 @@ fn is_intact(keyspace: Keyspace, key: &[u8], value: &[u8]) -> bool {
                 shards::decode_register(shard, value).is_some()
             }
         }),
-        Keyspace::Outcomes => outcomes::decode(key, value).is_some(),
+        Keyspace::IdempotencyRecords => idempotency::decode(key, value).is_some(),
         Keyspace::History => Timelines::default().load_row(key, value).is_some(),
         _ => true,
     }

@@ -12,7 +12,7 @@ use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey, WriterId};
 use troupe_causality::{Dot, Item, Value};
 use troupe_store::journalled::{Durability, JournalOptions, NodeStore};
 use troupe_store::lmdb::LmdbOptions;
-use troupe_store::{CommitError, Epoch, SerialNumber, Store, Write};
+use troupe_store::{CommitError, Epoch, SequenceNumber, Store, Write};
 
 const DIR: &str = "TO_BE_READ";
 const READING: &str = "reading";
@@ -55,7 +55,7 @@ fn replace(store: &NodeStore, before: &mut Item<'static>) -> Result<(), CommitEr
     let write = Write::put_item(
         partition,
         SortKey::new("k").unwrap(),
-        SerialNumber(time),
+        SequenceNumber(time),
         before,
         &after,
     );
@@ -72,7 +72,7 @@ fn a_reader_that_was_killed_does_not_fill_the_map() {
     let dir = tempfile::tempdir().unwrap();
     let journal = JournalOptions {
         bytes_max: 256 << 10,
-        durability: Durability::Commit,
+        durability: Durability::Strict,
     };
     let store = NodeStore::open(dir.path(), &options(), journal).unwrap();
     let mut item = Item::empty();

@@ -9,8 +9,8 @@
 //! | `Free` | a proposal is sent under it | `UsedUp` | `propose`, `offer_if_possible` |
 //! | `UsedUp` | that proposal is finished | `Free` | `stored` |
 //! | `UsedUp` | it was an offer, and its only receiver declines it | `Free` | `offer_replied` |
-//! | `Free` | a proposal of a higher ballot is to be settled | `NotPromised` | `settle` |
-//! | any | the leader starts over, or makes way for another | `NotPromised` | `next_ballot`, `pause`, `fail` |
+//! | `Free` | a proposal of a higher ballot is to be settled | `NotPromised` | `resolve` |
+//! | any | the leader starts over, or makes way for another | `NotPromised` | `next_ballot`, `backoff`, `fail` |
 
 use troupe_shard::RegisterBallot;
 

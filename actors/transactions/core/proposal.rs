@@ -10,14 +10,14 @@
 //! | `None` | the same, and it needs only a read repair | `Repairing` | `decide_group` |
 //! | `Offered` | its only receiver declines it | `None` | `offer_replied` |
 //! | `Offered` | its Prepare phase ends, for whatever reason | `Sent` | `enter` |
-//! | `Sent` | its only receiver, this node, declines it | `None` | `withdraw_if_declined` |
+//! | `Sent` | its only receiver, this node, declines it | `None` | `cancel_if_declined` |
 //! | `Sent` | a later Prepare shows that it is void | `None` | `close_pending` |
-//! | `Sent` | another leader has finished or voided it | `None` | `settled` |
+//! | `Sent` | another leader has finished or voided it | `None` | `resolved` |
 //! | `Sent`, `Repairing` | a majority has stored the states | `None` | `stored` |
 //! | `Foreign` | it is finished, void or forgotten | `None` | `close_pending` |
 //! | any | the decision fails | `None` | `give_up` |
 
-use troupe_quorum::message::transaction::RequestOutcome;
+use troupe_quorum::message::transaction::RequestResult;
 use troupe_shard::Register;
 
 #[derive(Clone, Debug, Default)]
@@ -30,7 +30,7 @@ pub(super) enum ProposalState {
     /// A replica may have accepted the group's proposal.
     Sent(GroupProposal),
     /// The group changes nothing, but these outcomes rest on rows that a majority may lack.
-    Repairing(Vec<RequestOutcome>),
+    Repairing(Vec<RequestResult>),
     /// Another node wants the open proposal of this register settled. The group is empty.
     Foreign(Register),
 }
@@ -40,7 +40,7 @@ pub(super) struct GroupProposal {
     /// The proposal, under the ballot with which it was first sent.
     pub(super) register: Register,
     /// What the group's first requests are answered once it is finished.
-    pub(super) outcomes: Vec<RequestOutcome>,
+    pub(super) results: Vec<RequestResult>,
 }
 
 impl ProposalState {
@@ -68,10 +68,10 @@ impl ProposalState {
         }
     }
 
-    pub(super) fn outcomes(&self) -> Option<&[RequestOutcome]> {
+    pub(super) fn results(&self) -> Option<&[RequestResult]> {
         match self {
-            Self::Offered(own) | Self::Sent(own) => Some(&own.outcomes),
-            Self::Repairing(outcomes) => Some(outcomes),
+            Self::Offered(own) | Self::Sent(own) => Some(&own.results),
+            Self::Repairing(results) => Some(results),
             Self::None | Self::Foreign(_) => None,
         }
     }
@@ -85,10 +85,10 @@ impl ProposalState {
     }
 
     /// Goes to `None`, and returns the outcomes.
-    pub(super) fn close(&mut self) -> Option<Vec<RequestOutcome>> {
+    pub(super) fn close(&mut self) -> Option<Vec<RequestResult>> {
         match std::mem::take(self) {
-            Self::Offered(own) | Self::Sent(own) => Some(own.outcomes),
-            Self::Repairing(outcomes) => Some(outcomes),
+            Self::Offered(own) | Self::Sent(own) => Some(own.results),
+            Self::Repairing(results) => Some(results),
             Self::None | Self::Foreign(_) => None,
         }
     }

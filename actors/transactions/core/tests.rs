@@ -11,14 +11,14 @@ use troupe_quorum::message::transaction::{
     ItemAction, ItemOperation, Transaction, TransactionBody,
 };
 use troupe_shard::Condition;
-use troupe_test_kit::layouts::{held_by, versions};
+use troupe_test_fakes::layouts::{held_by, versions};
 
-const ACCEPTED: RegisterReply = RegisterReply::Accepted { is_complete: true };
-const RIVAL: RegisterBallot = RegisterBallot {
+const ACCEPTED: RegisterReply = RegisterReply::Accepted { is_in_sync: true };
+const COMPETITOR: RegisterBallot = RegisterBallot {
     round: 50,
     leader: 9,
 };
-const OUTBID: RegisterReply = RegisterReply::Rejected(RIVAL);
+const PREEMPTED: RegisterReply = RegisterReply::Rejected(COMPETITOR);
 const UNKNOWN: WriteError = WriteError::Unknown(UnknownCause::Replicas);
 
 fn node(number: u8) -> NodeId {
@@ -109,11 +109,11 @@ fn open(accepted: ProposalId, origin: RegisterBallot) -> Register {
 /// A register in which the rival has finished a proposal after those of `lineage`.
 fn finished_after(lineage: Lineage) -> Register {
     let accepted = ProposalId {
-        ballot: RIVAL,
+        ballot: COMPETITOR,
         time: 1 << 40,
     };
     Register {
-        promised: RIVAL,
+        promised: COMPETITOR,
         accepted,
         open: None,
         lineage: lineage.followed_by(accepted),
@@ -214,13 +214,13 @@ impl Leader {
                 format!("store {}", states.items.len())
             }
             Effect::HandOver(_) => "hand over".to_owned(),
-            Effect::Pause(ms) => format!("pause {ms}"),
-            Effect::Finish(outcomes) => match &outcomes[..] {
+            Effect::Backoff(ms) => format!("pause {ms}"),
+            Effect::Finish(results) => match &results[..] {
                 [] => "done".to_owned(),
                 [Ok(_)] => "applied".to_owned(),
                 [Err(WriteError::ConditionFailed(_))] => "ConditionFailed".to_owned(),
                 [Err(error)] => format!("{error:?}"),
-                _ => panic!("{outcomes:?}"),
+                _ => panic!("{results:?}"),
             },
         };
         effects
@@ -256,7 +256,7 @@ impl Leader {
         self.step(self.replied(from, Err(error)))
     }
 
-    fn promise_of(&self, from: u8, is_complete: bool) -> RegisterReply {
+    fn promise_of(&self, from: u8, is_in_sync: bool) -> RegisterReply {
         let RegisterRequest::Prepare { items, .. } = &self.asked[&from].1 else {
             panic!("no promise is due")
         };
@@ -264,13 +264,13 @@ impl Leader {
             |hash| (hash != Some(self.item.state_hash())).then(|| self.item.encode().into());
         let items = items.iter().map(|query| state(query.hash)).collect();
         let newer = self.newer.clone();
-        let (outcomes, clock) = Default::default();
+        let (idempotency_records, clock) = Default::default();
         RegisterReply::Promised(Box::new(RegisterPromise {
-            is_complete,
+            is_in_sync,
             newer,
             newest_time: 0,
             items,
-            outcomes,
+            idempotency_records,
             clock,
             has_unlisted_keys: false,
         }))
@@ -323,23 +323,23 @@ impl Leader {
     }
 
     /// Node 2 rejects the proposal, and the leader starts again after a pause.
-    fn outbid(&mut self) -> String {
-        assert_eq!(self.reply(2, OUTBID), "pause 8");
+    fn preempted(&mut self) -> String {
+        assert_eq!(self.reply(2, PREEMPTED), "pause 8");
         self.step(Event::Resumed(vec![node(2), node(3)]))
     }
 
     /// Outbids every ballot. Returns the pauses and the last effect.
-    fn outbid_for_ever(&mut self) -> (Vec<u64>, String) {
-        let mut pauses = Vec::new();
+    fn preempted_for_ever(&mut self) -> (Vec<u64>, String) {
+        let mut backoffs = Vec::new();
         loop {
-            let mut effects = (0..CONDITIONAL_BALLOTS_MAX).map(|_| self.reply(1, OUTBID));
+            let mut effects = (0..CONDITIONAL_BALLOTS_MAX).map(|_| self.reply(1, PREEMPTED));
             let effect = effects
                 .find(|effect| effect != "prepare 1")
                 .expect("it pauses or gives up");
             let Some(ms) = effect.strip_prefix("pause ") else {
-                return (pauses, effect);
+                return (backoffs, effect);
             };
-            pauses.push(ms.parse().unwrap());
+            backoffs.push(ms.parse().unwrap());
             assert_eq!(self.step(Event::Resumed(vec![node(2)])), "prepare 1");
         }
     }
@@ -358,7 +358,7 @@ fn a_write_is_answered_once_a_majority_has_accepted_and_stored_it() {
             }
         )
     );
-    let stale = leader.replied(1, Ok(OUTBID));
+    let stale = leader.replied(1, Ok(PREEMPTED));
     let first_phase = leader.asked[&1].0;
     assert_eq!(
         [leader.promise(1), leader.promise(2)],
@@ -416,7 +416,7 @@ fn an_offer_is_accepted_by_another_replica_first_and_by_the_leader_last() {
     );
     let mut leader = Leader::offering();
     assert_eq!(
-        [leader.reply(2, ACCEPTED), leader.reply(1, OUTBID)],
+        [leader.reply(2, ACCEPTED), leader.reply(1, PREEMPTED)],
         ["accept 1", "pause 8"]
     );
     assert!(leader.decision.proposed().is_some(), "node 2 has it");
@@ -501,7 +501,7 @@ fn a_leader_that_is_incomplete_or_reaches_no_peer_makes_no_offer() {
         earlier.finished();
         earlier.decision.term()
     };
-    for (is_complete, peers, effects) in [
+    for (is_in_sync, peers, effects) in [
         (false, plan(3).peers, "prepare 2, prepare 3"),
         (true, Vec::new(), "NoCoordinator"),
     ] {
@@ -511,7 +511,7 @@ fn a_leader_that_is_incomplete_or_reaches_no_peer_makes_no_offer() {
             ..plan(3)
         };
         let mut leader = Leader::of(Decision::start(term, plan, create()));
-        assert_eq!(leader.reply(1, leader.promise_of(1, is_complete)), effects);
+        assert_eq!(leader.reply(1, leader.promise_of(1, is_in_sync)), effects);
     }
 }
 
@@ -658,68 +658,68 @@ fn a_new_leader_proposes_before_its_first_answer_unless_it_is_the_only_replica()
 }
 
 #[test]
-fn an_outbid_leader_pauses_ever_longer_and_tries_harder_once_it_has_proposed() {
+fn a_preempted_leader_backs_off_ever_longer_and_tries_harder_once_it_has_proposed() {
     let mut leader = Leader::new(plan(3));
     assert_eq!(
-        leader.outbid_for_ever(),
-        (CONDITIONAL_PAUSES_MS.to_vec(), "Outbid".to_owned())
+        leader.preempted_for_ever(),
+        (CONDITIONAL_BACKOFFS_MS.to_vec(), "Outbid".to_owned())
     );
-    assert!(leader.ballot() > RIVAL);
-    let mut longer = CONDITIONAL_PAUSES_MS.to_vec();
-    longer.resize(CONDITIONAL_PAUSES_IN_DOUBT_MAX, longer[longer.len() - 1]);
+    assert!(leader.ballot() > COMPETITOR);
+    let mut longer = CONDITIONAL_BACKOFFS_MS.to_vec();
+    longer.resize(CONDITIONAL_BACKOFFS_IN_DOUBT_MAX, longer[longer.len() - 1]);
     assert_eq!(
-        Leader::proposing().outbid_for_ever(),
+        Leader::proposing().preempted_for_ever(),
         (longer, format!("{UNKNOWN:?}"))
     );
-    let mut settler = Leader::of(Decision::settle(
+    let mut resolver = Leader::of(Decision::resolve(
         LeaderTerm::default(),
         plan(3),
         Leader::proposing().proposal(),
     ));
     assert_eq!(
-        settler.outbid_for_ever(),
-        (CONDITIONAL_PAUSES_MS.to_vec(), "done".to_owned())
+        resolver.preempted_for_ever(),
+        (CONDITIONAL_BACKOFFS_MS.to_vec(), "done".to_owned())
     );
 }
 
 #[test]
-fn an_outbid_decision_without_requests_ends_instead_of_pausing() {
+fn a_preempted_decision_without_requests_ends_instead_of_backing_off() {
     let mut busy = Leader::proposing();
     busy.finished();
     let mut empty = busy.next(Vec::new());
-    assert_eq!(empty.reply(1, OUTBID), "done");
-    assert!(empty.next(create()).ballot() > RIVAL);
+    assert_eq!(empty.reply(1, PREEMPTED), "done");
+    assert!(empty.next(create()).ballot() > COMPETITOR);
 
     let nothing = Register::default();
-    let mut idle = Leader::of(Decision::settle(LeaderTerm::default(), plan(3), nothing));
-    assert_eq!(idle.outbid_for_ever(), (Vec::new(), "done".to_owned()));
+    let mut idle = Leader::of(Decision::resolve(LeaderTerm::default(), plan(3), nothing));
+    assert_eq!(idle.preempted_for_ever(), (Vec::new(), "done".to_owned()));
 }
 
 #[test]
-fn a_leader_pauses_for_a_rival_at_work_but_not_for_ballots_that_it_has_missed() {
+fn a_leader_backs_off_for_a_competitor_at_work_but_not_for_ballots_that_it_has_missed() {
     let mut leader = Leader::new(plan(3));
     assert_eq!(
-        [leader.reply(1, OUTBID), leader.promise(1)],
+        [leader.reply(1, PREEMPTED), leader.promise(1)],
         ["prepare 1", "prepare 2"]
     );
     assert_eq!(
-        [leader.reply(2, OUTBID), leader.promise(1)],
+        [leader.reply(2, PREEMPTED), leader.promise(1)],
         ["prepare 1", "prepare 2"]
     );
-    assert_eq!(leader.reply(2, OUTBID), "pause 8");
+    assert_eq!(leader.reply(2, PREEMPTED), "pause 8");
 
     let mut busy = Leader::proposing();
     busy.finished();
-    assert_eq!(busy.next(create()).reply(1, OUTBID), "pause 8");
+    assert_eq!(busy.next(create()).reply(1, PREEMPTED), "pause 8");
     let mut idle = Leader::of(Decision::start(
         busy.decision.term().after_idling(),
         plan(3),
         create(),
     ));
-    assert_eq!(idle.reply(1, OUTBID), "prepare 1");
+    assert_eq!(idle.reply(1, PREEMPTED), "prepare 1");
     let mut superseded = busy.next(create());
     assert_eq!(superseded.step(Event::Superseded), "Yielded");
-    assert_eq!(superseded.next(create()).reply(1, OUTBID), "prepare 1");
+    assert_eq!(superseded.next(create()).reply(1, PREEMPTED), "prepare 1");
 }
 
 #[test]
@@ -727,13 +727,13 @@ fn a_leader_gives_way_once_to_one_that_has_returned_unless_it_is_about_to_finish
     assert_eq!(Leader::new(plan(3)).step(Event::Superseded), "Yielded");
     let mut leader = Leader::proposing();
     assert_eq!(
-        [leader.step(Event::Superseded), leader.reply(2, OUTBID)],
+        [leader.step(Event::Superseded), leader.reply(2, PREEMPTED)],
         ["", "pause 8"]
     );
     assert_eq!(
         [
             leader.step(Event::Superseded),
-            leader.step(Event::Settled(None))
+            leader.step(Event::Resolved(None))
         ],
         ["hand over", "pause 32"]
     );
@@ -741,20 +741,20 @@ fn a_leader_gives_way_once_to_one_that_has_returned_unless_it_is_about_to_finish
 }
 
 #[test]
-fn a_leader_whose_hand_over_has_failed_yields_again_once_it_is_outbid() {
+fn a_leader_whose_hand_over_has_failed_yields_again_once_it_is_preempted() {
     let mut leader = Leader::proposing();
-    assert_eq!(leader.reply(2, OUTBID), "pause 8");
+    assert_eq!(leader.reply(2, PREEMPTED), "pause 8");
     assert_eq!(leader.step(Event::Superseded), "hand over");
-    assert_eq!(leader.step(Event::Settled(None)), "pause 32");
+    assert_eq!(leader.step(Event::Resolved(None)), "pause 32");
     assert_eq!(leader.step(Event::Resumed(vec![node(2)])), "prepare 1");
     assert_eq!(leader.step(Event::Superseded), "");
 
-    assert_eq!(leader.reply(1, OUTBID), "prepare 1");
+    assert_eq!(leader.reply(1, PREEMPTED), "prepare 1");
     assert_eq!(leader.step(Event::Superseded), "hand over");
 }
 
 #[test]
-fn a_proposal_is_withdrawn_only_if_no_replica_can_have_it() {
+fn a_proposal_is_cancelled_only_if_no_replica_can_have_it() {
     let mut refused = Leader::new(plan(3));
     assert_eq!(refused.fail(1, UNKNOWN), "NoCoordinator");
     for (error, effect) in [
@@ -776,7 +776,7 @@ fn a_proposal_is_withdrawn_only_if_no_replica_can_have_it() {
     assert!(leader.next(create()).ballot() > leader.ballot());
     let mut leader = Leader::proposing();
     assert_eq!(
-        [leader.outbid(), leader.promised()],
+        [leader.preempted(), leader.promised()],
         ["prepare 1", "accept 1"]
     );
     assert_eq!(
@@ -806,10 +806,10 @@ fn a_refused_leader_asks_its_own_replica_first_until_that_has_accepted_a_value()
 }
 
 #[test]
-fn a_leader_that_has_handed_over_answers_by_the_verdict() {
-    for (verdict, effect) in [
-        (Some(Verdict::Finished), "applied"),
-        (Some(Verdict::Void), "Overloaded"),
+fn a_leader_that_has_handed_over_answers_by_the_status() {
+    for (status, effect) in [
+        (Some(ProposalStatus::Finished), "applied"),
+        (Some(ProposalStatus::Aborted), "Overloaded"),
         (None, "pause 8"),
     ] {
         let mut leader = Leader::proposing();
@@ -817,7 +817,7 @@ fn a_leader_that_has_handed_over_answers_by_the_verdict() {
             [leader.step(Event::Stalled), leader.step(Event::Stalled)],
             ["hand over", ""]
         );
-        assert_eq!(leader.step(Event::Settled(verdict)), effect);
+        assert_eq!(leader.step(Event::Resolved(status)), effect);
     }
 }
 
@@ -828,20 +828,20 @@ fn an_interrupted_leader_finds_the_fate_of_its_proposal_in_the_lineage() {
             newer: Some(finished_after(lineage)),
             ..Leader::proposing()
         };
-        leader.outbid();
+        leader.preempted();
         (leader.promised(), leader)
     };
     let (effect, mut chosen) = interrupted(Leader::proposing().proposal().lineage);
     assert_eq!([effect, chosen.stored()], ["store 1", "applied"]);
-    let (effect, mut void) = interrupted(Lineage::default());
+    let (effect, mut aborted) = interrupted(Lineage::default());
     assert_eq!(
-        (effect.as_str(), void.decision.proposed()),
+        (effect.as_str(), aborted.decision.proposed()),
         ("prepare 1", None)
     );
-    void.item = existing();
-    void.promised();
+    aborted.item = existing();
+    aborted.promised();
     assert_eq!(
-        void.finished(),
+        aborted.finished(),
         "ConditionFailed",
         "it is evaluated again, on the rows after the rival's"
     );
@@ -849,7 +849,7 @@ fn an_interrupted_leader_finds_the_fate_of_its_proposal_in_the_lineage() {
 }
 
 #[test]
-fn outcomes_count_as_chosen_only_while_the_groups_own_proposal_is_stored() {
+fn results_count_as_chosen_only_while_the_groups_own_proposal_is_stored() {
     let mut leader = Leader::proposing();
     let own = leader.proposal().accepted;
     leader.reply(1, ACCEPTED);
@@ -861,12 +861,12 @@ fn outcomes_count_as_chosen_only_while_the_groups_own_proposal_is_stored() {
     let mut leader = Leader::proposing();
     leader.newer = Some(open(
         ProposalId {
-            ballot: RIVAL,
+            ballot: COMPETITOR,
             ..own
         },
-        RIVAL,
+        COMPETITOR,
     ));
-    leader.outbid();
+    leader.preempted();
     leader.promised();
     leader.reply(1, ACCEPTED);
     assert_eq!(leader.reply(2, ACCEPTED), "store 0");
@@ -876,11 +876,11 @@ fn outcomes_count_as_chosen_only_while_the_groups_own_proposal_is_stored() {
 #[test]
 fn a_higher_open_proposal_is_finished_first_and_not_mistaken_for_the_leaders_own() {
     let own = Leader::proposing().proposal().accepted;
-    for (origin, time) in [(RIVAL, own.time), (own.ballot, own.time - 1)] {
+    for (origin, time) in [(COMPETITOR, own.time), (own.ballot, own.time - 1)] {
         let mut leader = Leader {
             newer: Some(open(
                 ProposalId {
-                    ballot: RIVAL,
+                    ballot: COMPETITOR,
                     time,
                 },
                 origin,
@@ -888,7 +888,7 @@ fn a_higher_open_proposal_is_finished_first_and_not_mistaken_for_the_leaders_own
             ..Leader::proposing()
         };
         assert_eq!(
-            [leader.outbid(), leader.promised()],
+            [leader.preempted(), leader.promised()],
             ["prepare 1", "accept 1"]
         );
         assert_eq!(
@@ -922,7 +922,7 @@ fn a_leader_that_finishes_an_earlier_proposal_of_its_ballot_does_not_answer_for_
     let own = Leader::proposing().proposal().accepted;
     let earlier = open(
         ProposalId {
-            ballot: RIVAL,
+            ballot: COMPETITOR,
             time: own.time - 1,
         },
         own.ballot,
@@ -931,13 +931,13 @@ fn a_leader_that_finishes_an_earlier_proposal_of_its_ballot_does_not_answer_for_
         newer: Some(earlier),
         ..Leader::proposing()
     };
-    leader.outbid();
+    leader.preempted();
     leader.promised();
     assert_eq!(leader.finished(), "prepare 1");
 }
 
 #[test]
-fn settling_finishes_or_outranks_a_proposal_and_tells_all_replicas() {
+fn resolving_finishes_or_outranks_a_proposal_and_tells_all_replicas() {
     let mut earlier = Leader::proposing();
     earlier.finished();
     let ballot = RegisterBallot {
@@ -951,14 +951,15 @@ fn settling_finishes_or_outranks_a_proposal_and_tells_all_replicas() {
         },
         ballot,
     );
-    let settle = |doubted| Leader::of(Decision::settle(earlier.decision.term(), plan(3), doubted));
-    for (newer, verdict) in [
-        (Some(doubted.clone()), Verdict::Finished),
-        (None, Verdict::Void),
+    let resolve =
+        |doubted| Leader::of(Decision::resolve(earlier.decision.term(), plan(3), doubted));
+    for (newer, status) in [
+        (Some(doubted.clone()), ProposalStatus::Finished),
+        (None, ProposalStatus::Aborted),
     ] {
         let mut leader = Leader {
             newer,
-            ..settle(doubted.clone())
+            ..resolve(doubted.clone())
         };
         assert!(leader.ballot() > doubted.accepted.ballot);
         assert_eq!(
@@ -969,22 +970,22 @@ fn settling_finishes_or_outranks_a_proposal_and_tells_all_replicas() {
             [leader.promise(1), leader.promise(2)],
             ["prepare 2, prepare 3", "done"]
         );
-        assert_eq!(leader.decision.verdict(), Some(verdict));
+        assert_eq!(leader.decision.status(), Some(status));
     }
 
-    for (lineage, verdict) in [
-        (Lineage::default(), Some(Verdict::Void)),
+    for (lineage, status) in [
+        (Lineage::default(), Some(ProposalStatus::Aborted)),
         (displaced(), None),
     ] {
         let mut leader = Leader {
             newer: Some(finished_after(lineage)),
-            ..settle(doubted.clone())
+            ..resolve(doubted.clone())
         };
         assert_eq!(
             [leader.promised(), leader.promised()],
             ["prepare 1", "done"]
         );
-        assert_eq!(leader.decision.verdict(), verdict);
+        assert_eq!(leader.decision.status(), status);
     }
 }
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use troupe_base::ids::NodeId;
-use troupe_base::limits::EARLY_OUTCOME_BYTES_MAX;
+use troupe_base::limits::EARLY_RESULT_BYTES_MAX;
 use troupe_control::layout::ReplicaSet;
-use troupe_quorum::message::transaction::RequestOutcome;
+use troupe_quorum::message::transaction::RequestResult;
 use troupe_shard::WriteError;
 
 /// The node that has sent a request to the leader, and its number for that call.
@@ -15,41 +15,41 @@ pub struct Forwarder {
 }
 
 /// The outcomes that each node is sent, with the numbers of their calls.
-pub(super) type OutcomesByNode = BTreeMap<NodeId, Vec<(u64, RequestOutcome)>>;
+pub(super) type ResultsByNode = BTreeMap<NodeId, Vec<(u64, RequestResult)>>;
 
 /// Selects among the `forwarded` requests of a chosen proposal. `sets` are the replica sets of all
 /// live layout versions.
 pub(super) fn select<'o>(
     leader: NodeId,
     sets: &[ReplicaSet],
-    forwarded: impl IntoIterator<Item = (Forwarder, &'o RequestOutcome)>,
-) -> OutcomesByNode {
-    let mut selected = OutcomesByNode::new();
-    let mut room = EARLY_OUTCOME_BYTES_MAX;
-    for (Forwarder { node, call }, outcome) in forwarded {
+    forwarded: impl IntoIterator<Item = (Forwarder, &'o RequestResult)>,
+) -> ResultsByNode {
+    let mut selected = ResultsByNode::new();
+    let mut room = EARLY_RESULT_BYTES_MAX;
+    for (Forwarder { node, call }, result) in forwarded {
         // After any other error, the leader or the forwarder may try the request again.
-        let is_final = matches!(outcome, Ok(_) | Err(WriteError::ConditionFailed(_)));
+        let is_final = matches!(result, Ok(_) | Err(WriteError::ConditionFailed(_)));
         if !is_final || !sets.iter().all(|set| are_enough(set, [leader, node])) {
             continue;
         }
 
-        let Some(left) = room.checked_sub(encoded_bytes(outcome)) else {
+        let Some(left) = room.checked_sub(encoded_bytes(result)) else {
             continue;
         };
         room = left;
         selected
             .entry(node)
             .or_default()
-            .push((call, outcome.clone()));
+            .push((call, result.clone()));
     }
 
     debug_assert_eq!(
         selected
             .values()
             .flatten()
-            .map(|(_, outcome)| encoded_bytes(outcome))
+            .map(|(_, result)| encoded_bytes(result))
             .sum::<usize>(),
-        EARLY_OUTCOME_BYTES_MAX - room,
+        EARLY_RESULT_BYTES_MAX - room,
         "the outcomes of all nodes share one room"
     );
     selected
@@ -61,9 +61,9 @@ fn are_enough(set: &ReplicaSet, pair: [NodeId; 2]) -> bool {
     members.count() >= set.majority().max(set.write_quorum)
 }
 
-fn encoded_bytes(outcome: &RequestOutcome) -> usize {
+fn encoded_bytes(result: &RequestResult) -> usize {
     let size = postcard::ser_flavors::Size::default();
-    postcard::serialize_with_flavor(outcome, size).unwrap_or(usize::MAX)
+    postcard::serialize_with_flavor(result, size).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]
@@ -74,13 +74,13 @@ mod tests {
     use troupe_quorum::message::transaction::OperationResult;
 
     /// The places of the outcomes that the leader 1 sends to node 2.
-    fn selected(sets: &[&[u8]], mode: Consistency, outcomes: &[RequestOutcome]) -> Vec<u64> {
+    fn selected(sets: &[&[u8]], mode: Consistency, results: &[RequestResult]) -> Vec<u64> {
         let id = |number: &u8| NodeId([*number; 32]);
         let set = |nodes: &&[u8]| ReplicaSet::new(&nodes.iter().map(id).collect::<Vec<_>>(), mode);
         let sets: Vec<_> = sets.iter().map(set).collect();
 
         let forwarders = (0..).map(|call| Forwarder { node: id(&2), call });
-        let sent = select(id(&1), &sets, forwarders.zip(outcomes)).remove(&id(&2));
+        let sent = select(id(&1), &sets, forwarders.zip(results)).remove(&id(&2));
         sent.iter().flatten().map(|(call, _)| *call).collect()
     }
 
@@ -105,19 +105,19 @@ mod tests {
     }
 
     #[test]
-    fn only_final_outcomes_are_sent_and_only_as_many_as_fit() {
+    fn only_final_results_are_sent_and_only_as_many_as_fit() {
         let over_half = Ok(vec![OperationResult {
-            values: vec![Value::Bytes(vec![0; EARLY_OUTCOME_BYTES_MAX / 2].into())],
+            values: vec![Value::Bytes(vec![0; EARLY_RESULT_BYTES_MAX / 2].into())],
             ..OperationResult::default()
         }]);
-        let outcomes = [
+        let results = [
             Err(WriteError::OutOfCandidates),
             over_half.clone(),
             over_half,
             Err(WriteError::ConditionFailed(Vec::new())),
         ];
         assert_eq!(
-            selected(&[&[1, 2, 3]], Consistency::Consistent, &outcomes),
+            selected(&[&[1, 2, 3]], Consistency::Consistent, &results),
             [1, 3]
         );
     }

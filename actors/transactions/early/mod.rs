@@ -16,17 +16,17 @@ mod core;
 
 pub use self::core::Forwarder;
 
-use self::core::{OutcomesByNode, select};
+use self::core::{ResultsByNode, select};
 use crate::core::Decision;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use tokio::sync::oneshot;
 use troupe_base::ids::{NodeId, ShardIndex};
-use troupe_base::limits::EARLY_OUTCOME_ROUND_TRIP_US_MIN;
+use troupe_base::limits::EARLY_RESULT_ROUND_TRIP_US_MIN;
 use troupe_base::lock;
 use troupe_control::layout::ReplicaSet;
 use troupe_quorum::message::Message;
-use troupe_quorum::message::transaction::RequestOutcome;
+use troupe_quorum::message::transaction::RequestResult;
 use troupe_quorum::router::Router;
 use troupe_shard::{LossCount, ProposalId, Shards};
 use troupe_transport::Subsystem;
@@ -36,29 +36,29 @@ use troupe_transport::Subsystem;
 pub(crate) fn is_distant(router: &Router, peer: NodeId) -> bool {
     let links = router.peers().links();
     let round_trip_us = links.get(&peer).and_then(|link| link.least_round_trip_us);
-    round_trip_us >= Some(EARLY_OUTCOME_ROUND_TRIP_US_MIN)
+    round_trip_us >= Some(EARLY_RESULT_ROUND_TRIP_US_MIN)
 }
 
 /// The leader's side: the early outcomes of one proposal.
-pub(crate) struct EarlyOutcomes {
+pub(crate) struct EarlyResults {
     proposal: ProposalId,
-    by_node: OutcomesByNode,
+    by_node: ResultsByNode,
 }
 
-impl EarlyOutcomes {
+impl EarlyResults {
     /// Those of a decision that begins a Store phase. `forwarders` has an entry for each request.
     pub(crate) fn of(
         decision: &Decision,
         leader: NodeId,
         sets: &[ReplicaSet],
         forwarders: impl Iterator<Item = Option<Forwarder>>,
-    ) -> Option<EarlyOutcomes> {
-        let (proposal, outcomes) = decision.chosen()?;
+    ) -> Option<EarlyResults> {
+        let (proposal, results) = decision.chosen()?;
         let forwarded = forwarders
-            .zip(outcomes)
-            .filter_map(|(forwarder, outcome)| Some((forwarder?, outcome)));
+            .zip(results)
+            .filter_map(|(forwarder, result)| Some((forwarder?, result)));
         let by_node = select(leader, sets, forwarded);
-        (!by_node.is_empty()).then_some(EarlyOutcomes { proposal, by_node })
+        (!by_node.is_empty()).then_some(EarlyResults { proposal, by_node })
     }
 
     /// Never returns if this node's replica fails to store the proposal.
@@ -66,8 +66,8 @@ impl EarlyOutcomes {
         router.shards().proposal_stored(shard, self.proposal).await;
 
         let proposal = self.proposal;
-        for (node, outcomes) in self.by_node {
-            let body = Message::EarlyOutcomes { proposal, outcomes }.encode();
+        for (node, results) in self.by_node {
+            let body = Message::EarlyResults { proposal, results }.encode();
             // The answers follow in any case.
             let _ = router
                 .peers()
@@ -78,19 +78,19 @@ impl EarlyOutcomes {
 
 /// The forwarder's side: its calls that may get an early outcome.
 #[derive(Default)]
-pub struct ForwardedCalls(Mutex<BTreeMap<CallKey, oneshot::Sender<EarlyOutcome>>>);
+pub struct ForwardedCalls(Mutex<BTreeMap<CallKey, oneshot::Sender<EarlyResult>>>);
 
 /// The leader, and the number of the call.
 type CallKey = (NodeId, u64);
 
 /// An outcome, and the proposal on which it rests.
-type EarlyOutcome = (ProposalId, RequestOutcome);
+type EarlyResult = (ProposalId, RequestResult);
 
 /// An entry of [`ForwardedCalls`]. Dropping it removes the entry.
 pub(crate) struct ForwardedCall<'c> {
     calls: &'c ForwardedCalls,
     key: CallKey,
-    received: oneshot::Receiver<EarlyOutcome>,
+    received: oneshot::Receiver<EarlyResult>,
     shards: &'c Shards,
     shard: ShardIndex,
     /// The data losses of other replicas before the call was sent.
@@ -100,17 +100,17 @@ pub(crate) struct ForwardedCall<'c> {
 }
 
 impl ForwardedCalls {
-    /// Handles a [`Message::EarlyOutcomes`]. Calls that have ended are skipped.
+    /// Handles a [`Message::EarlyResults`]. Calls that have ended are skipped.
     pub fn receive(
         &self,
         leader: NodeId,
         proposal: ProposalId,
-        outcomes: Vec<(u64, RequestOutcome)>,
+        results: Vec<(u64, RequestResult)>,
     ) {
         let mut calls = lock(&self.0);
-        for (call, outcome) in outcomes {
+        for (call, result) in results {
             if let Some(waiting) = calls.remove(&(leader, call)) {
-                let _ = waiting.send((proposal, outcome));
+                let _ = waiting.send((proposal, result));
             }
         }
     }
@@ -139,14 +139,14 @@ impl ForwardedCalls {
 impl ForwardedCall<'_> {
     /// The early outcome, once this node's replica has stored its proposal too. It may never
     /// return. The caller must hold its layout meanwhile, as the coordinator of any write does.
-    pub(crate) async fn finished(mut self) -> Option<RequestOutcome> {
-        let (proposal, outcome) = (&mut self.received).await.ok()?;
+    pub(crate) async fn finished(mut self) -> Option<RequestResult> {
+        let (proposal, result) = (&mut self.received).await.ok()?;
         self.shards.proposal_stored(self.shard, proposal).await;
 
         // If one of the two has lost its copy, it may have been refilled before the other's commit.
         let has_lost_data = self.shards.peer_losses(self.shard) != self.peer_losses
             || self.shards.status(self.shard).losses != self.own_losses;
-        (!has_lost_data).then_some(outcome)
+        (!has_lost_data).then_some(result)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Counts and logs the changes of leaders that this node's transactions meet. One fault moves
 //! hundreds of shards, so the log has one line for all that moved alike.
 
-use crate::succession::{ChangeCause, Succession};
+use crate::leader_selection::{ChangeCause, LeaderRanking};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -34,16 +34,16 @@ impl Default for LeaderChanges {
 }
 
 impl LeaderChanges {
-    /// Notes that `leader` has decided a transaction that was routed by `succession`.
+    /// Notes that `leader` has decided a transaction that was routed by `leader_ranking`.
     pub(crate) fn note(
         &self,
         router: &Router,
         shard: ShardIndex,
         leader: NodeId,
-        succession: &Succession,
+        leader_ranking: &LeaderRanking,
     ) {
         let last = lock(&self.last[shard.index()]).replace(leader);
-        let usual = succession.contenders.first().map(|first| first.node);
+        let usual = leader_ranking.replica_views.first().map(|first| first.node);
         let Some(from) = last.or(usual).filter(|from| *from != leader) else {
             return;
         };
@@ -52,7 +52,7 @@ impl LeaderChanges {
         let change = Change {
             from,
             to: leader,
-            cause: succession.cause_of_change(from, leader),
+            cause: leader_ranking.cause_of_change(from, leader),
         };
         let mut unlogged = lock(&self.unlogged);
         if unlogged.is_empty() {

@@ -1,9 +1,9 @@
 //! Carries out the effects of one decision. Each leads to one event.
 
-use super::settlement::{settle_at, settle_deadline};
+use super::resolution::{resolve_at, resolve_deadline};
 use super::{LeaderQueues, wait_while};
 use crate::core::{Event, PhaseId};
-use crate::early::EarlyOutcomes;
+use crate::early::EarlyResults;
 use futures_util::future::BoxFuture;
 use std::pin::pin;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ impl<'r> EffectRunner<'r> {
             let shards = self.router.shards();
             let reply = shards.ask_register(self.shard, request, is_sole).await;
             if matches!(reply, Ok(RegisterReply::Accepted { .. })) {
-                self.queues.note_commit(began.elapsed());
+                self.queues.record_commit(began.elapsed());
             }
             Event::Replied { phase, node, reply }
         })
@@ -70,7 +70,7 @@ impl<'r> EffectRunner<'r> {
         phase: PhaseId,
         states: Arc<States>,
         acceptors: Option<Acceptors>,
-        early: Option<EarlyOutcomes>,
+        early: Option<EarlyResults>,
     ) -> BoxFuture<'r, Event> {
         Box::pin(async move {
             let shards = self.router.shards();
@@ -81,7 +81,7 @@ impl<'r> EffectRunner<'r> {
             if let Some(early) = early {
                 tokio::select! {
                     biased;
-                    outcome = &mut stored => return Event::Stored(phase, outcome),
+                    result = &mut stored => return Event::Stored(phase, result),
                     () = early.send_once_stored(self.router, self.shard) => {}
                 }
             }
@@ -100,46 +100,47 @@ impl<'r> EffectRunner<'r> {
             layout,
             shard,
         } = self;
-        router.counts().hand_overs += 1;
+        router.counts().handovers += 1;
 
-        let succession = queues.finder().succession(router, layout, shard);
-        let deadline = settle_deadline(&succession, takeover_ms);
-        let mut others = succession.ranking();
+        let leader_ranking = queues.finder().leader_ranking(router, layout, shard);
+        let deadline = resolve_deadline(&leader_ranking, takeover_ms);
+        let mut others = leader_ranking.ranking();
         others.retain(|node| *node != router.node());
         let hand_over = queues.of(shard).begin_hand_over();
         Box::pin(async move {
-            let request = Message::Settle {
+            let request = Message::Resolve {
                 version: layout.version().number,
                 shard,
                 register,
             };
-            let settlement = settle_at(router, queues, others, &request, deadline).await;
+            let resolution = resolve_at(router, queues, others, &request, deadline).await;
             drop(hand_over);
 
-            let verdict = settlement.verdict();
-            if verdict.is_some() {
-                queues.of(shard).tenure.handed_over();
+            let status = resolution.status();
+            if status.is_some() {
+                queues.of(shard).yield_policy.handed_over();
             }
-            Event::Settled(verdict)
+            Event::Resolved(status)
         })
     }
 
-    pub(super) fn pause(self, pause_ms: u64, takeover_ms: u64) -> BoxFuture<'r, Event> {
+    pub(super) fn backoff(self, delay_ms: u64, takeover_ms: u64) -> BoxFuture<'r, Event> {
         let EffectRunner {
             router,
             queues,
             layout,
             shard,
         } = self;
-        router.counts().leader_pauses += 1;
+        router.counts().leader_backoffs += 1;
 
         let finder = queues.finder();
         let was_first = finder.is_first(router, shard);
         let random = router.shards().random();
-        let wait_ms = queues
-            .of(shard)
-            .tenure
-            .pause(was_first, pause_ms, takeover_ms, random);
+        let wait_ms =
+            queues
+                .of(shard)
+                .yield_policy
+                .backoff(was_first, delay_ms, takeover_ms, random);
         let end = Instant::now() + Duration::from_millis(wait_ms);
 
         Box::pin(async move {

@@ -1,6 +1,6 @@
-//! Gathers what [`Succession`] ranks by: it tries the links that return, and looks for relays.
+//! Gathers what [`LeaderRanking`] ranks by: it tries the links that return, and looks for relays.
 
-use crate::succession::{Contender, Fitness, LeaderRole, LinkTrust, Succession};
+use crate::leader_selection::{HealthRank, LeaderRanking, LeaderRole, LinkTrust, ReplicaView};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -10,7 +10,8 @@ use tokio::time::{sleep, timeout};
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{
-    LARGE_PACKET_BYTES, LINK_TRIAL_PAUSE_MS, RELAY_KEPT_MS, RELAY_PROBE_MS, REPLICA_READ_TIMEOUT_S,
+    LARGE_PACKET_BYTES, LINK_PROBE_INTERVAL_MS, RELAY_KEPT_MS, RELAY_PROBE_MS,
+    REPLICA_READ_TIMEOUT_S,
 };
 use troupe_base::lock;
 use troupe_base::probation::RecentHealth;
@@ -26,7 +27,7 @@ type Links = BTreeMap<NodeId, LinkState>;
 pub struct LeaderFinder {
     /// Whether the present link to a peer has carried a large packet. Each new link gets a new
     /// flag, so a late answer vouches for no later link.
-    trials: Mutex<BTreeMap<NodeId, Arc<AtomicBool>>>,
+    probes: Mutex<BTreeMap<NodeId, Arc<AtomicBool>>>,
     /// By leader.
     relays: Arc<Mutex<BTreeMap<NodeId, RelaySearch>>>,
     /// Notified after each answer to a probe for a relay.
@@ -53,25 +54,25 @@ impl LeaderFinder {
     /// Must be called whenever the request link to `peer` comes up or goes down.
     pub fn link_changed(&self, router: &Router, peer: NodeId, is_up: bool) {
         if !is_up {
-            lock(&self.trials).remove(&peer);
+            lock(&self.probes).remove(&peer);
             return;
         }
 
         let has_passed = Arc::new(AtomicBool::new(false));
-        let trial = try_link(
+        let probe = try_link(
             Arc::clone(router.peers()),
             peer,
             Arc::downgrade(&has_passed),
         );
-        lock(&self.trials).insert(peer, has_passed);
-        router.spawn(trial);
+        lock(&self.probes).insert(peer, has_passed);
+        router.spawn(probe);
     }
 
     /// The health of `leader`, if this node can pass transactions on to it, large ones too. The
     /// link alone does not tell: the leader may hang, or be stopping.
     pub async fn offer_relay(&self, router: &Router, leader: NodeId) -> Option<RecentHealth> {
-        let contender = self.contender(router, leader);
-        if !contender.link.works() {
+        let replica_view = self.replica_view(router, leader);
+        if !replica_view.link.works() {
             return None;
         }
 
@@ -79,11 +80,11 @@ impl LeaderFinder {
         let answer = router
             .ask(leader, &Message::Probe { leader, padding })
             .await;
-        answer.is_ok().then_some(contender.health)
+        answer.is_ok().then_some(replica_view.health)
     }
 
     /// The replicas that this node ranks behind a fitter one in some shard, each with the reason.
-    pub fn passed_over(&self, router: &Router) -> BTreeMap<NodeId, Fitness> {
+    pub fn passed_over(&self, router: &Router) -> BTreeMap<NodeId, HealthRank> {
         let layout = router.layout();
         let mut passed_over = BTreeMap::new();
         if layout.is_assigned() {
@@ -95,31 +96,31 @@ impl LeaderFinder {
     }
 
     /// The shard's replicas as they are now. Relays that they need are sought in the background.
-    pub(crate) fn succession(
+    pub(crate) fn leader_ranking(
         &self,
         router: &Router,
         layout: &Layout,
         shard: ShardIndex,
-    ) -> Succession {
-        let succession = self.observe(router, layout, shard);
-        for leader in succession.in_need_of_relay() {
-            self.seek_relay(router, leader, &succession.contenders);
+    ) -> LeaderRanking {
+        let leader_ranking = self.observe(router, layout, shard);
+        for leader in leader_ranking.in_need_of_relay() {
+            self.seek_relay(router, leader, &leader_ranking.replica_views);
         }
-        succession
+        leader_ranking
     }
 
-    /// Like [`LeaderFinder::succession`], but first waits for the result of a new search for a
+    /// Like [`LeaderFinder::leader_ranking`], but first waits for the result of a new search for a
     /// relay. Otherwise the first transaction after a link is cut would go to a substitute, which
     /// would interrupt a leader that is still at work.
-    pub(crate) async fn succession_with_relays(
+    pub(crate) async fn leader_ranking_with_relays(
         &self,
         router: &Router,
         layout: &Layout,
         shard: ShardIndex,
-    ) -> Succession {
-        let succession = self.succession(router, layout, shard);
+    ) -> LeaderRanking {
+        let leader_ranking = self.leader_ranking(router, layout, shard);
         let mut has_waited = false;
-        for leader in succession.in_need_of_relay() {
+        for leader in leader_ranking.in_need_of_relay() {
             if !leader.answers() {
                 self.await_first_probe(leader.node).await;
                 has_waited = true;
@@ -129,23 +130,23 @@ impl LeaderFinder {
         if has_waited {
             self.observe(router, layout, shard)
         } else {
-            succession
+            leader_ranking
         }
     }
 
     pub(crate) fn is_first(&self, router: &Router, shard: ShardIndex) -> bool {
-        self.succession(router, &router.layout(), shard)
+        self.leader_ranking(router, &router.layout(), shard)
             .is_own_first()
     }
 
     pub(crate) fn leader_role(&self, router: &Router, shard: ShardIndex) -> LeaderRole {
         let is_stalled = router.shards().committer().is_stalled();
-        self.succession(router, &router.layout(), shard)
+        self.leader_ranking(router, &router.layout(), shard)
             .leader_role(is_stalled)
     }
 
-    pub(crate) fn contender(&self, router: &Router, node: NodeId) -> Contender {
-        self.contender_by(router, &router.peers().links(), node, monotonic_now())
+    pub(crate) fn replica_view(&self, router: &Router, node: NodeId) -> ReplicaView {
+        self.replica_view_by(router, &router.peers().links(), node, monotonic_now())
     }
 
     /// The other replicas of all live layout versions that can be reached: the nearest first, and
@@ -156,8 +157,10 @@ impl LeaderFinder {
         layout: &Layout,
         shard: ShardIndex,
     ) -> Vec<NodeId> {
-        let holders = layout.holders(shard).into_iter();
-        let others: Vec<NodeId> = holders.filter(|node| *node != router.node()).collect();
+        let replica_nodes = layout.replica_nodes(shard).into_iter();
+        let others: Vec<NodeId> = replica_nodes
+            .filter(|node| *node != router.node())
+            .collect();
 
         let links = router.peers().links();
         let now = monotonic_now();
@@ -171,23 +174,23 @@ impl LeaderFinder {
         lock(&self.relays).entry(leader).or_default().found = None;
     }
 
-    fn observe(&self, router: &Router, layout: &Layout, shard: ShardIndex) -> Succession {
+    fn observe(&self, router: &Router, layout: &Layout, shard: ShardIndex) -> LeaderRanking {
         let links = router.peers().links();
         let now = monotonic_now();
-        let contender = |node| self.contender_by(router, &links, node, now);
-        Succession {
+        let replica_view = |node| self.replica_view_by(router, &links, node, now);
+        LeaderRanking {
             own: router.node(),
-            contenders: layout.leaders(shard).map(contender).collect(),
+            replica_views: layout.leaders(shard).map(replica_view).collect(),
         }
     }
 
-    fn contender_by(
+    fn replica_view_by(
         &self,
         router: &Router,
         links: &Links,
         node: NodeId,
         now: Instant,
-    ) -> Contender {
+    ) -> ReplicaView {
         if node == router.node() {
             let probations = links.values().map(|link| link.probation);
             let health = router
@@ -195,7 +198,7 @@ impl LeaderFinder {
                 .committer()
                 .health()
                 .with_links(probations, now);
-            return Contender {
+            return ReplicaView {
                 node,
                 link: LinkTrust::Steady,
                 relay: None,
@@ -221,7 +224,7 @@ impl LeaderFinder {
             (_, None) => RecentHealth::default(),
         };
         let round_trip_us = links.get(&node).and_then(|state| state.round_trip_us);
-        Contender {
+        ReplicaView {
             node,
             link,
             relay: relay.map(|relay| relay.node),
@@ -235,20 +238,20 @@ impl LeaderFinder {
             None => LinkTrust::Down,
             Some(link) if link.is_suspected => LinkTrust::Silent,
             Some(link) if link.is_steady(now) => LinkTrust::Steady,
-            Some(_) if self.has_passed_trial(peer) => LinkTrust::Healed,
+            Some(_) if self.has_passed_probe(peer) => LinkTrust::Healed,
             Some(_) => LinkTrust::Untried,
         }
     }
 
-    fn has_passed_trial(&self, peer: NodeId) -> bool {
-        let trials = lock(&self.trials);
-        trials
+    fn has_passed_probe(&self, peer: NodeId) -> bool {
+        let probes = lock(&self.probes);
+        probes
             .get(&peer)
             .is_some_and(|has_passed| has_passed.load(Ordering::Relaxed))
     }
 
     /// Asks the other `replicas` whether they reach `leader`, unless they were asked just now.
-    fn seek_relay(&self, router: &Router, leader: &Contender, replicas: &[Contender]) {
+    fn seek_relay(&self, router: &Router, leader: &ReplicaView, replicas: &[ReplicaView]) {
         let now = monotonic_now();
         let mut relays = lock(&self.relays);
         let search = relays.entry(leader.node).or_default();
@@ -268,8 +271,8 @@ impl LeaderFinder {
         };
         if !was_probed_within(RELAY_KEPT_MS) {
             // A probe makes a round trip to the relay, and another from the relay to the leader.
-            let patience = Duration::from_millis(RELAY_PROBE_MS + 2 * round_trip_ms);
-            search.awaited_until = Some(now + patience);
+            let time_limit = Duration::from_millis(RELAY_PROBE_MS + 2 * round_trip_ms);
+            search.awaited_until = Some(now + time_limit);
         }
         search.last_probe = Some(now);
         drop(relays);
@@ -362,6 +365,6 @@ async fn try_link(peers: Peers, peer: NodeId, has_passed: Weak<AtomicBool>) {
         if echo.await.is_ok() {
             return has_passed.store(true, Ordering::Relaxed);
         }
-        sleep(Duration::from_millis(LINK_TRIAL_PAUSE_MS)).await;
+        sleep(Duration::from_millis(LINK_PROBE_INTERVAL_MS)).await;
     }
 }

@@ -1,11 +1,11 @@
 //! The task that decides the queue of one shard. It forms groups, and runs a [`Decision`] for each.
 
 use super::effects::EffectRunner;
-use super::{LeaderQueues, Pace, QueuedSettlement, Waiting, wait_while};
+use super::{LeaderQueues, Pace, QueuedResolution, Waiting, wait_while};
 use crate::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm};
-use crate::early::EarlyOutcomes;
+use crate::early::EarlyResults;
 use crate::group::{QueuedTransaction, list_candidates};
-use crate::succession::{LeaderRole, QueueTerms};
+use crate::leader_selection::{LeaderRole, QueueTerms};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use std::collections::VecDeque;
@@ -23,7 +23,7 @@ use troupe_base::limits::{
 use troupe_base::lock;
 use troupe_base::request_context::{RequestContext, RequestOrigin};
 use troupe_control::layout::Layout;
-use troupe_quorum::message::transaction::{RequestOutcome, Settlement};
+use troupe_quorum::message::transaction::{RequestResult, Resolution};
 use troupe_quorum::router::Router;
 use troupe_quorum::write::core::write_plan;
 use troupe_shard::{Proposal, RegisterReply, RegisterRequest, WriteError};
@@ -44,7 +44,7 @@ struct Running<'g> {
     decision: Decision,
     group: &'g [Waiting],
     /// The terms on which the settlement was queued, if the decision is a settlement.
-    settlement_terms: Option<QueueTerms>,
+    resolution_terms: Option<QueueTerms>,
     /// How long a peer may take before the other replicas are asked too.
     hedge_delay: Duration,
     /// When the last effect ended.
@@ -57,7 +57,7 @@ struct Running<'g> {
 /// What one decision is about.
 enum LeaderWork {
     Group(Vec<Waiting>),
-    Settlement(Box<QueuedSettlement>),
+    Resolution(Box<QueuedResolution>),
 }
 
 impl Leader {
@@ -83,15 +83,15 @@ impl Leader {
                             .flat_map(|waiting| waiting.client.ids.iter())
                             .collect();
                         let context = RequestContext::from(RequestOrigin {
-                            account: group[0].account,
+                            tenant: group[0].tenant,
                             ids,
                         });
                         group = context.scope(self.answer(group)).await;
                     }
                 }
-                LeaderWork::Settlement(queued) => {
-                    if let Ok((_, settlement)) = self.decide(&[], Some(&queued)).await {
-                        let _ = queued.answer.send(settlement);
+                LeaderWork::Resolution(queued) => {
+                    if let Ok((_, resolution)) = self.decide(&[], Some(&queued)).await {
+                        let _ = queued.answer.send(resolution);
                     }
                 }
             }
@@ -127,22 +127,22 @@ impl Leader {
     /// Decides a group. Returns the reads and deletions that a full disk has refused because of
     /// other requests.
     async fn answer(&mut self, mut group: Vec<Waiting>) -> Vec<Waiting> {
-        let outcomes = match self.decide(&group, None).await {
-            Ok((outcomes, _)) => outcomes,
+        let results = match self.decide(&group, None).await {
+            Ok((results, _)) => results,
             Err(error) => vec![Err(error); group.len()],
         };
-        let did_not_fit = group.split_off(outcomes.len());
+        let did_not_fit = group.split_off(results.len());
         self.queues.of(self.shard).waiting.put_back(did_not_fit);
 
         let needs_space = |waiting: &Waiting| !waiting.request.transaction.adds_no_value();
         let is_mixed = group.iter().any(needs_space);
         let mut again = Vec::new();
-        for (waiting, outcome) in group.into_iter().zip(outcomes) {
-            match outcome {
+        for (waiting, result) in group.into_iter().zip(results) {
+            match result {
                 Err(WriteError::InsufficientStorage(_)) if is_mixed && !needs_space(&waiting) => {
                     again.push(waiting);
                 }
-                outcome => self.queues.answer(waiting, outcome),
+                result => self.queues.answer(waiting, result),
             }
         }
         again
@@ -155,10 +155,10 @@ impl Leader {
         queue.shed(leader_role);
 
         queue
-            .settlements
+            .resolutions
             .retain(|queued| !queued.answer.is_closed());
-        if let Some(queued) = queue.settlements.pop_front() {
-            return Some(LeaderWork::Settlement(Box::new(queued)));
+        if let Some(queued) = queue.resolutions.pop_front() {
+            return Some(LeaderWork::Resolution(Box::new(queued)));
         }
 
         queue.waiting.extract(|client| client.answer.is_closed());
@@ -169,18 +169,18 @@ impl Leader {
         if group.is_empty() {
             // Under the same lock, so the next request finds the term and starts a new task.
             queue.term = self.term.take();
-            queue.settlements = VecDeque::new();
+            queue.resolutions = VecDeque::new();
             return None;
         }
         Some(LeaderWork::Group(group))
     }
 
-    /// Decides `group`, or settles the proposal in `settled`.
+    /// Decides `group`, or settles the proposal in `resolved`.
     async fn decide(
         &mut self,
         group: &[Waiting],
-        settled: Option<&QueuedSettlement>,
-    ) -> Result<(Vec<RequestOutcome>, Settlement), WriteError> {
+        resolved: Option<&QueuedResolution>,
+    ) -> Result<(Vec<RequestResult>, Resolution), WriteError> {
         let now_ms = self.queues.now_ms();
         let mut term = self.term.unwrap_or_default();
         self.pace.forget_old_waits(now_ms);
@@ -193,23 +193,23 @@ impl Leader {
         // Most replies that are timed need no commit, so a leader waits longer than a read does.
         let hedge_delay = 3 * self.router.hedge_delay(&plan.peers);
         let peer_losses = self.router.shards().peer_losses(self.shard);
-        let (decision, effects) = match settled {
-            Some(queued) => Decision::settle(term, plan, queued.register.clone()),
+        let (decision, effects) = match resolved {
+            Some(queued) => Decision::resolve(term, plan, queued.register.clone()),
             None => Decision::start(term, plan, self.requests(group, term).await),
         };
 
         let mut running = Running {
             decision,
             group,
-            settlement_terms: settled.map(|queued| queued.terms),
+            resolution_terms: resolved.map(|queued| queued.terms),
             hedge_delay,
             waits_since_ms: now_ms,
             peer_losses,
             has_stalled: false,
         };
-        let outcomes = self.drive(&mut running, &layout, effects).await;
+        let results = self.drive(&mut running, &layout, effects).await;
         self.conclude(&running.decision);
-        Ok((outcomes, running.decision.settlement()))
+        Ok((results, running.decision.resolution()))
     }
 
     /// Carries out effects and feeds their events back, until the decision has finished.
@@ -218,7 +218,7 @@ impl Leader {
         running: &mut Running<'_>,
         layout: &Layout,
         mut effects: Vec<Effect>,
-    ) -> Vec<RequestOutcome> {
+    ) -> Vec<RequestResult> {
         let router = &*Arc::clone(&self.router);
         let queues = &self.queues.clone();
         let runner = EffectRunner {
@@ -246,18 +246,18 @@ impl Leader {
                         node,
                         request,
                     } => {
-                        let patience = running.hedge_delay + sending_time(&request);
-                        hedge.as_mut().reset(Instant::now() + patience);
+                        let time_limit = running.hedge_delay + sending_time(&request);
+                        hedge.as_mut().reset(Instant::now() + time_limit);
                         awaits_peer = true;
                         runner.ask_peer(phase, node, request)
                     }
                     Effect::Store(phase, states, to) => {
-                        let early = self.early_outcomes(running, layout);
+                        let early = self.early_results(running, layout);
                         runner.store(phase, states, to, early)
                     }
                     Effect::HandOver(open) => runner.hand_over(open, self.pace.takeover_ms()),
-                    Effect::Pause(pause_ms) => runner.pause(pause_ms, self.pace.takeover_ms()),
-                    Effect::Finish(outcomes) => return outcomes,
+                    Effect::Backoff(delay_ms) => runner.backoff(delay_ms, self.pace.takeover_ms()),
+                    Effect::Finish(results) => return results,
                 });
             }
 
@@ -281,10 +281,10 @@ impl Leader {
         }
     }
 
-    fn early_outcomes(&self, running: &Running<'_>, layout: &Layout) -> Option<EarlyOutcomes> {
+    fn early_results(&self, running: &Running<'_>, layout: &Layout) -> Option<EarlyResults> {
         let sets = layout.write_sets(self.shard);
         let forwarders = running.group.iter().map(|waiting| waiting.client.forwarder);
-        EarlyOutcomes::of(&running.decision, self.router.node(), sets, forwarders)
+        EarlyResults::of(&running.decision, self.router.node(), sets, forwarders)
     }
 
     /// Passes `event` to the decision, after what has changed since the last one.
@@ -318,8 +318,8 @@ impl Leader {
         queue.shed(leader_role);
 
         let of_requests = running.group.iter().map(|one| one.client.terms);
-        let terms: Vec<_> = of_requests.chain(running.settlement_terms).collect();
-        let event = queue.tenure.interruption(leader_role, &terms)?;
+        let terms: Vec<_> = of_requests.chain(running.resolution_terms).collect();
+        let event = queue.yield_policy.interruption(leader_role, &terms)?;
         if matches!(event, Event::Stalled) {
             // If no other leader has settled the proposal after the first time, it waits for the
             // disk.
@@ -338,7 +338,7 @@ impl Leader {
             Event::Replied { reply, .. } => {
                 !matches!(reply, Ok(RegisterReply::Rejected(_)) | Err(_))
             }
-            Event::Stored(_, outcome) => outcome.is_ok(),
+            Event::Stored(_, result) => result.is_ok(),
             _ => false,
         };
         if has_succeeded {
@@ -462,7 +462,7 @@ impl Drop for Leader {
     fn drop(&mut self) {
         if self.term.is_some() {
             let mut queue = self.queues.of(self.shard);
-            queue.settlements.clear();
+            queue.resolutions.clear();
             queue.refuse(|_| Some(WriteError::Stopping));
             queue.term = Some(LeaderTerm::default());
         }

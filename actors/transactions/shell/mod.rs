@@ -4,19 +4,19 @@ pub(crate) mod changes;
 mod effects;
 pub(crate) mod finder;
 mod leader;
-pub(crate) mod settlement;
+pub(crate) mod resolution;
 
 use self::finder::LeaderFinder;
 use self::leader::Leader;
-use self::settlement::PassedOn;
+use self::resolution::PassedOn;
 use crate::apply::LeaderTime;
 use crate::backlog::{Backlog, BacklogEntry};
 use crate::candidates::TakeCandidates;
 use crate::core::LeaderTerm;
 use crate::early::Forwarder;
 use crate::group::QueuedTransaction;
-use crate::outcomes::{OutcomeBudget, OutcomeReservation};
-use crate::succession::{LeaderRole, QueueTerms, Tenure};
+use crate::idempotency::{IdempotencyBudget, IdempotencyReservation};
+use crate::leader_selection::{LeaderRole, QueueTerms, YieldPolicy};
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,12 +28,12 @@ use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{Partition, ShardIndex};
 use troupe_base::limits::{
-    CONDITIONAL_QUEUE_MAX, JOB_TIME_SETBACK_MS_MAX, PROBATION_S, STALL_CHECK_MS, TAKEOVER_MS_MAX,
-    TAKEOVER_PHASES,
+    CONDITIONAL_QUEUE_MAX, JOB_TIME_BACKWARD_STEP_MS_MAX, PROBATION_S, STALL_CHECK_MS,
+    TAKEOVER_MS_MAX, TAKEOVER_PHASES,
 };
 use troupe_base::lock;
 use troupe_base::request_context::{CorrelationIds, RequestOrigin};
-use troupe_quorum::message::transaction::{RequestOutcome, Settlement, TakeKind, Transaction};
+use troupe_quorum::message::transaction::{RequestResult, Resolution, TakeKind, Transaction};
 use troupe_quorum::router::Router;
 use troupe_shard::{Quota, Register, WriteError};
 
@@ -45,7 +45,7 @@ struct Leadership {
     /// By shard index.
     queues: Vec<Mutex<LeaderQueue>>,
     finder: LeaderFinder,
-    outcomes: OutcomeBudget,
+    idempotency_records: IdempotencyBudget,
     started: Instant,
     /// The last result of [`LeaderQueues::job_time`].
     job_time: Mutex<WallMs>,
@@ -93,7 +93,7 @@ impl Pace {
 struct LeaderQueue {
     waiting: Backlog<Client>,
     /// Proposals that other nodes want settled. They go first.
-    settlements: VecDeque<QueuedSettlement>,
+    resolutions: VecDeque<QueuedResolution>,
     /// The settlements that this node is passing on to better leaders.
     passed_on: PassedOn,
     /// Alive while the queue's task waits for another leader to settle its proposal.
@@ -105,22 +105,22 @@ struct LeaderQueue {
     /// The time of the newest finished proposal that they can have followed.
     finished_time: u64,
     pace: Pace,
-    tenure: Tenure,
+    yield_policy: YieldPolicy,
 }
 
 impl LeaderQueue {
     /// Refuses the queued work that this node leaves to other replicas in its present
     /// `leader_role`.
     fn shed(&mut self, leader_role: LeaderRole) {
-        self.tenure.observe(leader_role);
-        if leader_role == LeaderRole::First {
+        self.yield_policy.observe(leader_role);
+        if leader_role == LeaderRole::Preferred {
             return;
         }
 
-        let tenure = self.tenure;
-        self.settlements
-            .retain(|queued| tenure.refusal(leader_role, queued.terms).is_none());
-        self.refuse(|client| tenure.refusal(leader_role, client.terms));
+        let yield_policy = self.yield_policy;
+        self.resolutions
+            .retain(|queued| yield_policy.refusal(leader_role, queued.terms).is_none());
+        self.refuse(|client| yield_policy.refusal(leader_role, client.terms));
     }
 
     /// Refuses all settlements until the result is dropped. The leader that this node waits for may
@@ -128,12 +128,12 @@ impl LeaderQueue {
     fn begin_hand_over(&mut self) -> Arc<()> {
         let hand_over = Arc::new(());
         self.hand_over = Arc::downgrade(&hand_over);
-        self.settlements.clear();
+        self.resolutions.clear();
         hand_over
     }
 
-    fn takes_settlement(&self) -> bool {
-        self.hand_over.strong_count() == 0 && self.settlements.len() < CONDITIONAL_QUEUE_MAX
+    fn takes_resolution(&self) -> bool {
+        self.hand_over.strong_count() == 0 && self.resolutions.len() < CONDITIONAL_QUEUE_MAX
     }
 
     fn refuse(&mut self, refusal: impl Fn(&Client) -> Option<WriteError>) {
@@ -145,11 +145,11 @@ impl LeaderQueue {
     }
 }
 
-/// A request to settle the open proposal of `register`. Dropping it reports [`Settlement::Failed`].
-struct QueuedSettlement {
+/// A request to settle the open proposal of `register`. Dropping it reports [`Resolution::Failed`].
+struct QueuedResolution {
     register: Register,
     terms: QueueTerms,
-    answer: oneshot::Sender<Settlement>,
+    answer: oneshot::Sender<Resolution>,
 }
 
 /// The candidates of some takes, from the beginning of their read. A group gets those of the moment
@@ -170,8 +170,8 @@ struct Client {
     /// The node that would use an early outcome.
     forwarder: Option<Forwarder>,
     candidates: Option<Arc<SharedCandidates>>,
-    outcome_room: Option<OutcomeReservation>,
-    answer: oneshot::Sender<RequestOutcome>,
+    idempotency_room: Option<IdempotencyReservation>,
+    answer: oneshot::Sender<RequestResult>,
 }
 
 impl Default for LeaderQueues {
@@ -187,7 +187,7 @@ impl Default for LeaderQueues {
         LeaderQueues(Arc::new(Leadership {
             queues,
             finder: LeaderFinder::default(),
-            outcomes: OutcomeBudget::default(),
+            idempotency_records: IdempotencyBudget::default(),
             started,
             job_time: Mutex::new(WallMs(0)),
             leading: RwLock::default(),
@@ -213,7 +213,7 @@ impl LeaderQueues {
     fn job_time_at(&self, cluster: ClusterTime) -> WallMs {
         let now = cluster.earliest;
         let mut last = lock(&self.0.job_time);
-        let is_small_step_back = (now.0..now.0 + JOB_TIME_SETBACK_MS_MAX).contains(&last.0);
+        let is_small_step_back = (now.0..now.0 + JOB_TIME_BACKWARD_STEP_MS_MAX).contains(&last.0);
         if !is_small_step_back {
             *last = now;
         }
@@ -230,7 +230,7 @@ impl LeaderQueues {
     }
 
     /// The estimate follows a quicker commit at once, and slower ones gradually.
-    fn note_commit(&self, took: Duration) {
+    fn record_commit(&self, took: Duration) {
         let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let before_us = self.0.commit_us.load(Ordering::Relaxed);
         let raised_us = before_us + took_us.saturating_sub(before_us) / 32;
@@ -270,8 +270,8 @@ impl LeaderQueues {
         &self.0.finder
     }
 
-    pub fn outcomes(&self) -> &OutcomeBudget {
-        &self.0.outcomes
+    pub fn idempotency_records(&self) -> &IdempotencyBudget {
+        &self.0.idempotency_records
     }
 
     fn now_ms(&self) -> u64 {
@@ -286,13 +286,13 @@ impl LeaderQueues {
     }
 
     /// Answers a request, and charges its outcome if that is recorded. Repetitions are charged too.
-    fn answer(&self, waiting: Waiting, outcome: RequestOutcome) {
-        if let Some(room) = waiting.client.outcome_room {
-            self.outcomes()
-                .record(room, &waiting.request.transaction, &outcome);
+    fn answer(&self, waiting: Waiting, result: RequestResult) {
+        if let Some(room) = waiting.client.idempotency_room {
+            self.idempotency_records()
+                .record(room, &waiting.request.transaction, &result);
         }
         // The client may have hung up.
-        let _ = waiting.client.answer.send(outcome);
+        let _ = waiting.client.answer.send(result);
     }
 }
 
@@ -301,12 +301,12 @@ impl LeaderQueues {
 pub(super) fn enqueue(
     router: &Arc<Router>,
     queues: &LeaderQueues,
-    RequestOrigin { account, ids }: RequestOrigin,
+    RequestOrigin { tenant, ids }: RequestOrigin,
     transaction: &Arc<Transaction>,
     candidates: Option<Arc<SharedCandidates>>,
     waits_for_disk: bool,
     forwarder: Option<Forwarder>,
-) -> oneshot::Receiver<RequestOutcome> {
+) -> oneshot::Receiver<RequestResult> {
     let of_bucket = router.shards().quota(transaction.partition.bucket);
     let of_bucket = of_bucket.map(|quota| quota.times(transaction.quota_factor()));
     let quota = of_bucket
@@ -316,14 +316,14 @@ pub(super) fn enqueue(
 
     // A request without room for its outcome is queued all the same: it may be a repetition.
     let store = router.shards().store();
-    let outcome_room = queues.outcomes().reserve(
-        account,
+    let idempotency_room = queues.idempotency_records().reserve(
+        tenant,
         transaction,
         quota,
         store.free_bytes(),
-        store.outcome_bytes(),
+        store.idempotency_bytes(),
     );
-    let may_record = outcome_room.is_some();
+    let may_record = idempotency_room.is_some();
     let request = QueuedTransaction {
         transaction: Arc::clone(transaction),
         candidates: None,
@@ -337,14 +337,14 @@ pub(super) fn enqueue(
     submit(router, queues, shard, |queue| {
         let client = Client {
             ids,
-            terms: queue.tenure.admit(is_first, waits_for_disk),
+            terms: queue.yield_policy.admit(is_first, waits_for_disk),
             forwarder,
             candidates,
-            outcome_room,
+            idempotency_room,
             answer,
         };
         let waiting = Waiting {
-            account,
+            tenant,
             request,
             client,
         };
@@ -399,12 +399,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_settlement_is_queued_behind_a_hand_over() {
+    fn no_resolution_is_queued_behind_a_hand_over() {
         let mut queue = LeaderQueue::default();
         let hand_over = queue.begin_hand_over();
-        assert!(!queue.takes_settlement());
+        assert!(!queue.takes_resolution());
         drop(hand_over);
-        assert!(queue.takes_settlement());
+        assert!(queue.takes_resolution());
     }
 
     /// Regression: a leader whose disk had recovered met its substitute, and paused for seconds.

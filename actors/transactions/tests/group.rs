@@ -7,20 +7,22 @@ use crate::{LeaderTime, QueuedTransaction, TakeCandidates};
 use std::sync::Arc;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{NodeId, SortKey, WriterId};
-use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, OUTCOME_KEPT_MS, TRANSACTION_GROUP_BYTES_MAX};
+use troupe_base::limits::{
+    CONDITIONAL_ITEMS_MAX, IDEMPOTENCY_KEPT_MS, TRANSACTION_GROUP_BYTES_MAX,
+};
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_quorum::message::transaction::{
-    Idempotency, ItemAction, ItemOperation, JobKey, RequestOutcome, RequeueReason, TakeKind,
+    Idempotency, ItemAction, ItemOperation, JobKey, RequestResult, RequeueReason, TakeKind,
     TakeQuery, Transaction, TransactionBody,
 };
 use troupe_shard::{Condition, ItemQuery, RegisterPromise, ShardLimits, WriteError};
 use troupe_store::Epoch;
-use troupe_store::outcomes::{KnownOutcome, TransactionId};
+use troupe_store::idempotency::{IdempotencyState, TransactionId};
 use troupe_store::range::KeyRange;
-use troupe_test_kit::model::{Model, commit, partition};
-use troupe_test_kit::store::memory_store;
+use troupe_test_fakes::model::{Model, commit, partition};
+use troupe_test_fakes::store::memory_store;
 
-pub(super) const NOW: WallMs = WallMs(2 * OUTCOME_KEPT_MS);
+pub(super) const NOW: WallMs = WallMs(2 * IDEMPOTENCY_KEPT_MS);
 
 /// The time of the proposal before the group.
 const FINISHED: u64 = 10;
@@ -56,10 +58,10 @@ fn item_at(time: u64, value: Value<'static>) -> Item<'static> {
 }
 
 /// The key of a job that is due.
-pub(super) fn job(serial: u64, attempts: u32) -> String {
+pub(super) fn job(sequence_number: u64, attempts: u32) -> String {
     let job = JobKey {
         due_ms: 1,
-        serial,
+        sequence_number,
         delay_ms: 0,
         attempts,
         is_leased: false,
@@ -168,12 +170,12 @@ impl Prepared {
             Some(item.encode().into())
         };
         let own = RegisterPromise {
-            is_complete: true,
+            is_in_sync: true,
             newer: None,
             newest_time: 0,
             items: group.queries().iter().map(state).collect(),
             clock: Context::empty(),
-            outcomes: vec![KnownOutcome::Unseen; group.ids().len()],
+            idempotency_records: vec![IdempotencyState::Unseen; group.ids().len()],
             has_unlisted_keys: false,
         };
         Prepared {
@@ -202,7 +204,7 @@ impl Prepared {
 
     /// For each request that is answered: the values that it has read or taken, or its refusal.
     fn answers(&self) -> Vec<String> {
-        let describe = |outcome: RequestOutcome| match outcome {
+        let describe = |outcome: RequestResult| match outcome {
             Ok(results) => {
                 let values = results.iter().flat_map(|result| &result.values);
                 let bytes = values.filter_map(Value::bytes);
@@ -211,7 +213,7 @@ impl Prepared {
             Err(WriteError::ConditionFailed(_)) => "ConditionFailed".to_owned(),
             Err(refusal) => format!("{refusal:?}"),
         };
-        self.evaluate().outcomes.into_iter().map(describe).collect()
+        self.evaluate().results.into_iter().map(describe).collect()
     }
 
     fn answers_within(mut self, proposal_bytes_max: usize) -> Vec<String> {
@@ -280,13 +282,15 @@ fn a_read_that_may_see_a_part_of_a_newer_proposal_is_proposed_above_it() {
     let once = || with_id(request([set("k", value("new"))]), NOW.0, 1);
     let newer = Prepared::new([once()], &[("k", item_at(NEWER, value("v")))]).evaluate();
     let mut repeated = Prepared::new([once()], &[]);
-    repeated.peer.outcomes = vec![KnownOutcome::Recorded(newer.recorded.recorded[0].1.clone())];
+    repeated.peer.idempotency_records = vec![IdempotencyState::Recorded(
+        newer.recorded.recorded[0].1.clone(),
+    )];
     assert!(repeated.evaluate().time >= newer.time);
 }
 
 #[test]
 fn a_request_with_an_id_is_evaluated_only_if_neither_replica_can_have_seen_it() {
-    use KnownOutcome::{Forgotten, Recorded, Unseen};
+    use IdempotencyState::{Forgotten, Recorded, Unseen};
     let swap =
         |time_ms, fingerprint| with_id(request([set("k", value("1"))]), time_ms, fingerprint);
 
@@ -294,13 +298,18 @@ fn a_request_with_an_id_is_evaluated_only_if_neither_replica_can_have_seen_it() 
     assert_eq!(twice.answers(), ["k", "k", "IdReused"]);
     let record = Recorded(twice.evaluate().recorded.recorded.remove(0).1);
 
-    let oldest = NOW.0 - OUTCOME_KEPT_MS;
+    let oldest = NOW.0 - IDEMPOTENCY_KEPT_MS;
     for (time_ms, may_record, known, answer) in [
         (NOW.0, true, [&record, &Unseen], "k"),
         (NOW.0, false, [&Forgotten, &record], "k"),
         (NOW.0, true, [&Unseen, &Forgotten], "IdExpired"),
         (oldest - 1, true, [&Unseen, &Unseen], "IdExpired"),
-        (NOW.0, false, [&Unseen, &Unseen], "TooManyOutcomes"),
+        (
+            NOW.0,
+            false,
+            [&Unseen, &Unseen],
+            "TooManyIdempotencyRecords",
+        ),
         (oldest, true, [&Unseen, &Unseen], ""),
     ] {
         let request = QueuedTransaction {
@@ -308,7 +317,10 @@ fn a_request_with_an_id_is_evaluated_only_if_neither_replica_can_have_seen_it() 
             ..swap(time_ms, 1)
         };
         let mut prepared = Prepared::new([request], &[]);
-        [prepared.own.outcomes, prepared.peer.outcomes] = known.map(|it| vec![it.clone()]);
+        [
+            prepared.own.idempotency_records,
+            prepared.peer.idempotency_records,
+        ] = known.map(|it| vec![it.clone()]);
         assert_eq!(prepared.answers(), [answer]);
 
         let is_new = answer.is_empty();
@@ -330,11 +342,11 @@ fn the_refusal_of_a_request_with_an_id_is_proposed() {
 }
 
 #[test]
-fn no_request_is_decided_on_an_item_or_an_outcome_that_a_replica_has_not_reported() {
-    let cut = |requests: &[QueuedTransaction], items, outcomes| {
+fn no_request_is_decided_on_an_item_or_an_idempotency_record_that_a_replica_has_not_reported() {
+    let cut = |requests: &[QueuedTransaction], items, records| {
         let mut prepared = Prepared::new(requests, &named(&["a", "b"]));
         prepared.peer.items.truncate(items);
-        prepared.peer.outcomes.truncate(outcomes);
+        prepared.peer.idempotency_records.truncate(records);
         prepared
     };
     let reads = [("a", 0), ("b", 1)].map(|(key, at)| with_id(request([get(key)]), NOW.0 + at, 1));

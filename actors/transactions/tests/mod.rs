@@ -18,18 +18,18 @@ use troupe_shard::{
     Condition, RegisterBallot, RegisterPromise, RegisterReply, RegisterRequest, ShardLimits,
     WriteError,
 };
-use troupe_test_kit::layouts::held_by;
+use troupe_test_fakes::layouts::held_by;
 
 const NODES: [NodeId; 3] = [NodeId([1; 32]), NodeId([2; 32]), NodeId([3; 32])];
 
-const OUTBID: RegisterReply = RegisterReply::Rejected(RegisterBallot {
+const PREEMPTED: RegisterReply = RegisterReply::Rejected(RegisterBallot {
     round: 99,
     leader: 9,
 });
 
 /// Decides the creation of an item until the leader pauses, and returns the effects of a stall
 /// then.
-fn stall_in_a_pause(
+fn stall_in_a_backoff(
     mut reply: impl FnMut(NodeId, &RegisterRequest) -> RegisterReply,
 ) -> Vec<Effect> {
     let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("pk").unwrap());
@@ -86,7 +86,7 @@ fn stall_in_a_pause(
         ));
     }
     assert!(
-        matches!(effects.make_contiguous(), [Effect::Pause(_)]),
+        matches!(effects.make_contiguous(), [Effect::Backoff(_)]),
         "{effects:?}"
     );
     let stalled = decision.step(now, Event::Stalled);
@@ -99,30 +99,30 @@ fn stall_in_a_pause(
 }
 
 #[test]
-fn a_leader_that_stalls_in_a_pause_refuses_what_it_has_not_proposed() {
+fn a_leader_that_stalls_in_a_backoff_refuses_what_it_has_not_proposed() {
     assert_eq!(
-        stall_in_a_pause(|_, _| OUTBID),
+        stall_in_a_backoff(|_, _| PREEMPTED),
         [Effect::Finish(vec![Err(WriteError::Overloaded)])]
     );
 }
 
 #[test]
-fn a_leader_that_stalls_in_a_pause_hands_over_what_it_has_proposed() {
+fn a_leader_that_stalls_in_a_backoff_hands_over_what_it_has_proposed() {
     let mut has_proposed = false;
-    let effects = stall_in_a_pause(|node, request| {
+    let effects = stall_in_a_backoff(|node, request| {
         has_proposed |= matches!(request, RegisterRequest::Accept { .. });
         let items = vec![(node == NODES[0]).then(|| Item::empty().encode().into())];
         let promise = RegisterPromise {
-            is_complete: true,
+            is_in_sync: true,
             newer: None,
             newest_time: 0,
             items,
-            outcomes: Vec::new(),
+            idempotency_records: Vec::new(),
             clock: Context::empty(),
             has_unlisted_keys: false,
         };
         if has_proposed {
-            OUTBID
+            PREEMPTED
         } else {
             RegisterReply::Promised(Box::new(promise))
         }
@@ -164,7 +164,7 @@ fn a_delay_that_begins_after_a_sleep_of_eight_hours_lasts_as_long_as_it_was_aske
 }
 
 #[test]
-fn a_time_to_live_that_was_dated_before_a_pause_is_refused_and_a_date_is_not() {
+fn a_time_to_live_that_was_dated_before_a_backoff_is_refused_and_a_date_is_not() {
     let now = WallMs(600_000);
     let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("pk").unwrap());
     let refusal = |expiry| {

@@ -8,7 +8,7 @@ use troupe_quorum::message::transaction::{
     ItemAction, ItemOperation, JobKey, OperationResult, RequeueReason,
 };
 use troupe_shard::{FailureReason, Quota, QuotaLimit, QuotaOwner, ShardLimits, WriteError};
-use troupe_test_kit::model::partition;
+use troupe_test_fakes::model::partition;
 
 /// The number of items that change, and the result of the first operation.
 fn apply(

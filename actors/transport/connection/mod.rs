@@ -16,7 +16,7 @@ use super::frame::{self, Frame, FrameError, Head};
 use super::hello::Goodbye;
 use super::outbox::{Encoded, OutgoingMessage, Pending};
 use super::{
-    Link, LinkTimeouts, NodeCondition, NotSent, Refusal, RequestError, Subsystem, UnknownOutcome,
+    Link, LinkTimeouts, NodeCondition, NotSent, Refusal, RequestError, Subsystem, UnknownResult,
 };
 use bytes::Bytes;
 use std::net::SocketAddr;
@@ -47,7 +47,7 @@ pub enum Effect<A> {
     Tell { subsystem: Subsystem, body: Bytes },
     Ended {
         recipient: A,
-        outcome: Result<Bytes, RequestError>,
+        result: Result<Bytes, RequestError>,
     },
     /// Send this back.
     Reply(OutgoingMessage<A>),
@@ -157,7 +157,7 @@ impl<A> LinkProtocol<A> {
             assembly: Vec::new(),
             served: 0,
             served_bytes: [0; 2],
-            unanswered_error: UnknownOutcome::LinkLost.into(),
+            unanswered_error: UnknownResult::LinkLost.into(),
         }
     }
 
@@ -254,7 +254,7 @@ impl<A> LinkProtocol<A> {
             }
             Head::Answer { id } => Ok(self.ended(now, id, Ok(body()))),
             Head::Refused { id, refusal } => Ok(self.ended(now, id, Err(refusal.into()))),
-            Head::Expired { id } => Ok(self.ended(now, id, Err(UnknownOutcome::Deadline.into()))),
+            Head::Expired { id } => Ok(self.ended(now, id, Err(UnknownResult::Deadline.into()))),
             Head::Tell { subsystem } => {
                 Ok(
                     Subsystem::from_number(subsystem).map(|subsystem| Effect::Tell {
@@ -358,13 +358,13 @@ impl<A> LinkProtocol<A> {
         &mut self,
         now: Instant,
         id: u64,
-        outcome: Result<Bytes, RequestError>,
+        result: Result<Bytes, RequestError>,
     ) -> Option<Effect<A>> {
         let (recipient, time) = self.pending.answered(now, id)?;
-        if outcome.is_ok() {
+        if result.is_ok() {
             self.round_trip.answer(time);
         }
-        Some(Effect::Ended { recipient, outcome })
+        Some(Effect::Ended { recipient, result })
     }
 
     /// Returns the work that is due, or an error if the link timed out. Ticks are at most

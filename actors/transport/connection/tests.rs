@@ -116,7 +116,7 @@ fn a_request_is_served_and_an_answer_ends_one() {
         .ask(linked.now, linked.now + deadline, "asker");
     let ended = Effect::Ended {
         recipient: "asker",
-        outcome: Ok(body),
+        result: Ok(body),
     };
     assert_eq!(linked.receive(Head::Answer { id }, b"hi"), Ok(Some(ended)));
     assert_eq!(
@@ -261,8 +261,8 @@ fn a_message_whose_pieces_exceed_the_limit_ends_the_link() {
             Ok(None)
         );
     }
-    let outcome = linked.receive(Head::Piece { is_last: false }, &piece);
-    assert_eq!(outcome, Err(LinkError::MessageTooLong));
+    let result = linked.receive(Head::Piece { is_last: false }, &piece);
+    assert_eq!(result, Err(LinkError::MessageTooLong));
 }
 
 #[test]
@@ -340,7 +340,7 @@ fn the_peer_ends_a_request_at_its_deadline() {
     let mut linked = Linked::with_a_waiting_request();
     let ended = Effect::Ended {
         recipient: "asker",
-        outcome: Err(UnknownOutcome::Deadline.into()),
+        result: Err(UnknownResult::Deadline.into()),
     };
     assert_eq!(
         linked.receive(Head::Expired { id: 1 }, b""),
@@ -410,14 +410,14 @@ fn a_request_waits_for_a_slow_peer_and_fails_within_five_seconds_of_a_hang() {
 
 #[test]
 fn a_pause_of_this_node_is_not_held_against_the_peer_unless_the_link_was_silent_too_long() {
-    for (pause_ms, is_kept) in [(PING_TIMEOUT_MS + 500, true), (LINK_SILENCE_MS_MAX, false)] {
+    for (delay_ms, is_kept) in [(PING_TIMEOUT_MS + 500, true), (LINK_SILENCE_MS_MAX, false)] {
         let mut linked = Linked::with_a_waiting_request();
         assert_eq!(linked.run(LINK_TICK_MS, false), Ok(()));
-        linked.now += Duration::from_millis(pause_ms);
+        linked.now += Duration::from_millis(delay_ms);
         assert_eq!(
             linked.connection.tick(linked.now).is_ok(),
             is_kept,
-            "{pause_ms} ms"
+            "{delay_ms} ms"
         );
     }
 }
@@ -489,7 +489,7 @@ fn resting() -> Linked {
 }
 
 #[test]
-fn a_bulk_link_at_rest_pings_twice_a_minute() {
+fn an_idle_bulk_link_pings_twice_a_minute() {
     assert_eq!(
         resting().run(60_000, false),
         Err(PING_INTERVAL_RESTING_MS - 20_000 + PING_TIMEOUT_MS)
@@ -520,7 +520,7 @@ fn a_bulk_link_pings_as_soon_as_it_sends_serves_or_receives() {
 }
 
 #[test]
-fn a_bulk_link_at_rest_ends_with_a_hang_of_this_node_and_with_the_request_link() {
+fn an_idle_bulk_link_ends_with_a_hang_of_this_node_and_with_the_request_link() {
     let mut hung = resting();
     assert!(
         hung.connection
@@ -583,7 +583,7 @@ fn a_lost_link_ends_its_requests_as_unknown() {
         .ask(linked.now, linked.now + Duration::from_secs(1), "asker");
     let (recipients, error) = linked.connection.close();
     assert_eq!(recipients.collect::<Vec<_>>(), ["asker"]);
-    assert_eq!(error, RequestError::Unknown(UnknownOutcome::LinkLost));
+    assert_eq!(error, RequestError::Unknown(UnknownResult::LinkLost));
 }
 
 #[test]

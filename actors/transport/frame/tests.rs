@@ -1,14 +1,14 @@
 use super::*;
 use crate::{Link, PingCount};
 use proptest::prelude::*;
-use troupe_base::account::Account;
 use troupe_base::format::{FormatRange, FormatVersion};
 use troupe_base::limits::PIECE_BYTES_MAX;
 use troupe_base::request_context::CorrelationId;
+use troupe_base::tenant::Tenant;
 
 fn hello() -> Box<Hello> {
     Box::new(Hello {
-        program: FormatRange {
+        build: FormatRange {
             oldest: FormatVersion(1),
             newest: FormatVersion(1),
         },
@@ -50,15 +50,15 @@ fn the_bytes_of_every_kind_of_frame_stay_as_they_are() {
         b"",
         &format!("0000003601000101{proof}00050907010103613a310000010101030406"),
     );
-    check(Head::Goodbye(Goodbye::OtherCluster), b"", "00000003010101");
-    let mismatch = crate::hello::agree(
-        Some(FormatVersion(2)),
-        hello().program,
-        hello().program.next(),
-    )
-    .unwrap_err();
     check(
-        Head::Goodbye(Goodbye::OtherVersion(mismatch)),
+        Head::Goodbye(Goodbye::ClusterIdMismatch),
+        b"",
+        "00000003010101",
+    );
+    let mismatch = crate::hello::agree(Some(FormatVersion(2)), hello().build, hello().build.next())
+        .unwrap_err();
+    check(
+        Head::Goodbye(Goodbye::FormatVersionMismatch(mismatch)),
         b"",
         "00000009010102010201010102",
     );
@@ -74,7 +74,7 @@ fn the_bytes_of_every_kind_of_frame_stay_as_they_are() {
         "0000000b0102ac0205030000006869",
     );
     let origin = RequestOrigin {
-        account: Some(Account::of_key([7; 12])),
+        tenant: Some(Tenant::of_key([7; 12])),
         ids: CorrelationId([7; 8]).into(),
     };
     check(
@@ -122,7 +122,7 @@ fn a_whole_piece_fits_into_a_frame_with_the_longest_head() {
         .map(|number| CorrelationId(number.to_be_bytes()))
         .collect();
     let origin = RequestOrigin {
-        account: Some(Account::of_key([7; 12]).user("app", "u/")),
+        tenant: Some(Tenant::of_key([7; 12]).user("app", "u/")),
         ids,
     };
     let head = Head::Request {

@@ -28,7 +28,7 @@ pub(crate) const HANDSHAKE_VERSION: u8 = FormatVersion::FIRST.0;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Hello {
     /// The format versions that it supports.
-    pub(crate) program: FormatRange,
+    pub(crate) build: FormatRange,
     /// Proof that it knows `rpc_secret`: HMAC-SHA256 over its side and this TLS session.
     pub(crate) proof: [u8; 32],
     /// Its cluster, once it has one.
@@ -64,16 +64,16 @@ pub struct Hello {
 pub enum Goodbye {
     /// The proof is not that of this node's `rpc_secret`.
     #[error("the nodes have different values of `rpc_secret`")]
-    WrongSecret,
+    RpcSecretMismatch,
     #[error(
         "the nodes belong to different clusters: check the address. If one of the two is to join \
          the other's cluster without its own data, stop it, move everything out of its \
          `metadata_dir`, run `troupe node init`, and start it"
     )]
-    OtherCluster,
+    ClusterIdMismatch,
     /// One of the programs is too old or too new.
     #[error("{0}")]
-    OtherVersion(VersionMismatch),
+    FormatVersionMismatch(VersionMismatch),
     #[error("the node was removed from the cluster: `node connect` readmits it")]
     Removed,
     /// The node has connected to itself.
@@ -174,7 +174,7 @@ impl HelloCheck<'_> {
     /// link begins.
     pub fn admit(&self, peer: NodeId, side: ConnectionSide, hello: &Hello) -> Result<u8, Goodbye> {
         if !self.secret.is_proven(side, &self.session, hello) {
-            return Err(Goodbye::WrongSecret);
+            return Err(Goodbye::RpcSecretMismatch);
         }
         if hello
             .public_addr
@@ -187,14 +187,14 @@ impl HelloCheck<'_> {
             return Err(Goodbye::Oneself);
         }
         match (self.cluster, hello.cluster) {
-            (Some(own), Some(other)) if own != other => return Err(Goodbye::OtherCluster),
+            (Some(own), Some(other)) if own != other => return Err(Goodbye::ClusterIdMismatch),
             (Some(_) | None, Some(_) | None) => {}
         }
         // One of the two may not know yet that the version has risen.
-        let agreed = agree(self.format.max(hello.format), SUPPORTED, hello.program);
+        let agreed = agree(self.format.max(hello.format), SUPPORTED, hello.build);
         agreed
             .map(|version| version.0)
-            .map_err(Goodbye::OtherVersion)
+            .map_err(Goodbye::FormatVersionMismatch)
     }
 }
 
@@ -232,12 +232,12 @@ impl fmt::Display for VersionMismatch {
             return write!(f, ": install the same program on both");
         };
 
-        let (node, program) = if own.contains(cluster) {
+        let (node, build) = if own.contains(cluster) {
             ("the peer", peer)
         } else {
             ("this node", own)
         };
-        let (age, step) = match program.newest < cluster {
+        let (age, step) = match build.newest < cluster {
             true => ("old", "install the program of the other nodes on it"),
             false => (
                 "new",

@@ -12,7 +12,7 @@ fn secret() -> RpcSecret {
 
 fn hello() -> Hello {
     Hello {
-        program: SUPPORTED,
+        build: SUPPORTED,
         format: None,
         proof: secret().prove(ConnectionSide::Dialer, &SESSION),
         cluster: Some(CLUSTER),
@@ -53,25 +53,25 @@ fn a_node_that_knows_the_secret_is_admitted_to_its_own_cluster() {
     check(|hello| hello.cluster = None, Ok(VERSION));
     check(
         |hello| hello.cluster = Some(ClusterId([5; 32])),
-        Err(Goodbye::OtherCluster),
+        Err(Goodbye::ClusterIdMismatch),
     );
 }
 
 #[test]
 fn a_proof_is_good_for_one_session_one_side_and_one_secret() {
-    check(|hello| hello.proof[0] ^= 1, Err(Goodbye::WrongSecret));
+    check(|hello| hello.proof[0] ^= 1, Err(Goodbye::RpcSecretMismatch));
     check(
         |hello| hello.proof = secret().prove(ConnectionSide::Listener, &SESSION),
-        Err(Goodbye::WrongSecret),
+        Err(Goodbye::RpcSecretMismatch),
     );
     check(
         |hello| hello.proof = secret().prove(ConnectionSide::Dialer, &[0; 32]),
-        Err(Goodbye::WrongSecret),
+        Err(Goodbye::RpcSecretMismatch),
     );
     let other = RpcSecret::new([8; 32]);
     check(
         |hello| hello.proof = other.prove(ConnectionSide::Dialer, &SESSION),
-        Err(Goodbye::WrongSecret),
+        Err(Goodbye::RpcSecretMismatch),
     );
 }
 
@@ -133,17 +133,17 @@ fn a_node_does_not_link_with_itself() {
 }
 
 #[test]
-fn a_newer_program_is_admitted_until_its_cluster_uses_a_newer_version() {
-    let program = SUPPORTED.next();
+fn a_newer_build_is_admitted_until_its_cluster_uses_a_newer_version() {
+    let build = SUPPORTED.next();
     check(
-        |hello| (hello.program, hello.format) = (program, Some(program.oldest)),
-        Ok(program.oldest.0),
+        |hello| (hello.build, hello.format) = (build, Some(build.oldest)),
+        Ok(build.oldest.0),
     );
-    let format = Some(program.newest);
-    let mismatch = agree(format, SUPPORTED, program).unwrap_err();
+    let format = Some(build.newest);
+    let mismatch = agree(format, SUPPORTED, build).unwrap_err();
     check(
-        |hello| (hello.program, hello.format) = (program, format),
-        Err(Goodbye::OtherVersion(mismatch)),
+        |hello| (hello.build, hello.format) = (build, format),
+        Err(Goodbye::FormatVersionMismatch(mismatch)),
     );
 }
 

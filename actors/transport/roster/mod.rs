@@ -21,7 +21,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{
-    DIAL_PAUSE_MS, DIAL_RECHECK_MS, DIAL_STAGGER_MS, HANDSHAKE_MS_MAX, LINK_TICK_MS,
+    DIAL_BACKOFF_MS, DIAL_RECHECK_MS, DIAL_STAGGER_MS, HANDSHAKE_MS_MAX, LINK_TICK_MS,
     PEER_ADDR_BYTES_MAX, PEER_ADDRS_MAX,
 };
 use troupe_base::probation::Probation;
@@ -75,7 +75,7 @@ pub(crate) struct Dial {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct EstablishedLink {
     /// Unique among the links of this process.
-    pub(crate) serial: u64,
+    pub(crate) sequence_number: u64,
     pub(crate) dialer: NodeId,
     /// The peer's process.
     pub(crate) run: u64,
@@ -460,7 +460,7 @@ impl Roster {
 
     /// The result of dialing `addr`: the linked node or an error. `None` until a node answers
     /// there.
-    pub(crate) fn outcome(&self, addr: &str) -> Option<Result<NodeId, String>> {
+    pub(crate) fn result(&self, addr: &str) -> Option<Result<NodeId, String>> {
         let Some(target) = self.targets.get(addr) else {
             return Some(Err(
                 "the address is refused: it is too long, or this node knows too many addresses"
@@ -572,7 +572,7 @@ impl Roster {
                 .filter(|pause| !pause.is_zero()),
             false => Some(Duration::from_millis(LINK_TICK_MS)),
         });
-        pauses.fold(Duration::from_millis(*DIAL_PAUSE_MS.end()), Duration::min)
+        pauses.fold(Duration::from_millis(*DIAL_BACKOFF_MS.end()), Duration::min)
     }
 
     /// Records that `peer` answered at the address of `dial`. Returns whether this connection is to
@@ -671,7 +671,7 @@ impl Roster {
 
         let present = &mut self.peers.entry(peer).or_default().links[link as usize];
         debug_assert!(
-            present.is_none_or(|present| present.serial < up.serial),
+            present.is_none_or(|present| present.sequence_number < up.sequence_number),
             "serials ascend"
         );
         let conflict = present.map_or(LinkConflict::First, |present| {
@@ -709,13 +709,13 @@ impl Roster {
         now: Instant,
         peer: NodeId,
         link: Link,
-        serial: u64,
+        sequence_number: u64,
     ) -> bool {
         let Some(entry) = self.peers.get_mut(&peer) else {
             return false;
         };
         let present = &mut entry.links[link as usize];
-        if present.is_none_or(|present| present.serial != serial) {
+        if present.is_none_or(|present| present.sequence_number != sequence_number) {
             return false;
         }
         *present = None;
@@ -808,9 +808,11 @@ fn resolve_conflict(
 
 /// The retry delay. It doubles with each failure, and `jitter` adds up to half as jitter.
 fn pause(failures: u32, jitter: u32) -> Duration {
-    let doubled_ms = DIAL_PAUSE_MS.start().saturating_mul(1 << failures.min(16));
-    let pause_ms = doubled_ms.min(*DIAL_PAUSE_MS.end());
-    Duration::from_millis(pause_ms + pause_ms * u64::from(jitter % 512) / 1024)
+    let doubled_ms = DIAL_BACKOFF_MS
+        .start()
+        .saturating_mul(1 << failures.min(16));
+    let delay_ms = doubled_ms.min(*DIAL_BACKOFF_MS.end());
+    Duration::from_millis(delay_ms + delay_ms * u64::from(jitter % 512) / 1024)
 }
 
 #[cfg(test)]

@@ -23,9 +23,9 @@ fn dial(addr: &str, expects: Option<NodeId>, link: Link) -> Dial {
     }
 }
 
-fn up(serial: u64, dialer: NodeId) -> EstablishedLink {
+fn up(sequence_number: u64, dialer: NodeId) -> EstablishedLink {
     EstablishedLink {
-        serial,
+        sequence_number,
         dialer,
         run: 1,
     }
@@ -85,7 +85,7 @@ fn failed_dials_back_off_and_are_reported_once() {
     let start = now();
     roster.learn(start, "b:1", None, Hello);
     let mut now = start;
-    let mut pauses_ms = Vec::new();
+    let mut backoffs_ms = Vec::new();
     for attempt in 0..8 {
         let due = roster.due(now);
         assert_eq!(
@@ -100,7 +100,7 @@ fn failed_dials_back_off_and_are_reported_once() {
         while roster.due(now).is_empty() {
             now += Duration::from_millis(100);
         }
-        pauses_ms.push(now.duration_since(failed).as_millis());
+        backoffs_ms.push(now.duration_since(failed).as_millis());
         roster.failed(now, &due[0], refused(), 0);
         roster.targets.get_mut("b:1").unwrap().attempts[0] = Attempt {
             stage: DialStage::Idle,
@@ -108,7 +108,7 @@ fn failed_dials_back_off_and_are_reported_once() {
             due: now,
         };
     }
-    assert_eq!(pauses_ms, [200, 400, 800, 1600, 2000, 2000, 2000, 2000]);
+    assert_eq!(backoffs_ms, [200, 400, 800, 1600, 2000, 2000, 2000, 2000]);
     assert!((200..300).contains(&pause(0, u32::MAX).as_millis()));
     assert_eq!(pause(u32::MAX, 0).as_millis(), 2000);
 }
@@ -124,14 +124,14 @@ fn of_two_links_made_at_once_both_sides_keep_that_of_the_smaller_id() {
                 roster.link_up(peer, Link::Request, up(1, first)),
                 Ok(LinkConflict::First)
             );
-            let outcome = roster.link_up(peer, Link::Request, up(2, second));
+            let result = roster.link_up(peer, Link::Request, up(2, second));
             let expected = if first_is_of_a {
                 LinkConflict::Loses
             } else {
                 LinkConflict::Wins
             };
             assert_eq!(
-                outcome,
+                result,
                 Ok(expected),
                 "own {own}, first of A: {first_is_of_a}"
             );
@@ -153,7 +153,7 @@ fn another_process_of_a_peer_replaces_what_is_left_of_the_one_before() {
     roster.set_process(B, run(1, "b:1", now, 0), Some(Link::Request));
     assert_eq!(roster.process(B), Some(run(1, "b:1", now, 0)));
     let restarted = EstablishedLink {
-        serial: 2,
+        sequence_number: 2,
         dialer: B,
         run: 2,
     };
@@ -227,13 +227,13 @@ fn a_rejection_is_reported_until_there_is_a_link() {
     let dial = roster.due(now).remove(0);
     let problem = DialError {
         text: "no".to_owned(),
-        goodbye: Some(Goodbye::WrongSecret),
+        goodbye: Some(Goodbye::RpcSecretMismatch),
         is_from_node: true,
     };
     roster.failed(now, &dial, problem, 0);
     assert_eq!(
         roster.rejections(),
-        [("b:1".to_owned(), Goodbye::WrongSecret)]
+        [("b:1".to_owned(), Goodbye::RpcSecretMismatch)]
     );
     roster.link_up(B, Link::Request, up(1, B)).unwrap();
     assert_eq!(roster.rejections(), []);
@@ -487,7 +487,7 @@ fn dialed_from(now: Instant, addrs: &[&str]) -> Roster {
     for (number, addr) in (1..).zip(addrs) {
         let dialer = NodeId([number; 32]);
         let link = EstablishedLink {
-            serial: number.into(),
+            sequence_number: number.into(),
             dialer,
             run: 1,
         };

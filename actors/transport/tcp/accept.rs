@@ -22,7 +22,7 @@ use tokio::time::{Interval, MissedTickBehavior};
 use troupe_base::limits::{HANDSHAKES_MAX, HANDSHAKES_PER_SECOND_MAX};
 
 /// How long to wait when no connection can be accepted, as when all file descriptors are in use.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Runs until the receiver of `hand_over` is dropped.
 pub(super) async fn accept_links(
@@ -87,7 +87,7 @@ impl HandshakeAcceptor {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     log::debug!("no connection can be accepted on the RPC port: {error}");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                     continue;
                 }
             };

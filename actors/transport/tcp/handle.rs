@@ -1,7 +1,7 @@
 //! The end of a link that the rest of the node holds.
 
 use crate::outbox::{Outbox, OutgoingMessage};
-use crate::{NotSent, OnOutcome};
+use crate::{NotSent, OnResult};
 use futures_util::task::AtomicWaker;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -14,10 +14,10 @@ use troupe_base::wake::wake_soon;
 
 /// The end of a link that the rest of the node holds.
 pub(super) struct LinkHandle {
-    serial: u64,
+    sequence_number: u64,
     run: u64,
-    program: FormatRange,
-    outbox: Mutex<Outbox<OnOutcome>>,
+    build: FormatRange,
+    outbox: Mutex<Outbox<OnResult>>,
     waker: Arc<AtomicWaker>,
     signals: [AtomicBool; 3],
     probes: Mutex<Probes>,
@@ -44,12 +44,12 @@ struct Probes {
 }
 
 impl LinkHandle {
-    pub(super) fn new(serial: u64, run: u64, program: FormatRange) -> LinkHandle {
+    pub(super) fn new(sequence_number: u64, run: u64, build: FormatRange) -> LinkHandle {
         let outbox = Mutex::new(Outbox::new());
         LinkHandle {
-            serial,
+            sequence_number,
             run,
-            program,
+            build,
             outbox,
             waker: Arc::default(),
             signals: Default::default(),
@@ -92,8 +92,8 @@ impl LinkHandle {
         self.probes_changed.notify();
     }
 
-    pub(super) fn serial(&self) -> u64 {
-        self.serial
+    pub(super) fn sequence_number(&self) -> u64 {
+        self.sequence_number
     }
 
     /// The random id of the peer's process.
@@ -102,12 +102,12 @@ impl LinkHandle {
     }
 
     /// The format versions that the peer supports.
-    pub(super) fn program(&self) -> FormatRange {
-        self.program
+    pub(super) fn build(&self) -> FormatRange {
+        self.build
     }
 
     /// Queues a message.
-    pub(super) fn send(&self, message: OutgoingMessage<OnOutcome>) -> Result<(), NotSent> {
+    pub(super) fn send(&self, message: OutgoingMessage<OnResult>) -> Result<(), NotSent> {
         self.outbox().push(message)?;
         wake_soon(&self.waker);
         Ok(())
@@ -133,7 +133,7 @@ impl LinkHandle {
         self.waker.wake();
     }
 
-    pub(super) fn outbox(&self) -> MutexGuard<'_, Outbox<OnOutcome>> {
+    pub(super) fn outbox(&self) -> MutexGuard<'_, Outbox<OnResult>> {
         lock(&self.outbox)
     }
 }

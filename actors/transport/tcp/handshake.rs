@@ -21,7 +21,7 @@ use tokio_rustls::TlsStream;
 use troupe_base::blocking;
 use troupe_base::clock;
 use troupe_base::ids::NodeId;
-use troupe_base::limits::{DIAL_HEAD_START_MS, HANDSHAKE_MS_MAX, RIVAL_ANSWER_MS_MAX};
+use troupe_base::limits::{COMPETITOR_ANSWER_MS_MAX, DIAL_HEAD_START_MS, HANDSHAKE_MS_MAX};
 
 /// Why a handshake failed.
 #[derive(Debug, thiserror::Error)]
@@ -146,8 +146,8 @@ impl Handshake {
             let hello = match opened.receive_hello().await? {
                 Ok(hello) if hello.link == dial.link => hello,
                 Ok(_) => return Err(HandshakeError::NoNode),
-                Err(Goodbye::OtherVersion(theirs)) => {
-                    return Err(HandshakeError::Rejected(Goodbye::OtherVersion(
+                Err(Goodbye::FormatVersionMismatch(theirs)) => {
+                    return Err(HandshakeError::Rejected(Goodbye::FormatVersionMismatch(
                         theirs.reversed(),
                     )));
                 }
@@ -250,7 +250,7 @@ impl Handshake {
         opened.stream.get_mut().0.move_to_this_thread()?;
 
         in_time(async {
-            if peer == self.hub.own() || self.hub.rival(peer, hello.run).is_some() {
+            if peer == self.hub.own() || self.hub.competitor(peer, hello.run).is_some() {
                 // The hello may have been queued since before its sender died.
                 opened.probe_peer().await?;
             }
@@ -267,7 +267,7 @@ impl Handshake {
                 Err(HandshakeError::NotAdmitted(goodbye)) => {
                     return Err(opened.reject(goodbye).await);
                 }
-                outcome => outcome?,
+                result => result?,
             }
 
             let run = PeerProcess::of(clock::monotonic_now(), &hello, there);
@@ -319,27 +319,27 @@ impl Handshake {
         there: SocketAddr,
     ) -> Result<(), HandshakeError> {
         let hub = &self.hub;
-        let newcomer = PeerProcess::of(clock::monotonic_now(), hello, there);
-        let rival = if peer == hub.own() {
+        let new_connection = PeerProcess::of(clock::monotonic_now(), hello, there);
+        let competitor = if peer == hub.own() {
             hub.own_run()
         } else {
-            let Some((rival, handle)) = hub.rival(peer, hello.run) else {
+            let Some((competitor, handle)) = hub.competitor(peer, hello.run) else {
                 return Ok(());
             };
             // A rival that does not answer is taken for dead, and the sender for its restart.
             if !handle
-                .is_answered_within(Duration::from_millis(RIVAL_ANSWER_MS_MAX))
+                .is_answered_within(Duration::from_millis(COMPETITOR_ANSWER_MS_MAX))
                 .await
             {
                 hub.end_links(peer, Some(hello.run));
                 return Ok(());
             }
-            rival
+            competitor
         };
 
-        let duplicate = newcomer.duplicate_with(peer, &rival);
+        let duplicate = new_connection.duplicate_with(peer, &competitor);
         hub.record_duplicate(&duplicate);
-        if rival.is_older_than(&newcomer) {
+        if competitor.is_older_than(&new_connection) {
             return Err(HandshakeError::Duplicate(duplicate));
         }
         if peer == hub.own() {
@@ -449,8 +449,8 @@ impl TlsSession {
 pub(super) async fn in_time<T>(
     handshake: impl Future<Output = Result<T, HandshakeError>>,
 ) -> Result<T, HandshakeError> {
-    let outcome = tokio::time::timeout(Duration::from_millis(HANDSHAKE_MS_MAX), handshake).await;
-    outcome.unwrap_or(Err(HandshakeError::TooSlow))
+    let result = tokio::time::timeout(Duration::from_millis(HANDSHAKE_MS_MAX), handshake).await;
+    result.unwrap_or(Err(HandshakeError::TooSlow))
 }
 
 /// Resolves `host:port`. A lookup may take seconds, so it runs on a thread of its own.

@@ -56,7 +56,7 @@ pub(super) struct Hub {
     is_stale: AtomicBool,
     /// The uptime in milliseconds from which stale `states` are published again.
     publish_at_ms: AtomicU64,
-    last_serial: AtomicU64,
+    last_sequence_number: AtomicU64,
     wanted: Notify,
     traffic: Mutex<Traffic>,
     /// Incremented when the roster changes.
@@ -102,7 +102,7 @@ impl Hub {
             states: ArcSwap::from_pointee(states),
             is_stale: AtomicBool::new(false),
             publish_at_ms: AtomicU64::new(0),
-            last_serial: AtomicU64::new(0),
+            last_sequence_number: AtomicU64::new(0),
             wanted: Notify::new(),
             traffic: Mutex::default(),
             changes: watch::Sender::new(0),
@@ -218,7 +218,11 @@ impl Hub {
     }
 
     /// A linked process of `peer` other than `run`, and its link.
-    pub(super) fn rival(&self, peer: NodeId, run: u64) -> Option<(PeerProcess, Arc<LinkHandle>)> {
+    pub(super) fn competitor(
+        &self,
+        peer: NodeId,
+        run: u64,
+    ) -> Option<(PeerProcess, Arc<LinkHandle>)> {
         self.roster()
             .process(peer)
             .zip(self.handles(peer, Some(run)).next())
@@ -320,7 +324,7 @@ impl Hub {
         link: Link,
     ) -> Hello {
         Hello {
-            program: SUPPORTED,
+            build: SUPPORTED,
             format: self.format(),
             proof: self.secret.prove(side, session),
             cluster: self.cluster(),
@@ -380,20 +384,20 @@ impl Hub {
             return Err(Goodbye::Stopping);
         }
 
-        let serial = self.last_serial.fetch_add(1, Ordering::Relaxed) + 1;
+        let sequence_number = self.last_sequence_number.fetch_add(1, Ordering::Relaxed) + 1;
         let dialer = match side {
             ConnectionSide::Dialer => self.own,
             ConnectionSide::Listener => peer,
         };
         let link = hello.link;
-        let handle = Arc::new(LinkHandle::new(serial, hello.run, hello.program));
+        let handle = Arc::new(LinkHandle::new(sequence_number, hello.run, hello.build));
 
         let mut roster = self.roster();
         let conflict = roster.link_up(
             peer,
             link,
             EstablishedLink {
-                serial,
+                sequence_number,
                 dialer,
                 run: hello.run,
             },
@@ -403,7 +407,7 @@ impl Hub {
         roster.set_process(peer, run, new);
         roster.note(peer, |state| {
             state.boot = hello.boot;
-            state.program = Some(hello.program);
+            state.build = Some(hello.build);
         });
         match &hello.public_addr {
             Some(addr) => roster.advertised(clock::monotonic_now(), peer, addr),
@@ -431,9 +435,15 @@ impl Hub {
     }
 
     /// Unregisters a link that has ended.
-    pub(super) fn link_down(&self, services: &Services, peer: NodeId, link: Link, serial: u64) {
+    pub(super) fn link_down(
+        &self,
+        services: &Services,
+        peer: NodeId,
+        link: Link,
+        sequence_number: u64,
+    ) {
         let mut roster = self.roster();
-        if roster.link_down(clock::monotonic_now(), peer, link, serial) {
+        if roster.link_down(clock::monotonic_now(), peer, link, sequence_number) {
             self.set_route(roster, peer, link, None);
             if link == Link::Request {
                 self.request_link_lost(services, peer);

@@ -9,9 +9,7 @@ use crate::connection::{Effect, LATE, LinkError, LinkProtocol, not_understood};
 use crate::frame::{self, Head, Read};
 use crate::hello::{Goodbye, agree};
 use crate::outbox::OutgoingMessage;
-use crate::{
-    Link, NotSent, OnOutcome, PendingAnswer, PingCount, Refusal, Services, UnknownOutcome,
-};
+use crate::{Link, NotSent, OnResult, PendingAnswer, PingCount, Refusal, Services, UnknownResult};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -41,7 +39,7 @@ pub(super) enum LinkEnd {
     #[error("this node is stopping")]
     Stopping,
     #[error("the peer has joined another cluster")]
-    OtherCluster,
+    ClusterIdMismatch,
 }
 
 /// A connection after its handshake, with the bytes that the handshake left in its buffers.
@@ -58,7 +56,7 @@ pub(super) struct LinkTask {
     link: Link,
     handle: Arc<LinkHandle>,
     stream: TlsStream<Box<dyn PeerSocket>>,
-    connection: LinkProtocol<OnOutcome>,
+    connection: LinkProtocol<OnResult>,
     incoming: Incoming,
     unsent: Unsent,
     serving: FuturesUnordered<BoxFuture<'static, FinishedRequest>>,
@@ -218,7 +216,7 @@ impl LinkTask {
             let now = clock::monotonic_now();
             let due = self.connection.tick(now)?;
             for recipient in due.expired {
-                recipient(Err(UnknownOutcome::Deadline.into()));
+                recipient(Err(UnknownResult::Deadline.into()));
             }
             let grace = self.connection.grace(now);
             let late = self.handle.outbox().expired(now, grace);
@@ -261,7 +259,7 @@ impl LinkTask {
         }
     }
 
-    fn send(&self, message: OutgoingMessage<OnOutcome>) {
+    fn send(&self, message: OutgoingMessage<OnResult>) {
         self.handle.outbox().push_always(message);
     }
 
@@ -322,7 +320,7 @@ impl LinkTask {
         Ok(())
     }
 
-    fn run(&mut self, effect: Effect<OnOutcome>) -> Result<(), LinkEnd> {
+    fn run(&mut self, effect: Effect<OnResult>) -> Result<(), LinkEnd> {
         match effect {
             Effect::Serve {
                 id,
@@ -342,7 +340,7 @@ impl LinkTask {
                 }
             }
             Effect::Tell { subsystem, body } => self.services.on_tell(self.peer, subsystem, body),
-            Effect::Ended { recipient, outcome } => recipient(outcome),
+            Effect::Ended { recipient, result } => recipient(result),
             Effect::Reply(message) => self.send(message),
             Effect::AddrWanted { node } => {
                 let addr = self.hub.roster().addr_to_pass_on(node, self.peer);
@@ -364,7 +362,7 @@ impl LinkTask {
                 if let (Some(own), Some(other)) = (self.hub.cluster(), cluster)
                     && own != other
                 {
-                    return Err(LinkEnd::OtherCluster);
+                    return Err(LinkEnd::ClusterIdMismatch);
                 }
 
                 let pings = self.hub.ping_counts().count_ping(self.peer);
@@ -479,8 +477,8 @@ impl LinkTask {
             .hub
             .format()
             .max(Some(FormatVersion(connection.version())));
-        let FormatVersion(version) = agree(cluster, SUPPORTED, self.handle.program())
-            .map_err(|mismatch| LinkError::Goodbye(Goodbye::OtherVersion(mismatch)))?;
+        let FormatVersion(version) = agree(cluster, SUPPORTED, self.handle.build())
+            .map_err(|mismatch| LinkError::Goodbye(Goodbye::FormatVersionMismatch(mismatch)))?;
 
         let frames = self.unsent.next();
         let encoded = self.handle.outbox().fill(
@@ -521,8 +519,12 @@ impl Drop for LinkTask {
         let (recipients, error) = self.connection.close();
         recipients.for_each(|recipient| recipient(Err(error)));
         self.report_bytes();
-        self.hub
-            .link_down(&self.services, self.peer, self.link, self.handle.serial());
+        self.hub.link_down(
+            &self.services,
+            self.peer,
+            self.link,
+            self.handle.sequence_number(),
+        );
     }
 }
 

@@ -28,7 +28,7 @@ use super::frame::Head;
 use super::outbox::OutgoingMessage;
 use super::{
     AddrSource, DiskState, Duplicate, Goodbye, KnownAddr, Link, LinkState, LinkTimeouts, NotSent,
-    OnOutcome, PingCount, RpcSecret, Services, Subsystem, Transport,
+    OnResult, PingCount, RpcSecret, Services, Subsystem, Transport,
 };
 use bytes::Bytes;
 use handshake::Handshake;
@@ -213,15 +213,15 @@ impl Tcp {
         hub.want_dial();
 
         let timeout = Duration::from_millis(CONNECT_MS_MAX);
-        let outcome = tokio::time::timeout(timeout, self.outcome_at(&peer.addr, changes)).await;
-        let outcome = outcome.unwrap_or_else(|_| {
+        let result = tokio::time::timeout(timeout, self.result_at(&peer.addr, changes)).await;
+        let result = result.unwrap_or_else(|_| {
             Err(format!(
                 "no node answers there within {timeout:?}: this node's log has the reason"
             ))
         });
 
         let mut roster = hub.roster();
-        match &outcome {
+        match &result {
             Ok(node) => {
                 roster.supersede(*node, &peer.addr, AddrSource::Operator);
                 // Only the configuration reserves an address for good. Another node may be given
@@ -239,7 +239,7 @@ impl Tcp {
         hub.publish(&roster);
         drop(roster);
         hub.changed();
-        outcome
+        result
     }
 
     /// Whether `peer`, one of [`TcpOptions::peers`], is this node itself. Waits until a node
@@ -248,21 +248,21 @@ impl Tcp {
         let node = match peer.node {
             Some(node) => Ok(node),
             None => {
-                self.outcome_at(&peer.addr, self.hub.subscribe_changes())
+                self.result_at(&peer.addr, self.hub.subscribe_changes())
                     .await
             }
         };
         node == Ok(self.hub.own())
     }
 
-    async fn outcome_at(
+    async fn result_at(
         &self,
         addr: &str,
         mut changes: watch::Receiver<u64>,
     ) -> Result<NodeId, String> {
         loop {
-            if let Some(outcome) = self.hub.roster().outcome(addr) {
-                return outcome;
+            if let Some(result) = self.hub.roster().result(addr) {
+                return result;
             }
             if changes.changed().await.is_err() {
                 return Err("this node is stopping".to_owned());
@@ -438,7 +438,7 @@ impl Transport for Tcp {
         subsystem: Subsystem,
         body: Bytes,
         deadline: Duration,
-        recipient: OnOutcome,
+        recipient: OnResult,
     ) -> Result<(), NotSent> {
         let asked = clock::monotonic_now();
         let deadline = deadline.min(Duration::from_millis(REQUEST_DEADLINE_MS_MAX));

@@ -9,9 +9,9 @@ use futures_util::{StreamExt, stream};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::Receiver;
-use troupe_base::account::processor::run_scheduler;
 use troupe_base::clock;
 use troupe_base::limits::{HANDSHAKES_MAX, LINK_TICK_MS};
+use troupe_base::tenant::cpu::run_scheduler;
 use troupe_base::wake::batch_wakes;
 
 /// How long a stopping node waits for its peers to read their answers.
@@ -64,8 +64,8 @@ pub(super) async fn run(handshake: Handshake, proven: Receiver<ProvenConnection>
 /// Dials one connection and runs its link.
 async fn dial_and_run(handshake: Handshake, dial: Dial) {
     let hub = handshake.hub();
-    let outcome = handshake.dial(&dial).await;
-    match outcome {
+    let result = handshake.dial(&dial).await;
+    match result {
         Ok(link) => {
             hub.roster().dialed(&dial);
             hub.changed();
@@ -118,10 +118,10 @@ async fn answer_all(handshake: Handshake, mut proven: Receiver<ProvenConnection>
 /// cause the other errors in bulk.
 pub(super) fn log_rejection(error: &HandshakeError, from: std::net::SocketAddr) {
     let level = match error {
-        HandshakeError::NotAdmitted(Goodbye::OtherCluster | Goodbye::OtherVersion(_) | Goodbye::Removed)
+        HandshakeError::NotAdmitted(Goodbye::ClusterIdMismatch | Goodbye::FormatVersionMismatch(_) | Goodbye::Removed)
         | HandshakeError::Reverted => log::Level::Warn,
         HandshakeError::NotAdmitted(
-            Goodbye::WrongSecret
+            Goodbye::RpcSecretMismatch
             | Goodbye::Oneself
             | Goodbye::Malformed
             | Goodbye::Stopping,
@@ -153,7 +153,7 @@ async fn run_link(task: LinkTask) {
         | LinkEnd::Closed
         | LinkEnd::Link(_)
         | LinkEnd::Stopping
-        | LinkEnd::OtherCluster) => {
+        | LinkEnd::ClusterIdMismatch) => {
             log::log!(level, "the link with node {peer} ({link:?}) ended: {ended}");
         }
     }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::frame::{self, Head, Read};
 use crate::hello::{ConnectionSide, Goodbye, Hello};
-use crate::{PeerService, Refusal, UnknownOutcome};
+use crate::{PeerService, Refusal, UnknownResult};
 use buffers::{Incoming, Unsent};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
@@ -135,7 +135,7 @@ impl RawPeer {
 
     fn hello(&self) -> Hello {
         Hello {
-            program: SUPPORTED,
+            build: SUPPORTED,
             format: None,
             proof: secret().prove(ConnectionSide::Dialer, &self.session),
             cluster: None,
@@ -224,7 +224,7 @@ async fn what_is_sent_without_a_proof_is_never_served() {
         .await;
     assert_eq!(
         client.receive().await,
-        Some(Head::Goodbye(Goodbye::WrongSecret))
+        Some(Head::Goodbye(Goodbye::RpcSecretMismatch))
     );
     client.is_cut_off().await;
 
@@ -239,7 +239,7 @@ async fn what_is_sent_without_a_proof_is_never_served() {
         .await;
     assert_eq!(
         client.receive().await,
-        Some(Head::Goodbye(Goodbye::WrongSecret))
+        Some(Head::Goodbye(Goodbye::RpcSecretMismatch))
     );
     client.is_cut_off().await;
 
@@ -294,8 +294,13 @@ async fn a_hello_that_never_comes_is_not_waited_for() {
 async fn a_peer_that_breaks_the_rules_loses_its_link_and_nothing_else() {
     let target = NodeUnderTest::start();
     let too_long = u32::try_from(FRAME_BYTES_MAX + 1).unwrap().to_be_bytes();
-    let mut other_version = Vec::new();
-    frame::write(&mut other_version, SUPPORTED.newest.0 + 1, &request(), b"x");
+    let mut format_version_mismatch = Vec::new();
+    frame::write(
+        &mut format_version_mismatch,
+        SUPPORTED.newest.0 + 1,
+        &request(),
+        b"x",
+    );
     let mut nested = Vec::new();
     frame::write(
         &mut nested,
@@ -308,7 +313,7 @@ async fn a_peer_that_breaks_the_rules_loses_its_link_and_nothing_else() {
         &[0xff; 9],
         &[0, 0, 0, 0],
         &[0, 0, 0, 2, VERSION, 2],
-        &other_version,
+        &format_version_mismatch,
         &nested,
     ] {
         let mut peer = RawPeer::linked(&target, 2).await;
@@ -333,7 +338,7 @@ async fn a_peer_that_falls_silent_loses_its_link() {
         Bytes::new(),
         TIMEOUT,
     );
-    assert_eq!(waiting.await, Err(UnknownOutcome::LinkLost.into()));
+    assert_eq!(waiting.await, Err(UnknownResult::LinkLost.into()));
     peer.is_cut_off().await;
 }
 
@@ -379,7 +384,7 @@ async fn what_a_newer_version_sends_is_refused_and_the_link_stays() {
     let target = NodeUnderTest::start();
     let mut peer = RawPeer::connect(&target, 2).await;
     let newer = Hello {
-        program: FormatRange {
+        build: FormatRange {
             oldest: SUPPORTED.oldest,
             ..SUPPORTED.next()
         },
@@ -413,13 +418,13 @@ async fn what_a_newer_version_sends_is_refused_and_the_link_stays() {
 
     let mut newest = RawPeer::connect(&target, 3).await;
     let hello = Hello {
-        program: SUPPORTED.next().next(),
+        build: SUPPORTED.next().next(),
         ..newest.hello()
     };
     newest.send(&[(Head::Hello(Box::new(hello)), b"")]).await;
     assert!(matches!(
         newest.receive().await,
-        Some(Head::Goodbye(Goodbye::OtherVersion(_)))
+        Some(Head::Goodbye(Goodbye::FormatVersionMismatch(_)))
     ));
 }
 

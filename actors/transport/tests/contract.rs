@@ -7,7 +7,7 @@ use std::time::Duration;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::MESSAGE_BYTES_MAX;
-use troupe_transport::{Link, NotSent, Refusal, RequestError, Subsystem, UnknownOutcome};
+use troupe_transport::{Link, NotSent, Refusal, RequestError, Subsystem, UnknownResult};
 
 macro_rules! contract {
     ($($(#[$doc:meta])* $name:ident;)*) => {
@@ -111,11 +111,11 @@ async fn an_unanswered_request_ends_at_its_deadline(mut world: impl World) {
     let deadline = Duration::from_millis(300);
     let before = monotonic_now();
     let body = Bytes::from_static(b"never");
-    let outcome = a
+    let result = a
         .peers
         .request(b.id, Link::Request, Subsystem::Merge, body, deadline)
         .await;
-    assert_eq!(outcome, Err(UnknownOutcome::Deadline.into()));
+    assert_eq!(result, Err(UnknownResult::Deadline.into()));
     assert!(before.elapsed() >= deadline);
 }
 
@@ -134,7 +134,7 @@ async fn a_peer_that_stops_ends_what_waits_and_comes_back_in_a_new_run(mut world
     let waiting = a.ask(b.id, "never");
     while b.next_message().await != Call::Request(a.id, Bytes::from_static(b"never")) {}
     world.stop(&b).await;
-    assert_eq!(waiting.await, Err(UnknownOutcome::LinkLost.into()));
+    assert_eq!(waiting.await, Err(UnknownResult::LinkLost.into()));
     a.wait_for_link(b.id, false).await;
     assert_eq!(a.ask(b.id, "x").await, Err(NotSent::NoLink.into()));
     assert_eq!(b.ask(a.id, "x").await, Err(NotSent::Stopping.into()));
@@ -148,8 +148,8 @@ async fn a_peer_that_stops_ends_what_waits_and_comes_back_in_a_new_run(mut world
 async fn what_cannot_be_sent_is_not_sent(mut world: impl World) {
     let a = world.start(1, 1).await;
     let b = world.start(2, 1).await;
-    let stranger = NodeId([99; 32]);
-    assert_eq!(a.ask(stranger, "x").await, Err(NotSent::NoLink.into()));
+    let unknown_peer = NodeId([99; 32]);
+    assert_eq!(a.ask(unknown_peer, "x").await, Err(NotSent::NoLink.into()));
     assert_eq!(
         a.ask(a.id, "x").await,
         Err(NotSent::NoLink.into()),
@@ -160,11 +160,11 @@ async fn what_cannot_be_sent_is_not_sent(mut world: impl World) {
         a.peers.tell(b.id, Subsystem::Merge, body.clone()),
         Err(NotSent::TooLong)
     );
-    let outcome = a
+    let result = a
         .peers
         .request(b.id, Link::Bulk, Subsystem::Merge, body, TIMEOUT)
         .await;
-    assert_eq!(outcome, Err(NotSent::TooLong.into()));
+    assert_eq!(result, Err(NotSent::TooLong.into()));
 }
 
 async fn a_request_that_waits_holds_up_no_other(mut world: impl World) {
@@ -172,9 +172,9 @@ async fn a_request_that_waits_holds_up_no_other(mut world: impl World) {
     let b = world.start(2, 1).await;
     let waiting: Vec<_> = (0..100).map(|_| a.ask(b.id, "wait")).collect();
     assert_eq!(a.ask(b.id, "x").await, Ok("x".into()));
-    for outcome in waiting {
+    for result in waiting {
         b.echo.go_on.notify_one();
-        assert_eq!(outcome.await, Ok("wait".into()));
+        assert_eq!(result.await, Ok("wait".into()));
     }
 }
 
@@ -190,12 +190,12 @@ async fn requests_of_many_threads_are_answered_each_by_its_own_answer(mut world:
                 .expect("a runtime can be built");
             let requests = (0..500u32).map(|number| {
                 let body = Bytes::from([thread.to_be_bytes(), number.to_be_bytes()].concat());
-                let outcome =
+                let result =
                     peers.request(to, Link::Request, Subsystem::Merge, body.clone(), TIMEOUT);
-                (body, outcome)
+                (body, result)
             });
-            for (body, outcome) in requests.collect::<Vec<_>>() {
-                assert_eq!(runtime.block_on(outcome), Ok(body));
+            for (body, result) in requests.collect::<Vec<_>>() {
+                assert_eq!(runtime.block_on(result), Ok(body));
             }
         })
     });

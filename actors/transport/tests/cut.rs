@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use troupe_base::clock::monotonic_now;
 use troupe_transport::{
     Link, LinkTimeouts, NotSent, PeerAddr, Refusal, RequestError, Subsystem, Transport,
-    UnknownOutcome, wait_for_peers,
+    UnknownResult, wait_for_peers,
 };
 
 /// The directions in which traffic is dropped.
@@ -144,7 +144,7 @@ async fn check_cut(dropped: Dropped) {
     };
     assert_eq!(
         ask().await,
-        Err(RequestError::Unknown(UnknownOutcome::LinkLost)),
+        Err(RequestError::Unknown(UnknownResult::LinkLost)),
         "{dropped:?}"
     );
     dialer.node.wait_for_link(server.node.id, false).await;
@@ -198,7 +198,7 @@ async fn a_request_is_not_lost_on_a_bulk_link_from_before_a_cut() {
             .await
         {
             Err(RequestError::NotSent(_)) => tokio::time::sleep(Duration::from_millis(10)).await,
-            outcome => return outcome,
+            result => return result,
         }
     };
     dialer.node.wait_for_link(server.node.id, true).await;
@@ -324,7 +324,7 @@ async fn a_link_that_loses_large_packets_stays_on_probation_and_carries_small_re
         vec![0; 3000].into(),
         TIMEOUT,
     );
-    assert_eq!(large.await, Err(UnknownOutcome::LinkLost.into()));
+    assert_eq!(large.await, Err(UnknownResult::LinkLost.into()));
     let failures = || {
         server.tcp.links()[&dialer.node.id]
             .probation
@@ -334,10 +334,10 @@ async fn a_link_that_loses_large_packets_stays_on_probation_and_carries_small_re
         while failures() < 4 || dialer.node.ask(id, "small").await.is_err() {
             // As a node tries a link that has returned.
             let large = vec![0; 3000].into();
-            let trial = dialer
+            let probe = dialer
                 .tcp
                 .request(id, Link::Bulk, Subsystem::Merge, large, TIMEOUT);
-            assert!(trial.await.is_err());
+            assert!(probe.await.is_err());
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };

@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use troupe_base::ids::NodeId;
-use troupe_test_kit::network::{MemoryNetwork, MemoryNode};
+use troupe_test_fakes::network::{MemoryNetwork, MemoryNode};
 use troupe_transport::{
-    Link, NotSent, RequestError, Services, Subsystem, Transport, UnknownOutcome,
+    Link, NotSent, RequestError, Services, Subsystem, Transport, UnknownResult,
 };
 
 const A: NodeId = NodeId([1; 32]);
 const B: NodeId = NodeId([2; 32]);
 const DEADLINE: Duration = Duration::from_secs(5);
 
-type Outcome = Result<Bytes, RequestError>;
+type CallResult = Result<Bytes, RequestError>;
 
 fn start(
     network: &MemoryNetwork,
@@ -29,7 +29,11 @@ fn start(
     (node, echo, calls)
 }
 
-fn ask(node: &MemoryNode, to: NodeId, body: &'static str) -> impl Future<Output = Outcome> + use<> {
+fn ask(
+    node: &MemoryNode,
+    to: NodeId,
+    body: &'static str,
+) -> impl Future<Output = CallResult> + use<> {
     node.request(
         to,
         Link::Request,
@@ -49,7 +53,7 @@ async fn a_message_that_is_lost_on_either_way_ends_at_its_deadline() {
         let before = tokio::time::Instant::now();
         assert_eq!(
             ask(&a, B, "lost").await,
-            Err(UnknownOutcome::Deadline.into())
+            Err(UnknownResult::Deadline.into())
         );
         assert_eq!(before.elapsed().as_secs(), DEADLINE.as_secs());
         let asked = std::iter::from_fn(|| calls.try_recv().ok())
@@ -67,11 +71,11 @@ async fn a_cut_is_silent_and_a_severed_link_is_noticed() {
     let (_b, _, _) = start(&network, B);
     assert_eq!(calls.recv().await, Some(Call::Link(B, true)));
     network.cut(A, B);
-    assert_eq!(ask(&a, B, "x").await, Err(UnknownOutcome::Deadline.into()));
+    assert_eq!(ask(&a, B, "x").await, Err(UnknownResult::Deadline.into()));
     network.reconnect(A, B);
     let waiting = ask(&a, B, "never");
     network.sever(A, B);
-    assert_eq!(waiting.await, Err(UnknownOutcome::LinkLost.into()));
+    assert_eq!(waiting.await, Err(UnknownResult::LinkLost.into()));
     assert_eq!(calls.recv().await, Some(Call::Link(B, false)));
     assert_eq!(ask(&a, B, "x").await, Err(NotSent::NoLink.into()));
     network.reconnect(A, B);
@@ -97,7 +101,7 @@ async fn a_node_that_stops_takes_its_links_down_and_comes_back_with_new_ones() {
     let (b, _, _) = start(&network, B);
     let waiting = ask(&a, B, "never");
     network.stop(B);
-    assert_eq!(waiting.await, Err(UnknownOutcome::LinkLost.into()));
+    assert_eq!(waiting.await, Err(UnknownResult::LinkLost.into()));
     assert_eq!(ask(&b, A, "x").await, Err(NotSent::Stopping.into()));
     let (_b, _, _) = start(&network, B);
     for is_up in [true, false, true] {

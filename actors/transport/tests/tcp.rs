@@ -7,7 +7,7 @@ use std::net::TcpListener;
 use std::time::Duration;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::ClusterId;
-use troupe_test_kit::effort::tried;
+use troupe_test_fakes::effort::tried;
 use troupe_transport::{AddrSource, KnownAddr, Link, NotSent, PeerAddr, Subsystem, Transport};
 
 fn any_node_at(addr: &str) -> PeerAddr {
@@ -21,17 +21,16 @@ fn any_node_at(addr: &str) -> PeerAddr {
 async fn connect(first: NodeConfig, second: NodeConfig) -> (TcpNode, TcpNode, Result<(), String>) {
     let first = TcpNode::start(first);
     let second = TcpNode::start(second);
-    let outcome =
-        tokio::time::timeout(TIMEOUT, second.tcp.connect(&any_node_at(&first.addr))).await;
-    let outcome = outcome
+    let result = tokio::time::timeout(TIMEOUT, second.tcp.connect(&any_node_at(&first.addr))).await;
+    let result = result
         .expect("it comes to an end")
         .map(|node| assert_eq!(node, first.node.id));
-    (first, second, outcome)
+    (first, second, result)
 }
 
 async fn check_rejected(first: NodeConfig, second: NodeConfig, reason: &str) {
-    let (first, second, outcome) = connect(first, second).await;
-    let error = outcome.expect_err("the connection is rejected");
+    let (first, second, result) = connect(first, second).await;
+    let error = result.expect_err("the connection is rejected");
     assert!(error.contains(reason), "{error}");
     for (node, peer) in [(&first, &second), (&second, &first)] {
         assert_eq!(
@@ -67,8 +66,8 @@ async fn nodes_of_different_clusters_do_not_link_and_one_without_joins_either() 
 
 #[tokio::test]
 async fn nodes_that_turn_out_to_be_of_different_clusters_part() {
-    let (mut first, second, outcome) = connect(NodeConfig::of(1), NodeConfig::of(2)).await;
-    assert_eq!(outcome, Ok(()));
+    let (mut first, second, result) = connect(NodeConfig::of(1), NodeConfig::of(2)).await;
+    assert_eq!(result, Ok(()));
     first.tcp.set_cluster(ClusterId([1; 32]));
     second.tcp.set_cluster(ClusterId([2; 32]));
     first.node.wait_for_link(second.node.id, false).await;
@@ -112,8 +111,8 @@ async fn connecting_to_a_silent_listener_times_out_and_leaves_no_state() {
         node: Some(id_of(2)),
         addr,
     };
-    let outcome = tokio::time::timeout(TIMEOUT, node.tcp.connect(&peer)).await;
-    outcome
+    let result = tokio::time::timeout(TIMEOUT, node.tcp.connect(&peer)).await;
+    result
         .expect("it comes to an end")
         .expect_err("no node answers there");
     assert!(node.tcp.links().is_empty(), "{:?}", node.tcp.links());
@@ -128,10 +127,10 @@ async fn a_wrong_id_does_not_block_a_known_address() {
         addr: first.addr.clone(),
     };
     // The address already has a link to another node, so it is not dialed again.
-    let outcome = tokio::time::timeout(TIMEOUT, second.tcp.connect(&wrong))
+    let result = tokio::time::timeout(TIMEOUT, second.tcp.connect(&wrong))
         .await
         .expect("it comes to an end");
-    outcome.expect_err("another node is there");
+    result.expect_err("another node is there");
     assert_eq!(
         second.tcp.links().keys().copied().collect::<Vec<_>>(),
         [first.node.id]
@@ -231,8 +230,8 @@ async fn a_copy_that_connects_to_its_original_ends() {
     let copy = TcpNode::start(NodeConfig::of(2));
     // Whichever of the two connects.
     for (from, to) in [(&copy, &original), (&original, &copy)] {
-        let outcome = from.tcp.connect(&any_node_at(&to.addr)).await;
-        assert!(outcome.is_err() || from.node.id == outcome.unwrap());
+        let result = from.tcp.connect(&any_node_at(&to.addr)).await;
+        assert!(result.is_err() || from.node.id == result.unwrap());
         let duplicate = tokio::time::timeout(TIMEOUT, copy.tcp.superseded())
             .await
             .expect("the copy is superseded in time");
@@ -349,8 +348,8 @@ async fn a_node_without_an_address_is_reached_over_the_connection_it_dialed() {
         advertises_addr: false,
         ..NodeConfig::of(2)
     };
-    let (first, second, outcome) = connect(NodeConfig::of(1), second).await;
-    assert_eq!(outcome, Ok(()));
+    let (first, second, result) = connect(NodeConfig::of(1), second).await;
+    assert_eq!(result, Ok(()));
     first.reaches(second.node.id).await;
     assert_eq!(first.tcp.links()[&second.node.id].addr, Some(second.addr));
 }
@@ -485,8 +484,8 @@ async fn concurrent_requests_share_writes_to_the_socket() {
     let asked: Vec<_> = (0..1000)
         .map(|_| second.node.ask(first.node.id, "x"))
         .collect();
-    for outcome in asked {
-        assert_eq!(outcome.await, Ok("x".into()));
+    for result in asked {
+        assert_eq!(result.await, Ok("x".into()));
     }
 
     // A link counts the frames of a read after it has delivered them, and before its next read.
@@ -532,7 +531,7 @@ async fn the_bytes_of_both_links_are_counted_for_their_peer() {
 }
 
 #[tokio::test]
-async fn as_many_requests_as_may_be_under_way_are_served_at_once() {
+async fn as_many_requests_as_may_be_in_progress_are_served_at_once() {
     let (first, second, _) = connect(NodeConfig::of(1), NodeConfig::of(2)).await;
     second.reaches(first.node.id).await;
     let ask = |body: &'static str| {
@@ -547,8 +546,8 @@ async fn as_many_requests_as_may_be_under_way_are_served_at_once() {
     };
     let waiting: Vec<_> = (0..10_000).map(|_| ask("wait")).collect();
     assert_eq!(ask("x").await, Ok("x".into()));
-    for outcome in waiting {
+    for result in waiting {
         first.node.echo.go_on.notify_one();
-        assert_eq!(outcome.await, Ok("wait".into()));
+        assert_eq!(result.await, Ok("wait".into()));
     }
 }

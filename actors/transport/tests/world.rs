@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use troupe_base::ids::{ClusterId, NodeId};
-use troupe_test_kit::network::MemoryNetwork;
+use troupe_test_fakes::network::MemoryNetwork;
 use troupe_transport::tcp::{Tcp, TcpOptions};
 use troupe_transport::{
     DiskState, KnownAddr, Link, LinkTimeouts, PeerAddr, Peers, RequestError, RpcSecret, Services,
@@ -40,14 +40,14 @@ pub(crate) struct Node {
     pub(crate) calls: UnboundedReceiver<Call>,
 }
 
-pub(crate) type Outcome = Result<Bytes, RequestError>;
+pub(crate) type CallResult = Result<Bytes, RequestError>;
 
 impl Node {
     pub(crate) fn ask(
         &self,
         to: NodeId,
         body: &'static str,
-    ) -> impl Future<Output = Outcome> + use<> {
+    ) -> impl Future<Output = CallResult> + use<> {
         let body = Bytes::from_static(body.as_bytes());
         self.peers
             .request(to, Link::Request, Subsystem::Merge, body, TIMEOUT)

@@ -32,7 +32,7 @@ pub(crate) const NAME: &str = "clients";
 const PARTITION_ITEMS: usize = 20;
 
 /// The applications that Troupe's is compared with, in the order of their columns.
-const RIVALS: [&str; 3] = ["Redis", "fetch", OTHER_BUILD];
+const COMPETITORS: [&str; 3] = ["Redis", "fetch", OTHER_BUILD];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Runtime {
@@ -77,7 +77,7 @@ pub(crate) fn print(options: &Options, folder: &Path) {
     let Some(in_rust) = &options.application else {
         return println!("skipped: the clients: name the one in Rust with `--application`\n");
     };
-    if !debian::provide(redis::PACKAGE, redis::PROGRAM) {
+    if !debian::provide(redis::PACKAGE, redis::BINARY) {
         return;
     }
     let folder = folder.join(NAME);
@@ -160,7 +160,7 @@ fn measure(
 
 fn print_head() {
     let mut head = "| one process | Troupe /s | Troupe µs |".to_owned();
-    for name in RIVALS {
+    for name in COMPETITORS {
         head += &format!(" {name} /s | {name} µs | rate ÷ {name} | µs ÷ {name} |");
     }
     println!("{head}\n|{}", "---|".repeat(head.matches('|').count() - 1));
@@ -173,19 +173,19 @@ fn cells(series: &[(&str, Vec<Sample>)]) -> Vec<String> {
     let medians = |samples: &[Sample]| {
         figures.map(|figure| format!("{:.0}", median(samples.iter().map(figure))))
     };
-    let ratios = |rival: &[Sample]| {
+    let ratios = |competitor: &[Sample]| {
         figures.map(|figure| {
-            let rounds = own.iter().zip(rival);
+            let rounds = own.iter().zip(competitor);
             format!(
                 "{:.2}",
-                median(rounds.map(|(own, rival)| figure(own) / figure(rival)))
+                median(rounds.map(|(own, competitor)| figure(own) / figure(competitor)))
             )
         })
     };
 
     let mut cells = medians(own).to_vec();
-    for rival in RIVALS {
-        let found = series.iter().find(|(name, _)| *name == rival);
+    for competitor in COMPETITORS {
+        let found = series.iter().find(|(name, _)| *name == competitor);
         let samples = found.map(|(_, samples)| samples.as_slice());
         cells.extend(samples.map(medians).unwrap_or_default());
         cells.extend(samples.map(ratios).unwrap_or_default());
@@ -266,7 +266,7 @@ impl Task {
 impl Stores {
     /// Starts a node and Redis, and stores the items in both.
     fn start(options: &Options, folder: &Path) -> Stores {
-        let node = node::start(Home::for_build(&options.program));
+        let node = node::start(Home::for_build(&options.binary));
         let redis = redis::start(&folder.join("redis"));
 
         let partitions = options.partitions;

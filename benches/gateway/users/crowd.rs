@@ -1,7 +1,7 @@
 //! The connections of the other users. One thread sends their requests, which are signed
 //! beforehand.
 
-use super::{Outcomes, listing, user, watch};
+use super::{Results, listing, user, watch};
 use crate::response;
 use std::io;
 use std::net::SocketAddr;
@@ -86,12 +86,12 @@ impl Crowd {
         &self,
         address: SocketAddr,
         measure: impl FnOnce() -> T,
-    ) -> (T, Outcomes) {
+    ) -> (T, Results) {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .expect("a runtime");
-        let statuses = Arc::<Mutex<Outcomes>>::default();
+        let statuses = Arc::<Mutex<Results>>::default();
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         for (habit, requests) in &self.0 {
             let habit = *habit;
@@ -133,7 +133,7 @@ async fn converse(
     mut stream: TcpStream,
     habit: Habit,
     requests: &[Vec<u8>],
-    statuses: &Mutex<Outcomes>,
+    statuses: &Mutex<Results>,
 ) -> io::Result<()> {
     let mut answer = Vec::with_capacity(SIP_BYTES);
     for request in requests.iter().cycle() {

@@ -26,13 +26,13 @@ const NOTES: &str = "u/ann/notes";
 const PAUSE: Duration = Duration::from_millis(1);
 
 /// How often each status or other outcome occurred.
-type Outcomes = BTreeMap<String, usize>;
+type Results = BTreeMap<String, usize>;
 
 /// What the victim has seen.
 struct Experience {
     /// In ascending order, with those of failed requests.
     latencies: Vec<Duration>,
-    failures: Outcomes,
+    failures: Results,
 }
 
 /// Prints a row for each attack. Each has new nodes.
@@ -47,8 +47,8 @@ pub(crate) fn print(options: &Options) {
         .unwrap_or(Attack::value_variants())
     {
         let node = match options.cluster {
-            Some(nodes) => node::start_cluster(&options.program, nodes.get()),
-            None => node::start(Home::for_build(&options.program)),
+            Some(nodes) => node::start_cluster(&options.binary, nodes.get()),
+            None => node::start(Home::for_build(&options.binary)),
         };
         let victim = user(&node.client(), "u/ann/", None);
         let load = options.span();
@@ -126,7 +126,7 @@ fn experience(victim: &Client, span: Duration) -> Experience {
     });
     let end = Instant::now() + span;
     let mut latencies = Vec::new();
-    let mut failures = Outcomes::new();
+    let mut failures = Results::new();
     let mut connection = None;
     while latencies.is_empty() || Instant::now() < end {
         let put = || victim.put_request(NOTES, &unique("note"), None, "note");
@@ -185,10 +185,10 @@ impl Experience {
     }
 }
 
-fn listed(outcomes: &Outcomes) -> String {
-    let counts: Vec<_> = outcomes
+fn listed(results: &Results) -> String {
+    let counts: Vec<_> = results
         .iter()
-        .map(|(outcome, count)| format!("{count} × {outcome}"))
+        .map(|(result, count)| format!("{count} × {result}"))
         .collect();
     if counts.is_empty() {
         "0".to_owned()

@@ -106,7 +106,7 @@ const EXAMPLES: [(&str, [&str; 2]); 41] = [
         "lock",
         [
             "k2v-cli lock locks backup -- cp ann.jpg old.jpg",
-            "k2v-cli lock locks cron --wait 0 -- printenv K2V_FENCE",
+            "k2v-cli lock locks cron --wait 0 -- printenv K2V_FENCING_TOKEN",
         ],
     ),
     (

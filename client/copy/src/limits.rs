@@ -30,7 +30,7 @@ pub(crate) const ATTEMPTS_MAX: u32 = 20;
 pub(crate) const SENDS_MAX: u32 = 5;
 
 /// The time that a write with an unknown outcome gets to land, before the target is read again.
-pub(crate) const RESEND_PAUSE: Duration = Duration::from_secs(1);
+pub(crate) const RESEND_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Garage lists a new partition some time after it has acknowledged the write. A copy from it waits
 /// this long first.

@@ -69,7 +69,7 @@ pub(crate) fn is_refusal(error: &Error) -> bool {
     match error {
         Error::TooLarge(_)
         | Error::InvalidRequest(_)
-        | Error::Conflict(_)
+        | Error::TooManyConcurrentValues(_)
         | Error::InvalidToken(_)
         | Error::InvalidArgument(_)
         | Error::ResponseTooLarge { .. } => true,

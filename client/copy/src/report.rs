@@ -78,11 +78,11 @@ impl Difference {
                 "if that was no delete but an emptied target, give --add-missing",
             ),
             Self::GoneFromSource => ("gone from the source", "--delete deletes at the target too"),
-            Self::SetBack(Side::Source) => (
+            Self::RolledBack(Side::Source) => (
                 "set back at the source",
                 "kept; was the source restored? --overwrite copies its older state",
             ),
-            Self::SetBack(Side::Target) => (
+            Self::RolledBack(Side::Target) => (
                 "set back at the target",
                 "if it was restored, it lacks later copies; --overwrite repeats them",
             ),

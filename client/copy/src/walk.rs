@@ -6,7 +6,8 @@ use crate::decision::{
 };
 use crate::error::CopyError;
 use crate::limits::{
-    ATTEMPTS_MAX, BATCH_ITEMS_MAX, INDEX_LAG, REQUEST_BYTES_MAX, RESEND_PAUSE, SENDS_MAX, WALKS_MAX,
+    ATTEMPTS_MAX, BATCH_ITEMS_MAX, INDEX_LAG, REQUEST_BYTES_MAX, RESEND_BACKOFF, SENDS_MAX,
+    WALKS_MAX,
 };
 use crate::refusal::{foresee, is_refusal};
 use crate::report::{Finding, Progress, Report};
@@ -15,8 +16,8 @@ use crate::state::{Key, Row, State};
 use crate::writer::{Change, OnRefusal, WriteFailure, Writer};
 use futures_util::future::BoxFuture;
 use k2v_client::{
-    BatchInsert, BatchRead, Bucket, Entry, Error, ItemLimits, KeyRange, Page, RepeatWrites,
-    RetryPolicy, Value,
+    BatchInsert, BatchRead, Bucket, Entry, Error, ItemLimits, KeyRange, Page, RetryPolicy,
+    RetryWrites, Value,
 };
 use std::path::PathBuf;
 use std::time::UNIX_EPOCH;
@@ -255,7 +256,7 @@ impl<'a> Walk<'a> {
             .map(WriteFailure::into_error);
         let is_open = matches!(failure, Some(Error::OutcomeUnknown(_)));
         if is_open {
-            tokio::time::sleep(RESEND_PAUSE).await;
+            tokio::time::sleep(RESEND_BACKOFF).await;
         }
 
         // Refused items are reported, and not sent again.
@@ -344,7 +345,7 @@ fn finding((pk, sk): &Key, difference: Difference, reason: Option<String>) -> Fi
 /// between.
 pub fn retry_policy() -> RetryPolicy {
     RetryPolicy::default()
-        .repeat_writes(RepeatWrites::Never)
+        .retry_writes(RetryWrites::Never)
         .attempts_max(ATTEMPTS_MAX)
         .deadline(k2v_client::limits::DEADLINE_MAX)
 }

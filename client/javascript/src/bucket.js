@@ -17,12 +17,12 @@ import {
   listOf,
   WATCH,
 } from './arguments.js'
-import { READ, REPEATABLE_WRITE, search } from './call.js'
+import { READ, RETRYABLE_WRITE, search } from './call.js'
 import { Caller } from './caller.js'
 import { hex, jsonBytes, toBase64, utf8 } from './encoding.js'
 import { Conflict, InvalidRequest } from './errors.js'
 import { hmac, hmacKey } from './hashes.js'
-import { DELETION_PARTITIONS_MAX, DELETION_PASSES_MAX, DELETION_PAUSE_MS } from './limits.js'
+import { DELETION_PARTITIONS_MAX, DELETION_PASSES_MAX, DELETION_DELAY_MS } from './limits.js'
 import { batchEntry, paginate, write } from './operations.js'
 import { Partition } from './partition.js'
 import { pause } from './time.js'
@@ -137,7 +137,7 @@ export class Bucket {
 
     let deleted = 0
     for (let pass = 0; pass < DELETION_PASSES_MAX; pass++) {
-      if (pass) await pause(DELETION_PAUSE_MS, signal)
+      if (pass) await pause(DELETION_DELAY_MS, signal)
 
       let hasFound = false
       for await (const page of this.#index({ prefix, pageSize: DELETION_PARTITIONS_MAX, signal })) {
@@ -155,7 +155,7 @@ export class Bucket {
   #deleteWhole(partitions, signal) {
     const body = JSON.stringify(partitions.map(({ partitionKey }) => ({ partitionKey })))
     // Unlike in `deleteRange`, what a repetition finds besides is to be deleted too.
-    const call = { method: 'POST', safety: REPEATABLE_WRITE, query: { delete: '' }, body, signal }
+    const call = { method: 'POST', safety: RETRYABLE_WRITE, query: { delete: '' }, body, signal }
     const add = (sum, { deletedItems }) => sum + deletedItems
     return this.#caller.call(call, ({ text }) => JSON.parse(text).reduce(add, 0))
   }
@@ -248,7 +248,7 @@ export class Bucket {
     const body = JSON.stringify({ prefix, subject, now: this.#caller.now().getTime() })
     await this.#caller.call({
       method: 'POST',
-      safety: REPEATABLE_WRITE,
+      safety: RETRYABLE_WRITE,
       query: { revoke: '' },
       body,
       signal,

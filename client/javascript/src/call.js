@@ -25,7 +25,7 @@ export const READ = 'read'
 /** Nothing: the cluster knows it by its request id, and gives the same answer. */
 export const IDENTIFIED_WRITE = 'identified write'
 /** At worst, it stores the same value twice. */
-export const REPEATABLE_WRITE = 'repeatable write'
+export const RETRYABLE_WRITE = 'repeatable write'
 /** It may add a sibling, or delete newer items. */
 export const SINGLE_WRITE = 'single write'
 

@@ -34,12 +34,12 @@ import {
   POLL_SILENCE_MAX_MS,
   PROBE_TIMEOUT_MS,
   SILENCE_MAX_MS,
-  SURVEY_PAUSE_MAX_MS,
+  SURVEY_BACKOFF_MAX_MS,
   TIMEOUT_SECONDS,
   WAITED_MIN_MS,
   WATCH_SILENCE_MAX_MS,
 } from './limits.js'
-import { Line, LineProgress, UploadWindow } from './line.js'
+import { CallQueue, LineProgress, UploadWindow } from './call-queue.js'
 import { waits } from './outage.js'
 import { Pipeliner } from './pipeline.js'
 import { canonicalQuery, Signer } from './signer.js'
@@ -71,14 +71,14 @@ export class Caller {
   /** Once a node has answered, a refused connection is an outage, and not a wrong address. */
   #knowsCluster = false
   #progress = new LineProgress()
-  #line = new Line()
+  #line = new CallQueue()
   /** For calls that renew or end a lease, which could run out behind a burst of other calls. */
-  #leaseLine = new Line()
-  #uploadLine = new Line(new UploadWindow())
+  #leaseQueue = new CallQueue()
+  #uploadQueue = new CallQueue(new UploadWindow())
   /** For each endpoint, unless pipelining is off. */
   #pipeliners = new Map()
   #surveyedAt
-  #surveyPauseMs = SILENCE_MAX_MS
+  #surveyBackoffMs = SILENCE_MAX_MS
 
   constructor(
     bucket,
@@ -100,7 +100,7 @@ export class Caller {
       // Each call waits for credentials alone, within its own time.
       const prepare = async (call, timeoutMs) =>
         this.#atHand && this.#prepare(endpoint, call, timeoutMs)
-      this.#pipeliners.set(endpoint, new Pipeliner(prepare, (headers) => this.#noteNode(headers)))
+      this.#pipeliners.set(endpoint, new Pipeliner(prepare, (headers) => this.#recordNode(headers)))
     }
   }
 
@@ -111,7 +111,7 @@ export class Caller {
    * A copy would wait anew, so the caller asks for the rest of its time instead.
    */
   call(call, parse) {
-    return this.#inLine(call, async (endpoint, attempts) => {
+    return this.#inQueue(call, async (endpoint, attempts) => {
       // Repetitions travel alone, so a fault that only pipelines meet costs a call one attempt.
       const pipeliner = !attempts.count && mayBePipelined(call) && this.#pipeliners.get(endpoint)
       const shared = pipeliner && await pipeliner.send(call, attempts.timeoutMs())
@@ -122,7 +122,7 @@ export class Caller {
 
   /** Makes a call, and returns its `Exchange` with the body unread. */
   openStream(call) {
-    return this.#inLine(call, async (endpoint) => {
+    return this.#inQueue(call, async (endpoint) => {
       const exchange = await this.#prepare(endpoint, call, WATCH_SILENCE_MAX_MS)
       await exchange.send()
       const { ok, headers } = exchange.response
@@ -131,7 +131,7 @@ export class Caller {
         exchange.close()
         throw new Unavailable(`${endpoint.origin} does not serve event streams`, { code: FOREIGN })
       }
-      this.#noteNode(headers)
+      this.#recordNode(headers)
       return exchange
     })
   }
@@ -139,7 +139,7 @@ export class Caller {
   /** Moves on from an endpoint that failed, unless another call has done so. */
   avoid(endpoint) {
     endpoint.answeredAt = -Infinity
-    this.#surveyPauseMs = SILENCE_MAX_MS
+    this.#surveyBackoffMs = SILENCE_MAX_MS
     if (this.#current !== endpoint) return
     this.#current =
       this.#endpoints[(this.#endpoints.indexOf(endpoint) + 1) % this.#endpoints.length]
@@ -227,13 +227,13 @@ export class Caller {
     return `${origin}${path}?${signed}`
   }
 
-  async #inLine(call, attempt) {
+  async #inQueue(call, attempt) {
     checkPartitionKey(call.partitionKey)
     // Before the first `await`, after which a browser has lost the caller's context.
     const traceparent = this.#traceparent?.()
     if (isName(traceparent) && isPrintable(traceparent)) call.traceparent = traceparent
     const wait = waits.get(call.signal)
-    wait?.noteCall(call)
+    wait?.recordCall(call)
     call.signal?.throwIfAborted()
 
     // The line depends on the size of the body, which contains the id.
@@ -243,13 +243,13 @@ export class Caller {
     const attempts = new Attempts(call, this.#timeoutMs, deadlineMs)
     try {
       const mustWait = line && !line.tryEnter(call)
-      if (mustWait && !await attempts.enter(line, this.#progress, false)) throw stillInLine()
+      if (mustWait && !await attempts.enter(line, this.#progress, false)) throw stillInQueue()
       // An id that has aged in the line may expire before the call's deadline.
       if (mustWait) this.#identify(call)
-      wait?.noteAdmission()
+      wait?.recordAdmission()
       const result = await this.#repeat(call, attempt, attempts, wait, line)
       line?.leave(call, true)
-      wait?.noteOutcome()
+      wait?.recordOutcome()
       return result
     } finally {
       line?.leave(call)
@@ -259,8 +259,8 @@ export class Caller {
   /** A call that waits for a change has none, because it would keep the others out. */
   #lineOf(call) {
     if (call.waitMs) return undefined
-    if (call.isOnLease) return this.#leaseLine
-    return uploadMs(call) ? this.#uploadLine : this.#line
+    if (call.isOnLease) return this.#leaseQueue
+    return uploadMs(call) ? this.#uploadQueue : this.#line
   }
 
   /** Gives the call a new request id, if it takes one. */
@@ -276,7 +276,7 @@ export class Caller {
       attempts.begin()
       wait?.prolong(uploadMs(call))
     }
-    const isUpload = line === this.#uploadLine
+    const isUpload = line === this.#uploadQueue
     if (!isUpload) begin()
     if (this.#isSurveyDue()) await this.#survey(call.signal, attempts.allow(PROBE_TIMEOUT_MS))
 
@@ -301,7 +301,7 @@ export class Caller {
         if (attempts.count || call.isSentOnce) {
           call.staysUntil = performance.now() + uploadMs(call)
         }
-        if (uploadMs(call)) this.#progress.noteUpload(attempts.readyAt, uploadMs(call))
+        if (uploadMs(call)) this.#progress.recordUpload(attempts.readyAt, uploadMs(call))
         if (!isMovable(call) && this.#isSilent(endpoint, SILENCE_MAX_MS)) {
           const timeoutMs = attempts.allow(PROBE_TIMEOUT_MS)
           endpoint = await this.#findAnswering(endpoint, call.signal, timeoutMs)
@@ -309,7 +309,7 @@ export class Caller {
         return await attempt(endpoint, attempts)
       } catch (error) {
         if (!(error instanceof K2VError) || error === call.signal?.reason) throw error
-        wait?.noteFailure(error)
+        wait?.recordFailure(error)
         if (isTransient(error)) this.avoid(endpoint)
 
         // A call that pauses must not keep the others out.
@@ -336,7 +336,7 @@ export class Caller {
         if (isAbroad) this.#region = error.region
         // Under a new id, a request that may have been applied would be applied again.
         const needsNewId = !attempts.unknown &&
-          (isSkewed || ['RequestIdTooNew', 'RequestIdExpired'].includes(error.code))
+          (isSkewed || ['IdempotencyKeyTooNew', 'IdempotencyKeyExpired'].includes(error.code))
         if (needsNewId) this.#identify(call)
 
         const isCorrected = isRenewable || isSkewed || isAbroad || needsNewId
@@ -360,7 +360,7 @@ export class Caller {
    */
   async #credentialsForUpload(call, attempts, wasRefused) {
     while (!this.#atHand || (wasRefused && this.#isSuspect)) {
-      this.#uploadLine.leave(call)
+      this.#uploadQueue.leave(call)
       // The wait counts as time in line, or else many renewals would use up the deadline.
       const leftAt = performance.now()
       await this.credentials(attempts.allow(this.#timeoutMs), call.signal, wasRefused)
@@ -368,8 +368,8 @@ export class Caller {
       attempts.readyAt = performance.now()
 
       const isRetry = attempts.hasBegun
-      if (!await attempts.enter(this.#uploadLine, this.#progress, isRetry, leftAt)) {
-        throw stillInLine()
+      if (!await attempts.enter(this.#uploadQueue, this.#progress, isRetry, leftAt)) {
+        throw stillInQueue()
       }
       // An id that has aged in the line may expire before the call's deadline.
       if (!isRetry) this.#identify(call)
@@ -399,7 +399,7 @@ export class Caller {
 
   async #askAlone(endpoint, call, timeoutMs) {
     const exchange = await this.#prepare(endpoint, call, timeoutMs)
-    waits.get(call.signal)?.noteAttempt(exchange)
+    waits.get(call.signal)?.recordAttempt(exchange)
     await exchange.send()
     try {
       return await exchange.answer(call.isProbe ? undefined : this.#progress)
@@ -416,8 +416,8 @@ export class Caller {
         throw this.#refusal(call, answer)
       }
       const result = parsing(call, () => parse(answer))
-      this.#noteNode(answer.headers, answer.headAt)
-      if (!call.isProbe) this.#progress.noteService()
+      this.#recordNode(answer.headers, answer.headAt)
+      if (!call.isProbe) this.#progress.recordService()
       return result
     } catch (error) {
       throw inAnswer(answer, error)
@@ -426,8 +426,8 @@ export class Caller {
 
   #refusal(call, answer) {
     const error = refusal(call, answer)
-    if (error.code !== FOREIGN) this.#noteNode(answer.headers, answer.headAt)
-    if (!call.isProbe && !isTransient(error)) this.#progress.noteService()
+    if (error.code !== FOREIGN) this.#recordNode(answer.headers, answer.headAt)
+    if (!call.isProbe && !isTransient(error)) this.#progress.recordService()
     return error
   }
 
@@ -435,7 +435,7 @@ export class Caller {
    * Learns from an answer that is known to be a node's. `Date` is compared with the time at which
    * the head arrived, because the body may have taken minutes.
    */
-  #noteNode(headers, headAt = Date.now()) {
+  #recordNode(headers, headAt = Date.now()) {
     this.#knowsCluster = true
     const date = headers.get('date')
     const skew = date ? Date.parse(date) - (headAt + this.#clockOffsetMs) : 0
@@ -455,8 +455,8 @@ export class Caller {
   async #shouldMove(endpoint, call) {
     const mayMove = isMovable(call) && performance.now() >= (call.staysUntil ?? 0)
     if (mayMove) return await this.#isFrozen(endpoint, call)
-    if (this.#uploadLine.isBlockedBy(call) && await this.#isFrozen(endpoint, call)) {
-      this.#uploadLine.leave(call)
+    if (this.#uploadQueue.isBlockedBy(call) && await this.#isFrozen(endpoint, call)) {
+      this.#uploadQueue.leave(call)
     }
     return false
   }
@@ -466,8 +466,8 @@ export class Caller {
    * no reason.
    */
   async #isFrozen(endpoint, { waitMs, signal }) {
-    const patienceMs = Math.min((waitMs ?? 0) + SILENCE_MAX_MS / 2, POLL_SILENCE_MAX_MS)
-    if (!this.#isSilent(endpoint, patienceMs)) return false
+    const timeoutMs = Math.min((waitMs ?? 0) + SILENCE_MAX_MS / 2, POLL_SILENCE_MAX_MS)
+    if (!this.#isSilent(endpoint, timeoutMs)) return false
     return endpoint !== (await this.#findAnswering(endpoint, signal).catch(() => endpoint))
   }
 
@@ -486,13 +486,13 @@ export class Caller {
   #isSurveyDue() {
     if (this.#endpoints.length === 1) return false
     this.#surveyedAt ??= performance.now()
-    return performance.now() >= this.#surveyedAt + this.#surveyPauseMs
+    return performance.now() >= this.#surveyedAt + this.#surveyBackoffMs
   }
 
   /** Moves to the nearest endpoint. */
   async #survey(signal, timeoutMs) {
     this.#surveyedAt = performance.now()
-    this.#surveyPauseMs = Math.min(this.#surveyPauseMs * 2, SURVEY_PAUSE_MAX_MS)
+    this.#surveyBackoffMs = Math.min(this.#surveyBackoffMs * 2, SURVEY_BACKOFF_MAX_MS)
     this.#current = await this.#race(this.#endpoints, HEAD_START_MS.nearest, signal, timeoutMs)
       .catch(() => this.#current)
   }
@@ -573,7 +573,7 @@ export class Caller {
   }
 }
 
-function stillInLine() {
+function stillInQueue() {
   return new Unavailable('nothing was sent: no node has answered the calls before this one')
 }
 

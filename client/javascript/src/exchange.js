@@ -77,7 +77,7 @@ export class Exchange {
     for (let chunk; (chunk = await this.read()) !== undefined;) {
       if (isOutcome) {
         waits.get(this.#call.signal)?.prolong(0)
-        progress?.noteService()
+        progress?.recordService()
       }
       text += chunk
       if (text.length <= RESPONSE_BYTES_MAX) continue

@@ -52,7 +52,7 @@ export const DELETION_PARTITIONS_MAX = 20
  * Between its passes. It outlasts the writes that are under way at other nodes, whose delay a client
  * cannot measure.
  */
-export const DELETION_PAUSE_MS = 1_000
+export const DELETION_DELAY_MS = 1_000
 /** If the last of so many passes still finds items, somebody keeps writing. */
 export const DELETION_PASSES_MAX = 10
 /** If a node's `Date` differs by more from this machine's time, the node's time is used. */
@@ -81,7 +81,7 @@ export const PIPELINE_ENTRIES = { fewest: 2, most: 64 }
  */
 export const PIPELINE_CHARACTERS_MAX = { entry: 8 << 10, all: 40 << 10 }
 /** How long calls travel alone to an endpoint that has refused a pipeline. It may be upgraded. */
-export const PIPELINE_PAUSE_MS = 10_000
+export const PIPELINE_BACKOFF_MS = 10_000
 /** How long Node.js may take to connect, as with its `fetch`. Then nothing was sent. */
 export const CONNECT_TIMEOUT_MS = 10_000
 /** Node.js closes an idle connection after this time, before nodes and the usual proxies do. */
@@ -107,7 +107,7 @@ export const HEAD_START_MS = { silent: 250, nearest: 10 }
 /**
  * The pause between two searches for the nearest endpoint doubles from `SILENCE_MAX_MS` up to this.
  */
-export const SURVEY_PAUSE_MAX_MS = 30_000
+export const SURVEY_BACKOFF_MAX_MS = 30_000
 /**
  * A watch reconnects if it receives nothing for this long, not even the comments that keep it
  * alive.

@@ -61,7 +61,7 @@ export class Lock {
       try {
         const [{ etag, revision }] = await this.#partition.transact([claim], { signal })
         if (msLeft(end) > 0) {
-          return new HeldLock(this.#partition, claim, { etag, fence: revision, end })
+          return new HeldLock(this.#partition, claim, { etag, fencingToken: revision, end })
         }
         lateAnswers++
       } catch (error) {
@@ -128,12 +128,12 @@ class HeldLock {
   /** A renewal changes the ETag that the next request needs. */
   #inTurn = serialiser()
 
-  constructor(partition, claim, { etag, fence, end }) {
+  constructor(partition, claim, { etag, fencingToken, end }) {
     this.#partition = partition
     this.#name = claim.sortKey
     this.#lease = claim.expiresIn
     this.#etag = etag
-    this.fence = fence
+    this.fencingToken = fencingToken
     this.signal = this.#controller.signal
     this.#endAt(end)
   }

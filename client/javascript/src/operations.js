@@ -2,7 +2,7 @@
 
 import { ACTIONS, checked, checkKey, DELETE, ENTRY, OPERATION } from './arguments.js'
 import { Throttle } from './attempts.js'
-import { identified, IDENTIFIED_WRITE, READ, REPEATABLE_WRITE, SINGLE_WRITE } from './call.js'
+import { identified, IDENTIFIED_WRITE, READ, RETRYABLE_WRITE, SINGLE_WRITE } from './call.js'
 import { InvalidRequest } from './errors.js'
 import { BACKOFF_MS, PAGE_SIZE, REQUEST_WAIT_MAX_MS } from './limits.js'
 import { backoff, clamp, roundSeconds } from './time.js'
@@ -13,7 +13,7 @@ import { Content, encodeExpiry, encodeValue } from './values.js'
  * not a POST.
  */
 export function write(caller, entries, signal) {
-  const safety = entries.every((entry) => entry.ct) ? REPEATABLE_WRITE : SINGLE_WRITE
+  const safety = entries.every((entry) => entry.ct) ? RETRYABLE_WRITE : SINGLE_WRITE
   const call = {
     method: 'POST',
     safety,

@@ -43,12 +43,12 @@ class Wait {
   #timer
   #lastError
   #call
-  #isInLine = false
+  #isInQueue = false
   /** The present call's attempt, until it has ended. */
   #exchange
   /** Whether an attempt of the present call has ended with an unknown outcome. */
   #isInDoubt = false
-  #wasEarlierCallUnsettled = false
+  #wasEarlierCallInDoubt = false
 
   constructor(until, signal, stop) {
     this.#until = until
@@ -59,7 +59,7 @@ class Wait {
   }
 
   /** The present call, if it is a write that may have reached a node, and has no outcome. */
-  get unsettledWrite() {
+  get inDoubtWrite() {
     const mayBeApplied = this.#isInDoubt || this.#exchange?.mayBeSent
     return mayBeApplied && this.#call.safety === IDENTIFIED_WRITE ? this.#call : undefined
   }
@@ -73,29 +73,29 @@ class Wait {
     this.#timer = left < 2 ** 31 && setTimeout(() => this.end(this.#timeoutError()), left)
   }
 
-  noteCall(call) {
-    if (this.unsettledWrite) this.#wasEarlierCallUnsettled = true
-    this.noteOutcome()
+  recordCall(call) {
+    if (this.inDoubtWrite) this.#wasEarlierCallInDoubt = true
+    this.recordOutcome()
     this.#call = call
-    this.#isInLine = true
+    this.#isInQueue = true
   }
 
-  noteAdmission() {
-    this.#isInLine = false
+  recordAdmission() {
+    this.#isInQueue = false
   }
 
-  noteAttempt(exchange) {
+  recordAttempt(exchange) {
     this.#exchange = exchange
   }
 
-  noteFailure(error) {
-    if (RECORDED_REFUSALS.includes(error.code)) return this.noteOutcome()
+  recordFailure(error) {
+    if (RECORDED_REFUSALS.includes(error.code)) return this.recordOutcome()
     this.#lastError = error
     this.#exchange = undefined
     if (error instanceof OutcomeUnknown) this.#isInDoubt = true
   }
 
-  noteOutcome() {
+  recordOutcome() {
     this.#exchange = undefined
     this.#isInDoubt = false
   }
@@ -114,11 +114,11 @@ class Wait {
   }
 
   #timeoutError() {
-    const why = this.#isInLine
+    const why = this.#isInQueue
       ? 'it stood in line behind other calls of this bucket'
       : this.#lastError?.message ?? 'no answer'
     const message = `no node served the call within its wait: ${why}`
-    const mayBeApplied = this.unsettledWrite || this.#wasEarlierCallUnsettled
+    const mayBeApplied = this.inDoubtWrite || this.#wasEarlierCallInDoubt
     return mayBeApplied ? new OutcomeUnknown(message) : new Unavailable(message)
   }
 }

@@ -6,7 +6,7 @@ import { K2VError } from './errors.js'
 import {
   PIPELINE_CHARACTERS_MAX,
   PIPELINE_ENTRIES,
-  PIPELINE_PAUSE_MS,
+  PIPELINE_BACKOFF_MS,
   RESPONSE_BYTES_MAX,
 } from './limits.js'
 import { endOfTurn } from './runtime.js'
@@ -14,17 +14,17 @@ import { endOfTurn } from './runtime.js'
 /** The pipelines of one bucket to one endpoint. */
 export class Pipeliner {
   #prepare
-  #noteNode
+  #recordNode
   #queued = []
   #refusedAt = -Infinity
 
   /**
    * `prepare` takes a call and a timeout, and resolves to an unsent `Exchange` if it can sign now.
-   * `noteNode` gets the headers of a node's answer.
+   * `recordNode` gets the headers of a node's answer.
    */
-  constructor(prepare, noteNode) {
+  constructor(prepare, recordNode) {
     this.#prepare = prepare
-    this.#noteNode = noteNode
+    this.#recordNode = recordNode
   }
 
   /**
@@ -58,7 +58,7 @@ export class Pipeliner {
 
   /** Settles all entries, and never fails. */
   async #carry(entries) {
-    const isPaused = performance.now() < this.#refusedAt + PIPELINE_PAUSE_MS
+    const isPaused = performance.now() < this.#refusedAt + PIPELINE_BACKOFF_MS
     if (entries.length < PIPELINE_ENTRIES.fewest || isPaused) return resolveAll(entries, undefined)
 
     const timeoutMs = Math.max(...entries.map((entry) => entry.timeoutMs))
@@ -70,7 +70,7 @@ export class Pipeliner {
     if (uncancelled.length < entries.length) return this.#carry(uncancelled)
 
     for (const { call } of entries) call.accessKeyId = pipeline.accessKeyId
-    const refused = await new Pipeline(exchange, entries).run(this.#noteNode)
+    const refused = await new Pipeline(exchange, entries).run(this.#recordNode)
     if (!refused) return
     if (!mayPassAlone(refused)) return resolveAll(entries, refused)
     this.#refusedAt = performance.now()
@@ -134,7 +134,7 @@ class Pipeline {
   }
 
   /** Settles all entries, unless the whole request is refused. Then it returns that answer. */
-  async run(noteNode) {
+  async run(recordNode) {
     const exchange = this.#exchange
     try {
       this.#awaitSilence(0)
@@ -145,7 +145,7 @@ class Pipeline {
         throw new TypeError("it has not the content type of a Pipeline's answer")
       }
 
-      noteNode(headers)
+      recordNode(headers)
       await this.#readLines()
     } catch (error) {
       exchange.close()

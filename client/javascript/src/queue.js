@@ -124,7 +124,7 @@ export class Queue {
     // A take that a stop had merely abandoned could cost a job an attempt.
     const closeIfStopped = (error) => {
       if (error !== wait.stopped.reason || wait.ended.aborted) throw error
-      const open = wait.unsettledWrite
+      const open = wait.inDoubtWrite
       return open ? closeTake(this.#caller, open, query, wait.ended, parse) : []
     }
 
@@ -206,15 +206,15 @@ class Job extends Content {
   async ack(options) {
     checkCount('ack', arguments, 1)
     const { signal } = checked('ack', options, ['signal'])
-    return this.#settle(async () => (await this.#apply({ delete: true }, signal)).existed)
+    return this.#finish(async () => (await this.#apply({ delete: true }, signal)).existed)
   }
 
   async retry(options) {
     checkCount('retry', arguments, 1)
     const { delay, signal } = checked('retry', options, ['delay', 'signal'])
-    if (this.#deadLetter) return this.#settle(() => this.#giveUp(signal))
+    if (this.#deadLetter) return this.#finish(() => this.#giveUp(signal))
     // The new key is dropped, so that an `ack` in a `finally` does not delete the job.
-    return this.#settle(async () => (await this.#requeue({ delay }, signal)) !== undefined)
+    return this.#finish(async () => (await this.#requeue({ delay }, signal)) !== undefined)
   }
 
   async extend(options) {
@@ -247,7 +247,7 @@ class Job extends Content {
     return true
   }
 
-  #settle(task) {
+  #finish(task) {
     return this.#inTurn(async () => {
       try {
         const wasHeld = await task()

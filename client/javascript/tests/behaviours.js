@@ -7,16 +7,16 @@ import { createInterface } from 'node:readline'
 import { fileURLToPath } from 'node:url'
 import { Driver } from './driver.js'
 
-const STORIES = new URL('../../../tests/clients/python_js/behaviours', import.meta.url)
+const SCENARIOS = new URL('../../../tests/clients/python_js/behaviours', import.meta.url)
 
 if (process.env.TROUPE_TEST_PIPELINED) {
   const limits = await import(new URL('src/limits.js', import.meta.resolve('troupe-k2v')))
   limits.PIPELINE_ENTRIES.fewest = 1
 }
 
-const stories = spawn('python3', ['-B', fileURLToPath(STORIES), 'JavaScript'], {
+const scenarios = spawn('python3', ['-B', fileURLToPath(SCENARIOS), 'JavaScript'], {
   stdio: ['pipe', 'pipe', 'inherit'],
 })
-const driver = new Driver((line) => stories.stdin.write(line))
-createInterface(stories.stdout).on('line', (line) => driver.receive(line))
-stories.on('close', (status) => process.exit(status ?? 1))
+const driver = new Driver((line) => scenarios.stdin.write(line))
+createInterface(scenarios.stdout).on('line', (line) => driver.receive(line))
+scenarios.on('close', (status) => process.exit(status ?? 1))

@@ -77,12 +77,12 @@ export class Driver {
   #objects = []
   #questions = []
 
-  /** `send` takes a line for the stories. */
+  /** `send` takes a line for the scenarios. */
   constructor(send) {
     this.#send = (message) => send(`${JSON.stringify(message)}\n`)
   }
 
-  /** Takes a line of the stories. */
+  /** Takes a line of the scenarios. */
   receive(line) {
     const message = JSON.parse(line)
     if (!message.steps) return this.#questions[message.answer](message)
@@ -99,7 +99,7 @@ export class Driver {
     const target = this.#decode(step.on)
     const args = this.#decode(step.args)
     const options = this.#decodeFields(step.options)
-    if (step.patience !== null) options.signal = AbortSignal.timeout(step.patience * 1000)
+    if (step.cutoff !== null) options.signal = AbortSignal.timeout(step.cutoff * 1000)
     if (options.onInterruption) {
       const { number } = step.options.on_interruption
       options.onInterruption = (error) =>

@@ -1,4 +1,4 @@
-"""Runs particulars.js and tests/clients/python_js/behaviours in Chromium, on the installed package.
+"""Runs javascript-only.js and tests/clients/python_js/behaviours in Chromium, on the installed package.
 
 tests/clients/python_js/cluster.py provides the cluster.
 """
@@ -19,11 +19,11 @@ ROOT = Path(__file__).parents[3]
 LINE_BYTES_MAX = 16 << 20
 IMPORTS = {"imports": {"troupe-k2v": "/node_modules/troupe-k2v/troupe-k2v.js"}}
 PREPARE = """async (variables) => {
-  const { particulars } = await import('/client/javascript/tests/particulars.js')
+  const { particulars } = await import('/client/javascript/tests/javascript-only.js')
   for (const test of Object.values(particulars(variables))) await test()
 
   const { Driver } = await import('/client/javascript/tests/driver.js')
-  globalThis.driver = new Driver(sendToStories)
+  globalThis.driver = new Driver(sendToScenarios)
 }"""
 
 
@@ -41,14 +41,14 @@ async def main() -> int:
         page = await browser.new_page()
         await page.goto(f"http://127.0.0.1:{server.server_port}/client/")
         await page.add_script_tag(type="importmap", content=json.dumps(IMPORTS))
-        await page.expose_function("sendToStories", lambda line: stories.stdin.write(line.encode()))
+        await page.expose_function("sendToScenarios", lambda line: scenarios.stdin.write(line.encode()))
         await page.evaluate(PREPARE, dict(os.environ))
 
         command = [sys.executable, "-B", ROOT / "tests/clients/python_js/behaviours", "Chromium"]
-        stories = await asyncio.create_subprocess_exec(*command, stdin=-1, stdout=-1, limit=LINE_BYTES_MAX)
-        async for line in stories.stdout:
+        scenarios = await asyncio.create_subprocess_exec(*command, stdin=-1, stdout=-1, limit=LINE_BYTES_MAX)
+        async for line in scenarios.stdout:
             await page.evaluate("(line) => driver.receive(line)", line.decode())
-        return await stories.wait()
+        return await scenarios.wait()
 
 
 sys.exit(asyncio.run(main()))

@@ -263,7 +263,7 @@ function stepsOn(bucket, { lease, max_attempts: maxAttempts }) {
     async acquire(options) {
       try {
         held = await lock.acquire(options)
-        return held.fence
+        return held.fencingToken
       } catch (error) {
         if (error.name !== 'LockTimeout') throw error
       }
@@ -283,7 +283,7 @@ function stepsOn(bucket, { lease, max_attempts: maxAttempts }) {
   }
 }
 
-async function runTrial({ tasks, options }) {
+async function runProbe({ tasks, options }) {
   const key = { accessKeyId: 'id', secretAccessKey: 'secret' }
   let serial = 0
   const renew = async () => {
@@ -350,5 +350,5 @@ for (;;) {
   // The pauses are random, and a trial that fails has to fail again. This is Lehmer's generator.
   let state = JSON.stringify(plan).length * 7919
   Math.random = () => (state = (state * 48_271) % 0x7fff_ffff) / 0x7fff_ffff
-  await runTrial(plan)
+  await runProbe(plan)
 }

@@ -51,13 +51,13 @@ export async function aBucketDelegatesAndWatches(credentials: Credentials) {
 
 export async function workIsCoordinated(items: Partition, deadLetter: Partition) {
   const lock = new Lock(items, 'lock', { lease: 1, onInterruption: (error) => error.requestId })
-  const fence: number = await lock.hold((held) => held.fence)
+  const fencingToken: number = await lock.hold((held) => held.fencingToken)
   const held = await lock.acquire({ wait: 0 })
   const queue = new Queue(items, { maxAttempts: 2, deadLetter })
   // @ts-expect-error: `deadLetter` is missing.
   new Queue(items, { maxAttempts: 2 })
 
-  await queue.put(fence, { delay: (await queue.stats()).oldestAge })
+  await queue.put(fencingToken, { delay: (await queue.stats()).oldestAge })
   for (const job of await queue.take({ wait: 1, limit: 2 })) {
     await job.retry({ delay: job.attempts })
   }

@@ -27,7 +27,7 @@ from unittest import mock
 
 import troupe_k2v as k2v
 
-STORIES = Path(__file__).parents[3] / "tests/clients/python_js/behaviours"
+SCENARIOS = Path(__file__).parents[3] / "tests/clients/python_js/behaviours"
 IS_ASYNC = sys.argv[1] == "asyncio"
 LISTINGS = ("items", "pages", "keys", "partitions")
 THREADS_MAX = 200
@@ -37,36 +37,36 @@ true_time = time.time
 
 
 class FunctionFailed(OSError):
-    """A function of a story has failed. The client must not take this for a failure of its own sockets."""
+    """A function of a scenario has failed. The client must not take this for a failure of its own sockets."""
 
 
 class Driver:
     """A step is the method `_do_NAME` if there is one, and otherwise that of the step's object."""
 
     def __init__(self) -> None:
-        self._stories = subprocess.Popen([sys.executable, "-B", STORIES, sys.argv[1]], stdin=-1, stdout=-1)
+        self._scenarios = subprocess.Popen([sys.executable, "-B", SCENARIOS, sys.argv[1]], stdin=-1, stdout=-1)
         self._sending = threading.Lock()
         self._numbers = itertools.count()
         self._objects: dict[int, Any] = {}
         self._questions: dict[int, Future[Any]] = {}
 
     def serve(self, loop: asyncio.AbstractEventLoop) -> int:
-        """Returns the exit status of the stories."""
-        assert self._stories.stdout
-        for message in map(json.loads, self._stories.stdout):
+        """Returns the exit status of the scenarios."""
+        assert self._scenarios.stdout
+        for message in map(json.loads, self._scenarios.stdout):
             if "steps" in message:
                 asyncio.run_coroutine_threadsafe(self._perform_all(message["steps"]), loop)
             elif "dump_stacks" in message:
                 dump_stacks(loop)
             else:
                 self._questions.pop(message["answer"]).set_result(message)
-        return self._stories.wait()
+        return self._scenarios.wait()
 
     def _send(self, **message: object) -> None:
-        assert self._stories.stdin
+        assert self._scenarios.stdin
         with self._sending:
-            self._stories.stdin.write(f"{json.dumps(message)}\n".encode())
-            self._stories.stdin.flush()
+            self._scenarios.stdin.write(f"{json.dumps(message)}\n".encode())
+            self._scenarios.stdin.flush()
 
     def _ask(self, function: int, argument: object = None) -> Any:
         question = next(self._numbers)
@@ -81,7 +81,7 @@ class Driver:
 
     async def _perform(self, step: dict[str, Any]) -> None:
         try:
-            async with asyncio.timeout(step["patience"]):
+            async with asyncio.timeout(step["cutoff"]):
                 self._send(step=step["step"], value=self._encode(await self._call(step)))
         except Exception as error:
             self._send(step=step["step"], error=self._describe(error))
@@ -227,11 +227,11 @@ def main() -> None:
     if os.environ.get("TROUPE_TEST_PIPELINED"):
         mock.patch("troupe_k2v._limits.PIPELINE_ENTRIES_MIN", 1).start()
 
-    # The loop has a thread of its own, because a function of a story blocks it until this one has read the answer.
+    # The loop has a thread of its own, because a function of a scenario blocks it until this one has read the answer.
     loop = asyncio.new_event_loop()
     loop.set_default_executor(ThreadPoolExecutor(THREADS_MAX))
     threading.Thread(target=loop.run_forever, daemon=True).start()
-    # A story that has failed may leave a call that never ends.
+    # A scenario that has failed may leave a call that never ends.
     os._exit(Driver().serve(loop))
 
 

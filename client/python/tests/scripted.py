@@ -422,7 +422,7 @@ class Trial:
 
     async def _do_acquire(self, **options: object) -> object:
         self._lease = await done(self._lock.acquire(**options))
-        return self._lease and self._lease.fence
+        return self._lease and self._lease.fencing_token
 
     def _do_is_held(self) -> object:
         return self._lease.is_held

@@ -20,7 +20,7 @@ from troupe_k2v.adapters._deadline import with_deadline
 
 KEY = k2v.Credentials("id", "secret")
 HEAD = b"HTTP/1.1 200 OK\r\ncontent-type: application/x-ndjson\r\ntransfer-encoding: chunked\r\n\r\n"
-PATIENCE = 120
+TIME_LIMIT = 120
 """Seconds. It only ends a test that hangs."""
 
 SCRIPT = """
@@ -101,7 +101,7 @@ class Pipelines(unittest.IsolatedAsyncioTestCase):
         return self.start(*((kv or self.kv)["p"].incr("n", number) for number in range(count)))
 
     async def request(self) -> Request:
-        return await asyncio.wait_for(self.requests.get(), PATIENCE)
+        return await asyncio.wait_for(self.requests.get(), TIME_LIMIT)
 
     async def serve(self, count: int) -> list[Request]:
         served = [await self.request() for _ in range(count)]
@@ -111,7 +111,7 @@ class Pipelines(unittest.IsolatedAsyncioTestCase):
 
     async def outcomes(self, calls: list[asyncio.Task[Any]]) -> list[Any]:
         """Each result, or the class of the error."""
-        ends = await asyncio.wait_for(asyncio.gather(*calls, return_exceptions=True), PATIENCE)
+        ends = await asyncio.wait_for(asyncio.gather(*calls, return_exceptions=True), TIME_LIMIT)
         return [type(end) if isinstance(end, BaseException) else end for end in ends]
 
     async def test_calls_of_one_turn_share_requests_of_bounded_size(self) -> None:
@@ -151,7 +151,7 @@ class Pipelines(unittest.IsolatedAsyncioTestCase):
         request.writer.write(chunk(request.line(0)))
         self.assertEqual(await self.outcomes([slow]), [0])
 
-    @mock.patch("troupe_k2v._limits.PIPELINE_END_MAX", PATIENCE)
+    @mock.patch("troupe_k2v._limits.PIPELINE_END_MAX", TIME_LIMIT)
     async def test_the_connection_is_kept_if_the_end_follows_the_last_line(self) -> None:
         calls = self.additions(2)
         request = await self.request()
@@ -160,7 +160,7 @@ class Pipelines(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(await self.outcomes(calls), [0, 1])
         self.assertEqual(len(self.kv._caller._current.pool._idle), 1)
 
-    async def test_after_a_cut_at_any_byte_only_calls_without_a_whole_line_are_repeated(self) -> None:
+    async def test_after_a_cut_at_any_byte_only_calls_without_a_whole_line_are_retried(self) -> None:
         cut = 0
         answer = HEAD
         while cut < len(answer):
@@ -203,7 +203,7 @@ class Pipelines(unittest.IsolatedAsyncioTestCase):
                 (await self.request()).answer(b'{"code": "AccessDenied", "message": ""}', 403)
             self.assertEqual(await self.outcomes(calls), [k2v.OutcomeUnknown, k2v.Denied])
 
-    @mock.patch("troupe_k2v._limits.PIPELINE_REFUSAL_PAUSE", 0)
+    @mock.patch("troupe_k2v._limits.PIPELINE_REFUSAL_BACKOFF", 0)
     async def test_pipelines_are_tried_again_after_a_refusal(self) -> None:
         for _ in range(2):
             calls = self.additions(2)
@@ -255,7 +255,7 @@ class Pipelines(unittest.IsolatedAsyncioTestCase):
                 request.writer.write(HEAD + chunk(request.line(1)))
             else:
                 second.cancel()
-            await asyncio.wait_for(request.writer.wait_closed(), PATIENCE)
+            await asyncio.wait_for(request.writer.wait_closed(), TIME_LIMIT)
 
     async def test_closing_the_bucket_ends_its_pipelines(self) -> None:
         sent = self.additions(2)
@@ -318,5 +318,5 @@ class Pipelines(unittest.IsolatedAsyncioTestCase):
         )
         request = await self.request()
         request.writer.write(HEAD + chunk(request.line(0) + request.line(1)))
-        output, errors = await asyncio.wait_for(script.communicate(), PATIENCE)
+        output, errors = await asyncio.wait_for(script.communicate(), TIME_LIMIT)
         self.assertEqual((output.splitlines(), errors), ([b"[1, 2]"], b""))

@@ -160,8 +160,8 @@ class Protocol(unittest.TestCase):
         self.assertEqual(items.take(prefix="b")[0].sort_key, "b")
         self.assertEqual(items.take(prefix="c")[0].sort_key, "c")
 
-    def test_a_request_id_changes_only_if_its_first_copy_is_refused(self) -> None:
-        expired = b'HTTP/1.1 409 Conflict\r\n\r\n{"code": "RequestIdExpired", "message": ""}'
+    def test_an_idempotency_key_changes_only_if_its_first_copy_is_refused(self) -> None:
+        expired = b'HTTP/1.1 409 Conflict\r\n\r\n{"code": "IdempotencyKeyExpired", "message": ""}'
         unapplied = b"HTTP/1.1 503 Busy\r\nx-troupe-applied: no\r\n\r\n"
         cases = [(expired, k2v.InvalidRequest, 2), (b"", k2v.OutcomeUnknown, 1), (unapplied, k2v.InvalidRequest, 1)]
         for first, error, ids in cases:

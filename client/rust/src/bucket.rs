@@ -141,7 +141,7 @@ impl Bucket {
     /// but readers see it once.
     ///
     /// # Errors
-    /// [`Error::Conflict`] if the item holds too many concurrent values to take one more;
+    /// [`Error::TooManyConcurrentValues`] if the item holds too many concurrent values to take one more;
     /// [`Error::TooLarge`]; [`Error::InvalidToken`].
     ///
     /// ```no_run
@@ -261,7 +261,7 @@ impl Bucket {
     /// for each query.
     ///
     /// It is not retried once the server may have received it, except with
-    /// [`RepeatWrites::Always`](crate::RepeatWrites). A retry would return other counts, and would
+    /// [`RetryWrites::Always`](crate::RetryWrites). A retry would return other counts, and would
     /// also delete items that were written in between.
     ///
     /// # Errors

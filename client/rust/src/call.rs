@@ -56,14 +56,14 @@ pub struct Call {
     /// How long the server may hold the response back, for a poll or a take.
     pub(crate) held: Option<Duration>,
     /// For how long a call with an id waits out 429s, if that is less than the retry policy allows.
-    pub(crate) patience: Option<Duration>,
-    pub(crate) line: Line,
+    pub(crate) time_limit: Option<Duration>,
+    pub(crate) line: CallQueue,
     /// `None` unless it is one of the calls that a pipeline can carry.
     pub(crate) shareable: Option<Arc<Shareable>>,
     /// Whether it only asks if a server responds.
     pub(crate) is_probe: bool,
     /// The id of the request that this call repeats, of which a copy may have been applied.
-    pub(crate) repeated_id: Option<String>,
+    pub(crate) retried_id: Option<String>,
     /// The request id that all copies of this write share. The first copy that leaves the line
     /// creates the id, because an id contains its time and would otherwise expire in a long line.
     pub(crate) id: Option<Arc<OnceLock<String>>>,
@@ -91,7 +91,7 @@ pub(crate) enum Shareable {
 
 /// The calls that share one [`limits::CALLS_MAX`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Line {
+pub(crate) enum CallQueue {
     Usual,
     /// Those that renew or end a lease, which could run out behind a burst of other calls.
     Leases,
@@ -477,11 +477,11 @@ impl Call {
             body: Bytes::new(),
             safety,
             held: None,
-            patience: None,
-            line: Line::Usual,
+            time_limit: None,
+            line: CallQueue::Usual,
             shareable: None,
             is_probe: false,
-            repeated_id: None,
+            retried_id: None,
             id: None,
             may_be_sent: Arc::default(),
             signer: None,

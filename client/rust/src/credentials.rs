@@ -135,12 +135,12 @@ pub(crate) enum CredentialSource {
 }
 
 impl CredentialSource {
-    /// `keyless` has the region. The provider gets `patience` to answer.
-    pub(crate) fn renewable(keyless: Signer, provider: Provider, patience: Duration) -> Self {
+    /// `keyless` has the region. The provider gets `time_limit` to answer.
+    pub(crate) fn renewable(keyless: Signer, provider: Provider, time_limit: Duration) -> Self {
         Self::Renewable(Arc::new(Renewable {
             keyless,
             provider,
-            patience,
+            time_limit,
             state: Mutex::default(),
             asking: tokio::sync::Mutex::default(),
         }))
@@ -177,7 +177,7 @@ impl CredentialSource {
         // In a task, so that a call that is dropped or not polled holds up no other.
         let asking = tokio::spawn(Arc::clone(renewable).ask(need, Instant::now(), now()));
         match timeout(time_left, asking).await {
-            Ok(Ok(outcome)) => outcome.map_err(CredentialsError::into_error),
+            Ok(Ok(result)) => result.map_err(CredentialsError::into_error),
             Ok(Err(panic)) => Err(Error::NoCredentials(panic.into())),
             Err(elapsed) => Err(Error::NoCredentials(elapsed.into())),
         }
@@ -219,7 +219,7 @@ impl CredentialSource {
 pub(crate) struct Renewable {
     keyless: Signer,
     provider: Provider,
-    patience: Duration,
+    time_limit: Duration,
     state: Mutex<State>,
     /// Locked while the function runs. It has the last failure, and its time.
     asking: tokio::sync::Mutex<Option<(Instant, CredentialsError)>>,
@@ -268,19 +268,19 @@ impl Renewable {
             return Err(failure.clone());
         }
 
-        let outcome = async {
-            let credentials = timeout(self.patience, self.provider.0()).await??;
+        let result = async {
+            let credentials = timeout(self.time_limit, self.provider.0()).await??;
             self.keep(&credentials, server_time + wanted_at.elapsed())
         };
-        let outcome = outcome.await;
-        if outcome.as_ref().is_err_and(|failure| failure.is_denial) {
+        let result = result.await;
+        if result.as_ref().is_err_and(|failure| failure.is_denial) {
             self.state().held = None;
         }
-        *last_failure = outcome
+        *last_failure = result
             .as_ref()
             .err()
             .map(|failure| (Instant::now(), failure.clone()));
-        outcome
+        result
     }
 
     fn keep(

@@ -5,7 +5,7 @@ use crate::bucket::Bucket;
 use crate::call::Call;
 use crate::error::{Error, InvalidArgument};
 use crate::future::CallFuture;
-use crate::limits::{DELETION_PARTITIONS_MAX, DELETION_PASSES_MAX, DELETION_PAUSE};
+use crate::limits::{DELETION_DELAY, DELETION_PARTITIONS_MAX, DELETION_PASSES_MAX};
 use crate::retry::Safety;
 use futures_util::TryStreamExt;
 
@@ -15,7 +15,7 @@ impl Bucket {
     /// delete only that part.
     ///
     /// [Revoke](Self::revoke) their writers first. To catch the writes that are still under way, it
-    /// makes a further pass after [a pause](DELETION_PAUSE), and ends only when such a pass finds
+    /// makes a further pass after [a pause](DELETION_DELAY), and ends only when such a pass finds
     /// nothing. A write that is stalled for longer can still arrive.
     ///
     /// # Errors
@@ -39,7 +39,7 @@ impl Bucket {
 
             let mut deleted = bucket.delete_listed(&prefix).await?.unwrap_or(0);
             for _ in 1..DELETION_PASSES_MAX {
-                tokio::time::sleep(DELETION_PAUSE).await;
+                tokio::time::sleep(DELETION_DELAY).await;
                 match bucket.delete_listed(&prefix).await? {
                     Some(items) => deleted = deleted.saturating_add(items),
                     None => return Ok(deleted),

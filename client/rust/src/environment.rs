@@ -43,11 +43,10 @@ impl ClientBuilder {
     }
 
     /// A builder for the servers and the access key of a URL. It [adopts the server's
-    /// region](Self::adopt_region).
+    /// region](Self::auto_region).
     #[must_use]
     pub fn from_url(url: &ConnectionUrl) -> Self {
-        let builder =
-            Self::new(&url.region, &url.endpoint, &url.key_id, &url.secret).adopt_region();
+        let builder = Self::new(&url.region, &url.endpoint, &url.key_id, &url.secret).auto_region();
         match &url.session_token {
             Some(token) => builder.session_token(token),
             None => builder,

@@ -44,7 +44,7 @@ pub enum Error {
     PreconditionFailed(Box<RemoteError>),
     /// The item holds too many concurrent values: read it, and write with its token.
     #[error("the item holds too many concurrent values: read it and write with its token ({0})")]
-    Conflict(Box<RemoteError>),
+    TooManyConcurrentValues(Box<RemoteError>),
     /// The causality token or seen marker was not issued by this server.
     #[error("the server does not know this causality token or seen marker ({0})")]
     InvalidToken(Box<RemoteError>),
@@ -143,7 +143,7 @@ pub enum Error {
     /// Other writers were faster in every round of an update, or kept adding values while siblings
     /// were resolved.
     #[error("other writers changed the item in each of {rounds} rounds")]
-    StillConflicting {
+    Contended {
         /// How often the item was read and written.
         rounds: u32,
     },
@@ -173,7 +173,7 @@ pub enum Error {
     },
     /// The item has several live values, where one is needed.
     #[error("the item holds {count} concurrent values: resolve them first")]
-    Siblings {
+    Conflict {
         /// The number of live values.
         count: usize,
     },
@@ -255,7 +255,7 @@ impl Error {
             | Self::AccessDenied(remote)
             | Self::ClockSkew(remote)
             | Self::WrongRegion(remote)
-            | Self::Conflict(remote)
+            | Self::TooManyConcurrentValues(remote)
             | Self::InvalidToken(remote)
             | Self::MarkerExpired(remote)
             | Self::MarkerLost(remote)
@@ -277,11 +277,11 @@ impl Error {
             | Self::ResponseTooLarge { .. }
             | Self::InvalidResponse(..)
             | Self::InvalidArgument(_)
-            | Self::StillConflicting { .. }
+            | Self::Contended { .. }
             | Self::StillWritten { .. }
             | Self::LockLost(_)
             | Self::LeaseLost { .. }
-            | Self::Siblings { .. }
+            | Self::Conflict { .. }
             | Self::Json(_)
             | Self::CredentialsDenied(_)
             | Self::Unsupported => None,
@@ -314,7 +314,7 @@ impl Error {
         match self {
             Self::NoSuchKey(_)
             | Self::NoSuchBucket(_)
-            | Self::Conflict(_)
+            | Self::TooManyConcurrentValues(_)
             | Self::InvalidToken(_)
             | Self::MarkerExpired(_)
             | Self::MarkerLost(_)
@@ -322,7 +322,7 @@ impl Error {
             | Self::InvalidRequest(_)
             | Self::ResponseTooLarge { .. }
             | Self::InvalidArgument(_)
-            | Self::Siblings { .. }
+            | Self::Conflict { .. }
             | Self::Unsupported => ErrorClass::InvalidRequest,
             Self::Json(_) => ErrorClass::InvalidData,
             Self::AccessDenied(_)
@@ -331,7 +331,7 @@ impl Error {
             | Self::CredentialsDenied(_)
             | Self::QuotaExceeded(_) => ErrorClass::Denied,
             Self::PreconditionFailed(_)
-            | Self::StillConflicting { .. }
+            | Self::Contended { .. }
             | Self::StillWritten { .. }
             | Self::LockLost(_)
             | Self::LeaseLost { .. } => ErrorClass::PreconditionFailed,
@@ -444,7 +444,7 @@ impl RemoteError {
     /// Whether the answer is not a K2V server's, but that of a proxy or a captive portal: it has no
     /// code.
     #[must_use]
-    pub fn is_foreign(&self) -> bool {
+    pub fn is_from_proxy(&self) -> bool {
         self.code.is_empty()
     }
 
@@ -510,7 +510,7 @@ impl fmt::Display for RemoteError {
         write!(
             f,
             " {}",
-            if self.is_foreign() {
+            if self.is_from_proxy() {
                 "from something that is no K2V server"
             } else {
                 &self.code
@@ -519,7 +519,7 @@ impl fmt::Display for RemoteError {
         if !self.message.is_empty() {
             write!(f, ": {}", self.message)?;
         }
-        if self.is_foreign() && self.status == StatusCode::BAD_REQUEST {
+        if self.is_from_proxy() && self.status == StatusCode::BAD_REQUEST {
             f.write_str(". If the port expects TLS, use https:// or k2vs://")?;
         }
         f.write_str(&trace::suffix(self.request_id.as_deref()))
@@ -545,7 +545,7 @@ impl From<RemoteError> for Error {
             (400, "CausalityToken" | "InvalidCausalityToken") => Self::InvalidToken,
             (400, "SeenMarkerExpired") => Self::MarkerExpired,
             (400, "SeenMarkerLost") => Self::MarkerLost,
-            (409, "TooManyConcurrentValues") => Self::Conflict,
+            (409, "TooManyConcurrentValues") => Self::TooManyConcurrentValues,
             (412, _) => Self::PreconditionFailed,
             (507, _) => Self::InsufficientStorage,
             (400..=499, _) => Self::InvalidRequest,
@@ -802,7 +802,11 @@ mod tests {
         check(400, "InvalidRequest", Error::InvalidRequest);
         check(406, "NotAcceptable", Error::InvalidRequest);
         check(408, "", Error::Unavailable);
-        check(409, "TooManyConcurrentValues", Error::Conflict);
+        check(
+            409,
+            "TooManyConcurrentValues",
+            Error::TooManyConcurrentValues,
+        );
         check(412, "PreconditionFailed", Error::PreconditionFailed);
         check(413, "EntityTooLarge", Error::TooLarge);
         check(429, "", Error::SlowDown);

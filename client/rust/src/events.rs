@@ -304,7 +304,7 @@ impl Subscriber {
 
             (self.on_interruption)(&error);
             let pause = policy.pause(self.failures_in_a_row, rand::random());
-            trace::repetition(&error, pause);
+            trace::retry(&error, pause);
             sleep(pause).await;
         }
     }

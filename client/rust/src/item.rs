@@ -42,14 +42,14 @@ impl Item {
     /// over a concurrent deletion.
     ///
     /// # Errors
-    /// [`Error::Siblings`] if there are several different ones.
+    /// [`Error::Conflict`] if there are several different ones.
     pub fn value(&self) -> Result<Option<&Bytes>, Error> {
         let live = || self.values.iter().filter_map(Value::data);
         let first = live().next();
         if live().skip(1).all(|other| Some(other) == first) {
             Ok(first)
         } else {
-            Err(Error::Siblings {
+            Err(Error::Conflict {
                 count: live().count(),
             })
         }
@@ -287,7 +287,7 @@ mod tests {
         );
         assert!(matches!(
             item(r#""Nw==",null,"OA==""#, "").value(),
-            Err(Error::Siblings { count: 2 })
+            Err(Error::Conflict { count: 2 })
         ));
         assert!(matches!(
             item(r#""Nw==""#, "").json::<String>(),

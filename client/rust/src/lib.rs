@@ -121,13 +121,13 @@
 //! fails. So are writes with a token: at worst a retry stores the same value twice. That does no
 //! harm, because a read returns equal siblings as one value, and the next write replaces both.
 //! Other writes are retried only if they certainly had no effect. [`RetryPolicy`] and
-//! [`RepeatWrites`] change this.
+//! [`RetryWrites`] change this.
 //!
 //! A call that exceeds the rate of its credentials waits as long as the server asks. If that would
 //! take it past its deadline, it fails with [`Error::SlowDown`]. [`Error::request_id`] and
 //! [`ClientBuilder::traceparent`] find a call in the servers' logs.
 //!
-//! A client can have several nodes of one cluster ([`ClientBuilder::also_at`]). It uses the nearest
+//! A client can have several nodes of one cluster ([`ClientBuilder::add_endpoint`]). It uses the nearest
 //! healthy one, and calls that may be retried fail over to the next one at once.
 //!
 //! Every call has a [deadline](field@RetryPolicy::deadline), every attempt a timeout, and every
@@ -222,8 +222,8 @@ pub use partition::Partition;
 pub use poll::{Changes, PollRange};
 pub use queue::{Job, Queue, QueueStats};
 pub use range::{KeyRange, Page};
-pub use rate_limit::{Hit, ItemLimits, RateLimit};
-pub use retry::{RepeatWrites, RetryPolicy};
+pub use rate_limit::{ItemLimits, RateLimit, RateLimitResult};
+pub use retry::{RetryPolicy, RetryWrites};
 pub use seconds::Seconds;
 #[cfg(feature = "tower-sessions")]
 pub use session_store::TroupeStore;

@@ -69,7 +69,7 @@ pub const PIPELINE_LINE_BYTES_MAX: usize = 1 << 20;
 pub const PIPELINE_END_MAX: Duration = Duration::from_secs(1);
 
 /// How long calls travel alone to an endpoint that has refused a pipeline. It may be upgraded.
-pub const PIPELINE_PAUSE: Duration = Duration::from_secs(10);
+pub const PIPELINE_BACKOFF: Duration = Duration::from_secs(10);
 
 /// How long a call may take while no node makes progress: enough for a cluster to restart. The
 /// caller then sees the last error, or [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown).
@@ -115,7 +115,7 @@ pub const WAITED_MIN: Duration = Duration::from_secs(2);
 pub const LEASE: Duration = Duration::from_secs(30);
 
 /// The pause after a failed renewal of a lock. Renewals go on until the lease ends.
-pub const RENEWAL_PAUSE: Duration = Duration::from_millis(250);
+pub const RENEWAL_BACKOFF: Duration = Duration::from_millis(250);
 
 /// The pause before the first retry is random, from zero up to this.
 pub const BACKOFF_BASE: Duration = Duration::from_millis(100);
@@ -144,21 +144,21 @@ pub const POLL_SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// When endpoints are probed in order, each gets this head start before the next one is probed too.
 /// The first call of a new client waits this long if the first endpoint is silent.
-pub const TRIAL_HEAD_START: Duration = Duration::from_millis(250);
+pub const PROBE_HEAD_START: Duration = Duration::from_millis(250);
 
 /// The head start when the nearest endpoint is sought. A smaller difference between round trips is
 /// noise.
 pub const NEARER_BY: Duration = Duration::from_millis(10);
 
 /// The timeout of a survey, which seeks the nearest endpoint.
-pub const TRIAL_TIMEOUT: Duration = Duration::from_secs(1);
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The first pause between surveys, also after a failure: about the restart time of a node. It
 /// doubles each time.
-pub const SURVEY_PAUSE_BASE: Duration = Duration::from_secs(1);
+pub const SURVEY_BACKOFF_BASE: Duration = Duration::from_secs(1);
 
 /// The longest pause between surveys, so a repaired node is used again within half a minute.
-pub const SURVEY_PAUSE_MAX: Duration = Duration::from_secs(30);
+pub const SURVEY_BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// The largest response that is read into memory. A longer one fails with
 /// [`Error::ResponseTooLarge`](crate::Error::ResponseTooLarge), and page streams then request
@@ -173,15 +173,15 @@ pub const ERROR_BODY_BYTES_MAX: usize = 64 * 1024;
 pub const PAGE_SIZE: u64 = 1_000;
 
 /// How often an update reads and writes before it gives up against other writers, after about half
-/// a minute of pauses. The caller sees [`Error::StillConflicting`](crate::Error::StillConflicting).
+/// a minute of pauses. The caller sees [`Error::Contended`](crate::Error::Contended).
 pub const UPDATE_ROUNDS_MAX: u32 = 64;
 
 /// The pause before the second round of an update is random, from zero up to this: about the time
 /// of a write. The bound doubles with each round.
-pub const UPDATE_PAUSE_BASE: Duration = Duration::from_millis(10);
+pub const UPDATE_BACKOFF_BASE: Duration = Duration::from_millis(10);
 
 /// No pause between two rounds of an update is longer than this.
-pub const UPDATE_PAUSE_MAX: Duration = Duration::from_secs(1);
+pub const UPDATE_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// The partitions in one request of [`delete_partitions`](crate::Bucket::delete_partitions): few
 /// enough to finish before the timeout.
@@ -189,7 +189,7 @@ pub const DELETION_PARTITIONS_MAX: usize = 20;
 
 /// The pause between the passes of that call. It outlasts the writes that are under way at other
 /// nodes, whose delay a client cannot measure.
-pub const DELETION_PAUSE: Duration = Duration::from_secs(1);
+pub const DELETION_DELAY: Duration = Duration::from_secs(1);
 
 /// If the last of so many passes still finds items, somebody keeps writing. The caller sees
 /// [`Error::StillWritten`](crate::Error::StillWritten).

@@ -138,13 +138,13 @@ impl Lock {
             .etag
             .clone()
             .ok_or(InvalidResponse::MissingField("etag"))?;
-        let fence = claim
+        let fencing_token = claim
             .revision
             .ok_or(InvalidResponse::MissingField("revision"))?;
         Ok(HeldLock {
             lock: self.clone(),
             etag,
-            fence,
+            fencing_token,
             since: Some(since),
         })
     }
@@ -156,7 +156,7 @@ impl Lock {
 pub struct HeldLock {
     lock: Lock,
     etag: ETag,
-    fence: u64,
+    fencing_token: u64,
     /// From before the request that began the lease, so it ends here first. `None` after a refused
     /// renewal. Only the wall clock counts a suspension.
     since: Option<Clocks>,
@@ -173,8 +173,8 @@ impl HeldLock {
     /// A number that is higher than that of every earlier holder: the
     /// [revision](OpResult::revision) of the claim.
     #[must_use]
-    pub fn fence(&self) -> u64 {
-        self.fence
+    pub fn fencing_token(&self) -> u64 {
+        self.fencing_token
     }
 
     /// Whether the lease still runs, by both of this machine's clocks.
@@ -196,10 +196,10 @@ impl HeldLock {
 
         // A 429 that outlasts the lease is returned, so that the holder learns why it loses the
         // lock.
-        let patience = self.is_held().then(|| self.time_left() / 4 * 3);
+        let time_limit = self.is_held().then(|| self.time_left() / 4 * 3);
         match touch
             .on_lease()
-            .patience(patience)
+            .time_limit(time_limit)
             .if_match(&self.etag)
             .unless_refused()
             .await?
@@ -235,13 +235,13 @@ impl HeldLock {
         if !self.is_held() {
             return Err(Error::LockLost(None));
         }
-        let fence = self.fence;
+        let fencing_token = self.fencing_token;
         let (working, done) = oneshot::channel();
         let mut keeper = tokio::spawn(self.keep_until(done));
         let output = tokio::select! {
             biased;
             kept = &mut keeper => return Err(kept.ok().and_then(Result::err).unwrap_or(Error::LockLost(None))),
-            output = work(fence) => output,
+            output = work(fencing_token) => output,
         };
         // An error means that the keeper has ended, with its reason.
         let _ = working.send(clocks());
@@ -259,7 +259,7 @@ impl HeldLock {
             match timeout(self.time_left(), self.renew()).await {
                 Ok(Ok(true)) => cause = None,
                 Ok(Err(error)) => {
-                    let pause = error.retry_after().unwrap_or(limits::RENEWAL_PAUSE);
+                    let pause = error.retry_after().unwrap_or(limits::RENEWAL_BACKOFF);
                     sleep(pause.min(self.time_left())).await;
                     cause = Some(Box::new(error));
                 }
@@ -310,7 +310,7 @@ mod tests {
         let held = HeldLock {
             lock: Lock::new(&client.bucket("b").partition("p"), "lock"),
             etag: "e".into(),
-            fence: 1,
+            fencing_token: 1,
             since: Some((monotonic, wall)),
         };
 

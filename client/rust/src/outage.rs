@@ -29,7 +29,7 @@ struct Progress {
     cause: Option<Error>,
     copy: CopyState,
     /// The id of a write whose copy has ended without an outcome.
-    unsettled_id: Option<String>,
+    in_doubt_id: Option<String>,
 }
 
 /// Where the present copy of a write is, with its request id.
@@ -37,7 +37,7 @@ struct Progress {
 enum CopyState {
     #[default]
     Idle,
-    InLine,
+    InQueue,
     /// The copy has left the line, but has no connection yet.
     Connecting(String),
     Sent(String),
@@ -61,7 +61,7 @@ impl Wait {
         let attempts = Box::pin(async {
             loop {
                 let error = match attempt(time_left()).await {
-                    Ok(outcome) => return Ok(outcome),
+                    Ok(result) => return Ok(result),
                     Err(error) => error,
                 };
 
@@ -95,7 +95,7 @@ impl Wait {
 
         tokio::select! {
             biased;
-            outcome = WAIT.scope(self.clone(), calls) => outcome,
+            result = WAIT.scope(self.clone(), calls) => result,
             () = overdue => Err(self.give_up(after)),
         }
     }
@@ -105,13 +105,13 @@ impl Wait {
         let mut progress = self.progress();
         match mem::replace(&mut progress.copy, CopyState::Abandoned) {
             CopyState::Sent(id) => Some(id),
-            _ => progress.unsettled_id.take(),
+            _ => progress.in_doubt_id.take(),
         }
     }
 
     fn give_up(&self, after: Duration) -> Error {
         let silence = match self.progress().copy {
-            CopyState::InLine => Error::Busy,
+            CopyState::InQueue => Error::Busy,
             _ => Error::Timeout { after },
         };
         let cause = self.progress().cause.take().unwrap_or(silence);
@@ -139,7 +139,7 @@ pub(crate) fn is_in_wait() -> bool {
 
 /// A copy of a write joins the line.
 pub(crate) fn copy_waits() {
-    record(|progress| progress.copy = CopyState::InLine);
+    record(|progress| progress.copy = CopyState::InQueue);
 }
 
 /// The copy has its turn. Fails if the wait has ended meanwhile: a cancelled task may run a little
@@ -147,13 +147,13 @@ pub(crate) fn copy_waits() {
 ///
 /// `id` is the request id of the write. A read has none.
 pub(crate) fn copy_leaves(id: Option<&str>) -> Result<(), Error> {
-    let mut verdict = Ok(());
+    let mut decision = Ok(());
     record(|progress| match (&progress.copy, id) {
-        (CopyState::InLine, Some(id)) => progress.copy = CopyState::Connecting(id.to_owned()),
-        (CopyState::Abandoned, _) => verdict = Err(Error::Busy),
+        (CopyState::InQueue, Some(id)) => progress.copy = CopyState::Connecting(id.to_owned()),
+        (CopyState::Abandoned, _) => decision = Err(Error::Busy),
         _ => {}
     });
-    verdict
+    decision
 }
 
 /// Polls a request, and records that the copy is sent once `is_connected` returns true.
@@ -187,11 +187,11 @@ pub(crate) fn copy_ended(error: Option<&Error>) {
     record(|progress| match (mem::take(&mut progress.copy), error) {
         // These outcomes are recorded, so they hold for the earlier copies too.
         (_, None | Some(Error::PreconditionFailed(_))) => {
-            progress.unsettled_id = None;
+            progress.in_doubt_id = None;
             progress.cause = None;
         }
         (CopyState::Sent(id), Some(error)) if error.leaves_outcome_open() => {
-            progress.unsettled_id = Some(id);
+            progress.in_doubt_id = Some(id);
         }
         _ => {}
     });
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_is_unsettled_from_its_first_copy_that_may_arrive_until_its_outcome() {
+    fn a_write_is_in_doubt_from_its_first_copy_that_may_arrive_until_its_outcome() {
         let lost = Error::Disconnected("reset".into(), None);
         let refused = Error::SlowDown(Box::default());
         let taken = Error::PreconditionFailed(Box::default());
@@ -289,11 +289,11 @@ mod tests {
             ErrorClass::OutcomeUnknown
         );
 
-        let in_line = Wait::default();
-        WAIT.sync_scope(in_line.clone(), copy_waits);
-        assert!(matches!(in_line.give_up(Duration::ZERO), Error::Busy));
+        let in_queue = Wait::default();
+        WAIT.sync_scope(in_queue.clone(), copy_waits);
+        assert!(matches!(in_queue.give_up(Duration::ZERO), Error::Busy));
         assert!(
-            WAIT.sync_scope(in_line, || copy_leaves(Some("id")))
+            WAIT.sync_scope(in_queue, || copy_leaves(Some("id")))
                 .is_err()
         );
 

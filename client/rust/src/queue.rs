@@ -1,6 +1,6 @@
 //! A queue whose jobs come back until they are acknowledged.
 
-use crate::call::{Call, Line};
+use crate::call::{Call, CallQueue};
 use crate::error::{Error, InvalidArgument, InvalidResponse};
 use crate::future::CallFuture;
 use crate::item::Value;
@@ -249,8 +249,8 @@ impl Queue {
             wait: None,
         };
         let call = Call {
-            line: Line::Leases,
-            repeated_id: Some(id),
+            line: CallQueue::Leases,
+            retried_id: Some(id),
             ..Call::take(&bucket.name, &self.partition.key, &take)?
         };
         let jobs = bucket
@@ -440,15 +440,15 @@ impl Job {
     /// Deletes the job, because it is done.
     pub async fn ack(self) -> Result<bool, Error> {
         let mut lease = self.lease.lock().await;
-        let outcome = self.queue.partition.delete(&lease.key).on_lease().await;
-        self.settled(&mut lease, outcome)
+        let result = self.queue.partition.delete(&lease.key).on_lease().await;
+        self.settled(&mut lease, result)
     }
 
     /// Gives the job back. It is due again after `delay`. After its last attempt it moves to the
     /// dead letters at once.
     pub async fn retry(self, delay: Duration) -> Result<bool, Error> {
         let mut lease = self.lease.lock().await;
-        let outcome = match self
+        let result = match self
             .queue
             .dead_letter
             .as_ref()
@@ -462,10 +462,10 @@ impl Job {
             // The extension shows that no other worker has moved the job, and keeps them from it.
             Some((_, target)) => match lease.extend(self.queue.lease).await {
                 Ok(true) => self.move_to(target, &lease.key).await.map(|()| true),
-                outcome => outcome,
+                result => result,
             },
         };
-        self.settled(&mut lease, outcome)
+        self.settled(&mut lease, result)
     }
 
     /// Keeps the job for `lease` from now on.
@@ -482,17 +482,17 @@ impl Job {
         })
     }
 
-    fn settled(&self, lease: &mut JobLease, outcome: Result<bool, Error>) -> Result<bool, Error> {
-        if matches!(outcome, Ok(false)) {
+    fn settled(&self, lease: &mut JobLease, result: Result<bool, Error>) -> Result<bool, Error> {
+        if matches!(result, Ok(false)) {
             lease.report_loss(&self.queue.reporter);
         }
         lease.loss = None;
 
-        match outcome {
+        match result {
             Err(error) if self.keeper.is_some() => {
                 self.queue.reporter.excuse(error).map(|()| false)
             }
-            outcome => outcome,
+            result => result,
         }
     }
 
@@ -561,12 +561,12 @@ async fn renew_until(mut done: oneshot::Receiver<()>, lease: Arc<Mutex<JobLease>
     {
         let mut lease = lease.lock().await;
         let is_due = lease.until_renewal().is_zero();
-        let outcome = if is_due {
+        let result = if is_due {
             lease.extend(queue.lease).await
         } else {
             Ok(true)
         };
-        pause = match outcome {
+        pause = match result {
             Ok(true) => lease.until_renewal(),
             // A job that is gone early in its lease was acknowledged by the worker's transaction.
             Ok(false) if lease.since.elapsed() < lease.length / 3 * 2 => return,

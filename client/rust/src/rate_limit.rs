@@ -34,7 +34,7 @@ pub struct RateLimit {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[must_use]
 #[non_exhaustive]
-pub struct Hit {
+pub struct RateLimitResult {
     /// Whether the hit is within the limit. A refused hit is not counted.
     pub allowed: bool,
     /// What is left of the limit in this window; 0 after a refusal.
@@ -59,11 +59,11 @@ impl RateLimit {
     /// # Errors
     /// [`Error::InvalidArgument`] if the key is empty, the window is zero, or the cost is not from
     /// 1 to the limit.
-    pub fn hit(&self, key: impl Into<String>, cost: u32) -> CallFuture<Hit> {
+    pub fn hit(&self, key: impl Into<String>, cost: u32) -> CallFuture<RateLimitResult> {
         CallFuture::new(self.clone().count(key.into(), cost))
     }
 
-    async fn count(self, key: String, cost: u32) -> Result<Hit, Error> {
+    async fn count(self, key: String, cost: u32) -> Result<RateLimitResult, Error> {
         let counter = self.counter(&key)?;
         if !(1..=self.limit).contains(&cost) {
             return Err(InvalidArgument::Cost { limit: self.limit }.into());
@@ -78,7 +78,7 @@ impl RateLimit {
         {
             Ok(sum) => {
                 let remaining = self.limit.saturating_sub(sum.try_into().unwrap_or(0));
-                Ok(Hit {
+                Ok(RateLimitResult {
                     allowed: true,
                     remaining,
                     retry_after: Duration::ZERO,
@@ -91,7 +91,7 @@ impl RateLimit {
                     .expires_at()
                     .map(|end| end.duration_since(now).unwrap_or_default());
                 let retry_after = left.map_or(self.window, |left| left.min(self.window));
-                Ok(Hit {
+                Ok(RateLimitResult {
                     allowed: false,
                     remaining: 0,
                     retry_after,

@@ -29,13 +29,13 @@ pub(crate) struct Resolver {
 }
 
 type LookUp = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
-type Outcome = Result<Vec<SocketAddr>, Arc<io::Error>>;
+type CallResult = Result<Vec<SocketAddr>, Arc<io::Error>>;
 
 #[derive(Clone)]
 struct Lookup {
     began: Instant,
     /// `None` while the lookup runs.
-    outcome: watch::Receiver<Option<Outcome>>,
+    result: watch::Receiver<Option<CallResult>>,
 }
 
 impl Resolver {
@@ -49,12 +49,12 @@ impl Resolver {
 
     async fn resolve(self, host: Name) -> Result<vec::IntoIter<SocketAddr>, Source> {
         let mut lookup = self.join_or_start(&host)?;
-        let outcome = lookup.outcome.wait_for(Option::is_some).await?.clone();
+        let result = lookup.result.wait_for(Option::is_some).await?.clone();
 
         // The next connection looks the host up again, because its addresses may change.
         self.lookups()
-            .retain(|_, other| !other.outcome.same_channel(&lookup.outcome));
-        Ok(outcome.transpose()?.unwrap_or_default().into_iter())
+            .retain(|_, other| !other.result.same_channel(&lookup.result));
+        Ok(result.transpose()?.unwrap_or_default().into_iter())
     }
 
     fn join_or_start(&self, host: &Name) -> io::Result<Lookup> {
@@ -63,7 +63,7 @@ impl Resolver {
             return Ok(lookup.clone());
         }
 
-        let (sender, outcome) = watch::channel(None);
+        let (sender, result) = watch::channel(None);
         let look_up = Arc::clone(&self.look_up);
         let name = host.clone();
         thread::Builder::new()
@@ -72,7 +72,7 @@ impl Resolver {
 
         let lookup = Lookup {
             began: Instant::now(),
-            outcome,
+            result,
         };
         lookups.insert(host.clone(), lookup.clone());
         Ok(lookup)
@@ -85,7 +85,7 @@ impl Resolver {
 
 impl Lookup {
     fn is_usable(&self) -> bool {
-        let has_failed = matches!(*self.outcome.borrow(), Some(Err(_)));
+        let has_failed = matches!(*self.result.borrow(), Some(Err(_)));
         !has_failed && self.began.elapsed() < limits::LOOKUP_AGE_MAX
     }
 }
@@ -132,8 +132,8 @@ mod tests {
             assert!(resolver.call(host.clone()).now_or_never().is_none());
         }
         drop(silence);
-        let mut outcome = resolver.lookups()[&host].outcome.clone();
-        drop(outcome.wait_for(Option::is_some).await.unwrap());
+        let mut result = resolver.lookups()[&host].result.clone();
+        drop(result.wait_for(Option::is_some).await.unwrap());
 
         for number in [0, 1] {
             let mut addresses = resolver.call(host.clone()).await.unwrap();

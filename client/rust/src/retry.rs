@@ -13,7 +13,7 @@
 //!
 //! A retry is visible in one case: if another client read the first copy and overwrote it in
 //! between, the late copy reappears beside the newer value. Nothing is lost, but there is a
-//! conflict to resolve. [`RepeatWrites::Never`] avoids that too.
+//! conflict to resolve. [`RetryWrites::Never`] avoids that too.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use crate::limits;
 /// Which plain writes are retried when their outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
-pub enum RepeatWrites {
+pub enum RetryWrites {
     /// None. The caller sees [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown).
     Never,
     /// Writes with a causality token, and batches in which every operation has one.
@@ -63,7 +63,7 @@ pub struct RetryPolicy {
     /// The longest pause before any retry.
     pub backoff_max: Duration,
     /// Which plain writes are retried when their outcome is unknown.
-    pub repeat_writes: RepeatWrites,
+    pub retry_writes: RetryWrites,
 }
 
 impl RetryPolicy {
@@ -106,52 +106,52 @@ impl RetryPolicy {
 
     /// Sets which plain writes are retried when their outcome is unknown.
     #[must_use]
-    pub fn repeat_writes(mut self, repeat_writes: RepeatWrites) -> Self {
-        self.repeat_writes = repeat_writes;
+    pub fn retry_writes(mut self, retry_writes: RetryWrites) -> Self {
+        self.retry_writes = retry_writes;
         self
     }
 
     /// What to do after an attempt failed. `jitter` is drawn from 0…1.
-    pub(crate) fn verdict(
+    pub(crate) fn decision(
         &self,
         attempts: Attempts,
         safety: Safety,
         failure: Failure,
         jitter: f64,
-    ) -> Verdict {
+    ) -> RetryDecision {
         let repeatable = match failure {
             Failure::Final => false,
             Failure::NotSent => true,
             Failure::Untrusted => attempts.elsewhere,
-            Failure::OutcomeUnknown => self.tolerates_repeat(safety),
-            Failure::TimedOut => attempts.elsewhere && self.tolerates_repeat(safety),
+            Failure::OutcomeUnknown => self.tolerates_retry(safety),
+            Failure::TimedOut => attempts.elsewhere && self.tolerates_retry(safety),
         };
         if !repeatable || attempts.made >= self.attempts_max {
-            Verdict::GiveUp
+            RetryDecision::GiveUp
         } else if attempts.elsewhere {
-            Verdict::RepeatAfter(Duration::ZERO)
+            RetryDecision::RetryAfter(Duration::ZERO)
         } else {
-            Verdict::RepeatAfter(self.pause(attempts.made, jitter))
+            RetryDecision::RetryAfter(self.pause(attempts.made, jitter))
         }
     }
 
     /// The pause after the given number of failures in a row.
     pub(crate) fn pause(&self, failures: u32, jitter: f64) -> Duration {
-        jittered_pause(self.backoff_base, self.backoff_max, failures, jitter)
+        jittered_backoff(self.backoff_base, self.backoff_max, failures, jitter)
     }
 
-    fn tolerates_repeat(&self, safety: Safety) -> bool {
-        match self.repeat_writes {
-            RepeatWrites::Never => safety.is_idempotent(),
-            RepeatWrites::WithToken => safety != Safety::BlindWrite,
-            RepeatWrites::Always => true,
+    fn tolerates_retry(&self, safety: Safety) -> bool {
+        match self.retry_writes {
+            RetryWrites::Never => safety.is_idempotent(),
+            RetryWrites::WithToken => safety != Safety::BlindWrite,
+            RetryWrites::Always => true,
         }
     }
 }
 
 /// The fraction `jitter` of a bound that starts at `base` and doubles with each failure, up to
 /// `max`.
-pub(crate) fn jittered_pause(
+pub(crate) fn jittered_backoff(
     base: Duration,
     max: Duration,
     failures: u32,
@@ -170,7 +170,7 @@ impl Default for RetryPolicy {
             deadline: limits::DEADLINE,
             backoff_base: limits::BACKOFF_BASE,
             backoff_max: limits::BACKOFF_MAX,
-            repeat_writes: RepeatWrites::default(),
+            retry_writes: RetryWrites::default(),
         }
     }
 }
@@ -231,8 +231,8 @@ impl Failure {
 
 /// What to do after a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    RepeatAfter(Duration),
+pub(crate) enum RetryDecision {
+    RetryAfter(Duration),
     GiveUp,
 }
 
@@ -251,21 +251,21 @@ mod tests {
         }
     }
 
-    fn check(repeat_writes: RepeatWrites, failure: Failure, repeated: &[Safety]) {
+    fn check(retry_writes: RetryWrites, failure: Failure, repeated: &[Safety]) {
         let policy = RetryPolicy {
-            repeat_writes,
+            retry_writes,
             ..RetryPolicy::default()
         };
         for safety in ALL_SAFETIES {
-            let verdict = policy.verdict(at_the_same_server(1), safety, failure, 0.5);
+            let decision = policy.decision(at_the_same_server(1), safety, failure, 0.5);
             let expected = if repeated.contains(&safety) {
-                Verdict::RepeatAfter(Duration::from_millis(50))
+                RetryDecision::RetryAfter(Duration::from_millis(50))
             } else {
-                Verdict::GiveUp
+                RetryDecision::GiveUp
             };
             assert_eq!(
-                verdict, expected,
-                "{safety:?} after {failure:?} under {repeat_writes:?}"
+                decision, expected,
+                "{safety:?} after {failure:?} under {retry_writes:?}"
             );
         }
     }
@@ -273,9 +273,9 @@ mod tests {
     #[test]
     fn an_unsent_request_is_always_retried() {
         for writes in [
-            RepeatWrites::Never,
-            RepeatWrites::WithToken,
-            RepeatWrites::Always,
+            RetryWrites::Never,
+            RetryWrites::WithToken,
+            RetryWrites::Always,
         ] {
             check(writes, Failure::NotSent, &ALL_SAFETIES);
         }
@@ -284,9 +284,9 @@ mod tests {
     #[test]
     fn a_permanent_failure_is_never_retried() {
         for writes in [
-            RepeatWrites::Never,
-            RepeatWrites::WithToken,
-            RepeatWrites::Always,
+            RetryWrites::Never,
+            RetryWrites::WithToken,
+            RetryWrites::Always,
         ] {
             for failure in [Failure::Final, Failure::Untrusted, Failure::TimedOut] {
                 check(writes, failure, &[]);
@@ -302,9 +302,9 @@ mod tests {
                 made: 1,
                 elsewhere: true,
             };
-            let verdicts =
-                ALL_SAFETIES.map(|safety| policy.verdict(attempts, safety, failure, 0.5));
-            verdicts.map(|verdict| verdict == Verdict::RepeatAfter(Duration::ZERO))
+            let decisions =
+                ALL_SAFETIES.map(|safety| policy.decision(attempts, safety, failure, 0.5));
+            decisions.map(|decision| decision == RetryDecision::RetryAfter(Duration::ZERO))
         };
         assert_eq!(repeated(Failure::NotSent), [true; 3]);
         assert_eq!(repeated(Failure::Untrusted), [true; 3]);
@@ -314,18 +314,14 @@ mod tests {
     }
 
     #[test]
-    fn a_write_of_unknown_outcome_is_repeated_as_the_policy_says() {
+    fn a_write_of_unknown_outcome_is_retried_as_the_policy_says() {
+        check(RetryWrites::Never, Failure::OutcomeUnknown, &[Safety::Read]);
         check(
-            RepeatWrites::Never,
-            Failure::OutcomeUnknown,
-            &[Safety::Read],
-        );
-        check(
-            RepeatWrites::WithToken,
+            RetryWrites::WithToken,
             Failure::OutcomeUnknown,
             &[Safety::Read, Safety::CoveredWrite],
         );
-        check(RepeatWrites::Always, Failure::OutcomeUnknown, &ALL_SAFETIES);
+        check(RetryWrites::Always, Failure::OutcomeUnknown, &ALL_SAFETIES);
     }
 
     #[test]
@@ -334,9 +330,9 @@ mod tests {
             attempts_max: 3,
             ..RetryPolicy::default()
         };
-        let verdicts: Vec<_> = (1..=3)
+        let decisions: Vec<_> = (1..=3)
             .map(|made| {
-                policy.verdict(
+                policy.decision(
                     at_the_same_server(made),
                     Safety::Read,
                     Failure::NotSent,
@@ -345,16 +341,21 @@ mod tests {
             })
             .collect();
         assert_eq!(
-            verdicts,
+            decisions,
             [
-                Verdict::RepeatAfter(Duration::from_millis(100)),
-                Verdict::RepeatAfter(Duration::from_millis(200)),
-                Verdict::GiveUp,
+                RetryDecision::RetryAfter(Duration::from_millis(100)),
+                RetryDecision::RetryAfter(Duration::from_millis(200)),
+                RetryDecision::GiveUp,
             ]
         );
         assert_eq!(
-            RetryPolicy::none().verdict(at_the_same_server(1), Safety::Read, Failure::NotSent, 1.0),
-            Verdict::GiveUp
+            RetryPolicy::none().decision(
+                at_the_same_server(1),
+                Safety::Read,
+                Failure::NotSent,
+                1.0
+            ),
+            RetryDecision::GiveUp
         );
     }
 

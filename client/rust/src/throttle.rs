@@ -10,14 +10,14 @@ use http::HeaderMap;
 use http::header::RETRY_AFTER;
 
 use crate::error::Error;
-use crate::retry::{RetryPolicy, jittered_pause};
+use crate::retry::{RetryPolicy, jittered_backoff};
 use crate::{limits, trace};
 
 /// The 429s of one call.
 pub(crate) struct Throttle {
     refusals: u32,
     /// For how long after its start the call may be sent again.
-    patience: Duration,
+    time_limit: Duration,
 }
 
 impl Throttle {
@@ -33,16 +33,16 @@ impl Throttle {
     }
 
     /// For a loop of calls that was asked to wait for this long.
-    pub(crate) fn within(patience: Duration) -> Self {
+    pub(crate) fn within(time_limit: Duration) -> Self {
         Self {
             refusals: 0,
-            patience,
+            time_limit,
         }
     }
 
-    pub(crate) fn at_most(self, patience: Option<Duration>) -> Self {
+    pub(crate) fn at_most(self, time_limit: Option<Duration>) -> Self {
         Self {
-            patience: self.patience.min(patience.unwrap_or(Duration::MAX)),
+            time_limit: self.time_limit.min(time_limit.unwrap_or(Duration::MAX)),
             ..self
         }
     }
@@ -56,12 +56,12 @@ impl Throttle {
         jitter: f64,
     ) -> Option<Duration> {
         let asked = error.retry_after()?;
-        let spare = self.patience.checked_sub(elapsed)?.checked_sub(asked)?;
+        let spare = self.time_limit.checked_sub(elapsed)?.checked_sub(asked)?;
         self.refusals = self.refusals.saturating_add(1);
         let spread_max = spare.min(limits::BACKOFF_MAX);
         Some(
             asked
-                + jittered_pause(
+                + jittered_backoff(
                     limits::THROTTLE_SPREAD_BASE,
                     spread_max,
                     self.refusals,
@@ -75,7 +75,7 @@ impl Throttle {
         let Some(pause) = self.pause(&error, elapsed, rand::random()) else {
             return Err(error);
         };
-        trace::repetition(&error, pause);
+        trace::retry(&error, pause);
         tokio::time::sleep(pause).await;
         Ok(())
     }
@@ -112,7 +112,7 @@ mod tests {
         .into()
     }
 
-    fn first_pause_ms(policy: &RetryPolicy, header: &str, elapsed_s: u64) -> Option<u128> {
+    fn first_backoff_ms(policy: &RetryPolicy, header: &str, elapsed_s: u64) -> Option<u128> {
         let pause =
             Throttle::of_call(policy).pause(&refusal(header), Duration::from_secs(elapsed_s), 1.0);
         pause.map(|pause| pause.as_millis())
@@ -134,7 +134,7 @@ mod tests {
     fn a_useless_header_causes_no_busy_loop() {
         for header in ["", "0", "-1", "0.1", "Wed, 21 Oct 2015 07:28:00 GMT"] {
             assert_eq!(
-                first_pause_ms(&RetryPolicy::default(), header, 0),
+                first_backoff_ms(&RetryPolicy::default(), header, 0),
                 Some(1_500),
                 "{header}"
             );
@@ -145,10 +145,10 @@ mod tests {
     fn no_pause_is_begun_that_leaves_no_time_for_an_attempt() {
         let policy = RetryPolicy::default();
         assert_eq!(
-            [40, 41].map(|elapsed| first_pause_ms(&policy, "5", elapsed)),
+            [40, 41].map(|elapsed| first_backoff_ms(&policy, "5", elapsed)),
             [Some(5_000), None]
         );
-        assert_eq!(first_pause_ms(&policy, &u64::MAX.to_string(), 0), None);
-        assert_eq!(first_pause_ms(&RetryPolicy::none(), "1", 0), None);
+        assert_eq!(first_backoff_ms(&policy, &u64::MAX.to_string(), 0), None);
+        assert_eq!(first_backoff_ms(&RetryPolicy::none(), "1", 0), None);
     }
 }

@@ -22,15 +22,15 @@ pub(crate) async fn in_span<T, E: fmt::Display>(
     call: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E> {
     let span = tracing::debug_span!("k2v", operation, bucket, error = field::Empty);
-    let outcome = call.instrument(span.clone()).await;
-    if let Err(error) = &outcome {
+    let result = call.instrument(span.clone()).await;
+    if let Err(error) = &result {
         span.record("error", field::display(error));
     }
-    outcome
+    result
 }
 
 /// The event for a request that is made again after `pause`.
-pub(crate) fn repetition(error: &dyn fmt::Display, pause: Duration) {
+pub(crate) fn retry(error: &dyn fmt::Display, pause: Duration) {
     tracing::debug!(%error, ?pause, "repeating the request");
 }
 

@@ -1,7 +1,7 @@
 //! Transactions on one partition, and the calls that are one transaction each.
 
 use crate::batch::check_count;
-use crate::call::{Call, Line};
+use crate::call::{Call, CallQueue};
 use crate::error::{Error, InvalidResponse};
 use crate::expiry::{self, Expiry, expiry_methods};
 use crate::future::{CallFuture, Deferred};
@@ -146,8 +146,8 @@ impl Partition {
             expiry: None,
             min: None,
             max: None,
-            patience: None,
-            line: Line::Usual,
+            time_limit: None,
+            line: CallQueue::Usual,
             convert,
         }))
     }
@@ -160,7 +160,7 @@ impl Partition {
         let partition = self.clone();
         CallFuture::new(async move {
             partition
-                .transact_into(&ops, None, Line::Usual, convert)
+                .transact_into(&ops, None, CallQueue::Usual, convert)
                 .await
         })
     }
@@ -168,8 +168,8 @@ impl Partition {
     async fn transact_into<T>(
         &self,
         ops: &[Op],
-        patience: Option<Duration>,
-        line: Line,
+        time_limit: Option<Duration>,
+        line: CallQueue,
         convert: Convert<T>,
     ) -> Result<Vec<T>, Error> {
         let Some(first) = ops.first() else {
@@ -178,7 +178,7 @@ impl Partition {
 
         let client = &self.bucket.client;
         let mut call = Call::transact(&self.bucket.name, &self.key, ops)?;
-        call.patience = patience;
+        call.time_limit = time_limit;
         call.line = line;
         let parse = |body: &[u8]| -> Result<Vec<T>, InvalidResponse> {
             let WireResults { results } = serde_json::from_slice(body)?;
@@ -186,7 +186,7 @@ impl Partition {
             results.into_iter().map(convert).collect()
         };
 
-        let outcome = match call.safety {
+        let result = match call.safety {
             Safety::Read => client
                 .send(&call)
                 .await
@@ -194,8 +194,8 @@ impl Partition {
             _ => client.write(&call, |answer| answer.json(parse)).await,
         };
 
-        let Err(Error::InvalidRequest(refusal)) = outcome else {
-            return outcome;
+        let Err(Error::InvalidRequest(refusal)) = result else {
+            return result;
         };
         // A server without transactions refuses them like any malformed request.
         match self.bucket.require_etags(&self.key, first.sort_key()).await {
@@ -218,8 +218,8 @@ struct WriteOptions<T> {
     expiry: Option<Expiry>,
     min: Option<i64>,
     max: Option<i64>,
-    patience: Option<Duration>,
-    line: Line,
+    time_limit: Option<Duration>,
+    line: CallQueue,
     convert: Convert<T>,
 }
 
@@ -247,14 +247,14 @@ impl<T: Send + 'static> Write<T> {
     condition_methods!(0.options().condition);
 
     /// Returns a 429 instead of waiting for longer than this.
-    pub(crate) fn patience(mut self, patience: Option<Duration>) -> Self {
-        self.0.options().patience = patience;
+    pub(crate) fn time_limit(mut self, time_limit: Option<Duration>) -> Self {
+        self.0.options().time_limit = time_limit;
         self
     }
 
     /// For a write that renews or ends a lease.
     pub(crate) fn on_lease(mut self) -> Self {
-        self.0.options().line = Line::Leases;
+        self.0.options().line = CallQueue::Leases;
         self
     }
 
@@ -262,7 +262,7 @@ impl<T: Send + 'static> Write<T> {
     pub(crate) async fn unless_refused(self) -> Result<Option<T>, Error> {
         match self.await {
             Err(Error::PreconditionFailed(_)) => Ok(None),
-            outcome => outcome.map(Some),
+            result => result.map(Some),
         }
     }
 }
@@ -294,7 +294,7 @@ impl<T> WriteOptions<T> {
 
         Ok(self
             .partition
-            .transact_into(&[op], self.patience, self.line, self.convert)
+            .transact_into(&[op], self.time_limit, self.line, self.convert)
             .await?
             .remove(0))
     }

@@ -9,7 +9,7 @@ use crate::json::to_json;
 use crate::limits;
 use crate::op::Op;
 use crate::partition::Partition;
-use crate::retry::jittered_pause;
+use crate::retry::jittered_backoff;
 use crate::trace;
 use bytes::Bytes;
 use serde::Serialize;
@@ -73,7 +73,7 @@ impl<'a, T: Send + 'a, E: From<Error> + Send + 'a> Future for Update<'a, T, E> {
 impl<T, E: From<Error>> UpdateOptions<'_, T, E> {
     async fn run(mut self) -> Result<T, E> {
         for round in 0..limits::UPDATE_ROUNDS_MAX {
-            pause_before(round).await;
+            backoff_before(round).await;
             let item = self.partition.get(&self.sk).await?;
             let etag = item.etag()?;
             let (edit, result) = (self.change)(&item)?;
@@ -91,7 +91,7 @@ impl<T, E: From<Error>> UpdateOptions<'_, T, E> {
             }
         }
         let rounds = limits::UPDATE_ROUNDS_MAX;
-        Err(Error::StillConflicting { rounds }.into())
+        Err(Error::Contended { rounds }.into())
     }
 }
 
@@ -138,13 +138,13 @@ impl ResolveOptions<'_> {
             if !item.is_conflict() {
                 return Ok(item.values.pop().unwrap_or(Value::Tombstone));
             }
-            pause_before(round).await;
+            backoff_before(round).await;
             let mut merged = BatchInsert::new(key, &self.sk, self.resolver.resolve(&item.values))
                 .token(&item.token);
             merged.expiry = merged.value.data().map(|_| new_expiry(self.expiry, &item));
             bucket.insert_batch(&[merged]).await?;
         }
-        Err(Error::StillConflicting {
+        Err(Error::Contended {
             rounds: limits::UPDATE_ROUNDS_MAX,
         })
     }
@@ -159,8 +159,8 @@ impl Partition {
     ///
     /// # Errors
     /// After [`Error::OutcomeUnknown`], the change was applied once or not at all. After any other
-    /// error it was not applied: [`Error::Siblings`] if plain writes have left several values,
-    /// which [`resolve`](Self::resolve) merges; [`Error::StillConflicting`] if other writers were
+    /// error it was not applied: [`Error::Conflict`] if plain writes have left several values,
+    /// which [`resolve`](Self::resolve) merges; [`Error::Contended`] if other writers were
     /// faster [64 times](limits::UPDATE_ROUNDS_MAX).
     ///
     /// ```no_run
@@ -267,7 +267,7 @@ impl Partition {
     /// works with every K2V server.
     ///
     /// # Errors
-    /// [`Error::StillConflicting`] if other writers keep adding values for [64
+    /// [`Error::Contended`] if other writers keep adding values for [64
     /// rounds](limits::UPDATE_ROUNDS_MAX). The item is read again after each merge, so a merge may
     /// be stored whatever the error is.
     ///
@@ -302,15 +302,15 @@ impl Partition {
 }
 
 /// Pauses before every round but the first, so that writers who collided do not collide again.
-async fn pause_before(round: u32) {
+async fn backoff_before(round: u32) {
     if round > 0 {
-        let pause = jittered_pause(
-            limits::UPDATE_PAUSE_BASE,
-            limits::UPDATE_PAUSE_MAX,
+        let pause = jittered_backoff(
+            limits::UPDATE_BACKOFF_BASE,
+            limits::UPDATE_BACKOFF_MAX,
             round,
             rand::random(),
         );
-        trace::repetition(&"another writer has changed the item", pause);
+        trace::retry(&"another writer has changed the item", pause);
         tokio::time::sleep(pause).await;
     }
 }

@@ -3,7 +3,7 @@
 import { Y } from './libraries.js'
 
 /** Edits with shorter pauses between them are undone together. */
-const UNDO_PAUSE_MS = 500
+const UNDO_DELAY_MS = 500
 
 export class Field {
   /** Whether an input method has an unfinished word here. A change of the value would break it. */
@@ -19,7 +19,7 @@ export class Field {
     // The browser's own history cannot tell this user's edits from those of others.
     this.#history = new Y.UndoManager(text, {
       trackedOrigins: new Set([this]),
-      captureTimeout: UNDO_PAUSE_MS,
+      captureTimeout: UNDO_DELAY_MS,
     })
 
     element.addEventListener('input', () => this.#takeInput())
@@ -87,7 +87,7 @@ export class Field {
   /** A composed word is undone in one step, however long the user took to choose it. */
   #setComposing(isComposing) {
     this.isComposing = isComposing
-    this.#history.captureTimeout = isComposing ? Infinity : UNDO_PAUSE_MS
+    this.#history.captureTimeout = isComposing ? Infinity : UNDO_DELAY_MS
     if (isComposing) this.#history.stopCapturing()
   }
 }

@@ -9,6 +9,7 @@ use troupe_base::ids::{BucketId, ItemKey, Partition, SortKey};
 use troupe_base::limits::PAGE_BYTES_MAX;
 use troupe_causality::{ETag, Expiry, Item, Value};
 use troupe_control::Control;
+use troupe_data_plane::Replicas;
 use troupe_gateway::budget::Share;
 use troupe_gateway::http::k2v::rules::{
     check_layout, check_serving, check_still_open, checked_value,
@@ -19,7 +20,6 @@ use troupe_quorum::index::IndexEntry;
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_quorum::page::{PageBudget, PageLimits, Selection};
 use troupe_quorum::subscription::QuorumSubscription;
-use troupe_replication::Replicas;
 use troupe_shard::{Condition, Watched};
 use troupe_store::partition::PartitionCounters;
 use troupe_store::range::KeyRange;

@@ -3,7 +3,7 @@ use crate::call::{AdminCall, json};
 use crate::dates::rfc3339;
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
-use crate::limits::OUTCOME_COUNTS_MAX;
+use crate::limits::IDEMPOTENCY_COUNTS_MAX;
 use crate::model::{
     BucketAliasRequest, BucketLocalAlias, CreateBucketRequest, DeletedBucketResp, GetBucketInfoKey,
     GetBucketInfoResponse, ListBucketsResponseItem, UpdateBucketRequestBody,
@@ -16,7 +16,7 @@ use troupe_base::ids::BucketId;
 use troupe_base::process::cluster_time;
 use troupe_control::{Alias, Bucket, Command, ControlSnapshot, KeyId};
 use troupe_quorum::ReadError;
-use troupe_quorum::message::transaction::OutcomePool;
+use troupe_quorum::message::transaction::IdempotencyPool;
 
 const ADD_ALIAS: &str = "AddBucketAlias";
 
@@ -121,10 +121,18 @@ async fn list_info(admin: &Admin, call: &AdminCall) -> AdminResult {
         .map(|bucket| bucket.id)
         .collect();
     let usage = admin.data.usage_by_bucket(ids).await;
-    let count = |id| async move { (id, admin.data.outcome_bytes(OutcomePool::Bucket(id)).await) };
+    let count = |id| async move {
+        (
+            id,
+            admin
+                .data
+                .idempotency_bytes(IdempotencyPool::Bucket(id))
+                .await,
+        )
+    };
     let counts: Vec<_> = usage.keys().copied().map(count).collect();
-    let outcome_bytes: BTreeMap<_, _> = stream::iter(counts)
-        .buffer_unordered(OUTCOME_COUNTS_MAX)
+    let idempotency_bytes: BTreeMap<_, _> = stream::iter(counts)
+        .buffer_unordered(IDEMPOTENCY_COUNTS_MAX)
         .collect()
         .await;
 
@@ -136,7 +144,7 @@ async fn list_info(admin: &Admin, call: &AdminCall) -> AdminResult {
             &snapshot,
             bucket,
             *usage.get(&bucket.id)?,
-            *outcome_bytes.get(&bucket.id)?,
+            *idempotency_bytes.get(&bucket.id)?,
         ))
     };
     let items: Option<Vec<_>> = page(&snapshot, call)?.into_iter().map(item).collect();
@@ -321,27 +329,32 @@ pub(super) fn existing<'s>(
 
 /// The description of a bucket, which is also the response to every change of it.
 pub(super) async fn info(admin: &Admin, id: BucketId) -> AdminResult {
-    let (usage, outcome_bytes) = join(
+    let (usage, idempotency_bytes) = join(
         admin.data.usage(id),
-        admin.data.outcome_bytes(OutcomePool::Bucket(id)),
+        admin.data.idempotency_bytes(IdempotencyPool::Bucket(id)),
     )
     .await;
-    info_with(admin, id, usage?, outcome_bytes)
+    info_with(admin, id, usage?, idempotency_bytes)
 }
 
-fn info_with(admin: &Admin, id: BucketId, usage: BucketUsage, outcome_bytes: u64) -> AdminResult {
+fn info_with(
+    admin: &Admin,
+    id: BucketId,
+    usage: BucketUsage,
+    idempotency_bytes: u64,
+) -> AdminResult {
     let snapshot = admin.control.snapshot();
     let bucket = snapshot
         .bucket(id)
         .ok_or_else(|| AdminError::NoBucketFound(id.to_string()))?;
-    json(&describe(&snapshot, bucket, usage, outcome_bytes))
+    json(&describe(&snapshot, bucket, usage, idempotency_bytes))
 }
 
 fn describe(
     snapshot: &ControlSnapshot,
     bucket: &Bucket,
     usage: BucketUsage,
-    outcome_bytes: u64,
+    idempotency_bytes: u64,
 ) -> GetBucketInfoResponse {
     GetBucketInfoResponse {
         id: bucket.id.to_string(),
@@ -361,7 +374,7 @@ fn describe(
         stored_items: usage.stored_items,
         stored_bytes: usage.stored_bytes,
         tombstone_bytes: usage.tombstone_bytes,
-        outcome_bytes,
+        idempotency_bytes,
         cors_rules: bucket.cors_rules.iter().cloned().map(Into::into).collect(),
     }
 }

@@ -6,12 +6,12 @@ use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
 use crate::health;
 use crate::model::{
-    ConnectNodeResponse, FinalizeUpgradeRequest, FindingResp, FreeSpaceResp,
+    AlarmResp, ConnectNodeResponse, FinalizeUpgradeRequest, FreeSpaceResp,
     GetClusterHealthResponse, GetClusterStatisticsResponse, GetClusterStatusResponse,
     GetUpgradeStatusResponse, NodeResp,
 };
 use crate::{
-    Admin, BucketUsage, LocalAnswer, LocalCall, PeerInfo, PeerLiveness, findings, hostname, local,
+    Admin, BucketUsage, LocalAnswer, LocalCall, PeerInfo, PeerLiveness, alarms, hostname, local,
     upgrade,
 };
 use futures_util::future::join_all;
@@ -79,7 +79,7 @@ async fn status(admin: &Admin, _: &AdminCall) -> AdminResult {
         ask_all(admin, &LocalCall::GetFreeSpace),
         ask_all(admin, &LocalCall::GetMemory)
     );
-    let findings = findings::all(admin).await;
+    let alarms = alarms::all(admin).await;
 
     let snapshot = admin.control.snapshot();
     let roles = &snapshot.layout.version().roles;
@@ -96,7 +96,7 @@ async fn status(admin: &Admin, _: &AdminCall) -> AdminResult {
     let version = snapshot.layout.version();
     json(&GetClusterStatusResponse {
         layout_version: version.number,
-        findings: findings.iter().map(FindingResp::from).collect(),
+        alarms: alarms.iter().map(AlarmResp::from).collect(),
         nodes: nodes
             .into_iter()
             .map(|node| {
@@ -131,7 +131,7 @@ fn node_resp(
             peer.hostname.clone(),
         ),
         None => (
-            own(admin.identity.program.to_string()),
+            own(admin.identity.build.to_string()),
             own(admin.identity.rpc_addr.clone()),
             own(hostname()),
         ),
@@ -170,27 +170,27 @@ async fn connect(admin: &Admin, call: &AdminCall) -> AdminResult {
         )));
     }
 
-    let outcomes = peers.iter().map(|peer| async move {
-        let outcome = match peer.parse::<PeerAddr>() {
+    let idempotency_records = peers.iter().map(|peer| async move {
+        let result = match peer.parse::<PeerAddr>() {
             Ok(peer) => admin.node.connect(peer).await.map(|_| ()),
             Err(error) => Err(error.to_string()),
         };
         ConnectNodeResponse {
-            success: outcome.is_ok(),
-            error: outcome.err(),
+            success: result.is_ok(),
+            error: result.err(),
         }
     });
-    let outcomes = join_all(outcomes).await;
+    let idempotency_records = join_all(idempotency_records).await;
 
     let failed: Vec<_> = peers
         .iter()
-        .zip(&outcomes)
-        .filter_map(|(peer, outcome)| (!outcome.success).then_some(peer))
+        .zip(&idempotency_records)
+        .filter_map(|(peer, result)| (!result.success).then_some(peer))
         .collect();
     if !failed.is_empty() {
         call.audit.note(FAILED_NODES, failed);
     }
-    json(&outcomes)
+    json(&idempotency_records)
 }
 
 /// The answers of this node and of the nodes that respond in time.

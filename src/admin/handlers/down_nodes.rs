@@ -11,7 +11,7 @@ use troupe_control::layout::{Layout, LayoutVersion, ReplicaSet};
 
 /// How long the nodes may need to agree that one is down: a probe, plus the time that a suspect has
 /// to refute it.
-const VERDICT_TIMEOUT: Duration = Duration::from_secs(15);
+const DECISION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The interval between checks of the membership state.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -75,7 +75,7 @@ pub(super) async fn among(admin: &Admin, nodes: &[NodeId]) -> Vec<NodeId> {
         let is_undecided = nodes
             .iter()
             .any(|node| state(node) == PeerLiveness::NotConnected);
-        if !is_undecided || began.elapsed() >= VERDICT_TIMEOUT {
+        if !is_undecided || began.elapsed() >= DECISION_TIMEOUT {
             return nodes
                 .iter()
                 .filter(|node| state(node) == PeerLiveness::Down)

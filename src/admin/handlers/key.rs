@@ -13,16 +13,16 @@ use crate::{Admin, audit, search};
 use futures_util::future::join;
 use std::collections::BTreeSet;
 use tokio::time::timeout;
-use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::TimeUnknown;
 use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_base::process::{PauseGuard, cluster_time};
+use troupe_base::tenant::Tenant;
 use troupe_control::{
     AccessKey, Alias, Bucket, Command, ControlSnapshot, FreeText, KeyId, Limits, Permissions,
     Revocation, SecretKey, User,
 };
-use troupe_quorum::message::transaction::OutcomePool;
+use troupe_quorum::message::transaction::IdempotencyPool;
 
 const NAME_DEFAULT: &str = "Unnamed key";
 const NAME_IMPORTED: &str = "Imported key";
@@ -122,15 +122,15 @@ async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
     call.audit.note("id", key.id.to_string());
 
     let count = async || {
-        let pool = OutcomePool::Key(Account::of_key(key.id.fingerprint()));
+        let pool = IdempotencyPool::Key(Tenant::of_key(key.id.fingerprint()));
         let briefly = async |count| timeout(KEY_COUNT_TIMEOUT, count).await.ok();
         join(
             briefly(admin.data.stored_bytes_of_key(key)),
-            briefly(admin.data.outcome_bytes(pool)),
+            briefly(admin.data.idempotency_bytes(pool)),
         )
         .await
     };
-    let (stored_bytes, outcome_bytes) = if key.limits.stored_bytes.is_some() {
+    let (stored_bytes, idempotency_bytes) = if key.limits.stored_bytes.is_some() {
         count().await
     } else {
         (None, None)
@@ -140,7 +140,7 @@ async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
     json(&GetKeyInfoResponse {
         secret_access_key,
         stored_bytes,
-        outcome_bytes,
+        idempotency_bytes,
         ..info(&snapshot, key, call.now)
     })
 }
@@ -326,7 +326,7 @@ fn info(snapshot: &ControlSnapshot, key: &AccessKey, now: WallMs) -> GetKeyInfoR
             .collect(),
         limits: (key.limits != Limits::default()).then(|| key.limits.into()),
         stored_bytes: None,
-        outcome_bytes: None,
+        idempotency_bytes: None,
         all_revoked_up_to: snapshot.all_revoked_up_to_ms(key, now).map(rfc3339),
     }
 }

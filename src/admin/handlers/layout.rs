@@ -4,12 +4,12 @@ use crate::call::{AdminCall, json};
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
 use crate::model::{
-    ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutSkipDeadNodesRequest,
-    ClusterLayoutSkipDeadNodesResponse, ClusterLayoutVersion, ClusterLayoutVersionStatus, DownNode,
-    GetClusterLayoutHistoryResponse, GetClusterLayoutResponse, LayoutNodeRole, NodeAssignedRole,
-    NodeRoleAction, NodeRoleChange, NodeUpdateTrackers, PreviewClusterLayoutChangesResponse,
-    RevertClusterLayoutRequest, UpdateClusterLayoutRequest, WithdrawClusterLayoutRequest, in_words,
-    leaders_in_words, rotation_advice,
+    ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, CancelClusterLayoutRequest,
+    ClusterLayoutSkipDeadNodesRequest, ClusterLayoutSkipDeadNodesResponse, ClusterLayoutVersion,
+    ClusterLayoutVersionStatus, DownNode, GetClusterLayoutHistoryResponse,
+    GetClusterLayoutResponse, LayoutNodeRole, NodeAssignedRole, NodeRoleAction, NodeRoleChange,
+    NodeUpdateTrackers, PreviewClusterLayoutChangesResponse, RevertClusterLayoutRequest,
+    UpdateClusterLayoutRequest, in_words, leaders_in_words, rotation_advice,
 };
 use crate::{Admin, search};
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,12 +62,12 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         )
         .takes::<ClusterLayoutSkipDeadNodesRequest>(),
         Endpoint::post::<ApplyClusterLayoutResponse>(
-            "WithdrawClusterLayout",
-            withdraw,
+            "CancelClusterLayout",
+            cancel,
             "Withdraw a layout version that reads do not use yet",
         )
         .extension()
-        .takes::<WithdrawClusterLayoutRequest>(),
+        .takes::<CancelClusterLayoutRequest>(),
     ]
 }
 
@@ -80,7 +80,7 @@ async fn history(admin: &Admin, _: &AdminCall) -> AdminResult {
     let layout = &snapshot.layout;
     // The storage nodes of an older version are needed, and vote, until the newer version has taken
     // over.
-    let oldest_needed = layout.oldest_live().min(snapshot.electorate);
+    let oldest_needed = layout.oldest_live().min(snapshot.voter_version);
     let current_version = layout.version().number;
 
     let roles_before = |version: &LayoutVersion| {
@@ -126,7 +126,7 @@ fn trackers(layout: &Layout) -> Option<BTreeMap<String, NodeUpdateTrackers>> {
             let progress = layout.progress(node).cloned().unwrap_or_default();
             let has_synced = |version: &u64| {
                 ShardIndex::all().all(|shard| {
-                    !layout.is_holder(node, shard) || progress.has_synced(shard, *version)
+                    !layout.is_replica(node, shard) || progress.has_synced(shard, *version)
                 })
             };
             let numbers: Vec<u64> = layout
@@ -295,12 +295,12 @@ async fn apply(admin: &Admin, call: &AdminCall) -> AdminResult {
 
 /// Returns to the version that reads use. Does not wait for dead nodes that lose their role as a
 /// result.
-async fn withdraw(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let WithdrawClusterLayoutRequest { version, dry_run } = call.body()?;
+async fn cancel(admin: &Admin, call: &AdminCall) -> AdminResult {
+    let CancelClusterLayoutRequest { version, dry_run } = call.body()?;
     let layout = admin.control.snapshot().layout.clone();
     let (back_to, next) = layout
-        .withdrawal(version)
-        .ok_or(ControlError::NotUnderWay(version))?;
+        .cancellation(version)
+        .ok_or(ControlError::NotInProgress(version))?;
     let leaving: Vec<NodeId> = layout
         .nodes()
         .into_iter()
@@ -330,7 +330,7 @@ async fn withdraw(admin: &Admin, call: &AdminCall) -> AdminResult {
         let dead = down_nodes::among(admin, &leaving).await;
         call.change(
             admin,
-            Command::WithdrawLayout {
+            Command::CancelLayout {
                 version,
                 back_to,
                 dead,

@@ -65,10 +65,10 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         )
         .extension()
         .accepts("seconds", "The length of the sample in seconds: 1 to 30; default 3"),
-        get::<Vec<FindingResp>>(
-            "ListFindings",
+        get::<Vec<AlarmResp>>(
+            "ListAlarms",
             "Conditions that need an operator's attention, by node",
-            |_| Ok(LocalCall::ListFindings),
+            |_| Ok(LocalCall::ListAlarms),
         )
         .extension(),
         get::<TrafficResp>(

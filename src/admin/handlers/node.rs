@@ -4,7 +4,7 @@ use crate::endpoint::{Endpoint, SuccessResponse};
 use crate::error::{AdminError, AdminResult};
 use crate::health;
 use crate::model::{AcceptDataLossResponse, FreeSpaceResp, GetClusterHealthResponse};
-use crate::{Admin, findings};
+use crate::{Admin, alarms};
 use actix_web::HttpResponse;
 use actix_web::http::header::ContentType;
 use serde_json::Value;
@@ -84,8 +84,8 @@ async fn ready(admin: &Admin, call: &AdminCall) -> AdminResult {
 async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
     let health = health::of(admin).await;
     // The store is measured only so that the report below has its present size.
-    let (findings, space, _) = tokio::join!(
-        findings::all(admin),
+    let (alarms, space, _) = tokio::join!(
+        alarms::all(admin),
         admin.node.free_space(),
         admin.node.memory()
     );
@@ -94,9 +94,9 @@ async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
     write_cluster_gauges(&health, &mut out);
     write_node_gauges(admin, &health, space, &mut out);
     admin.node.report().write_metrics(&mut out);
-    findings::write_expiries(admin, cluster_now(), &mut out);
-    findings::write(&findings, &mut out);
-    admin.identity.program.write(&mut out);
+    alarms::write_expiries(admin, cluster_now(), &mut out);
+    alarms::write(&alarms, &mut out);
+    admin.identity.build.write(&mut out);
     admin.node.write_metrics(&mut out);
 
     Ok(HttpResponse::Ok()

@@ -23,7 +23,7 @@ pub struct TrafficMinute {
     /// All requests.
     pub requests: u64,
     /// Requests that got an error. A missing item and a failed condition are not errors.
-    pub refused: u64,
+    pub errors: u64,
     /// Requests other than polls, by their duration.
     pub latencies: Vec<u64>,
 }
@@ -32,7 +32,7 @@ impl TrafficMinute {
     /// Adds the counts of another node or another minute.
     pub fn add(&mut self, other: &TrafficMinute) {
         self.requests = self.requests.saturating_add(other.requests);
-        self.refused = self.refused.saturating_add(other.refused);
+        self.errors = self.errors.saturating_add(other.errors);
         self.latencies
             .resize(self.latencies.len().max(other.latencies.len()), 0);
         for (sum, count) in self.latencies.iter_mut().zip(&other.latencies) {
@@ -68,7 +68,7 @@ impl TrafficMinute {
 pub struct RecentRequestsResp {
     /// Requests that got an error. Those with the same call, reason, bucket, key and prefix are
     /// listed once.
-    pub refused: Vec<RecentRequest>,
+    pub errors: Vec<RecentRequest>,
     /// Requests that took longer than the node's threshold for slow requests.
     pub slow: Vec<RecentRequest>,
 }

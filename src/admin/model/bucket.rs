@@ -138,7 +138,7 @@ pub struct GetBucketInfoResponse {
     pub tombstone_bytes: u64,
     /// The bytes of the stored outcomes of requests with an id. Each node counts from its start.
     #[serde(default)]
-    pub outcome_bytes: u64,
+    pub idempotency_bytes: u64,
     /// The CORS rules.
     #[serde(default)]
     pub cors_rules: Vec<ApiCorsRule>,

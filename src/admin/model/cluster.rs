@@ -11,16 +11,16 @@ pub struct GetClusterStatusResponse {
     pub layout_version: u64,
     /// Troupe extension: conditions that need an operator's attention, the most urgent first.
     #[serde(default)]
-    pub findings: Vec<FindingResp>,
+    pub alarms: Vec<AlarmResp>,
     /// Every node that is up or has a role.
     pub nodes: Vec<NodeResp>,
 }
 
 /// A condition that needs an operator's attention.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct FindingResp {
-    /// Its kind, as the metric `troupe_findings` names it.
-    pub finding: String,
+pub struct AlarmResp {
+    /// Its kind, as the metric `troupe_alarms` names it.
+    pub alarm: String,
     /// `critical`, `warning` or `notice`.
     pub severity: String,
     /// The condition and the next step.
@@ -242,7 +242,7 @@ pub struct UpgradeNode {
     /// The host name of its machine.
     pub hostname: Option<String>,
     /// The program that it runs, or ran last.
-    pub program: Option<String>,
+    pub build: Option<String>,
     /// Whether it has a role in a live layout version. An upgrade waits only for such nodes.
     pub has_role: bool,
     /// The newest version that it supports; `null` if it is down.

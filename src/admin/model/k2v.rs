@@ -92,7 +92,7 @@ pub struct TopUser {
     /// Operations that insert or delete.
     pub writes: u64,
     /// Requests that got an error, other than a missing item or a failed condition.
-    pub refused: u64,
+    pub errors: u64,
 }
 
 impl TopUser {
@@ -103,7 +103,7 @@ impl TopUser {
             let add = |sum: &mut TopUser| {
                 sum.reads = sum.reads.saturating_add(user.reads);
                 sum.writes = sum.writes.saturating_add(user.writes);
-                sum.refused = sum.refused.saturating_add(user.refused);
+                sum.errors = sum.errors.saturating_add(user.errors);
             };
             let name = (&user.prefix, &user.subject);
             sums.entry((&user.access_key_id, &user.bucket, name))
@@ -115,7 +115,7 @@ impl TopUser {
             Reverse(
                 user.reads
                     .saturating_add(user.writes)
-                    .saturating_add(user.refused),
+                    .saturating_add(user.errors),
             )
         });
         users

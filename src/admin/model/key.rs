@@ -54,7 +54,7 @@ pub struct GetKeyInfoResponse {
     /// Troupe extension: the bytes of the stored outcomes of its requests with an id, and of its
     /// users'. It is present under the same conditions. Each node counts from its start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub outcome_bytes: Option<u64>,
+    pub idempotency_bytes: Option<u64>,
     /// Troupe extension: all temporary credentials that were issued up to this time are revoked, in
     /// RFC 3339. Absent before a restore or a loss of data.
     #[serde(default, skip_serializing_if = "Option::is_none")]

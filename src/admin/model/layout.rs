@@ -318,7 +318,7 @@ pub struct DownNode {
 /// Withdraws a layout version that reads do not use yet.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct WithdrawClusterLayoutRequest {
+pub struct CancelClusterLayoutRequest {
     /// The newest version.
     pub version: u64,
     /// Only describe the change.

@@ -234,8 +234,8 @@ pub enum LocalCall {
         /// The length of the sample.
         seconds: u8,
     },
-    /// The node's findings.
-    ListFindings,
+    /// The node's alarms.
+    ListAlarms,
     /// The number of waiting polls.
     GetPollers,
     /// Whether the node can serve reads and writes as a replica. Used between nodes.

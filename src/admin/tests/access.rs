@@ -70,7 +70,7 @@ async fn a_node_that_restarts_without_a_majority_takes_no_token_that_may_have_be
             .next(roles, LayoutParameters::replicated(1))
             .unwrap();
         let state = ControlState {
-            electorate: 1,
+            voter_version: 1,
             layouts: [(1, Arc::new(version))].into(),
             admin_tokens: [(id, Lifetime::Live(token.clone()))].into(),
             ..ControlState::default()

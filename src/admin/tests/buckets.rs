@@ -43,7 +43,7 @@ async fn a_bucket_is_created_listed_described_and_deleted() {
             "storedItems",
             "storedBytes",
             "tombstoneBytes",
-            "outcomeBytes",
+            "idempotencyBytes",
             "corsRules",
         ],
     );

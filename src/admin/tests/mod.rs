@@ -30,8 +30,8 @@ use troupe_control::{Command, Control, ControlOptions};
 use troupe_store::Epoch;
 use troupe_store::committer::CommitterHandle;
 use troupe_store::committer::actor::CommitterActor;
-use troupe_test_kit::no_peers::NoPeers;
-use troupe_test_kit::store::memory_store;
+use troupe_test_fakes::no_peers::NoPeers;
+use troupe_test_fakes::store::memory_store;
 use troupe_transport::{DiskState, Goodbye, PeerAddr};
 
 pub(super) const NODE: NodeId = NodeId([0xaa; 32]);
@@ -54,7 +54,7 @@ pub(super) struct FixedNode {
     link_losses: Mutex<u32>,
     is_removed: Mutex<bool>,
     /// Those of its jobs.
-    findings: Mutex<Vec<Finding>>,
+    alarms: Mutex<Vec<Alarm>>,
     free_space: Mutex<Option<FreeSpaceResp>>,
     certificates: Mutex<Vec<(&'static str, WallMs)>>,
 }
@@ -101,9 +101,9 @@ impl StoredData for FixedNode {
         Box::pin(async { Ok(ListLargestPartitionsResponse::default()) })
     }
 
-    fn outcome_bytes(
+    fn idempotency_bytes(
         &self,
-        _: troupe_quorum::message::transaction::OutcomePool,
+        _: troupe_quorum::message::transaction::IdempotencyPool,
     ) -> LocalBoxFuture<'_, u64> {
         Box::pin(async { 0 })
     }
@@ -151,11 +151,11 @@ impl RunningNode for FixedNode {
         let mut report = JobReport::default();
         report.statistic("pollers", "Polls that wait.", 3.0);
         report.metric("hedges_total", "Reads that asked again.", 6.0);
-        report.findings.clone_from(&self.findings.lock().unwrap());
+        report.alarms.clone_from(&self.alarms.lock().unwrap());
         if !*self.is_loss_accepted.lock().unwrap() {
             report
-                .findings
-                .push(FindingKind::DataLoss.found("this node lost data"));
+                .alarms
+                .push(AlarmKind::DataLoss.raise("this node lost data"));
         }
         let worker = |id, state, consecutive_errors| WorkerInfoResp {
             id,
@@ -189,11 +189,11 @@ impl RunningNode for FixedNode {
         let text = |text: &str| Some(text.to_owned());
         let state = *self.peer_state.lock().unwrap();
         let peer = PeerInfo {
-            program: None,
+            build: None,
             state: state.unwrap_or(PeerLiveness::Up),
             since_s: Some(90),
             addr: text("b:1"),
-            version: Some(Program::new("unknown").to_string()),
+            version: Some(Build::new("unknown").to_string()),
             hostname: text("host-b"),
             clock_ahead_ms: state.map(|_| -61_000),
             disk: if *self.is_peer_full.lock().unwrap() {
@@ -309,12 +309,12 @@ impl RunningNode for FixedNode {
     }
 
     fn connect(&self, peer: PeerAddr) -> BoxFuture<'_, Result<NodeId, String>> {
-        let outcome = if peer.node == Some(PEER) {
+        let result = if peer.node == Some(PEER) {
             Ok(PEER)
         } else {
             Err("nobody is there".to_owned())
         };
-        Box::pin(std::future::ready(outcome))
+        Box::pin(std::future::ready(result))
     }
 }
 
@@ -388,7 +388,7 @@ impl Api {
         let node = Arc::new(FixedNode::default());
         let identity = NodeIdentity {
             node: NODE,
-            program: Program::new("unknown"),
+            build: Build::new("unknown"),
             rpc_addr: "127.0.0.1:3901".to_owned(),
             region: "garage".to_owned(),
             public: Default::default(),

@@ -51,7 +51,7 @@ async fn status_and_health_follow_the_layout() {
     assert_eq!(api.raw("GET", "/livez", None, "").await.0, StatusCode::OK);
 
     let status = api.get("/v2/GetClusterStatus").await;
-    check_fields(&status, &["layoutVersion", "nodes"], &["findings"]);
+    check_fields(&status, &["layoutVersion", "nodes"], &["alarms"]);
     let node = &status["nodes"][0];
     let optional = [
         "addr",
@@ -100,28 +100,28 @@ async fn status_and_health_follow_the_layout() {
     assert_eq!(peer["memory"], json!(null), "it answers with an error");
 }
 
-/// The kind and the sentence of each finding.
-async fn findings(api: &Api) -> Vec<(String, String)> {
+/// The kind and the sentence of each alarm.
+async fn alarms(api: &Api) -> Vec<(String, String)> {
     let status = api.get("/v2/GetClusterStatus").await;
     let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
-    let findings = status["findings"].as_array().unwrap().iter();
-    findings
-        .map(|finding| (text(&finding["finding"]), text(&finding["text"])))
+    let alarms = status["alarms"].as_array().unwrap().iter();
+    alarms
+        .map(|alarm| (text(&alarm["alarm"]), text(&alarm["text"])))
         .collect()
 }
 
-fn kinds(findings: &[(String, String)]) -> Vec<&str> {
-    findings.iter().map(|(kind, _)| kind.as_str()).collect()
+fn kinds(alarms: &[(String, String)]) -> Vec<&str> {
+    alarms.iter().map(|(kind, _)| kind.as_str()).collect()
 }
 
 #[actix_rt::test]
-async fn findings_are_in_status_and_metrics_with_the_most_urgent_first() {
+async fn alarms_are_in_status_and_metrics_with_the_most_urgent_first() {
     let api = Api::on_socket().await;
     api.post("/troupe/v1/AcceptDataLoss", json!(null)).await;
     *api.node.is_alone.lock().unwrap() = true;
-    assert_eq!(kinds(&findings(&api).await), ["not_served"]);
+    assert_eq!(kinds(&alarms(&api).await), ["shards_unavailable"]);
     *api.node.is_alone.lock().unwrap() = false;
-    assert_eq!(findings(&api).await, []);
+    assert_eq!(alarms(&api).await, []);
 
     let bucket = api
         .post("/v2/CreateBucket", json!({ "globalAlias": "old" }))
@@ -134,12 +134,15 @@ async fn findings_are_in_status_and_metrics_with_the_most_urgent_first() {
         .unwrap();
     *api.node.is_peer_full.lock().unwrap() = true;
     api.node
-        .findings
+        .alarms
         .lock()
         .unwrap()
-        .push(FindingKind::Duplicate.found("at b:1 and at d:1: stop one"));
-    let said = findings(&api).await;
-    assert_eq!(kinds(&said), ["duplicate", "disk_full", "bucket_closed"]);
+        .push(AlarmKind::DuplicateNodeId.raise("at b:1 and at d:1: stop one"));
+    let said = alarms(&api).await;
+    assert_eq!(
+        kinds(&said),
+        ["duplicate_node_id", "disk_full", "bucket_closed"]
+    );
     assert!(said[0].1.contains("at b:1 and at d:1"), "{}", said[0].1);
     assert!(said[1].1.contains("(host-b) is full"), "{}", said[1].1);
     assert!(
@@ -156,10 +159,10 @@ async fn findings_are_in_status_and_metrics_with_the_most_urgent_first() {
     );
     let (_, metrics) = api.raw("GET", "/metrics", None, "").await;
     for line in [
-        "troupe_findings{finding=\"duplicate\",severity=\"critical\"} 1",
-        "troupe_findings{finding=\"disk_full\",severity=\"critical\"} 1",
-        "troupe_findings{finding=\"bucket_closed\",severity=\"warning\"} 1",
-        "troupe_findings{finding=\"removed\",severity=\"notice\"} 0",
+        "troupe_alarms{alarm=\"duplicate_node_id\",severity=\"critical\"} 1",
+        "troupe_alarms{alarm=\"disk_full\",severity=\"critical\"} 1",
+        "troupe_alarms{alarm=\"bucket_closed\",severity=\"warning\"} 1",
+        "troupe_alarms{alarm=\"removed\",severity=\"notice\"} 0",
     ] {
         assert!(
             metrics.lines().any(|other| other == line),
@@ -172,13 +175,16 @@ async fn findings_are_in_status_and_metrics_with_the_most_urgent_first() {
 async fn a_removed_node_reports_only_its_removal_and_duplicates() {
     let api = Api::on_socket().await;
     api.node
-        .findings
+        .alarms
         .lock()
         .unwrap()
-        .push(FindingKind::Duplicate.found("it runs twice: stop one"));
-    assert_eq!(kinds(&findings(&api).await), ["duplicate", "data_loss"]);
+        .push(AlarmKind::DuplicateNodeId.raise("it runs twice: stop one"));
+    assert_eq!(
+        kinds(&alarms(&api).await),
+        ["duplicate_node_id", "data_loss"]
+    );
     *api.node.is_removed.lock().unwrap() = true;
-    assert_eq!(kinds(&findings(&api).await), ["duplicate", "removed"]);
+    assert_eq!(kinds(&alarms(&api).await), ["duplicate_node_id", "removed"]);
 }
 
 #[actix_rt::test]
@@ -198,12 +204,12 @@ async fn disks_certificates_and_keys_are_reported_before_they_fail() {
     set(100, vec![("k2v_api", in_days(15))]);
     api.post("/v2/CreateKey", expiring(8)).await;
     api.post("/v2/CreateKey", expiring(-1)).await;
-    assert_eq!(findings(&api).await, []);
+    assert_eq!(alarms(&api).await, []);
 
     set(99, vec![("k2v_api", in_days(13)), ("admin", in_days(-1))]);
     api.post("/v2/CreateKey", expiring(6)).await;
     api.post("/v2/CreateAdminToken", expiring(5)).await;
-    let said = findings(&api).await;
+    let said = alarms(&api).await;
     assert_eq!(
         kinds(&said),
         [
@@ -238,7 +244,7 @@ async fn disks_certificates_and_keys_are_reported_before_they_fail() {
 #[actix_rt::test]
 async fn status_reports_the_state_its_duration_and_the_clock_skew_of_a_peer() {
     let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
-    let said = findings(&api).await;
+    let said = alarms(&api).await;
     let (_, lost) = said.iter().find(|(kind, _)| kind == "data_loss").unwrap();
     assert_eq!(lost, "this node lost data");
     let accepted = api.post("/troupe/v1/AcceptDataLoss", json!(null)).await;
@@ -246,10 +252,10 @@ async fn status_reports_the_state_its_duration_and_the_clock_skew_of_a_peer() {
         accepted,
         json!({ "wasWaiting": "this node lost data", "keptDirectories": [] })
     );
-    assert_eq!(kinds(&findings(&api).await), ["no_layout"]);
+    assert_eq!(kinds(&alarms(&api).await), ["no_layout"]);
     api.set_peer(PeerLiveness::Suspected);
-    let said = findings(&api).await;
-    assert_eq!(kinds(&said), ["clock_off", "no_layout"]);
+    let said = alarms(&api).await;
+    assert_eq!(kinds(&said), ["clock_skew", "no_layout"]);
     assert!(
         said[0].1.contains("(host-b) is 61 s behind this node's"),
         "{}",
@@ -299,11 +305,11 @@ async fn a_running_node_without_a_link_is_not_to_be_started_or_replaced() {
     );
     for (state, expected) in [
         (PeerLiveness::NotConnected, "link_broken"),
-        (PeerLiveness::Down, "node_away"),
+        (PeerLiveness::Down, "node_down"),
     ] {
         api.set_peer(state);
-        let mut said = findings(&api).await;
-        said.retain(|(kind, _)| kind == "link_broken" || kind == "node_away");
+        let mut said = alarms(&api).await;
+        said.retain(|(kind, _)| kind == "link_broken" || kind == "node_down");
         assert_eq!(kinds(&said), [expected]);
         assert_eq!(
             said[0].1.contains("replace it"),
@@ -314,11 +320,11 @@ async fn a_running_node_without_a_link_is_not_to_be_started_or_replaced() {
 }
 
 #[actix_rt::test]
-async fn the_finding_about_a_link_that_keeps_failing_names_the_mtu() {
+async fn the_alarm_about_a_link_that_keeps_failing_names_the_mtu() {
     let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
     for (losses, expected) in [(4, false), (5, true)] {
         *api.node.link_losses.lock().unwrap() = losses;
-        let said = findings(&api).await;
+        let said = alarms(&api).await;
         assert_eq!(
             said.iter()
                 .any(|(kind, text)| kind == "link_broken" && text.contains("MTU")),
@@ -331,13 +337,16 @@ async fn the_finding_about_a_link_that_keeps_failing_names_the_mtu() {
 async fn connecting_reports_a_result_for_each_node() {
     let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
     let peers = [format!("{PEER}@b:1"), "b:1".to_owned(), "b".to_owned()];
-    let outcomes = api.post("/v2/ConnectClusterNodes", json!(peers)).await;
-    assert_eq!(outcomes[0], json!({ "success": true, "error": null }));
+    let idempotency_records = api.post("/v2/ConnectClusterNodes", json!(peers)).await;
     assert_eq!(
-        outcomes[1],
+        idempotency_records[0],
+        json!({ "success": true, "error": null })
+    );
+    assert_eq!(
+        idempotency_records[1],
         json!({ "success": false, "error": "nobody is there" })
     );
-    let error = outcomes[2]["error"].as_str().unwrap();
+    let error = idempotency_records[2]["error"].as_str().unwrap();
     assert!(error.contains("a host and a port"), "{error}");
     let many = vec!["b:1"; 101];
     assert_eq!(

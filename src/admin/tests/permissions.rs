@@ -33,11 +33,11 @@ const ROWS: [(AlsoFor, &str); 4] = [
          GetClusterStatus GetKeyInfo GetNodeInfo GetNodeStatistics GetPollers GetShardMap GetTop
          GetTraffic GetUpgradeStatus GetWorkerInfo GetWorkerVariable ImportKey InspectObject
          LaunchRepairOperation ListAdminTokens ListBlockErrors ListBuckets ListBucketsInfo
-         ListConflicts ListDeletedBuckets ListFindings ListKeys ListKeysInfo ListLargestPartitions
+         ListConflicts ListDeletedBuckets ListAlarms ListKeys ListKeysInfo ListLargestPartitions
          ListRecentRequests ListWorkers PreviewClusterLayoutChanges PurgeBlocks RemoveBucketAlias
          RestoreBackup RetireBackup RetryBlockResync RevertClusterLayout RevokeCredentials
          SetWorkerVariable SyncWithGarage UndeleteBucket UpdateAdminToken UpdateBucket
-         UpdateClusterLayout UpdateKey WithdrawClusterLayout",
+         UpdateClusterLayout UpdateKey CancelClusterLayout",
     ),
 ];
 

@@ -4,7 +4,7 @@ use crate::cluster::Cluster;
 use crate::cluster::request::{Keys, Request};
 use crate::error::BackupError;
 use crate::limits::{
-    CHANGE_PAGES_MAX, HELD_OBJECT_BYTES, HOLD_PATIENCE, LOOKUPS_MAX, OBJECT_BYTES,
+    BATCH_PAUSE_TIMEOUT, CHANGE_PAGES_MAX, HELD_OBJECT_BYTES, LOOKUPS_MAX, OBJECT_BYTES,
 };
 use crate::record::Record;
 use crate::repository::Repository;
@@ -32,7 +32,7 @@ pub(super) struct ChangeWriter<'a> {
     /// The objects of all buckets so far. A new bucket begins with this number.
     pub(super) objects: Cell<u64>,
     /// What the next manifest builds on: the last one, and what the run has added since.
-    pub(super) foundation: RefCell<Vec<Name>>,
+    pub(super) referenced_objects: RefCell<Vec<Name>>,
 }
 
 /// Where a run stands in the changes of one bucket.
@@ -42,21 +42,22 @@ pub(super) struct ChangeReader {
     /// Whether nothing has changed since a hold, so that no batch is stored in part.
     is_consistent: bool,
     /// Until then, the batches must not be held again.
-    pub(super) next_hold: Instant,
+    pub(super) next_pause: Instant,
     /// Since when holds have failed without counting as a setback.
     failing_since: Option<Instant>,
     /// How often changes may have been missed, which includes a start without positions. A scan
     /// counts only if it began after the last gap.
     pub(super) gaps: u64,
-    /// Gaps, and times of [`HOLD_PATIENCE`] in which all holds failed. The run resets it.
-    pub(super) setbacks: u32,
+    /// Gaps, and times of [`BATCH_PAUSE_TIMEOUT`] in which all holds failed. The run resets it.
+    pub(super) failures: u32,
     /// Bytes of the changes since the latest scan was ordered. The run resets it.
     pub(super) bytes: u64,
 }
 
 impl<'a> ChangeWriter<'a> {
     pub(super) fn new(repository: &'a Repository, run: RunId) -> ChangeWriter<'a> {
-        let (pending, pending_bytes, next_numbers, objects, foundation) = Default::default();
+        let (pending, pending_bytes, next_numbers, objects, referenced_objects) =
+            Default::default();
         ChangeWriter {
             repository,
             run,
@@ -64,7 +65,7 @@ impl<'a> ChangeWriter<'a> {
             pending_bytes,
             next_numbers,
             objects,
-            foundation,
+            referenced_objects,
         }
     }
 
@@ -97,7 +98,7 @@ impl<'a> ChangeWriter<'a> {
             self.objects.set(self.objects.get() + 1);
             objects.push((Name::Changes(self.run, bucket, number), records));
         }
-        self.foundation
+        self.referenced_objects
             .borrow_mut()
             .extend(objects.iter().map(|(name, _)| *name));
 
@@ -124,15 +125,15 @@ impl<'a> ChangeWriter<'a> {
 impl ChangeReader {
     pub(super) fn new(bucket: BucketId) -> ChangeReader {
         let positions = BTreeMap::new();
-        let next_hold = Instant::now();
+        let next_pause = Instant::now();
         ChangeReader {
             bucket,
             positions,
             is_consistent: false,
-            next_hold,
+            next_pause,
             failing_since: None,
             gaps: 0,
-            setbacks: 0,
+            failures: 0,
             bytes: 0,
         }
     }
@@ -165,29 +166,40 @@ impl ChangeReader {
         }
 
         let bucket = self.bucket;
-        let hold = rand::random();
+        let batch_pause = rand::random();
         let began = Instant::now();
-        let is_caught_up = match cluster.ask(Request::Hold { bucket, hold }).await {
+        let is_caught_up = match cluster
+            .ask(Request::PauseBatches {
+                bucket,
+                batch_pause,
+            })
+            .await
+        {
             Ok(true) => self.follow(cluster, writer, HELD_OBJECT_BYTES).await,
             failed => failed,
         };
         // The hold is released before any error is returned.
-        let has_lasted = cluster.ask(Request::Release { bucket, hold }).await;
+        let has_lasted = cluster
+            .ask(Request::Release {
+                bucket,
+                batch_pause,
+            })
+            .await;
         self.is_consistent = is_caught_up? && has_lasted?;
 
         if self.is_consistent {
             self.failing_since = None;
         } else {
             let since = *self.failing_since.get_or_insert(began);
-            if since.elapsed() > HOLD_PATIENCE {
+            if since.elapsed() > BATCH_PAUSE_TIMEOUT {
                 self.failing_since = None;
-                self.setbacks += 1;
+                self.failures += 1;
             }
         }
-        self.next_hold = Instant::now()
+        self.next_pause = Instant::now()
             + began
                 .elapsed()
-                .min(troupe_transactions::batch_gate::BATCH_HOLD)
+                .min(troupe_transactions::batch_gate::BATCH_PAUSE)
                 * REST_FACTOR;
         Ok(self.is_consistent)
     }
@@ -214,7 +226,7 @@ impl ChangeReader {
                 self.positions = positions;
                 self.is_consistent = false;
                 self.gaps += 1;
-                self.setbacks += 1;
+                self.failures += 1;
                 return Ok(false);
             }
 

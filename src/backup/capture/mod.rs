@@ -12,13 +12,14 @@ mod changes;
 mod scan;
 
 use super::catalog::{BucketEntry, Catalog};
+use super::clone_detection;
 use super::cluster::Cluster;
 use super::cluster::request::{Description, Request};
 use super::error::BackupError;
-use super::history;
 use super::limits::{
-    AUDIT_PAUSE, FOLLOW_PAUSE, HEARTBEAT, IDLE_NOTE_PAUSE, INHERITED_RUNS_MAX, ITEM_BYTES_FIXED,
-    OBJECT_BYTES, OMIT_AFTER, REQUESTS_MAX, RESCAN_BYTES_MIN, RETRY_PAUSE, SETBACKS_MAX, SPAN_GAP,
+    FAILURES_MAX, FOLLOW_INTERVAL, HEARTBEAT, IDLE_SEQUENCE_NUMBER_INTERVAL, INHERITED_RUNS_MAX,
+    ITEM_BYTES_FIXED, OBJECT_BYTES, OMIT_AFTER, REQUESTS_MAX, RESCAN_BYTES_MIN, RETRY_BACKOFF,
+    SPAN_GAP, VERIFICATION_INTERVAL,
 };
 use super::meter::Meter;
 use super::record::BackupTime;
@@ -45,14 +46,14 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use troupe_base::ids::{BucketId, ClusterId, NodeId};
 use troupe_base::limits::CLOCK_CORRECTION_MS_MAX;
-use troupe_replication::ClusterHistory;
+use troupe_data_plane::ClusterHistory;
 
 #[derive(Clone, Default)]
 pub struct BackupOptions {
     /// Names or ids of buckets; none for all.
     pub buckets: Vec<String>,
     /// Whether it holds the secrets of access keys even without encryption.
-    pub has_plain_secrets: bool,
+    pub has_plaintext_secrets: bool,
     /// Whether it may begin a repository where there was one before.
     pub is_repository_new: bool,
     /// Whether it may change the key of the repository.
@@ -105,7 +106,8 @@ pub fn create<'a>(
         } = cluster.describe(false).await?;
         // An unknown bucket is refused before the repository is touched.
         selected(&catalog, options)?;
-        let marker = history::claim(cluster, id, repository, None, options.rights()).await?;
+        let marker =
+            clone_detection::claim(cluster, id, repository, None, options.rights()).await?;
 
         let back_up = async |leases: &Leases<'_>| {
             let run = BackupRun {
@@ -130,7 +132,7 @@ pub fn create<'a>(
         // Until the mark, a run with the old key could begin a newer backup than this one, and the
         // new key would not open that. One that begins after the mark follows all of those.
         repository.mark().await?;
-        if may_be_overtaken(&leases).await? {
+        if may_be_superseded(&leases).await? {
             return back_up(&Leases::new(repository)).await;
         }
         Ok(backup)
@@ -138,7 +140,7 @@ pub fn create<'a>(
 }
 
 /// Whether another run has made a newer backup than the run of `leases`, or may be about to.
-async fn may_be_overtaken(leases: &Leases<'_>) -> Result<bool, BackupError> {
+async fn may_be_superseded(leases: &Leases<'_>) -> Result<bool, BackupError> {
     // In this order, because a run releases its leases after it has written its manifest.
     let others = leases.in_force().await?;
     let newest = leases.repository.newest(PointInTime::END).await?;
@@ -172,7 +174,7 @@ struct RunState<'a> {
     /// How many notes the run has asked for.
     notes: u64,
     /// When the cluster last confirmed one.
-    noted: Option<Instant>,
+    recorded: Option<Instant>,
     /// The [`BackupTime::day`] of the last round.
     day: u64,
     /// The latest time by which expired values may have been left out of the scans and changes.
@@ -226,7 +228,7 @@ impl<'a> BackupRun<'a> {
             written: None,
             predecessor: None,
             notes: 0,
-            noted: None,
+            recorded: None,
             day: 0,
             hidden_upto_ms,
             last_backup: None,
@@ -240,7 +242,7 @@ impl<'a> BackupRun<'a> {
         let all_scanned = Notify::new();
         let mut scans = FuturesUnordered::new();
         let newest = Cell::new(None);
-        let mut audit = pin!(audit(self.leases.repository, &newest));
+        let mut verify_periodically = pin!(verify_periodically(self.leases.repository, &newest));
         let mut pause = Duration::ZERO;
 
         loop {
@@ -254,8 +256,8 @@ impl<'a> BackupRun<'a> {
                 loop {
                     tokio::select! {
                         biased;
-                        outcome = &mut round => break outcome?,
-                        Err(error) = &mut audit => return Err(error),
+                        result = &mut round => break result?,
+                        Err(error) = &mut verify_periodically => return Err(error),
                         Some(scanned) = scans.next() => {
                             scanned?;
                             if scans.is_empty() {
@@ -295,7 +297,7 @@ impl<'a> BackupRun<'a> {
             && intact(repository.check_complete(newest.manifest).await)?.is_some()
         {
             writer
-                .foundation
+                .referenced_objects
                 .replace(vec![Name::Manifest(newest.manifest)]);
             time_ms = newest.manifest.complete_until.0;
             for bucket in newest.buckets() {
@@ -318,13 +320,13 @@ impl<'a> BackupRun<'a> {
             .any(|lease| lease.purpose == Purpose::Prune)
         {
             self.meter.begin("Waiting for a prune to end", 0);
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
         }
         Ok(())
     }
 
     fn has_secrets(self) -> bool {
-        self.leases.repository.recipient.is_some() || self.options.has_plain_secrets
+        self.leases.repository.recipient.is_some() || self.options.has_plaintext_secrets
     }
 
     async fn scan_all(
@@ -406,7 +408,7 @@ impl RunState<'_> {
         self.follow_time(now_ms).await?;
 
         let is_ready =
-            |bucket: &BucketState| bucket.scan.is_some() && began >= bucket.reader.next_hold;
+            |bucket: &BucketState| bucket.scan.is_some() && began >= bucket.reader.next_pause;
         // One bucket that cannot be followed must not cost the others their backups.
         let may_omit =
             !interval.is_zero() && self.last_backup_of_all.elapsed() > interval + OMIT_AFTER;
@@ -426,11 +428,11 @@ impl RunState<'_> {
                 .await?;
             Ok::<_, BackupError>((is_consistent.then_some(*id), bytes))
         });
-        let outcomes: Vec<_> = stream::iter(rounds)
+        let results: Vec<_> = stream::iter(rounds)
             .buffer_unordered(REQUESTS_MAX)
             .try_collect()
             .await?;
-        let consistent: Vec<BucketId> = outcomes.iter().filter_map(|(id, _)| *id).collect();
+        let consistent: Vec<BucketId> = results.iter().filter_map(|(id, _)| *id).collect();
 
         let mut backup = None;
         if is_due && consistent.len() == ids.len() {
@@ -441,19 +443,19 @@ impl RunState<'_> {
             self.last_backup_of_all = began;
             self.buckets
                 .values_mut()
-                .for_each(|bucket| bucket.reader.setbacks = 0);
+                .for_each(|bucket| bucket.reader.failures = 0);
             if !self.is_scanning() {
                 self.run.leases.release(Purpose::Scan).await;
             }
         } else {
-            self.report_setbacks(&catalog)?;
+            self.report_failures(&catalog)?;
             if may_omit && !consistent.is_empty() {
                 self.complete(catalog, history, &consistent, BackupTime(now_ms), began)
                     .await?;
             }
         }
 
-        let is_busy = outcomes
+        let is_busy = results
             .iter()
             .any(|(_, bytes)| *bytes > 2 * OBJECT_BYTES as u64);
         Ok((backup, self.pause(is_busy)))
@@ -501,15 +503,15 @@ impl RunState<'_> {
         }
         let due = self.last_backup.map(|last| last + self.run.interval);
         let until_due = due.and_then(|due| due.checked_duration_since(Instant::now()));
-        until_due.unwrap_or(RETRY_PAUSE).min(FOLLOW_PAUSE)
+        until_due.unwrap_or(RETRY_BACKOFF).min(FOLLOW_INTERVAL)
     }
 
     /// A single backup gives up, and a continuous one keeps trying.
-    fn report_setbacks(&mut self, catalog: &Catalog) -> Result<(), BackupError> {
+    fn report_failures(&mut self, catalog: &Catalog) -> Result<(), BackupError> {
         for (id, bucket) in self
             .buckets
             .iter_mut()
-            .filter(|(_, bucket)| bucket.reader.setbacks > SETBACKS_MAX)
+            .filter(|(_, bucket)| bucket.reader.failures > FAILURES_MAX)
         {
             let error = BackupError::Outpaced(
                 catalog
@@ -521,7 +523,7 @@ impl RunState<'_> {
                 return Err(error);
             }
             log::warn!("{error}");
-            bucket.reader.setbacks = 0;
+            bucket.reader.failures = 0;
         }
         Ok(())
     }
@@ -566,7 +568,7 @@ impl RunState<'_> {
         catalog.past_history = history.past;
         let followed = contents.buckets.keys().map(|id| self.followed(*id));
         let mut body = ManifestBody {
-            noted: last.map_or(0, |last| last.body.noted),
+            recorded: last.map_or(0, |last| last.body.recorded),
             buckets: followed.collect(),
             current_history: history.current,
         };
@@ -600,7 +602,7 @@ impl RunState<'_> {
             self.describe(manifest, &catalog, &contents).await?;
         }
         repository
-            .check_present(self.writer.foundation.clone().take())
+            .check_present(self.writer.referenced_objects.clone().take())
             .await?;
 
         let buckets = contents.buckets.len();
@@ -652,7 +654,7 @@ impl RunState<'_> {
             .values()
             .map(|scan| Name::Items(scan.baseline));
         self.writer
-            .foundation
+            .referenced_objects
             .borrow_mut()
             .extend(baselines.chain(names));
         repository.put_private(names[0], catalog).await?;
@@ -695,20 +697,24 @@ impl RunState<'_> {
         if Instant::now() >= self.next_check {
             // The pauses grow, so that two copies that have begun together soon see each other.
             self.next_check = Instant::now() + self.started.elapsed().min(HEARTBEAT);
-            let newest = history::check(cluster, leases.repository).await?;
+            let newest = clone_detection::check(cluster, leases.repository).await?;
             self.predecessor = self.predecessor.max(newest);
         }
         self.predecessor = self.predecessor.max(Some(manifest));
 
-        if !is_idle || self.noted.is_none_or(|at| at.elapsed() > IDLE_NOTE_PAUSE) {
+        if !is_idle
+            || self
+                .recorded
+                .is_none_or(|at| at.elapsed() > IDLE_SEQUENCE_NUMBER_INTERVAL)
+        {
             self.notes += 1;
-            let note = Request::Note {
+            let note = Request::RecordSequenceNumber {
                 run: manifest.run,
                 number: self.notes,
             };
             if cluster.ask(note).await? {
-                body.noted = self.notes;
-                self.noted = Some(Instant::now());
+                body.recorded = self.notes;
+                self.recorded = Some(Instant::now());
             }
         }
 
@@ -719,8 +725,8 @@ impl RunState<'_> {
 
         // The disk may have been swapped meanwhile, or a prune may have overlooked both the lease
         // and the manifest.
-        let foundation = self.writer.foundation.replace(vec![name]);
-        let present = leases.repository.check_present(foundation).await;
+        let referenced_objects = self.writer.referenced_objects.replace(vec![name]);
+        let present = leases.repository.check_present(referenced_objects).await;
         if let Err(error) = leases.check().and(present) {
             return leases.repository.delete(&[name]).await.and(Err(error));
         }
@@ -831,7 +837,7 @@ impl BucketState {
 }
 
 /// Fails when the `newest` backup of a run has lost an object. The next run then scans.
-async fn audit(
+async fn verify_periodically(
     repository: &Repository,
     newest: &Cell<Option<Manifest>>,
 ) -> Result<Infallible, BackupError> {
@@ -841,7 +847,7 @@ async fn audit(
             continue;
         };
         match repository.check_complete(manifest).await {
-            Ok(objects) => sleep(AUDIT_PAUSE.mul_f64(objects as f64)).await,
+            Ok(objects) => sleep(VERIFICATION_INTERVAL.mul_f64(objects as f64)).await,
             Err(error) if repository.has(Name::Manifest(manifest)).await? => return Err(error),
             // It was pruned meanwhile.
             Err(_) => {}
@@ -879,7 +885,7 @@ mod tests {
         let manifests: Vec<Manifest> = repository.manifests().try_collect().await.unwrap();
         let [newer, older]: [Manifest; 2] = manifests.try_into().unwrap();
         let newest = Cell::new(Some(older));
-        let mut audit = pin!(audit(&repository, &newest));
+        let mut verify_periodically = pin!(verify_periodically(&repository, &newest));
 
         let retention = Retention {
             keep: Duration::ZERO,
@@ -887,13 +893,13 @@ mod tests {
         };
         let pruned = crate::prune(&repository, retention, false, &Meter::default()).await;
         assert_eq!(pruned.unwrap().deleted_backups, 1);
-        let ended = timeout(2 * HEARTBEAT, &mut audit).await;
+        let ended = timeout(2 * HEARTBEAT, &mut verify_periodically).await;
         assert!(ended.is_err(), "{ended:?}");
 
         newest.set(Some(newer));
         let lost = Name::Catalog(newer.run, newer.contents);
         repository.delete(&[lost]).await.unwrap();
-        let ended = timeout(2 * HEARTBEAT, audit).await.unwrap();
+        let ended = timeout(2 * HEARTBEAT, verify_periodically).await.unwrap();
         assert!(matches!(ended, Err(BackupError::Missing(_))), "{ended:?}");
     }
 }

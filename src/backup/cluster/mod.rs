@@ -5,7 +5,7 @@ pub(crate) mod request;
 mod write;
 
 use super::error::BackupError;
-use super::limits::{CLUSTER_PATIENCE, REQUEST_TIMEOUT, RETRY_PAUSE};
+use super::limits::{CLUSTER_TIMEOUT, REQUEST_TIMEOUT, RETRY_BACKOFF};
 use super::record::{Record, decode};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{Stream, TryStreamExt, stream};
@@ -43,8 +43,8 @@ impl<'a> Cluster<'a> {
                 .await
                 .unwrap_or_else(silent)
             {
-                Err(BackupError::Unavailable(_)) if began.elapsed() < CLUSTER_PATIENCE => {
-                    sleep(RETRY_PAUSE).await;
+                Err(BackupError::Unavailable(_)) if began.elapsed() < CLUSTER_TIMEOUT => {
+                    sleep(RETRY_BACKOFF).await;
                 }
                 answer => return decode(&answer?).ok_or(BackupError::Protocol),
             }

@@ -8,7 +8,7 @@ use super::write::{self, reader_of, values_of};
 use crate::catalog::{BucketEntry, Catalog, GrantEntry, KeyEntry};
 use crate::error::BackupError;
 use crate::limits::{
-    ITEM_BYTES_FIXED, MESSAGE_BYTES, NOTE_PATIENCE, OWN_CLOCK_MS_MAX, PARTITION_READS_MAX,
+    ITEM_BYTES_FIXED, MESSAGE_BYTES, OWN_CLOCK_MS_MAX, PARTITION_READS_MAX, SEQUENCE_NUMBER_TIMEOUT,
 };
 use crate::record::{BackupTime, Record, RecordValue, decode, encode};
 use crate::repository::names::RunId;
@@ -24,12 +24,12 @@ use troupe_control::{
     Command, Control, ControlError, ControlSnapshot, ImportChange, Imported, LimitChanges,
     NameError, Permissions, Quotas, Trusted,
 };
+use troupe_data_plane::Replicas;
 use troupe_quorum::ReadError;
 use troupe_quorum::index::IndexEntry;
 use troupe_quorum::page::items::ReadProgress;
 use troupe_quorum::page::{PageLimits, Selection};
-use troupe_replication::Replicas;
-use troupe_store::BACKUP_NOTES;
+use troupe_store::BACKUP_SEQUENCE_NUMBERS;
 use troupe_store::partition::item_digest;
 use troupe_store::range::KeyRange;
 
@@ -128,12 +128,18 @@ impl BackupService {
                     .logged_changes(*bucket, positions, MESSAGE_BYTES)
                     .await?,
             ),
-            Request::Hold { bucket, hold } => {
-                encode(&replicas.hold_batches(&nodes, *bucket, *hold).await)
-            }
-            Request::Release { bucket, hold } => {
-                encode(&replicas.release_batches(&nodes, *bucket, *hold).await)
-            }
+            Request::PauseBatches {
+                bucket,
+                batch_pause,
+            } => encode(&replicas.pause_batches(&nodes, *bucket, *batch_pause).await),
+            Request::Release {
+                bucket,
+                batch_pause,
+            } => encode(
+                &replicas
+                    .release_batches(&nodes, *bucket, *batch_pause)
+                    .await,
+            ),
             Request::Write {
                 bucket,
                 mode,
@@ -171,8 +177,8 @@ impl BackupService {
             Request::Configure(bucket) => encode(&configure(control, bucket).await?),
             Request::FormerGrants(bucket) => encode(&former_grants(control, bucket)),
             Request::Denied(bucket, target) => encode(&denied(control, bucket, *target)),
-            Request::Note { run, number } => encode(&matches!(
-                timeout(NOTE_PATIENCE, self.note(*run, *number)).await,
+            Request::RecordSequenceNumber { run, number } => encode(&matches!(
+                timeout(SEQUENCE_NUMBER_TIMEOUT, self.note(*run, *number)).await,
                 Ok(Ok(()))
             )),
             Request::History => encode(&replicas.history().await?),
@@ -180,12 +186,12 @@ impl BackupService {
                 replicas.set_origin(*bucket, backup.clone()).await?;
                 encode(&())
             }
-            Request::Noted(run) => encode(&self.noted(*run).await?),
+            Request::RecordedSequenceNumber(run) => encode(&self.recorded(*run).await?),
         })
     }
 
     async fn note(&self, run: RunId, number: u64) -> Result<(), BackupError> {
-        let (partition, sort_key) = note_key(run).ok_or(BackupError::Protocol)?;
+        let (partition, sort_key) = sequence_number_key(run).ok_or(BackupError::Protocol)?;
         let values = vec![Some(RecordValue {
             bytes: encode(&number),
             expires_ms: None,
@@ -197,7 +203,7 @@ impl BackupService {
         }];
         let (_, _, writes) = write::plan(
             &self.replicas,
-            BACKUP_NOTES,
+            BACKUP_SEQUENCE_NUMBERS,
             true,
             RestoreMode::Replace,
             &records,
@@ -206,9 +212,9 @@ impl BackupService {
         write::store(&self.replicas, writes).await
     }
 
-    async fn noted(&self, run: RunId) -> Result<Option<u64>, BackupError> {
-        let (key, sort_key) = note_key(run).ok_or(BackupError::Protocol)?;
-        let partition = Partition::new(BACKUP_NOTES, key);
+    async fn recorded(&self, run: RunId) -> Result<Option<u64>, BackupError> {
+        let (key, sort_key) = sequence_number_key(run).ok_or(BackupError::Protocol)?;
+        let partition = Partition::new(BACKUP_SEQUENCE_NUMBERS, key);
         let write_quorum = self
             .replicas
             .layout()
@@ -343,7 +349,7 @@ impl BackupService {
 }
 
 /// The item that holds a run's last noted number, in postcard.
-fn note_key(run: RunId) -> Option<(PartitionKey, SortKey)> {
+fn sequence_number_key(run: RunId) -> Option<(PartitionKey, SortKey)> {
     PartitionKey::new("runs")
         .ok()
         .zip(SortKey::new(&run.to_string()).ok())

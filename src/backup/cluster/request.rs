@@ -13,7 +13,7 @@ use crate::repository::names::RunId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use troupe_base::ids::{BucketId, ClusterId, NodeId, PartitionKey, SortKey};
-use troupe_replication::BackupHistory;
+use troupe_data_plane::BackupHistory;
 use troupe_shard::LogPosition;
 
 const VERSION: u8 = 7;
@@ -45,10 +45,10 @@ pub(crate) enum Request {
         bucket: BucketId,
         positions: Vec<LogPosition>,
     },
-    /// See [`troupe_replication::Replicas::hold_batches`]. Answered by a `bool`.
-    Hold { bucket: BucketId, hold: u64 },
-    /// See [`troupe_replication::Replicas::release_batches`]. Answered by a `bool`.
-    Release { bucket: BucketId, hold: u64 },
+    /// See [`troupe_data_plane::Replicas::pause_batches`]. Answered by a `bool`.
+    PauseBatches { bucket: BucketId, batch_pause: u64 },
+    /// See [`troupe_data_plane::Replicas::release_batches`]. Answered by a `bool`.
+    Release { bucket: BucketId, batch_pause: u64 },
     /// Restores records, which are sorted. Answered by [`RestoreCounts`] and, in a dry run, the
     /// [`ChangedItem`]s.
     Write {
@@ -77,15 +77,15 @@ pub(crate) enum Request {
     FormerGrants(BucketEntry),
     /// Notes a number for a run's next manifest. Answered by whether a write quorum has it, a
     /// `bool`.
-    Note { run: RunId, number: u64 },
+    RecordSequenceNumber { run: RunId, number: u64 },
     /// The highest number that was noted for a run, or zero: `Option<u64>`. `None` if too few
     /// replicas can tell.
-    Noted(RunId),
+    RecordedSequenceNumber(RunId),
     /// The ids of the keys that were deleted in this cluster: `BTreeSet<String>`.
     DeletedKeys,
-    /// Answered by a [`troupe_replication::ClusterHistory`].
+    /// Answered by a [`troupe_data_plane::ClusterHistory`].
     History,
-    /// See [`troupe_replication::Replicas::set_origin`]. Answered by `()`.
+    /// See [`troupe_data_plane::Replicas::set_origin`]. Answered by `()`.
     SetOrigin(BucketId, BackupHistory),
     /// What each key was denied in this cluster on a bucket of a backup, on those that restores
     /// have made of it, and on the given one: `Vec<(String, Permissions)>`.
@@ -193,13 +193,13 @@ impl BackupRequest {
             | Request::Partitions { .. }
             | Request::Items { .. }
             | Request::Changes { .. }
-            | Request::Hold { .. }
+            | Request::PauseBatches { .. }
             | Request::FormerGrants(_)
             | Request::Denied(..)
             | Request::DeletedKeys
             | Request::History
-            | Request::Note { .. }
-            | Request::Noted(_)
+            | Request::RecordSequenceNumber { .. }
+            | Request::RecordedSequenceNumber(_)
             | Request::Release { .. } => false,
             Request::Write { is_dry_run, .. } => !is_dry_run,
             Request::CreateBucket(_)
@@ -227,11 +227,11 @@ impl BackupRequest {
         Some(match &self.0 {
             Request::Now
             | Request::Count(_)
-            | Request::Hold { .. }
+            | Request::PauseBatches { .. }
             | Request::Release { .. }
-            | Request::Note { .. }
+            | Request::RecordSequenceNumber { .. }
             | Request::History
-            | Request::Noted(_) => return None,
+            | Request::RecordedSequenceNumber(_) => return None,
             Request::Describe { with_secrets: true } => {
                 "read all buckets and keys, with secrets".to_owned()
             }

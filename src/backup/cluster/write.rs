@@ -12,10 +12,10 @@ use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{BucketId, Partition};
 use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_causality::{Expiry, Item, Value};
+use troupe_data_plane::Replicas;
 use troupe_quorum::ReadError;
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_quorum::page::{PageLimits, Selection};
-use troupe_replication::Replicas;
 use troupe_shard::{BatchPart, ItemWrite, WriteError, WriteErrorClass};
 
 /// The writes that restore `records`. A bucket that does not exist yet is not read.
@@ -95,10 +95,10 @@ pub(super) async fn store(replicas: &Replicas, writes: Vec<ItemWrite>) -> Result
         writes: Arc::new(writes),
     });
 
-    let outcomes = replicas
+    let results = replicas
         .write_all(&replicas.layout(), parts.collect(), false)
         .await;
-    match outcomes.into_iter().find_map(Result::err) {
+    match results.into_iter().find_map(Result::err) {
         None => Ok(()),
         Some(error) => Err(error.into()),
     }
@@ -228,7 +228,7 @@ impl From<ReadError> for BackupError {
             // Only an operator ends this state, so a retry would not help.
             ReadError::DataLost => BackupError::Refused(
                 "the node's disk has lost data that no other node has: read the report that `troupe status` names, \
-                 run `troupe repair lost-data`, and then run this command again"
+                 run `troupe repair accept-data-loss`, and then run this command again"
                     .to_owned(),
             ),
             error => BackupError::Unavailable(error.to_string()),

@@ -66,7 +66,7 @@ impl Repository {
         };
 
         if self.recipient.is_none() {
-            self.check_plain(key).await?;
+            self.check_plaintext(key).await?;
         } else if key == KeyUsed::Other && !rights.may_change_key {
             return Err(BackupError::OtherKey(location));
         }
@@ -95,7 +95,7 @@ impl Repository {
             (KeyUsed::None, false) | (KeyUsed::Own, _) => Ok(()),
             (KeyUsed::Other, true) if self.is_changing_key.get() => Ok(()),
             (KeyUsed::Other, true) => Err(BackupError::OtherKey(location)),
-            (KeyUsed::Other, false) => Err(BackupError::WouldBePlain),
+            (KeyUsed::Other, false) => Err(BackupError::WouldBePlaintext),
             // It is an older copy, which would admit plain backups. The next claim writes it again.
             (KeyUsed::None, true) => Err(BackupError::NotAuthentic(Name::Repository.to_string())),
         }
@@ -110,12 +110,12 @@ impl Repository {
 
     /// A forgotten option must not put plain items into a repository that was `claimed` with a key,
     /// even if no backup with that key was completed.
-    async fn check_plain(&self, claimed: KeyUsed) -> Result<(), BackupError> {
+    async fn check_plaintext(&self, claimed: KeyUsed) -> Result<(), BackupError> {
         if claimed != KeyUsed::None {
-            return Err(BackupError::WouldBePlain);
+            return Err(BackupError::WouldBePlaintext);
         }
         match self.origin_of_backups().await? {
-            Some(newest) if newest.key != KeyUsed::None => Err(BackupError::WouldBePlain),
+            Some(newest) if newest.key != KeyUsed::None => Err(BackupError::WouldBePlaintext),
             _ => Ok(()),
         }
     }

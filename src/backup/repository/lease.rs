@@ -70,16 +70,16 @@ impl<'r> Leases<'r> {
         &self,
         work: impl Future<Output = Result<T, BackupError>>,
     ) -> Result<T, BackupError> {
-        let outcome = tokio::select! {
+        let result = tokio::select! {
             biased;
             Err(error) = self.keep_renewing() => Err(error),
-            outcome = work => outcome,
+            result = work => result,
         };
         let held = self.held.lock().await.clone();
         for purpose in held {
             self.release(purpose).await;
         }
-        outcome
+        result
     }
 
     /// Takes a lease. Returns the store's time, and the leases of other runs that are in force.

@@ -1,6 +1,6 @@
 use super::storage::{Storage, create_folder};
 use crate::error::BackupError;
-use crate::limits::{REQUEST_TIMEOUT, RETRY_PAUSE, STORE_PATIENCE};
+use crate::limits::{REQUEST_TIMEOUT, RETRY_BACKOFF, STORE_TIMEOUT};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::prefix::PrefixStore;
 use object_store::{BackoffConfig, ClientConfigKey, RetryConfig};
@@ -77,11 +77,11 @@ impl RepositoryLocation {
                 let endpoint = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint]
                     .iter()
                     .find_map(|key| builder.get_config_value(key));
-                let is_plain = endpoint
+                let is_plaintext = endpoint
                     .as_ref()
                     .is_some_and(|url| url.starts_with("http://"));
                 let is_malformed = endpoint.is_some_and(|url| {
-                    let is_http = is_plain || url.starts_with("https://");
+                    let is_http = is_plaintext || url.starts_with("https://");
                     !is_http || url.contains('@') || url.parse::<http::Uri>().is_err()
                 });
                 if is_malformed {
@@ -95,18 +95,18 @@ impl RepositoryLocation {
                 }
 
                 let backoff = BackoffConfig {
-                    max_backoff: 4 * RETRY_PAUSE,
+                    max_backoff: 4 * RETRY_BACKOFF,
                     ..BackoffConfig::default()
                 };
                 let store = builder
                     .with_bucket_name(bucket)
-                    .with_allow_http(is_plain)
+                    .with_allow_http(is_plaintext)
                     // Not every store has it.
                     .with_disable_bulk_delete(true)
                     // A small container has no certificates, and plain HTTP needs none.
                     .with_config(
                         AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates),
-                        is_plain.to_string(),
+                        is_plaintext.to_string(),
                     )
                     .with_config(
                         AmazonS3ConfigKey::Client(ClientConfigKey::Timeout),
@@ -115,7 +115,7 @@ impl RepositoryLocation {
                     .with_retry(RetryConfig {
                         backoff,
                         max_retries: usize::MAX,
-                        retry_timeout: STORE_PATIENCE,
+                        retry_timeout: STORE_TIMEOUT,
                     })
                     .build()
                     .map_err(|error| self.failure(error.into()))?;

@@ -52,7 +52,7 @@ pub struct BackupSpan {
     /// How many buckets it holds; `None` if the backup is damaged.
     pub buckets: Option<usize>,
     /// Whether those are all buckets of the cluster.
-    pub whole: bool,
+    pub all_buckets: bool,
     pub encrypted: bool,
     /// Whether it holds the secrets of access keys.
     pub secrets: bool,
@@ -128,7 +128,7 @@ impl Repository {
                 to: time,
                 backups: 1,
                 buckets: contents.as_ref().map(|contents| contents.buckets.len()),
-                whole: is(|contents| contents.is_whole),
+                all_buckets: is(|contents| contents.is_whole),
                 encrypted: is(|contents| contents.is_encrypted),
                 secrets: is(|contents| contents.has_secrets),
             });
@@ -359,8 +359,8 @@ impl Repository {
             .unwrap_or_default())
     }
 
-    fn found<T>(&self, outcome: io::Result<T>) -> Result<Option<T>, BackupError> {
-        storage::found(outcome).map_err(|error| self.location.failure(error))
+    fn found<T>(&self, result: io::Result<T>) -> Result<Option<T>, BackupError> {
+        storage::found(result).map_err(|error| self.location.failure(error))
     }
 }
 

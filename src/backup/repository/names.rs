@@ -75,10 +75,10 @@ pub(crate) struct Manifest {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ManifestBody {
     /// The last number that the cluster has noted for the run; zero if its disks were always full.
-    pub(crate) noted: u64,
+    pub(crate) recorded: u64,
     /// In the order of [`Contents::buckets`].
     pub(crate) buckets: Vec<Followed>,
-    /// See [`troupe_replication::ClusterHistory`]. The catalog has the rest.
+    /// See [`troupe_data_plane::ClusterHistory`]. The catalog has the rest.
     pub(crate) current_history: Vec<HistoryEntry>,
 }
 

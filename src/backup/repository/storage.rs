@@ -172,10 +172,10 @@ impl Folder {
 }
 
 /// `None` for what does not exist.
-pub(super) fn found<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
-    match outcome {
+pub(super) fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        outcome => outcome.map(Some),
+        result => result.map(Some),
     }
 }
 
@@ -226,14 +226,14 @@ fn delete(root: &Path, name: &str) -> io::Result<()> {
 
 /// Names with other characters than ours are not touched: they may be unreadable.
 fn list(root: &Path, name: &str) -> io::Result<Vec<Child>> {
-    let is_plain = |name: &String| {
+    let is_plaintext = |name: &String| {
         name.bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     };
     let mut children = Vec::new();
     for entry in fs::read_dir(root.join(name))? {
         let entry = entry?;
-        if let Some(name) = entry.file_name().into_string().ok().filter(is_plain)
+        if let Some(name) = entry.file_name().into_string().ok().filter(is_plaintext)
             && let Some(file) = found(entry.path().metadata())?
         {
             let written = BackupTime(0).plus(

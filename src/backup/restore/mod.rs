@@ -20,12 +20,12 @@ pub use damage::{KeyBound, KeyGap, MissingExtent, MissingPart};
 pub use source::PartitionFilter;
 
 use super::catalog::{BucketEntry, Catalog, GrantEntry, KeyEntry};
+use super::clone_detection;
 use super::cluster::Cluster;
 use super::cluster::request::{
     ChangedItem, Description, Keys, Request, RestoreCounts, RestoreMode,
 };
 use super::error::BackupError;
-use super::history;
 use super::limits::{DOWNLOADS_MAX, LISTED_ITEMS_MAX, MESSAGE_BYTES, REQUESTS_MAX};
 use super::meter::Meter;
 use super::record::{BackupTime, Record};
@@ -47,19 +47,19 @@ use troupe_base::ids::BucketId;
 use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_causality::MarkerKeys;
 use troupe_control::{Alias, Permissions};
-use troupe_replication::{BackupHistory, ClusterHistory};
+use troupe_data_plane::{BackupHistory, ClusterHistory};
 
 const NEWER_BUCKETS: &str =
     "Some buckets have newer backups. Restore each afterwards with `--bucket NAME --mode exact`.";
 
 const NO_MARKER_KEYS: &str = "The backup holds no secrets or was made with --bucket, so all local \
     copies will take this restore for a loss, and write back what was deleted since their last \
-    sync. For a planned move, back up all buckets, encrypted or with --plain-secrets.";
+    sync. For a planned move, back up all buckets, encrypted or with --plaintext-secrets.";
 
 const SIGNED_OUT: &str = "Temporary credentials from before the restore are refused, in all buckets \
     of the keys that it restores.";
 
-const NOTHING_TO_REVIVE: &str = "--revive-access has no effect: only a deleted bucket or a whole \
+const NO_REVOKED_ACCESS: &str = "--restore-revoked-access has no effect: only a deleted bucket or a whole \
     cluster gets permissions from a backup. `troupe bucket allow` gives them.";
 
 const FORKED: &str = "Two copies of the cluster have used this repository, and this backup may be of either. Check that \
@@ -103,7 +103,7 @@ pub struct RestoreReport {
     /// The backup holds no write that began after this time.
     pub time: BackupTime,
     /// The time that was asked for, or else the cluster's time.
-    pub asked: BackupTime,
+    pub requested_time: BackupTime,
     /// The time with which `--at` repeats this restore. It differs from `time` if an earlier backup
     /// takes the place of an unreadable one: a restore at `time` would not know that writes are
     /// missing, and would overwrite them.
@@ -199,7 +199,7 @@ impl<'a> Restore<'a> {
                 RestoreTime::At(time) => time,
                 RestoreTime::Ago(span) => now.minus(span),
             });
-            let asked = at.unwrap_or(now);
+            let requested_time = at.unwrap_or(now);
             let newest = repository.newest(PointInTime::END).await?;
             let newest_backup = newest.map_or(now, |newest| newest.time);
             let (until, warnings) = locate(repository, at, now, newest_backup).await?;
@@ -212,12 +212,12 @@ impl<'a> Restore<'a> {
                     has_newer_buckets,
                     missing_settings,
                     missing_writes,
-                } = choose(repository, options, until, &present, asked).await?;
+                } = choose(repository, options, until, &present, requested_time).await?;
                 let lacks_last_writes = missing_writes.is_some();
                 let report = RestoreReport {
                     complete_until: backup.manifest.complete_until,
                     time: backup.manifest.time,
-                    asked,
+                    requested_time,
                     selected_time,
                     buckets: Vec::new(),
                     keys: Vec::new(),
@@ -444,7 +444,7 @@ impl<'a> Restore<'a> {
             self.plan_keys(catalog.keys, &deleted);
             self.plan_grants();
         } else if options.revives_access {
-            self.report.warnings.push(NOTHING_TO_REVIVE.to_owned());
+            self.report.warnings.push(NO_REVOKED_ACCESS.to_owned());
         }
         self.warn_of_side_effects();
 
@@ -579,7 +579,7 @@ impl<'a> Restore<'a> {
         }
 
         self.report.warnings.extend(revoked.into_iter().map(|key| {
-            format!("The key {key} has lost access since the backup, and does not regain it without --revive-access.")
+            format!("The key {key} has lost access since the backup, and does not regain it without --restore-revoked-access.")
         }));
 
         // In the cluster that was backed up, a restore changes no key.
@@ -702,7 +702,7 @@ impl<'a> Restore<'a> {
     async fn warn_of_source(&mut self, backup: &Backup) -> Result<(), BackupError> {
         // Unlike the mark of a fork, this cannot be deleted from the repository.
         if self.is_same_cluster
-            && history::is_unknown(self.cluster, backup.manifest, &backup.body).await?
+            && clone_detection::is_unknown(self.cluster, backup.manifest, &backup.body).await?
         {
             self.report.warnings.push(FOREIGN.to_owned());
         }

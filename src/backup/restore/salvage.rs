@@ -39,7 +39,9 @@ pub(super) async fn backup_without_manifest(
         positions: BTreeMap::new(),
     });
     let body = ManifestBody {
-        noted: previous.as_ref().map_or(0, |previous| previous.body.noted),
+        recorded: previous
+            .as_ref()
+            .map_or(0, |previous| previous.body.recorded),
         buckets: buckets.collect(),
         current_history: Vec::new(),
     };

@@ -111,7 +111,7 @@ fn show(cluster: &Model, catalog: Catalog) {
 /// A world with one item, and the time of its backup.
 async fn backed_up(catalog: Catalog) -> (World, BackupTime) {
     let mut world = World::new(1);
-    world.options.has_plain_secrets = true;
+    world.options.has_plaintext_secrets = true;
     world.cluster.set(key(0, 0), Some(vec![1]));
     show(&world.cluster, catalog);
     let time = world.create().await.unwrap().time;
@@ -420,7 +420,7 @@ async fn a_continuous_backup_records_each_change_of_keys_and_settings() {
     ];
     for (name, change) in REVOCATIONS.into_iter().chain(settings) {
         let mut world = World::new(1);
-        world.options.has_plain_secrets = true;
+        world.options.has_plaintext_secrets = true;
         show(&world.cluster, original());
         let meanwhile = async {
             sleep(Duration::from_millis(2500)).await;

@@ -66,10 +66,10 @@ async fn the_key_of_a_repository_changes_only_when_that_is_asked_for() {
 
 #[tokio::test(start_paused = true)]
 async fn a_first_encrypted_backup_that_fails_lets_no_plain_one_follow() {
-    for has_plain_backup in [false, true] {
+    for has_plaintext_backup in [false, true] {
         let mut world = filled(1);
         let folder = TempDir::new().unwrap();
-        if has_plain_backup {
+        if has_plaintext_backup {
             create(&mut world, &folder, None).await.unwrap();
         }
         world.cluster.intercept(|request, answer| match request {
@@ -81,7 +81,7 @@ async fn a_first_encrypted_backup_that_fails_lets_no_plain_one_follow() {
         world.cluster.intercept(|_, answer| Ok(answer));
 
         let refused = create(&mut world, &folder, None).await;
-        assert!(matches!(refused, Err(BackupError::WouldBePlain)));
+        assert!(matches!(refused, Err(BackupError::WouldBePlaintext)));
         create(&mut world, &folder, Some(recipient()))
             .await
             .unwrap();
@@ -170,16 +170,19 @@ async fn one_intact_manifest_keeps_a_repository_with_its_cluster_and_key() {
             let case = format!("manifest {intact} is intact, marker lost: {is_marker_lost}");
             world.use_keys(None, None);
             let refused = world.claim().await;
-            assert!(matches!(refused, Err(BackupError::WouldBePlain)), "{case}");
+            assert!(
+                matches!(refused, Err(BackupError::WouldBePlaintext)),
+                "{case}"
+            );
             world.use_keys(None, Some(new_recipient()));
             let refused = world.claim().await;
             assert!(matches!(refused, Err(BackupError::OtherKey(_))), "{case}");
 
             world.use_keys(None, Some(recipient()));
-            let mut stranger = world.copy();
-            stranger.cluster.id.0[0] ^= 1;
-            stranger.use_keys(None, Some(recipient()));
-            let refused = stranger.claim().await;
+            let mut unknown_peer = world.copy();
+            unknown_peer.cluster.id.0[0] ^= 1;
+            unknown_peer.use_keys(None, Some(recipient()));
+            let refused = unknown_peer.claim().await;
             assert!(
                 matches!(refused, Err(BackupError::OtherCluster(_))),
                 "{case}"
@@ -190,7 +193,7 @@ async fn one_intact_manifest_keeps_a_repository_with_its_cluster_and_key() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_file_of_another_program_that_is_called_repository_is_not_replaced() {
+async fn a_file_of_another_application_that_is_called_repository_is_not_replaced() {
     let folder = TempDir::new().unwrap();
     let file = folder.path().join("repository");
     fs::write(&file, "notes").unwrap();

@@ -192,7 +192,7 @@ async fn only_a_time_that_no_clock_has_shown_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_goes_on_when_its_clock_is_set_back_and_a_copy_from_before_is_still_noticed() {
+async fn a_run_goes_on_when_its_clock_is_moved_back_and_a_copy_from_before_is_still_noticed() {
     let world = backed_up_at(&[YEAR]).await;
     let correct = async {
         sleep(Duration::from_secs(5)).await;
@@ -275,7 +275,7 @@ async fn a_prune_deletes_no_backup_that_only_seems_old() {
             world.prune(10 * 3600).await.unwrap();
             assert_eq!(remaining(&world).await, expected, "{hours:?}");
         }
-        assert!(world.verify().await.faults.is_empty());
+        assert!(world.verify().await.errors.is_empty());
     }
 }
 
@@ -329,7 +329,7 @@ async fn a_continuous_backup_gains_the_values_that_a_clock_ahead_had_hidden() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_scan_that_is_under_way_when_a_clock_is_corrected_begins_again() {
+async fn a_scan_that_is_in_progress_when_a_clock_is_corrected_begins_again() {
     // This scan takes over a second, and passes the first partition early.
     let world = filled(200);
     set_clock(5);

@@ -320,7 +320,7 @@ async fn an_earlier_backup_that_replaces_an_unreadable_one_undoes_nothing_even_w
 #[tokio::test(start_paused = true)]
 async fn without_its_catalog_a_bucket_gets_its_name_from_another_backup_but_no_key_returns() {
     let mut world = filled(3);
-    world.options.has_plain_secrets = true;
+    world.options.has_plaintext_secrets = true;
     world.cluster.has_twin.set(true);
     world.cluster.keys.borrow_mut().push(KeyEntry {
         id: "revoked".to_owned(),
@@ -412,9 +412,9 @@ async fn a_wrong_key_is_not_skipped() {
 
     // A chunk with the right checksum, but without the repository's key.
     let chunk = chunks(&world).await[0];
-    let stranger = slow(&world.store, None, None);
-    stranger.cluster.set(Some(world.cluster.id));
-    let forged = stranger.pack(chunk, &encode(&Vec::<Record>::new()), None);
+    let unknown_peer = slow(&world.store, None, None);
+    unknown_peer.cluster.set(Some(world.cluster.id));
+    let forged = unknown_peer.pack(chunk, &encode(&Vec::<Record>::new()), None);
     repair(&world, chunk, forged.unwrap()).await;
 
     #[expect(deprecated, reason = "`age-keygen` makes X25519 keys by default")]

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::sleep;
-use troupe_test_kit::effort::tried;
+use troupe_test_fakes::effort::tried;
 
 /// Moves the repository of `world` to the folder `disk` of a new home.
 fn in_folder(mut world: World) -> (World, TempDir, PathBuf) {
@@ -123,7 +123,7 @@ async fn a_second_disk_in_the_same_place_gets_a_repository_when_asked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn files_of_other_programs_stop_no_command_and_stay() {
+async fn files_of_other_applications_stop_no_command_and_stay() {
     let (world, _home, disk) = in_folder(filled(2));
     world.create().await.unwrap();
     let folders = tree(&disk)
@@ -138,7 +138,7 @@ async fn files_of_other_programs_stop_no_command_and_stay() {
     world.cluster.set(key(1, 1), None);
     world.create().await.unwrap();
     assert_eq!(world.prune(0).await.unwrap().deleted_backups, 1);
-    assert!(world.verify().await.faults.is_empty() && foreign.iter().all(|path| path.exists()));
+    assert!(world.verify().await.errors.is_empty() && foreign.iter().all(|path| path.exists()));
     assert_eq!(world.restored(None).await.unwrap(), world.cluster.items());
 }
 
@@ -224,7 +224,7 @@ async fn no_backup_is_added_to_a_disk_that_lacks_what_it_needs() {
         let found = world.verify().await;
         // A swap can part a manifest from its commit marker.
         let is_sound = found
-            .faults
+            .errors
             .iter()
             .all(|fault| fault.object.starts_with("manifests"));
         assert!(

@@ -63,7 +63,7 @@ async fn names(world: &World) -> Vec<Name> {
 async fn check_refused(world: &World, name: Name, genuine: &Items) {
     let found = world.verify().await;
     let is_named = found
-        .faults
+        .errors
         .iter()
         .any(|fault| fault.object == name.to_string() && fault.fault == "not authentic");
     assert!(is_named, "{name}: {found:?}");
@@ -109,7 +109,7 @@ async fn an_object_that_is_moved_cut_extended_relabelled_or_inflated_is_not_auth
         }
         forge(&world, name, &original).await;
     }
-    assert!(kinds.len() >= 10 && world.verify().await.faults.is_empty());
+    assert!(kinds.len() >= 10 && world.verify().await.errors.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -133,7 +133,7 @@ async fn an_old_backup_that_is_dated_anew_is_neither_restored_nor_fresh_nor_cont
         forge(&world, name(redated), &read(&world, name(old)).await).await;
     }
     let found = world.verify().await;
-    assert_eq!((found.faults.len(), found.all_as_of), (2, genuine));
+    assert_eq!((found.errors.len(), found.all_as_of), (2, genuine));
     assert!(
         world
             .restored(None)
@@ -164,7 +164,7 @@ async fn a_backup_of_another_cluster_with_the_same_key_is_refused_among_ones_own
             .to_string()
             .contains("not authentic")
     );
-    assert!(!world.verify().await.faults.is_empty());
+    assert!(!world.verify().await.errors.is_empty());
 
     forge(
         &world,
@@ -179,7 +179,7 @@ async fn a_backup_of_another_cluster_with_the_same_key_is_refused_among_ones_own
     world.use_keys(Some(private_keys(IDENTITY)), None);
     world.repository.cluster.set(Some(other.cluster.id));
     assert!(
-        !world.verify().await.faults.is_empty(),
+        !world.verify().await.errors.is_empty(),
         "the own backups are refused instead"
     );
 }
@@ -225,7 +225,7 @@ async fn forged_leases_and_marks_change_no_restore() {
     }
     assert_eq!(world.restored(None).await.unwrap(), genuine);
     let found = world.verify().await;
-    assert!(found.faults.is_empty() && found.forked);
+    assert!(found.errors.is_empty() && found.forked);
 }
 
 #[tokio::test(start_paused = true)]
@@ -246,7 +246,7 @@ async fn a_manifest_of_another_format_or_with_other_buckets_is_a_fault_and_stops
     for (object, fault) in [(other_format, "other format"), (other_buckets, "damaged")] {
         forge(&world, name, &object).await;
         let found = world.verify().await;
-        assert_eq!((found.faults[0].fault, found.newest_intact), (fault, None));
+        assert_eq!((found.errors[0].fault, found.newest_intact), (fault, None));
         assert!(world.prune(0).await.is_err() && world.restored(None).await.is_err());
     }
 }

@@ -73,7 +73,7 @@ fn what_is_stored_has_fixed_bytes() {
     )]
     .into();
     let body = ManifestBody {
-        noted: 1,
+        recorded: 1,
         buckets: vec![Followed {
             changes: 2,
             bytes: 3,

@@ -56,9 +56,9 @@ async fn a_lease_lasts_while_it_is_renewed_but_not_through_a_suspension_or_its_r
             sleep(Duration::from_secs(600)).await;
             leases.check()
         };
-        let outcome = leases.keep_during(work).await;
+        let result = leases.keep_during(work).await;
         assert_eq!(
-            matches!(outcome, Err(BackupError::LeaseLapsed)),
+            matches!(result, Err(BackupError::LeaseLapsed)),
             fault != "none"
         );
         assert!(world.paths().await.is_empty(), "{fault}");

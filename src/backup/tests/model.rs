@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::ids::{BucketId, ClusterId, NodeId, PartitionKey, SortKey};
+use troupe_data_plane::ClusterHistory;
 use troupe_polls::bucket_watch::LoggedChanges;
-use troupe_replication::ClusterHistory;
 use troupe_shard::{LogId, LogPosition};
 
 pub(super) const BUCKET: BucketId = BucketId([1; 32]);
@@ -34,8 +34,8 @@ type Interceptor = Box<dyn FnMut(&Request, Vec<u8>) -> Result<Vec<u8>, BackupErr
 /// A way in which the cluster misleads a backup, as the same mistake in the backup would.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Flaw {
-    HoldIgnored,
-    ExpiredHoldConfirmed,
+    PauseIgnored,
+    ExpiredPauseConfirmed,
     GapConcealed,
     DigestWithoutVersions,
 }
@@ -156,7 +156,7 @@ impl Model {
     }
 
     pub(super) async fn write_random_batch(&self, partitions: u32, items: u32) {
-        while !self.holds.borrow().is_empty() && self.flaw != Some(Flaw::HoldIgnored) {
+        while !self.holds.borrow().is_empty() && self.flaw != Some(Flaw::PauseIgnored) {
             sleep(Duration::from_millis(5)).await;
             if self.has_fault() {
                 self.holds.take();
@@ -220,24 +220,24 @@ impl Model {
                 bucket: FLOODED, ..
             } => encode(&LoggedChanges::default()),
             Request::Changes { positions, .. } => encode(&self.changes(positions.first())),
-            Request::Hold { hold, .. } => {
-                self.holds.borrow_mut().push(*hold);
+            Request::PauseBatches { batch_pause, .. } => {
+                self.holds.borrow_mut().push(*batch_pause);
                 while self.is_writing.get() {
                     sleep(Duration::from_millis(1)).await;
                 }
                 encode(&true)
             }
-            Request::Release { hold, .. } => {
+            Request::Release { batch_pause, .. } => {
                 let has_lasted = self
                     .holds
                     .borrow_mut()
-                    .extract_if(.., |held| held == hold)
+                    .extract_if(.., |held| held == batch_pause)
                     .count()
                     > 0;
                 if !self.stall.get().is_zero() {
                     sleep(self.stall.take()).await;
                 }
-                encode(&(has_lasted || self.flaw == Some(Flaw::ExpiredHoldConfirmed)))
+                encode(&(has_lasted || self.flaw == Some(Flaw::ExpiredPauseConfirmed)))
             }
             Request::Write {
                 records,
@@ -258,8 +258,8 @@ impl Model {
                 }
                 encode(&(RestoreCounts::default(), Vec::<ChangedItem>::new()))
             }
-            Request::Note { .. } if self.is_full.get() => encode(&false),
-            Request::Note { run, number } => {
+            Request::RecordSequenceNumber { .. } if self.is_full.get() => encode(&false),
+            Request::RecordSequenceNumber { run, number } => {
                 self.notes.borrow_mut().insert(*run, *number);
                 encode(&true)
             }
@@ -267,7 +267,7 @@ impl Model {
             Request::DeletedKeys => encode(&Vec::<String>::new()),
             Request::Denied(..) => encode(&Vec::<(String, troupe_control::Permissions)>::new()),
             Request::FormerGrants(_) => encode(&None::<Vec<GrantEntry>>),
-            Request::Noted(run) => {
+            Request::RecordedSequenceNumber(run) => {
                 encode(&Some(self.notes.borrow().get(run).copied().unwrap_or(0)))
             }
             Request::CreateKey(_) | Request::RestrictKey { .. } => encode(&true),

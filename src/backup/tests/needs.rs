@@ -85,7 +85,7 @@ async fn verify_misses_no_object_of_either_run_or_bucket_after_a_takeover() {
         let (affected, intact): (Vec<_>, Vec<_>) =
             needs.iter().partition(|(_, names)| names.contains(name));
         let faults = found
-            .faults
+            .errors
             .iter()
             .map(|it| (it.object.clone(), it.backups as usize));
         assert_eq!(Vec::from_iter(faults), [(name.to_string(), affected.len())]);
@@ -170,7 +170,7 @@ async fn a_prune_keeps_the_newest_backup_of_each_bucket_and_of_the_whole_cluster
                 .unwrap();
             let expected = Vec::from_iter(kept.iter().map(|at| times[*at]));
             assert_eq!(world.times().await, expected, "{buckets:?}");
-            assert!(world.verify().await.faults.is_empty());
+            assert!(world.verify().await.errors.is_empty());
         }
     }
 }
@@ -386,7 +386,7 @@ async fn backups_that_omit_a_bucket_do_not_pass_for_fresh_or_replace_the_last_of
 
         world.prune(0).await.unwrap();
         let found = world.verify().await;
-        assert!(found.newest_intact > whole && found.faults.is_empty());
+        assert!(found.newest_intact > whole && found.errors.is_empty());
         assert_eq!(found.all_as_of, whole);
     }
 }

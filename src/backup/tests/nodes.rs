@@ -17,8 +17,8 @@ use troupe_base::ids::{BucketId, PartitionKey, SortKey};
 use troupe_base::job::Progress;
 use troupe_causality::{Context, MarkerKeys, Value};
 use troupe_control::{Command, ControlError, Limits, Permissions, Quotas};
-use troupe_replication::{BackupHistory, ClusterHistory};
-use troupe_test_engines::{BUCKET, Node, until, with_nodes};
+use troupe_data_plane::{BackupHistory, ClusterHistory};
+use troupe_in_memory_cluster::{BUCKET, Node, until, with_nodes};
 
 fn service(node: &Node) -> BackupService {
     BackupService {
@@ -332,17 +332,20 @@ fn a_note_is_read_through_another_node_although_its_own_is_away() {
         for number in [1, 2] {
             assert!(
                 Cluster(&first)
-                    .ask::<bool>(Request::Note { run, number })
+                    .ask::<bool>(Request::RecordSequenceNumber { run, number })
                     .await
                     .unwrap()
             );
         }
         cluster.sever(0);
-        for (run, noted) in [(run, 2), (RunId(2), 0)] {
-            let answer: Option<u64> = Cluster(&second).ask(Request::Noted(run)).await.unwrap();
-            assert_eq!(answer, Some(noted));
+        for (run, recorded) in [(run, 2), (RunId(2), 0)] {
+            let answer: Option<u64> = Cluster(&second)
+                .ask(Request::RecordedSequenceNumber(run))
+                .await
+                .unwrap();
+            assert_eq!(answer, Some(recorded));
         }
-        let note = Cluster(&first).ask::<bool>(Request::Note { run, number: 3 });
+        let note = Cluster(&first).ask::<bool>(Request::RecordSequenceNumber { run, number: 3 });
         assert!(!matches!(note.await, Ok(true)));
     });
 }
@@ -575,7 +578,7 @@ fn one_node_ships_and_another_takes_over_when_that_is_cut_off() {
                 is_agreed && status.lag().is_some() && status.failure.is_none()
             })
         };
-        let story = async {
+        let scenario = async {
             until(|| shipper(&[0, 1, 2]).is_some()).await;
             let first = shipper(&[0, 1, 2]).unwrap();
             assert!(left.iter().all(|path| !path.exists()));
@@ -584,7 +587,7 @@ fn one_node_ships_and_another_takes_over_when_that_is_cut_off() {
         };
         tokio::select! {
             _ = join_all(runs) => panic!("they run for ever"),
-            () = story => {}
+            () = scenario => {}
         }
     });
 }
@@ -596,14 +599,14 @@ fn a_node_ships_with_its_settings_and_reports_a_repository_that_refuses_them() {
         create_mail(node).await;
         let folder = tempfile::tempdir().unwrap();
         let location = RepositoryLocation::Folder(folder.path().join("backups"));
-        let first_failure = async |recipient, has_plain_secrets| {
+        let first_failure = async |recipient, has_plaintext_secrets| {
             let status = Progress::new(BackupStatus::starting());
             let backup = ContinuousBackup {
                 service: service(node),
                 location: location.clone(),
                 recipient,
                 options: BackupOptions {
-                    has_plain_secrets,
+                    has_plaintext_secrets,
                     ..BackupOptions::default()
                 },
                 interval: Duration::from_secs(5),
@@ -616,18 +619,18 @@ fn a_node_ships_with_its_settings_and_reports_a_repository_that_refuses_them() {
             status.get().failure
         };
 
-        for (recipient, has_plain_secrets, expected) in [
+        for (recipient, has_plaintext_secrets, expected) in [
             (None, false, (false, false)),
             (None, true, (false, true)),
             (Some(recipient()), false, (true, true)),
         ] {
-            assert_eq!(first_failure(recipient, has_plain_secrets).await, None);
+            assert_eq!(first_failure(recipient, has_plaintext_secrets).await, None);
             let repository = Repository::open(&location, None).await.unwrap();
             let contents = repository.newest_shipped().await.unwrap().unwrap().contents;
             assert_eq!((contents.is_encrypted, contents.has_secrets), expected);
         }
 
-        let refusal = BackupError::WouldBePlain.to_string();
+        let refusal = BackupError::WouldBePlaintext.to_string();
         assert_eq!(first_failure(None, true).await, Some(refusal));
 
         std::fs::rename(folder.path().join("backups"), folder.path().join("away")).unwrap();

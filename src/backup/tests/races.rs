@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-use troupe_test_kit::effort::tried;
+use troupe_test_fakes::effort::tried;
 
 const SEEDS: u64 = 30;
 
@@ -25,7 +25,7 @@ async fn run(seed: u64, flaw: Option<Flaw>) -> Result<usize, String> {
         let lifetime = Duration::from_millis(world.cluster.below(12_000).into());
         work(&world, lifetime).await;
         world.expire_leases().await;
-        let faults = world.verify().await.faults;
+        let faults = world.verify().await.errors;
         if !faults.is_empty() {
             return Err(format!("{faults:?}"));
         }
@@ -59,14 +59,14 @@ async fn work(world: &World, lifetime: Duration) {
     let repeat = async |command: u32| {
         loop {
             cluster.pause(2_000 * command + 1).await;
-            let outcome = match command {
+            let result = match command {
                 0 => world.ship(usize::MAX).await.map(drop),
                 1 => world.create().await.map(drop),
                 _ => world.prune(cluster.below(5).into()).await.map(drop),
             };
             assert!(
-                matches!(outcome, Ok(()) | Err(BackupError::Outpaced(_))),
-                "{outcome:?}"
+                matches!(result, Ok(()) | Err(BackupError::Outpaced(_))),
+                "{result:?}"
             );
         }
     };
@@ -107,8 +107,8 @@ async fn every_backup_restores_a_state_of_its_time_with_whole_batches() {
 #[tokio::test(start_paused = true)]
 async fn each_flaw_breaks_the_promise() {
     'flaws: for flaw in [
-        Flaw::HoldIgnored,
-        Flaw::ExpiredHoldConfirmed,
+        Flaw::PauseIgnored,
+        Flaw::ExpiredPauseConfirmed,
         Flaw::GapConcealed,
         Flaw::DigestWithoutVersions,
     ] {
@@ -172,7 +172,7 @@ async fn verify_reports_no_fault_whenever_a_prune_deletes_beside_it() {
 
         assert_eq!(pruned.deleted_backups, 1);
         assert!(
-            found.faults.is_empty() && !found.has_fault_since && found.has_intact_since,
+            found.errors.is_empty() && !found.has_fault_since && found.has_intact_since,
             "{start:?}: {found:?}"
         );
         seen.insert((found.objects == objects, found.backups));

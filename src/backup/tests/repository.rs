@@ -73,7 +73,7 @@ async fn verify_names_each_damaged_or_missing_object_and_every_backup_that_canno
             false => world.store.delete(path).await.unwrap(),
         }
         let found = world.verify().await;
-        let [fault] = &found.faults[..] else {
+        let [fault] = &found.errors[..] else {
             panic!("{path}: {found:?}")
         };
         assert_eq!(fault.object, path.as_ref());
@@ -96,7 +96,7 @@ async fn verify_names_each_damaged_or_missing_object_and_every_backup_that_canno
         }
         world.store.put(path, intact.into()).await.unwrap();
     }
-    assert!(world.verify().await.faults.is_empty());
+    assert!(world.verify().await.errors.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -118,7 +118,7 @@ async fn a_backup_that_is_lost_as_a_whole_is_reported_until_it_is_old_enough_to_
             world
                 .verify()
                 .await
-                .faults
+                .errors
                 .iter()
                 .map(|fault| fault.from)
                 .collect::<Vec<_>>(),
@@ -171,7 +171,7 @@ async fn a_new_backup_replaces_lost_chunks_and_so_repairs_the_old_one() {
     {
         world.store.delete(path).await.unwrap();
         world.create().await.unwrap();
-        assert!(world.verify().await.faults.is_empty(), "{path}");
+        assert!(world.verify().await.errors.is_empty(), "{path}");
     }
 }
 
@@ -208,7 +208,7 @@ async fn a_partition_or_a_prefix_is_restored_and_nothing_beside_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_restore_needs_the_private_key_and_no_plain_backup_follows_an_encrypted_one() {
+async fn only_a_restore_needs_the_private_key_and_no_plaintext_backup_follows_an_encrypted_one() {
     let mut world = filled(2);
     world.create().await.unwrap();
     world.use_keys(None, Some(recipient()));
@@ -227,7 +227,7 @@ async fn only_a_restore_needs_the_private_key_and_no_plain_backup_follows_an_enc
         );
     }
     let found = world.verify().await;
-    assert!(found.faults.is_empty() && found.not_decrypted > 0);
+    assert!(found.errors.is_empty() && found.not_decrypted > 0);
     assert!(matches!(
         world.restored(None).await,
         Err(BackupError::NoIdentity)
@@ -237,7 +237,7 @@ async fn only_a_restore_needs_the_private_key_and_no_plain_backup_follows_an_enc
     world.use_keys(None, None);
     assert!(matches!(
         world.create().await,
-        Err(BackupError::WouldBePlain)
+        Err(BackupError::WouldBePlaintext)
     ));
 }
 
@@ -336,7 +336,7 @@ async fn a_private_key_accepts_neither_plain_backups_nor_those_for_another_key()
         assert!(
             found.newest_intact.is_none()
                 && found
-                    .faults
+                    .errors
                     .iter()
                     .all(|fault| fault.fault == "not authentic")
         );
@@ -351,7 +351,7 @@ async fn a_private_key_accepts_neither_plain_backups_nor_those_for_another_key()
             ))),
             None,
         );
-        assert_eq!(world.verify().await.faults.is_empty(), is_encrypted);
+        assert_eq!(world.verify().await.errors.is_empty(), is_encrypted);
     }
 }
 
@@ -401,7 +401,7 @@ async fn no_object_that_somebody_else_has_written_is_accepted() {
                 .await
                 .unwrap();
             let found = world.verify().await;
-            let [fault] = &found.faults[..] else {
+            let [fault] = &found.errors[..] else {
                 panic!("{path}: {found:?}")
             };
             assert_eq!(
@@ -442,12 +442,16 @@ async fn a_bucket_that_cannot_be_followed_fails_a_single_backup_and_is_omitted_f
     tokio::join!(world.ship(8), flood).0.unwrap();
     let spans = world.repository.spans().await.unwrap();
     assert_eq!(
-        spans.iter().map(|span| span.whole).collect::<Vec<_>>(),
+        spans
+            .iter()
+            .map(|span| span.all_buckets)
+            .collect::<Vec<_>>(),
         [true, false, true]
     );
     world.prune(12).await.unwrap();
     assert!(
-        world.verify().await.faults.is_empty() && world.repository.spans().await.unwrap()[0].whole
+        world.verify().await.errors.is_empty()
+            && world.repository.spans().await.unwrap()[0].all_buckets
     );
 }
 
@@ -589,7 +593,7 @@ async fn a_thinned_day_keeps_one_backup_and_few_changes_and_the_last_day_keeps_a
         days.iter().map(Vec::len).collect::<Vec<_>>(),
         [of_last_day, 1, 1, 1]
     );
-    assert!(changes().await < all_changes * 2 / 3 && world.verify().await.faults.is_empty());
+    assert!(changes().await < all_changes * 2 / 3 && world.verify().await.errors.is_empty());
     for time in days.concat() {
         assert_eq!(world.restored(Some(time)).await.unwrap(), states[&time]);
     }

@@ -69,13 +69,13 @@ async fn every_hold_is_released_and_holds_that_fail_end_a_single_backup_after_mi
         let open = Rc::new(Cell::new(0));
         let counted = Rc::clone(&open);
         world.cluster.intercept(move |request, answer| {
-            let is_hold = matches!(request, Request::Hold { .. });
+            let is_pause = matches!(request, Request::PauseBatches { .. });
             let is_release = matches!(request, Request::Release { .. });
-            counted.set(counted.get() + i32::from(is_hold) - i32::from(is_release));
+            counted.set(counted.get() + i32::from(is_pause) - i32::from(is_release));
             match failure {
-                "not granted" if is_hold => Ok(encode(&false)),
+                "not granted" if is_pause => Ok(encode(&false)),
                 "not lasting" if is_release => Ok(encode(&false)),
-                "refused" if is_hold => Err(BackupError::Protocol),
+                "refused" if is_pause => Err(BackupError::Protocol),
                 _ => Ok(answer),
             }
         });
@@ -119,13 +119,13 @@ async fn a_log_counts_for_nothing_if_its_replica_was_not_read() {
 #[tokio::test(start_paused = true)]
 async fn the_history_is_read_before_the_last_changes_and_the_time_after_them() {
     let mut world = filled(1);
-    world.options.has_plain_secrets = true;
+    world.options.has_plaintext_secrets = true;
     let steps = Rc::new(RefCell::new(Vec::new()));
     let recorded = Rc::clone(&steps);
     world.cluster.intercept(move |request, answer| {
         recorded.borrow_mut().extend(match request {
             Request::History => Some("history"),
-            Request::Hold { .. } => Some("hold"),
+            Request::PauseBatches { .. } => Some("hold"),
             Request::Changes { .. } => Some("changes"),
             Request::Release { .. } => Some("release"),
             Request::Now => Some("now"),
@@ -177,7 +177,7 @@ async fn a_run_that_is_late_begins_a_new_span() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_manifest_is_withdrawn_if_what_it_builds_on_vanishes_while_it_is_written() {
+async fn a_manifest_is_removed_if_what_it_builds_on_vanishes_while_it_is_written() {
     let world = filled(1);
     let vanish = async {
         // The first note is of the location. With the second, the run has checked its objects.
@@ -214,7 +214,7 @@ async fn a_prune_beside_a_run_that_omits_a_bucket_keeps_what_the_run_builds_on()
         }
     };
     tokio::join!(world.ship(20), beside, prune).0.unwrap();
-    assert!(world.verify().await.faults.is_empty());
+    assert!(world.verify().await.errors.is_empty());
 }
 
 fn everything(at: RestoreTime, revives_access: bool) -> RestoreOptions {
@@ -295,7 +295,7 @@ async fn a_span_before_now_chooses_a_backup_and_newer_ones_of_some_buckets_are_a
 async fn a_cluster_that_cannot_read_its_notes_is_no_copy_and_begins_no_repository() {
     let world = filled(1);
     let unknown = |request: &Request, answer| match request {
-        Request::Noted(_) => Ok(encode(&None::<u64>)),
+        Request::RecordedSequenceNumber(_) => Ok(encode(&None::<u64>)),
         _ => Ok(answer),
     };
     world.cluster.intercept(unknown);
@@ -331,7 +331,7 @@ async fn a_scan_replaces_a_damaged_baseline_or_list_of_chunks() {
         let path = Name::Items(id).to_string().into();
         world.store.put(&path, "damaged".into()).await.unwrap();
         world.create().await.unwrap();
-        assert!(world.verify().await.faults.is_empty());
+        assert!(world.verify().await.errors.is_empty());
     }
 }
 

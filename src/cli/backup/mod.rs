@@ -47,7 +47,7 @@ pub(super) async fn run(
             bucket,
             recipient,
             auth_key,
-            plain_secrets,
+            plaintext_secrets,
             new_repository,
             new_key,
         } => {
@@ -57,7 +57,7 @@ pub(super) async fn run(
             let repository = Repository::open_or_create(&repository.repository, recipient)?;
             let options = BackupOptions {
                 buckets: bucket,
-                has_plain_secrets: plain_secrets,
+                has_plaintext_secrets: plaintext_secrets,
                 is_repository_new: new_repository,
                 is_key_new: new_key,
             };
@@ -253,7 +253,7 @@ pub(crate) enum BackupCommand {
         auth_key: Option<PathBuf>,
         /// Store the secrets of access keys although the backup is not encrypted
         #[arg(long, conflicts_with = "recipient")]
-        plain_secrets: bool,
+        plaintext_secrets: bool,
         /// Begin a repository although an earlier one in this place is gone, as on a second disk
         #[arg(long)]
         new_repository: bool,
@@ -344,7 +344,7 @@ pub(crate) struct RestoreArgs {
     mode: Mode,
     /// Give keys and permissions back although they were revoked after the backup
     #[arg(long, conflicts_with = "into")]
-    revive_access: bool,
+    restore_revoked_access: bool,
     /// Skip damaged and missing objects, restore the rest, list what is missing, and exit with 4 if
     /// anything is; an item whose state in the backup is unknown is never overwritten or deleted
     #[arg(long)]
@@ -381,7 +381,7 @@ impl RestoreArgs {
             partitions: partitions.unwrap_or(PartitionFilter::All),
             into: self.into.clone(),
             at: self.at,
-            revives_access: self.revive_access,
+            revives_access: self.restore_revoked_access,
             skips_damaged: self.skip_damaged,
             mode: match self.mode {
                 Mode::Missing => RestoreMode::Missing,

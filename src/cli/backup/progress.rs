@@ -27,11 +27,11 @@ impl Display {
             (LOG_PERIOD, "", "\n")
         };
         loop {
-            let outcome = timeout(period, &mut work).await;
+            let result = timeout(period, &mut work).await;
             // A closed standard error must not end the work.
             let _ = write!(io::stderr(), "{before}");
-            match outcome {
-                Ok(outcome) => return outcome,
+            match result {
+                Ok(result) => return result,
                 Err(_) => _ = write!(io::stderr(), "{}{after}", self.line()),
             }
         }

@@ -21,7 +21,7 @@ pub(super) fn created(backup: &CreatedBackup) -> String {
         (true, _) => "It is encrypted.",
         (false, true) => "It is not encrypted, and holds the secrets of access keys.",
         (false, false) => {
-            "It is not encrypted, so it lacks the secrets of access keys. --recipient or --plain-secrets adds them."
+            "It is not encrypted, so it lacks the secrets of access keys. --recipient or --plaintext-secrets adds them."
         }
     };
     let items = counted(*items, "item");
@@ -47,7 +47,7 @@ pub(super) fn spans(spans: &[BackupSpan]) -> String {
         match span.buckets {
             None => row.push("damaged".to_owned()),
             Some(buckets) => {
-                let which = if span.whole { "all" } else { "some" };
+                let which = if span.all_buckets { "all" } else { "some" };
                 row.extend([
                     format!("{buckets} ({which})"),
                     word(span.encrypted),
@@ -76,10 +76,10 @@ pub(super) fn verified(found: &Verification, has_identity: bool) -> String {
         Bytes(found.bytes)
     );
 
-    if found.faults.is_empty() {
+    if found.errors.is_empty() {
         text += "No object is damaged or missing.\n";
     } else {
-        let rows = found.faults.iter().take(FAULTS_SHOWN_MAX).map(|fault| {
+        let rows = found.errors.iter().take(FAULTS_SHOWN_MAX).map(|fault| {
             vec![
                 fault.object.clone(),
                 fault.fault.to_owned(),
@@ -92,10 +92,10 @@ pub(super) fn verified(found: &Verification, has_identity: bool) -> String {
             "\n{}\n\n",
             table(&["Object", "Fault", "Backups affected", "From", "To"], rows)
         );
-        if found.faults.len() > FAULTS_SHOWN_MAX {
-            text += &format!("These are the first of {} faults.\n", found.faults.len());
+        if found.errors.len() > FAULTS_SHOWN_MAX {
+            text += &format!("These are the first of {} faults.\n", found.errors.len());
         }
-        for advice in advice(&found.faults) {
+        for advice in advice(&found.errors) {
             text += advice;
             text += "\n";
         }
@@ -122,10 +122,10 @@ pub(super) fn verified(found: &Verification, has_identity: bool) -> String {
 }
 
 /// The next steps, the harmless ones first. Only a damaged object is to leave the repository.
-fn advice(faults: &[ObjectFault]) -> Vec<&'static str> {
+fn advice(errors: &[ObjectFault]) -> Vec<&'static str> {
     let is_marker = |fault: &ObjectFault| fault.object == "repository";
     let has = |kind| {
-        faults
+        errors
             .iter()
             .any(|fault| fault.fault == kind && !is_marker(fault))
     };
@@ -144,7 +144,7 @@ fn advice(faults: &[ObjectFault]) -> Vec<&'static str> {
              that wrote them.",
         );
     }
-    if faults.iter().any(is_marker) {
+    if errors.iter().any(is_marker) {
         advice.push(
             "No restore needs the object `repository`. The cluster that made these backups writes \
              it again with its next one.",
@@ -188,7 +188,7 @@ pub(super) fn pruned(pruned: &Pruned, is_dry_run: bool) -> String {
 }
 
 pub(super) fn planned(plan: &RestoreReport, options: &RestoreOptions, lists_items: bool) -> String {
-    let distance = duration(plan.asked.since(plan.time).as_secs());
+    let distance = duration(plan.requested_time.since(plan.time).as_secs());
     let distance = match options.at {
         _ if plan.selected_time != plan.time => {
             format!(
@@ -197,7 +197,7 @@ pub(super) fn planned(plan: &RestoreReport, options: &RestoreOptions, lists_item
             )
         }
         Some(_) => format!("{distance} before the time that you gave"),
-        None if plan.time.since(plan.asked).as_secs() > 60 => {
+        None if plan.time.since(plan.requested_time).as_secs() > 60 => {
             "the newest, but dated in the future; --at chooses an earlier one".to_owned()
         }
         None => format!("the newest, {distance} old; --at chooses an earlier one"),

@@ -24,10 +24,10 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use troupe_audit::{AUDIT_TARGET, DETAILS_FIELD, IS_LOG_FAILING, LOST_LOG_LINES};
-use troupe_base::account::Account;
 use troupe_base::clock::wall_now;
 use troupe_base::lock;
-use troupe_base::request_context::{RequestContext, current_account};
+use troupe_base::request_context::{RequestContext, current_tenant};
+use troupe_base::tenant::Tenant;
 use troupe_config::variable;
 
 /// The default filter: this program's lines and the HTTP server's warnings. Malformed HTTP is not
@@ -112,7 +112,7 @@ impl LimitedLogger {
             return true;
         }
         let text = format!("{}{}", record.args(), Fields::of(record).text);
-        let user = current_account().filter(|account| account.is_user());
+        let user = current_tenant().filter(|tenant| tenant.is_user());
         self.limiter().admit(
             Site {
                 module,
@@ -286,13 +286,13 @@ struct Suppressed {
 struct Limiter {
     hasher: RandomState,
     /// Hashes of the lines that were written, and their users.
-    written: BTreeMap<Site, Vec<(u64, Option<Account>)>>,
+    written: BTreeMap<Site, Vec<(u64, Option<Tenant>)>>,
     suppressed: BTreeMap<Site, Suppressed>,
 }
 
 impl Limiter {
     /// Counts a line, and returns whether to write it.
-    fn admit(&mut self, site: Site, user: Option<Account>, text: String) -> bool {
+    fn admit(&mut self, site: Site, user: Option<Tenant>, text: String) -> bool {
         let hash = self.hasher.hash_one(&text);
         let written = self.written.entry(site).or_default();
         let equal = written.iter().filter(|(earlier, _)| *earlier == hash);
@@ -348,7 +348,7 @@ impl LogWriter {
             .name("log".to_owned())
             .spawn(move || {
                 for line in queue {
-                    write_patiently(&mut output, &line);
+                    write_with_retries(&mut output, &line);
                     // The writer may be gone.
                     let _ = confirm.send(());
                 }
@@ -374,7 +374,7 @@ impl Write for LogWriter {
         self.lines
             .send(line.to_vec())
             .map_err(|_| io::ErrorKind::BrokenPipe)?;
-        let is_out = self.queued == 0 && self.written.recv_timeout(WRITE_PATIENCE).is_ok();
+        let is_out = self.queued == 0 && self.written.recv_timeout(WRITE_TIMEOUT).is_ok();
         self.queued += usize::from(!is_out);
         Ok(line.len())
     }
@@ -385,13 +385,13 @@ impl Write for LogWriter {
 }
 
 /// An output that fails, as on a full disk, counts as one that blocks.
-fn write_patiently(output: &mut impl Write, mut rest: &[u8]) {
+fn write_with_retries(output: &mut impl Write, mut rest: &[u8]) {
     while !rest.is_empty() {
         let written = output.write(rest).unwrap_or(0);
         rest = &rest[written..];
         IS_LOG_FAILING.store(written == 0, Ordering::Relaxed);
         if written == 0 {
-            std::thread::sleep(WRITE_PATIENCE);
+            std::thread::sleep(WRITE_TIMEOUT);
         }
     }
 }
@@ -416,7 +416,7 @@ const FIRST_LINES_MAX: usize = 1000;
 
 /// How long a thread waits until its line is written. After that no thread waits until the log has
 /// caught up.
-const WRITE_PATIENCE: Duration = Duration::from_secs(1);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Lines that wait for a log that takes none: more than the limits above let a node write in most
 /// minutes.

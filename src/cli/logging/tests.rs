@@ -2,7 +2,7 @@ use super::*;
 use std::io::Read;
 
 #[test]
-fn a_line_for_programs_is_one_object_with_a_field_for_each_part() {
+fn a_json_line_is_one_object_with_a_field_for_each_part() {
     let fields = [
         ("call", Value::from("Read\"Item")),
         ("status", Value::from(503_u64)),
@@ -57,8 +57,7 @@ fn a_repeated_line_is_counted_and_hides_no_other() {
 #[test]
 fn the_lines_of_one_user_leave_room_for_another() {
     let mut limiter = Limiter::default();
-    let [eve, ann] =
-        ["eve", "ann"].map(|prefix| Some(Account::of_key([1; 12]).user("app", prefix)));
+    let [eve, ann] = ["eve", "ann"].map(|prefix| Some(Tenant::of_key([1; 12]).user("app", prefix)));
     assert_eq!(
         (0..500)
             .filter(|n| limiter.admit(SITE, eve, n.to_string()))
@@ -74,7 +73,7 @@ fn decoys_that_use_up_a_statement_do_not_hide_the_first_line_of_another_user() {
     let mut admit = |n: usize| {
         limiter.admit(
             SITE,
-            Some(Account::of_key([1; 12]).user("app", &n.to_string())),
+            Some(Tenant::of_key([1; 12]).user("app", &n.to_string())),
             n.to_string(),
         )
     };

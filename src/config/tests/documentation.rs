@@ -162,8 +162,8 @@ fn documented_defaults_are_the_defaults() {
         u128::from(config.requests.tombstone_delay.as_secs())
     );
     assert_eq!(
-        number("troupe.clock_window_seconds"),
-        u128::from(config.requests.clock_window.as_secs())
+        number("troupe.clock_skew_seconds_max"),
+        u128::from(config.requests.clock_skew_max.as_secs())
     );
     assert_eq!(
         number("troupe.slow_request_ms"),

@@ -110,7 +110,7 @@ fn an_unknown_key_is_an_error_that_names_the_line_and_the_nearest_key() {
         "garage.toml:5: unknown key `k2v_api.api_bind_address`, did you mean `k2v_api.api_bind_addr`?",
     );
     check_error(
-        "durability = \"commit\"",
+        "durability = \"strict\"",
         "garage.toml:3: unknown key `durability`, did you mean `troupe.durability`?",
     );
     check_error("[colours]\nsky = 1", "garage.toml:3: unknown key `colours`");

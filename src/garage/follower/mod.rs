@@ -70,7 +70,7 @@ impl<'a> GarageFollower<'a> {
                 let changes = match round.unwrap_or_else(silent) {
                     Ok(changes) => changes,
                     // What was read is outdated, so it is read again at once.
-                    Err(GarageError::Overtaken) => continue,
+                    Err(GarageError::Superseded) => continue,
                     Err(error) => {
                         self.problems = vec![error.to_string()];
                         Vec::new()
@@ -127,12 +127,12 @@ impl<'a> GarageFollower<'a> {
 
         // After a suspension, what was read may grant what Garage has revoked since.
         if lease_now() > too_old {
-            return Err(GarageError::Overtaken);
+            return Err(GarageError::Superseded);
         }
         let report: Option<SyncReport> = Request::Apply(state).send(self.troupe).await?;
         let SyncReport {
             changes, refusals, ..
-        } = report.ok_or(GarageError::Overtaken)?;
+        } = report.ok_or(GarageError::Superseded)?;
 
         self.schedule.record(began, has_lists, &calls);
         self.problems = [problems, refusals].concat();

@@ -24,7 +24,7 @@ pub(crate) const SHARE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a response waits before it displaces requests that make progress. Honest ones usually
 /// end by then.
-pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const TIME_LIMIT: Duration = Duration::from_secs(2);
 
 /// How often an account that waits for room looks for requests to displace, if nothing is released
 /// meanwhile.
@@ -34,7 +34,7 @@ pub(super) const DISPLACE_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) const CANDIDATES_MAX: usize = 256;
 
 /// Those of one account among them, so that its writes in progress do not hide other holders.
-pub(super) const CANDIDATES_PER_ACCOUNT_MAX: usize = 64;
+pub(super) const CANDIDATES_PER_TENANT_MAX: usize = 64;
 
 /// Responses that may be under construction at once, counted only by estimate: twice the cores of a
 /// small machine. Other responses queue, which leaves time for requests with small responses.

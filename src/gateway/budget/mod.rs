@@ -13,21 +13,21 @@ mod waiters;
 
 use crate::edge::RequestHandle;
 use limits::{
-    ANONYMOUS_BYTES_MAX, ANSWERS_BYTES_MAX, CANDIDATES_MAX, CANDIDATES_PER_ACCOUNT_MAX,
-    DISPLACE_INTERVAL, PATIENCE, REQUESTS_BYTES_MAX, SHARE_TIMEOUT, UNCOUNTED_BYTES_MAX,
+    ANONYMOUS_BYTES_MAX, ANSWERS_BYTES_MAX, CANDIDATES_MAX, CANDIDATES_PER_TENANT_MAX,
+    DISPLACE_INTERVAL, REQUESTS_BYTES_MAX, SHARE_TIMEOUT, TIME_LIMIT, UNCOUNTED_BYTES_MAX,
 };
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::timeout;
-use troupe_base::account::{Account, LargerHolder, Ledger};
 use troupe_base::clock::monotonic_now;
 use troupe_base::lock;
+use troupe_base::tenant::{LargerHolder, Ledger, Tenant};
 use waiters::{EstimatePermit, Waiters};
 
 /// The account of all unauthenticated clients.
-pub(crate) const STRANGERS: Account = Account::of_key(*b"any stranger");
+pub(crate) const UNAUTHENTICATED_CLIENTS: Tenant = Tenant::of_key(*b"any stranger");
 
 /// A warning if a process that may use `limit_bytes` cannot hold what its budgets admit.
 pub fn memory_warning(limit_bytes: u64) -> Option<String> {
@@ -62,7 +62,7 @@ impl Default for Budgets {
 /// Bytes or slots that may be held at the same time.
 #[derive(Debug)]
 pub struct Budget {
-    /// The limit for [`STRANGERS`].
+    /// The limit for [`UNAUTHENTICATED_CLIENTS`].
     anonymous_max: usize,
     state: Mutex<BudgetState>,
     waiters: Arc<Waiters>,
@@ -80,24 +80,24 @@ struct BudgetState {
 /// Orders the shares of an account: the largest first, and then the oldest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct EntryKey {
-    account: Account,
+    tenant: Tenant,
     amount: Reverse<usize>,
     number: u64,
 }
 
 /// Who is charged for a share.
 #[derive(Debug, Clone)]
-pub(crate) struct Payer {
-    pub(crate) account: Account,
+pub(crate) struct BudgetOwner {
+    pub(crate) tenant: Tenant,
     /// The request that ends if the share is taken away. Without one, the share neither displaces
     /// nor is displaced.
     pub(crate) request: Option<RequestHandle>,
 }
 
-impl Payer {
+impl BudgetOwner {
     /// A client that is not authenticated yet.
-    pub(crate) const STRANGER: Payer = Payer {
-        account: STRANGERS,
+    pub(crate) const UNAUTHENTICATED_CLIENT: BudgetOwner = BudgetOwner {
+        tenant: UNAUTHENTICATED_CLIENTS,
         request: None,
     };
 }
@@ -109,7 +109,7 @@ pub(crate) struct BudgetExhausted;
 /// A part of a budget, released on drop.
 #[derive(Debug)]
 pub struct Share {
-    payer: Payer,
+    budget_owner: BudgetOwner,
     amount: usize,
     /// The number in the key of its entry.
     number: u64,
@@ -144,9 +144,9 @@ impl Budget {
     }
 
     /// An empty share that can grow. Creating it takes no lock.
-    pub(crate) fn empty_share(self: &Arc<Budget>, payer: Payer) -> Share {
+    pub(crate) fn empty_share(self: &Arc<Budget>, budget_owner: BudgetOwner) -> Share {
         Share {
-            payer,
+            budget_owner,
             amount: 0,
             number: 0,
             permit: None,
@@ -157,27 +157,30 @@ impl Budget {
     /// A share of `amount`, at once or not at all.
     pub(crate) fn take(
         self: &Arc<Budget>,
-        payer: Payer,
+        budget_owner: BudgetOwner,
         amount: usize,
     ) -> Result<Share, BudgetExhausted> {
-        let mut share = self.empty_share(payer);
+        let mut share = self.empty_share(budget_owner);
         share.grow_to(amount).map(|()| share)
     }
 
     /// A share for memory that is in use already, and so cannot be refused. It may overdraw the
     /// budget, which then refuses the account's next requests.
-    pub(crate) fn overdraw(self: &Arc<Budget>, payer: Payer, amount: usize) -> Share {
-        let mut share = self.empty_share(payer);
+    pub(crate) fn overdraw(self: &Arc<Budget>, budget_owner: BudgetOwner, amount: usize) -> Share {
+        let mut share = self.empty_share(budget_owner);
         share.resize(amount);
         share
     }
 
     /// A share of one unit. An account that holds nothing always gets it.
-    pub(crate) fn take_one(self: &Arc<Budget>, payer: Payer) -> Result<Share, BudgetExhausted> {
-        let mut share = self.empty_share(payer);
+    pub(crate) fn take_one(
+        self: &Arc<Budget>,
+        budget_owner: BudgetOwner,
+    ) -> Result<Share, BudgetExhausted> {
+        let mut share = self.empty_share(budget_owner);
         if share.grow_to(1).is_err() {
             let mut state = self.lock();
-            if state.ledger.held(share.payer.account) > 0 {
+            if state.ledger.held(share.budget_owner.tenant) > 0 {
                 return Err(BudgetExhausted);
             }
             state.resize(&mut share, 1);
@@ -194,28 +197,28 @@ impl Budget {
     /// No space became free within [`SHARE_TIMEOUT`].
     pub(crate) async fn estimate(
         self: &Arc<Budget>,
-        payer: Payer,
+        budget_owner: BudgetOwner,
         bytes: usize,
     ) -> Result<Share, BudgetExhausted> {
-        let account = payer.account;
-        let lone_share = self.lock().ledger.lone_share(account);
+        let tenant = budget_owner.tenant;
+        let lone_share = self.lock().ledger.lone_share(tenant);
         let bytes = bytes.min(usize::try_from(lone_share).unwrap_or(usize::MAX));
-        let mut share = self.empty_share(payer);
+        let mut share = self.empty_share(budget_owner);
 
         // Boxed, so that a request that needs no share does not carry the memory for it.
         let wait = Box::pin(async {
             // A response does not overtake the waiting ones of its account.
-            if !self.waiters.has_line(account) && share.open_estimate(bytes, Urgency::Patient).await
+            if !self.waiters.has_line(tenant) && share.open_estimate(bytes, Urgency::Patient).await
             {
                 return;
             }
 
-            let line = self.waiters.join_line(account);
+            let line = self.waiters.join_queue(tenant);
             let began = monotonic_now();
             // Waits until the earlier ones have left.
             let _front = line.front.lock().await;
             let urgency = || {
-                if began.elapsed() < PATIENCE {
+                if began.elapsed() < TIME_LIMIT {
                     Urgency::Patient
                 } else {
                     Urgency::Overdue
@@ -242,25 +245,25 @@ impl Budget {
 
     /// Grows `share` to `amount`, within its account's share or at the cost of larger holders.
     fn grow(&self, share: &mut Share, amount: usize, urgency: Urgency) -> bool {
-        let account = share.payer.account;
+        let tenant = share.budget_owner.tenant;
         let more = (amount - share.amount) as u64;
         loop {
             let mut state = self.lock();
-            let exceeds_anonymous_limit = account == STRANGERS
-                && state.ledger.held(account).saturating_add(more) > self.anonymous_max as u64;
+            let exceeds_anonymous_limit = tenant == UNAUTHENTICATED_CLIENTS
+                && state.ledger.held(tenant).saturating_add(more) > self.anonymous_max as u64;
             if exceeds_anonymous_limit {
                 return false;
             }
-            if state.ledger.fits(account, more) {
+            if state.ledger.fits(tenant, more) {
                 state.resize(share, amount);
                 return true;
             }
 
-            if share.payer.request.is_none() {
+            if share.budget_owner.request.is_none() {
                 return false;
             }
             // `choose` takes the locks of connections, so the budget's lock is released first.
-            let candidates = state.candidates(account);
+            let candidates = state.candidates(tenant);
             drop(state);
             let Some(displaced) = choose(candidates, more, urgency) else {
                 return false;
@@ -323,9 +326,9 @@ impl BudgetState {
         share.amount = amount;
         share.number = self.entries_made;
         if amount > 0 {
-            self.ledger.charge(share.payer.account, amount as u64);
+            self.ledger.charge(share.budget_owner.tenant, amount as u64);
             self.entries
-                .insert(share.key(), share.payer.request.clone());
+                .insert(share.key(), share.budget_owner.request.clone());
         }
 
         debug_assert_eq!(
@@ -338,24 +341,24 @@ impl BudgetState {
     /// A share that was displaced has no entry any more.
     fn remove(&mut self, key: EntryKey) {
         if self.entries.remove(&key).is_some() {
-            self.ledger.release(key.account, key.amount.0 as u64);
+            self.ledger.release(key.tenant, key.amount.0 as u64);
         }
     }
 
     /// The largest shares of the accounts that have to make room for `asker`.
-    fn candidates(&self, asker: Account) -> Vec<(LargerHolder, EntryKey, RequestHandle)> {
+    fn candidates(&self, asker: Tenant) -> Vec<(LargerHolder, EntryKey, RequestHandle)> {
         let of_holder = |holder: LargerHolder| {
             let first = EntryKey {
-                account: holder.account,
+                tenant: holder.tenant,
                 amount: Reverse(usize::MAX),
                 number: 0,
             };
             let entries = self
                 .entries
                 .range(first..)
-                .take_while(move |(key, _)| key.account == holder.account);
+                .take_while(move |(key, _)| key.tenant == holder.tenant);
             entries
-                .take(CANDIDATES_PER_ACCOUNT_MAX)
+                .take(CANDIDATES_PER_TENANT_MAX)
                 .filter_map(move |(key, request)| Some((holder, *key, request.clone()?)))
         };
 
@@ -408,21 +411,21 @@ impl Share {
         self.set_size(self.amount);
     }
 
-    /// Moves the share to `payer`, once the request is authenticated.
+    /// Moves the share to `budget_owner`, once the request is authenticated.
     ///
     /// # Errors
-    /// The budget has no room for `payer`. The share is empty then.
-    pub(crate) fn transfer_to(&mut self, payer: Payer) -> Result<(), BudgetExhausted> {
+    /// The budget has no room for `budget_owner`. The share is empty then.
+    pub(crate) fn transfer_to(&mut self, budget_owner: BudgetOwner) -> Result<(), BudgetExhausted> {
         let amount = self.amount;
         self.resize(0);
-        self.payer = payer;
+        self.budget_owner = budget_owner;
         self.grow_to(amount)
     }
 
     /// Waits for a permit, and keeps it if there is room for `bytes`.
     async fn open_estimate(&mut self, bytes: usize, urgency: Urgency) -> bool {
         let budget = Arc::clone(&self.budget);
-        let permit = budget.waiters.permit(self.payer.account).await;
+        let permit = budget.waiters.permit(self.budget_owner.tenant).await;
         let is_open = permit.is_some() && budget.grow(self, bytes, urgency);
         self.permit = if is_open { permit } else { None };
         is_open
@@ -438,7 +441,7 @@ impl Share {
 
     fn key(&self) -> EntryKey {
         EntryKey {
-            account: self.payer.account,
+            tenant: self.budget_owner.tenant,
             amount: Reverse(self.amount),
             number: self.number,
         }

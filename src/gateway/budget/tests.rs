@@ -2,9 +2,9 @@ use super::RequestActivity::{Moving, Polling, Stalled, Writing};
 use super::*;
 use futures_util::FutureExt;
 
-fn key(digit: u8) -> Payer {
-    Payer {
-        account: Account::of_key([digit; 12]),
+fn key(digit: u8) -> BudgetOwner {
+    BudgetOwner {
+        tenant: Tenant::of_key([digit; 12]),
         request: None,
     }
 }
@@ -22,7 +22,7 @@ async fn a_share_is_released_on_drop() {
 }
 
 #[actix_rt::test]
-async fn waiters_are_served_in_order_and_do_not_block_other_accounts() {
+async fn waiters_are_served_in_order_and_do_not_block_other_tenants() {
     let budget = Budget::new(1000, 0);
     let first = budget.estimate(key(1), 500).await.unwrap();
     let mut large = Box::pin(budget.estimate(key(1), 400));
@@ -62,7 +62,7 @@ async fn a_cancelled_waiter_holds_nothing() {
 }
 
 #[actix_rt::test]
-async fn accounts_are_served_round_robin_regardless_of_their_waiters() {
+async fn tenants_are_served_round_robin_regardless_of_their_waiters() {
     let budget = Budget::new(1000, 0);
     let mut open = Vec::new();
     for _ in 0..limits::ESTIMATES_MAX {
@@ -92,7 +92,7 @@ fn less_memory_than_the_budgets_is_a_warning_and_a_gigabyte_is_none() {
 fn progress_protects_a_request_from_its_equals_and_a_write_from_all() {
     let ended = |held, urgency| {
         let holder = LargerHolder {
-            account: super::STRANGERS,
+            tenant: super::UNAUTHENTICATED_CLIENTS,
             held,
             asker_held: 1,
         };

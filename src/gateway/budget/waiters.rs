@@ -6,8 +6,8 @@ use super::limits::ESTIMATES_MAX;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::oneshot;
-use troupe_base::account::{Account, FairQueue};
 use troupe_base::lock;
+use troupe_base::tenant::{FairQueue, Tenant};
 
 #[derive(Debug, Default)]
 pub(super) struct Waiters(Mutex<WaitersState>);
@@ -18,7 +18,7 @@ struct WaitersState {
     for_permit: FairQueue<oneshot::Sender<EstimatePermit>>,
     /// The length and the front of each account's line. Only the front asks for room, so an account
     /// without room takes few permits.
-    for_room: BTreeMap<Account, (usize, Arc<tokio::sync::Mutex<()>>)>,
+    for_room: BTreeMap<Tenant, (usize, Arc<tokio::sync::Mutex<()>>)>,
 }
 
 /// The right to have an estimate open. It passes to the next waiter on drop.
@@ -26,14 +26,14 @@ struct WaitersState {
 pub(super) struct EstimatePermit(Arc<Waiters>);
 
 /// A place among the responses of one account that wait for room.
-pub(super) struct PlaceInLine<'w> {
+pub(super) struct PlaceInQueue<'w> {
     waiters: &'w Waiters,
-    account: Account,
+    tenant: Tenant,
     pub(super) front: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Waiters {
-    pub(super) async fn permit(self: &Arc<Waiters>, account: Account) -> Option<EstimatePermit> {
+    pub(super) async fn permit(self: &Arc<Waiters>, tenant: Tenant) -> Option<EstimatePermit> {
         let granted = {
             let mut state = self.lock();
             if state.open_estimates < ESTIMATES_MAX {
@@ -41,23 +41,23 @@ impl Waiters {
                 return Some(EstimatePermit(Arc::clone(self)));
             }
             let (sender, granted) = oneshot::channel();
-            state.for_permit.push(Some(account), sender);
+            state.for_permit.push(Some(tenant), sender);
             granted
         };
         granted.await.ok()
     }
 
-    pub(super) fn has_line(&self, account: Account) -> bool {
-        self.lock().for_room.contains_key(&account)
+    pub(super) fn has_line(&self, tenant: Tenant) -> bool {
+        self.lock().for_room.contains_key(&tenant)
     }
 
-    pub(super) fn join_line(&self, account: Account) -> PlaceInLine<'_> {
+    pub(super) fn join_queue(&self, tenant: Tenant) -> PlaceInQueue<'_> {
         let mut state = self.lock();
-        let (length, front) = state.for_room.entry(account).or_default();
+        let (length, front) = state.for_room.entry(tenant).or_default();
         *length += 1;
-        PlaceInLine {
+        PlaceInQueue {
             waiters: self,
-            account,
+            tenant,
             front: Arc::clone(front),
         }
     }
@@ -67,12 +67,12 @@ impl Waiters {
     }
 }
 
-impl Drop for PlaceInLine<'_> {
+impl Drop for PlaceInQueue<'_> {
     fn drop(&mut self) {
         let mut state = self.waiters.lock();
-        match state.for_room.get_mut(&self.account) {
+        match state.for_room.get_mut(&self.tenant) {
             Some((length @ 2.., _)) => *length -= 1,
-            Some(_) | None => _ = state.for_room.remove(&self.account),
+            Some(_) | None => _ = state.for_room.remove(&self.tenant),
         }
     }
 }

@@ -5,16 +5,16 @@ use super::limits::{
     DESCRIPTORS_RESERVED, NO_POLLS_DIVISOR, SHARE_PER_FREE_SLOT, SPARE_SOCKETS_DIVISOR,
     UNAUTHENTICATED_DIVISOR, UNCOUNTED_DIVISOR,
 };
-use crate::budget::{Budget, BudgetExhausted, Payer, Share};
+use crate::budget::{Budget, BudgetExhausted, BudgetOwner, Share};
 use crate::platform;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use troupe_base::account::Account;
+use troupe_base::tenant::Tenant;
 
 /// The account of all health probes. They need no credentials, so it gives a connection no rights.
-pub const PROBES: Account = Account::of_key(*b"health probe");
+pub const PROBES: Tenant = Tenant::of_key(*b"health probe");
 
 /// How many connections a listener may have, over all its workers.
 #[derive(Debug)]
@@ -89,19 +89,19 @@ impl Capacity {
     /// connection's lock.
     pub(super) fn charge(
         &self,
-        payer: &Payer,
+        budget_owner: &BudgetOwner,
         purpose: Purpose,
     ) -> Result<Vec<Share>, BudgetExhausted> {
         if purpose == Purpose::Poll {
             return Ok(vec![
-                self.polls.take(payer.clone(), 1)?,
-                self.requests.take_one(payer.clone())?,
+                self.polls.take(budget_owner.clone(), 1)?,
+                self.requests.take_one(budget_owner.clone())?,
             ]);
         }
         if self.open_connections() <= self.connections_max / UNCOUNTED_DIVISOR {
             return Ok(Vec::new());
         }
-        Ok(vec![self.requests.take_one(payer.clone())?])
+        Ok(vec![self.requests.take_one(budget_owner.clone())?])
     }
 }
 

@@ -2,11 +2,11 @@
 
 use super::capacity::{Purpose, ShareUsedUp};
 use super::link::{Claim, ClientLink, Credential, RequestNumber};
-use crate::budget::{BudgetExhausted, Payer, RequestActivity, Share};
+use crate::budget::{BudgetExhausted, BudgetOwner, RequestActivity, Share};
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
-use troupe_base::account::Account;
+use troupe_base::tenant::Tenant;
 
 /// Names a request from any thread, without keeping its connection.
 #[derive(Debug, Clone)]
@@ -25,22 +25,22 @@ impl ClientLink {
 }
 
 impl RequestHandle {
-    /// Moves the request into the share of `account`. Also fails if the request was shed.
+    /// Moves the request into the share of `tenant`. Also fails if the request was shed.
     pub(crate) fn claim(
         &self,
-        account: Account,
+        tenant: Tenant,
         purpose: Purpose,
         credential: Option<Arc<dyn Credential>>,
     ) -> Result<(), ShareUsedUp> {
         let link = self.link.upgrade().ok_or(ShareUsedUp)?;
         let shares = link
             .capacity
-            .charge(&self.payer(account), purpose)
+            .charge(&self.budget_owner(tenant), purpose)
             .map_err(|BudgetExhausted| ShareUsedUp)?;
         link.set_claim(
             self.number,
             Claim {
-                account,
+                tenant,
                 purpose,
                 credential,
                 _shares: shares,
@@ -52,7 +52,7 @@ impl RequestHandle {
     /// keeps while it waits, and a pipeline for its entries.
     pub(crate) fn weigh(
         &self,
-        account: Account,
+        tenant: Tenant,
         purpose: Purpose,
         count: usize,
     ) -> Result<Share, ShareUsedUp> {
@@ -62,7 +62,7 @@ impl RequestHandle {
             Purpose::Call | Purpose::Read => &link.capacity.requests,
         };
         budget
-            .take(self.payer(account), count)
+            .take(self.budget_owner(tenant), count)
             .map_err(|BudgetExhausted| ShareUsedUp)
     }
 
@@ -90,9 +90,9 @@ impl RequestHandle {
         }
     }
 
-    fn payer(&self, account: Account) -> Payer {
-        Payer {
-            account,
+    fn budget_owner(&self, tenant: Tenant) -> BudgetOwner {
+        BudgetOwner {
+            tenant,
             request: Some(self.clone()),
         }
     }

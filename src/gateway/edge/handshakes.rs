@@ -9,7 +9,7 @@ use super::limits::{
     HANDSHAKE_BURST, HANDSHAKE_QUEUES, HANDSHAKE_TIME_DIVISOR, WORKERS_PER_HANDSHAKE_THREAD,
 };
 use super::link::ClientLink;
-use super::plain_http;
+use super::plaintext_http;
 use super::shedding::ClientNetwork;
 use super::tls::Certificate;
 use std::future::poll_fn;
@@ -37,7 +37,7 @@ pub(super) enum Opening {
     /// Boxed, or the connection's task would reserve memory for several copies of the TLS state.
     Tls(Box<TlsStream<TcpStream>>),
     /// With a request instead of a handshake. Nothing of it was read.
-    PlainHttp(TcpStream),
+    PlaintextHttp(TcpStream),
 }
 
 impl Handshakes {
@@ -70,8 +70,8 @@ impl Handshakes {
         if tcp.peek(&mut first).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        if plain_http::begins_request(first[0]) {
-            return Ok(Opening::PlainHttp(tcp));
+        if plaintext_http::begins_request(first[0]) {
+            return Ok(Opening::PlaintextHttp(tcp));
         }
 
         link.with(ConnectionCore::begin_handshake);

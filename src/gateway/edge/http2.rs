@@ -200,7 +200,7 @@ where
     let asks_to_leave = !answer.keep_alive();
     // A client without credentials cannot hold its slot by refusing to read an error or a probe's
     // response.
-    let delivery = match in_progress.account() {
+    let delivery = match in_progress.tenant() {
         _ if is_head => Delivery::HeadOnly,
         Some(PROBES) => Delivery::BodyIfItFits,
         None if !answer.status().is_success() => Delivery::BodyIfItFits,

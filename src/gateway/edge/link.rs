@@ -15,8 +15,8 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
-use troupe_base::account::Account;
 use troupe_base::lock;
+use troupe_base::tenant::Tenant;
 use troupe_control::Control;
 
 /// A connection, shared by its worker and the registry. The lock is held for a few instructions at
@@ -42,7 +42,7 @@ pub(crate) trait Credential: Debug + Send + Sync {
 /// The rights of a verified request.
 #[derive(Debug)]
 pub(super) struct Claim {
-    pub(super) account: Account,
+    pub(super) tenant: Tenant,
     pub(super) purpose: Purpose,
     pub(super) credential: Option<Arc<dyn Credential>>,
     pub(super) _shares: Vec<Share>,
@@ -60,7 +60,7 @@ struct LinkInner {
     requests_begun: u64,
     /// The account of the last request. The connection counts as its connection until the next
     /// request.
-    account: Option<Account>,
+    tenant: Option<Tenant>,
     pace: AnswerPace,
 }
 
@@ -91,7 +91,7 @@ impl ClientLink {
             slots,
             requests,
             requests_begun: 0,
-            account: None,
+            tenant: None,
             pace: AnswerPace::FRESH,
         };
         ClientLink {
@@ -186,9 +186,9 @@ impl ClientLink {
     }
 
     /// `None` for an unauthenticated request.
-    pub(super) fn account_of(&self, number: RequestNumber) -> Option<Account> {
+    pub(super) fn tenant_of(&self, number: RequestNumber) -> Option<Tenant> {
         let state = self.lock();
-        state.requests[state.position(number)?].account()
+        state.requests[state.position(number)?].tenant()
     }
 
     pub(super) fn report(&self, number: RequestNumber, event: impl FnOnce(&mut TransferProgress)) {
@@ -205,9 +205,9 @@ impl ClientLink {
             return;
         };
         // A probe needs no credentials, so its connection stays unauthenticated.
-        state.account = state.requests[at]
-            .account()
-            .filter(|account| *account != PROBES);
+        state.tenant = state.requests[at]
+            .tenant()
+            .filter(|tenant| *tenant != PROBES);
 
         if state.connection.is_multiplexed() {
             state.remove_stream(at, now);
@@ -390,8 +390,8 @@ impl LinkInner {
             return None;
         }
 
-        let (account, lag) = match number {
-            None => (self.account, self.connection.waited(now)?),
+        let (tenant, lag) = match number {
+            None => (self.tenant, self.connection.waited(now)?),
             Some(number) => {
                 let request = &self.requests[self.position(number)?];
                 let lag = request.progress.lag(now).unwrap_or_default();
@@ -400,13 +400,13 @@ impl LinkInner {
                 if !may_be_shed {
                     return None;
                 }
-                (request.account(), lag)
+                (request.tenant(), lag)
             }
         };
 
-        let holder = account.map_or(
-            Holder::Stranger(source, self.connection.head()),
-            Holder::Account,
+        let holder = tenant.map_or(
+            Holder::UnauthenticatedClient(source, self.connection.head()),
+            Holder::Tenant,
         );
         Some(Candidate {
             holder,
@@ -417,8 +417,8 @@ impl LinkInner {
 }
 
 impl OpenRequest {
-    fn account(&self) -> Option<Account> {
-        self.claim.as_ref().map(|claim| claim.account)
+    fn tenant(&self) -> Option<Tenant> {
+        self.claim.as_ref().map(|claim| claim.tenant)
     }
 }
 

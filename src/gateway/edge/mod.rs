@@ -28,7 +28,7 @@ mod handshakes;
 pub mod http2;
 pub mod limits;
 mod link;
-mod plain_http;
+mod plaintext_http;
 mod registry;
 mod request;
 mod server;

@@ -18,13 +18,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
-use troupe_base::account::Account;
+use troupe_base::tenant::Tenant;
 
-/// Moves a request from the unauthenticated share to that of `account`, until its response is sent.
+/// Moves a request from the unauthenticated share to that of `tenant`, until its response is sent.
 /// Call it before the request has any effect, because an unauthenticated request can be dropped at
 /// any moment.
-pub fn claim(request: &HttpRequest, account: Account, purpose: Purpose) -> Result<(), ShareUsedUp> {
-    handle(request).map_or(Ok(()), |request| request.claim(account, purpose, None))
+pub fn claim(request: &HttpRequest, tenant: Tenant, purpose: Purpose) -> Result<(), ShareUsedUp> {
+    handle(request).map_or(Ok(()), |request| request.claim(tenant, purpose, None))
 }
 
 /// `None` for a request that came over no connection.
@@ -111,8 +111,8 @@ impl InProgress {
     }
 
     /// `None` for an unauthenticated request.
-    pub(super) fn account(&self) -> Option<Account> {
-        self.reporter.link.account_of(self.reporter.number)
+    pub(super) fn tenant(&self) -> Option<Tenant> {
+        self.reporter.link.tenant_of(self.reporter.number)
     }
 
     /// Ends a request whose body is refused.

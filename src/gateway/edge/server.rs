@@ -6,7 +6,7 @@ use super::handshakes::{Handshakes, Opening};
 use super::http2::{self, WorkerServices};
 use super::limits::{CLIENT_SILENCE, LEFTOVER_TIMEOUT};
 use super::link::ClientLink;
-use super::plain_http;
+use super::plaintext_http;
 use super::registry::Registry;
 use super::request::InProgress;
 use super::stream::Stream;
@@ -247,7 +247,7 @@ where
 {
     let http1 = http(app(), check_expect.clone(), stopping.clone());
     let requests = requests(app());
-    let refuser = refuse_plain_http(region, stopping.clone());
+    let refuser = refuse_plaintext_http(region, stopping.clone());
 
     fn_factory(move || {
         let http1 = http1.new_service(());
@@ -282,7 +282,7 @@ where
                         let opening = Box::pin(handshakes.secure(tcp, &link)).await?;
                         let tls = match opening {
                             Opening::Tls(tls) => tls,
-                            Opening::PlainHttp(tcp) => {
+                            Opening::PlaintextHttp(tcp) => {
                                 let stream = Stream::new(tcp, link, services.stopping.clone());
                                 return refuser.call((stream, Protocol::Http1, None)).await;
                             }
@@ -303,11 +303,11 @@ where
 }
 
 /// Serves a socket of a TLS port whose client speaks plain HTTP. No request reaches the application.
-fn refuse_plain_http(
+fn refuse_plaintext_http(
     region: Arc<str>,
     stopping: GracefulShutdownSignal,
 ) -> boxed::BoxServiceFactory<(), AdmittedStream<TcpStream>, (), DispatchError, ()> {
-    let refuse = move |path: &str| plain_http::refusal(&region, path);
+    let refuse = move |path: &str| plaintext_http::refusal(&region, path);
     let check_expect = {
         let refuse = refuse.clone();
         move |request: &Request| {

@@ -14,7 +14,7 @@ use super::connection::HeadProgress;
 use std::cmp::Reverse;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
-use troupe_base::account::Account;
+use troupe_base::tenant::Tenant;
 
 /// Where a client connects from: an IPv4 address, or an IPv6 /64 network, of which one machine can
 /// use every address. The default stands for a Unix socket.
@@ -32,8 +32,8 @@ impl ClientNetwork {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Holder {
-    Stranger(ClientNetwork, HeadProgress),
-    Account(Account),
+    UnauthenticatedClient(ClientNetwork, HeadProgress),
+    Tenant(Tenant),
 }
 
 /// A slot that may be reclaimed.
@@ -73,16 +73,19 @@ pub(super) fn order(
         .iter()
         .enumerate()
         .map(|(at, one)| (lag_of(one), at));
-    let in_account = rank(all, |(_, at)| candidates[*at].holder);
-    let mut in_key = rank(in_account, |(_, (_, at))| candidates[*at].holder.key());
+    let in_tenant = rank(all, |(_, at)| candidates[*at].holder);
+    let mut in_key = rank(in_tenant, |(_, (_, at))| candidates[*at].holder.key());
     in_key.sort_unstable_by_key(|(rank, (_, (lag, at)))| (Reverse((*rank, *lag)), *at));
 
-    let (strangers, verified): (Vec<usize>, Vec<usize>) = in_key
+    let (unauthenticated_clients, verified): (Vec<usize>, Vec<usize>) = in_key
         .into_iter()
         .map(|(_, (_, (_, at)))| at)
         .partition(|at| candidates[*at].is_unauthenticated());
-    let (excess, within_share) =
-        strangers.split_at(strangers.len().saturating_sub(unauthenticated_share));
+    let (excess, within_share) = unauthenticated_clients.split_at(
+        unauthenticated_clients
+            .len()
+            .saturating_sub(unauthenticated_share),
+    );
     [excess, &verified, within_share].concat()
 }
 
@@ -105,15 +108,17 @@ fn rank<T: Ord + Copy>(
 impl Holder {
     fn key(self) -> Holder {
         match self {
-            Holder::Account(account) => Holder::Account(account.key()),
-            Holder::Stranger(source, _) => Holder::Stranger(source, HeadProgress::Nothing),
+            Holder::Tenant(tenant) => Holder::Tenant(tenant.key()),
+            Holder::UnauthenticatedClient(source, _) => {
+                Holder::UnauthenticatedClient(source, HeadProgress::Nothing)
+            }
         }
     }
 }
 
 impl Candidate {
     fn is_unauthenticated(&self) -> bool {
-        matches!(self.holder, Holder::Stranger(..))
+        matches!(self.holder, Holder::UnauthenticatedClient(..))
     }
 }
 
@@ -123,7 +128,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     fn unauthenticated(ip: &str, lag_s: u64) -> Candidate {
-        let holder = Holder::Stranger(
+        let holder = Holder::UnauthenticatedClient(
             ClientNetwork::of(ip.parse().unwrap()),
             HeadProgress::Nothing,
         );
@@ -135,16 +140,20 @@ mod tests {
     }
 
     #[test]
-    fn unauthenticated_clients_lose_their_excess_and_then_the_account_with_most_slots_loses() {
-        let of = |account, lag_s| Candidate {
-            holder: Holder::Account(account),
+    fn unauthenticated_clients_lose_their_excess_and_then_the_tenant_with_most_slots_loses() {
+        let of = |tenant, lag_s| Candidate {
+            holder: Holder::Tenant(tenant),
             ..unauthenticated("::", lag_s)
         };
-        let [small, large] = [1, 2].map(|number| Account::of_key([number; 12]));
+        let [small, large] = [1, 2].map(|number| Tenant::of_key([number; 12]));
         let parties = [of(small, 60), of(large, 5), of(large, 6)];
-        let strangers = [1, 2, 3].map(|lag_s| unauthenticated("::", lag_s));
+        let unauthenticated_clients = [1, 2, 3].map(|lag_s| unauthenticated("::", lag_s));
         assert_eq!(
-            order(&[parties, strangers].concat(), 1, rand::random),
+            order(
+                &[parties, unauthenticated_clients].concat(),
+                1,
+                rand::random
+            ),
             [5, 4, 2, 0, 1, 3]
         );
         let [ann, eve] = ["ann", "eve"].map(|prefix| large.user("bucket", prefix));

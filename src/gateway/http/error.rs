@@ -6,7 +6,7 @@ use super::k2v::accept::NotAcceptable;
 use super::k2v::item_version::ItemVersion;
 use super::k2v::listing::ListingError;
 use super::limits::{
-    ERROR_MESSAGE_BYTES_MAX, ERROR_PATH_BYTES_MAX, REQUEST_ID_DIGITS, WATCH_ID_BYTES_MAX,
+    ERROR_MESSAGE_BYTES_MAX, ERROR_PATH_BYTES_MAX, IDEMPOTENCY_KEY_DIGITS, WATCH_ID_BYTES_MAX,
     WATCH_ID_PARTS_MAX,
 };
 use super::query::{PercentError, QueryError};
@@ -22,7 +22,7 @@ use std::borrow::Cow;
 use troupe_base::blocking::BlockingError;
 use troupe_base::cluster_time::TimeUnknown;
 use troupe_base::ids::KeyError;
-use troupe_base::limits::{OUTCOME_PURGE_INTERVAL_S, TAKE_ITEMS_MAX};
+use troupe_base::limits::{IDEMPOTENCY_PURGE_INTERVAL_S, TAKE_ITEMS_MAX};
 use troupe_base::process::{MachinePaused, cluster_now};
 use troupe_base::request_context::current_correlation_id;
 use troupe_causality::{MarkerError, TokenError};
@@ -212,7 +212,7 @@ pub enum ApiError {
     )]
     CutOff,
     #[error("this node's disk has completed no write for seconds: ask another node")]
-    DiskStuck,
+    DiskStalled,
     #[error("the bucket is being deleted and takes no writes: nothing was stored")]
     BucketClosing,
     /// The bucket was closed between the last check and the commit.
@@ -268,14 +268,14 @@ pub enum ApiError {
     JobNameTooLong { bytes_max: usize },
     #[error(
         "'id' must be the time in Unix milliseconds, '-', and {} to {} random hex digits",
-        REQUEST_ID_DIGITS.start(), REQUEST_ID_DIGITS.end()
+        IDEMPOTENCY_KEY_DIGITS.start(), IDEMPOTENCY_KEY_DIGITS.end()
     )]
-    RequestId,
+    IdempotencyKey,
     /// The outcome would have to be kept for too long.
     #[error(
         "the time in 'id' is too far ahead of the node's, which the header 'date' has: nothing was done"
     )]
-    RequestIdTooNew,
+    IdempotencyKeyTooNew,
     /// A plain write has no recorded outcome.
     #[error(
         "'id' needs a condition, because a plain write takes effect each time it is sent: use Transact"
@@ -285,7 +285,7 @@ pub enum ApiError {
     PartlyWritten,
     #[error("part of the items was deleted, and part not: send it again")]
     PartlyDeleted,
-    /// See [`troupe_replication::Replicas::was_cut_off`].
+    /// See [`troupe_data_plane::Replicas::was_cut_off`].
     #[error("this node was cut off from the others during the batch, which may have been stored")]
     BatchCutOff,
     #[error(transparent)]
@@ -323,7 +323,7 @@ impl ApiError {
             },
             E::Token(_) | E::DeletionWithGarageToken => (StatusCode::BAD_REQUEST, "CausalityToken"),
             E::JobNameTooLong { .. } => KEY_TOO_LONG,
-            E::RequestIdTooNew => (StatusCode::BAD_REQUEST, "RequestIdTooNew"),
+            E::IdempotencyKeyTooNew => (StatusCode::BAD_REQUEST, "IdempotencyKeyTooNew"),
             E::BodyNotText => NOT_TEXT,
             E::NotAcceptable(_) => (StatusCode::NOT_ACCEPTABLE, "NotAcceptable"),
             E::Element { cause, .. } => cause.status_and_code(),
@@ -347,7 +347,7 @@ impl ApiError {
             | E::Operation { .. }
             | E::Field { .. }
             | E::Duration { .. }
-            | E::RequestId
+            | E::IdempotencyKey
             | E::IdWithoutCondition
             | E::WatchedPartitions
             | E::EventIdTooLong
@@ -365,7 +365,7 @@ impl ApiError {
             E::BucketClosing => (StatusCode::CONFLICT, "OperationAborted"),
             E::Read(error) => read_status(error),
             E::CutOff
-            | E::DiskStuck
+            | E::DiskStalled
             | E::BucketClosedMeanwhile
             | E::BodiesBusy
             | E::UnprovenBodiesBusy
@@ -391,15 +391,15 @@ impl ApiError {
 
     /// Whether it is a 503 after which certainly nothing was stored. An error that is not listed
     /// promises nothing.
-    fn is_safe_to_repeat(&self) -> bool {
+    fn is_safe_to_retry(&self) -> bool {
         use ApiError as E;
         let is_not_applied = matches!(self, E::Write(error) if error.is_certainly_not_stored())
-            || matches!(self, E::Element { cause, .. } if cause.is_safe_to_repeat())
+            || matches!(self, E::Element { cause, .. } if cause.is_safe_to_retry())
             || matches!(
                 self,
                 E::Read(_)
                     | E::CutOff
-                    | E::DiskStuck
+                    | E::DiskStalled
                     | E::BodiesBusy
                     | E::UnprovenBodiesBusy
                     | E::ShareUsedUp
@@ -469,10 +469,10 @@ impl ApiError {
         if let ApiError::SlowDown(exceeded) = self {
             response.insert_header((RETRY_AFTER, exceeded.retry_after_s()));
         }
-        if matches!(self, ApiError::Write(WriteError::TooManyOutcomes)) {
-            response.insert_header((RETRY_AFTER, OUTCOME_PURGE_INTERVAL_S));
+        if matches!(self, ApiError::Write(WriteError::TooManyIdempotencyRecords)) {
+            response.insert_header((RETRY_AFTER, IDEMPOTENCY_PURGE_INTERVAL_S));
         }
-        if self.is_safe_to_repeat() {
+        if self.is_safe_to_retry() {
             response.insert_header(NOT_APPLIED);
         }
         response
@@ -534,16 +534,16 @@ fn write_status(error: &WriteError) -> (StatusCode, &'static str) {
             (StatusCode::INSUFFICIENT_STORAGE, "InsufficientStorage")
         }
         WriteError::Unreadable(_) => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
-        WriteError::TooManyOutcomes => (StatusCode::TOO_MANY_REQUESTS, "SlowDown"),
-        WriteError::IdReused => (StatusCode::BAD_REQUEST, "RequestIdReused"),
-        WriteError::IdExpired => (StatusCode::CONFLICT, "RequestIdExpired"),
+        WriteError::TooManyIdempotencyRecords => (StatusCode::TOO_MANY_REQUESTS, "SlowDown"),
+        WriteError::IdReused => (StatusCode::BAD_REQUEST, "IdempotencyKeyReused"),
+        WriteError::IdExpired => (StatusCode::CONFLICT, "IdempotencyKeyExpired"),
         WriteError::Overloaded
         | WriteError::AnswerTooLarge { .. }
         | WriteError::NotHere
         | WriteError::Stopping
         | WriteError::NoLayout
         | WriteError::NoCoordinator
-        | WriteError::Outbid
+        | WriteError::Preempted
         | WriteError::NotAdmitted
         | WriteError::QueueFull
         | WriteError::OutOfCandidates
@@ -597,8 +597,8 @@ mod tests {
     use troupe_shard::UnknownCause;
 
     #[test]
-    fn a_caller_without_room_for_outcomes_is_told_to_slow_down() {
-        let error = ApiError::from(WriteError::TooManyOutcomes);
+    fn a_caller_without_room_for_idempotency_records_is_told_to_slow_down() {
+        let error = ApiError::from(WriteError::TooManyIdempotencyRecords);
         assert_eq!((error.status().as_u16(), error.code()), (429, "SlowDown"));
         assert_eq!(
             error

@@ -9,9 +9,9 @@ use super::delegation::{Policy, PolicyError};
 use super::error::ApiError;
 use super::k2v::listing::Listing;
 use super::k2v::rules::{check_serving, check_still_open};
-use super::limits::GRANT_CHECK_PAUSE;
+use super::limits::GRANT_CHECK_INTERVAL;
 use super::sigv4::{Authenticated, SigV4Error};
-use crate::budget::{Payer, Share};
+use crate::budget::{BudgetOwner, Share};
 use crate::call::{Access, Call};
 use crate::edge::{Credential, Purpose, RequestHandle, ShareUsedUp};
 use crate::rate::{Allowance, Traffic};
@@ -28,17 +28,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
-use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::TimeUnknown;
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
 use troupe_base::lock;
 use troupe_base::process::{cluster_now, cluster_time};
+use troupe_base::tenant::Tenant;
 use troupe_control::{
     AccessKey, Bucket, Control, ControlSnapshot, KeyId, Limits, Quotas, Revocation, User,
 };
-use troupe_replication::quota::{CallerQuotas, QuotaScope};
-use troupe_replication::{Replicas, UserRevocations};
+use troupe_data_plane::quota::{CallerQuotas, QuotaScope};
+use troupe_data_plane::{Replicas, UserRevocations};
 use troupe_store::range::KeyRange;
 
 /// Who signed a request.
@@ -51,7 +51,7 @@ pub struct Requester {
     user: Option<User>,
     /// For a presigned URL: the first second in which it is refused, since 1970.
     url_expires_s: Option<u64>,
-    account: Account,
+    tenant: Tenant,
     /// For temporary credentials, once [`Requester::fetch_revocations`] has run.
     revocations: Option<UserRevocations>,
     /// The request on its connection, once it is admitted.
@@ -71,9 +71,9 @@ impl Requester {
             .transpose()?
             .map(Arc::new);
 
-        let own = Account::of_key(signed.key.fingerprint());
+        let own = Tenant::of_key(signed.key.fingerprint());
         let key = policy.as_ref().and_then(|_| control.key_by_id(signed.key));
-        let account = policy.as_ref().map_or(own, |policy| {
+        let tenant = policy.as_ref().map_or(own, |policy| {
             // By the id, because a bucket has several names. A policy that names no bucket permits
             // nothing.
             let bucket = key.and_then(|key| policy.bucket_id(control, key));
@@ -89,7 +89,7 @@ impl Requester {
             user: policy.as_deref().map(Policy::user),
             policy,
             url_expires_s: signed.url_expires_s,
-            account,
+            tenant,
             revocations: None,
             request: None,
         })
@@ -104,8 +104,8 @@ impl Requester {
     }
 
     /// The account that its work is charged to.
-    pub(crate) fn account(&self) -> Account {
-        self.account
+    pub(crate) fn tenant(&self) -> Tenant {
+        self.tenant
     }
 
     /// The user of temporary credentials. `None` for the key's own credentials.
@@ -123,9 +123,9 @@ impl Requester {
         self.request.as_ref()?.address()
     }
 
-    pub(super) fn payer(&self) -> Payer {
-        Payer {
-            account: self.account(),
+    pub(super) fn budget_owner(&self) -> BudgetOwner {
+        BudgetOwner {
+            tenant: self.tenant(),
             request: self.request.clone(),
         }
     }
@@ -138,7 +138,7 @@ impl Requester {
             .map(Policy::limits)
             .unwrap_or_default();
         Allowance {
-            account: self.account(),
+            tenant: self.tenant(),
             key,
             user,
             traffic: Traffic::Calls,
@@ -409,7 +409,7 @@ impl Grant {
             policy: None,
             user: None,
             url_expires_s: None,
-            account: Account::of_key([0; 12]),
+            tenant: Tenant::of_key([0; 12]),
             revocations: None,
             request: None,
         };
@@ -500,13 +500,13 @@ impl Grant {
                 _ = changes.changed() => {}
                 Some(()) = OptionFuture::from(revoked) => {}
             }
-            tokio::time::sleep(GRANT_CHECK_PAUSE).await;
+            tokio::time::sleep(GRANT_CHECK_INTERVAL).await;
         }
     }
 
     /// Who is charged for what the request holds.
-    pub(super) fn payer(&self) -> Payer {
-        self.terms.requester.payer()
+    pub(super) fn budget_owner(&self) -> BudgetOwner {
+        self.terms.requester.budget_owner()
     }
 
     /// Moves the request into its account's share of the connections, for as long as this grant is
@@ -518,7 +518,7 @@ impl Grant {
         };
         let terms = Arc::clone(&self.terms);
         request
-            .claim(requester.account(), purpose, Some(terms))
+            .claim(requester.tenant(), purpose, Some(terms))
             .map_err(|ShareUsedUp| ApiError::ShareUsedUp)
     }
 
@@ -528,7 +528,7 @@ impl Grant {
         let share = requester
             .request
             .as_ref()
-            .map(|request| request.weigh(requester.account(), purpose, count));
+            .map(|request| request.weigh(requester.tenant(), purpose, count));
         share
             .transpose()
             .map_err(|ShareUsedUp| ApiError::ShareUsedUp)

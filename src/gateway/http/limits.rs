@@ -97,11 +97,11 @@ pub(crate) const PIPELINE_ENTRY_FRAME_BYTES: usize = 128;
 
 /// Random hex digits of a request id. With 96 bits, ids of the same millisecond do not collide.
 /// Outside it: 400.
-pub(crate) const REQUEST_ID_DIGITS: RangeInclusive<usize> = 24..=64;
+pub(crate) const IDEMPOTENCY_KEY_DIGITS: RangeInclusive<usize> = 24..=64;
 
 /// A take stops waiting this many milliseconds before its id expires, which leaves time for its
 /// last attempt.
-pub(crate) const REQUEST_ID_MARGIN_MS: u64 = 60_000;
+pub(crate) const IDEMPOTENCY_KEY_MARGIN_MS: u64 = 60_000;
 
 /// The timeout of a poll that names none, in seconds.
 pub(crate) const POLL_TIMEOUT_S_DEFAULT: u64 = 300;
@@ -153,7 +153,7 @@ pub(crate) const WATCH_KEEP_ALIVE: Duration = Duration::from_secs(15);
 pub(crate) const WATCH_RETRIES_MAX: u32 = 5;
 
 /// The pause before each of these retries.
-pub(crate) const WATCH_RETRY_PAUSE: Duration = Duration::from_millis(500);
+pub(crate) const WATCH_RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
 /// The watches of all users together get one part in this many of a worker's time. Beyond it, their
 /// events come later.
@@ -191,14 +191,14 @@ pub(crate) const DRAIN_S: u64 = 10;
 
 /// The shortest time between two checks of a waiting request's permission, however often the
 /// control plane changes.
-pub(crate) const GRANT_CHECK_PAUSE: Duration = Duration::from_secs(1);
+pub(crate) const GRANT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a 429 is held back, and the shortest pause of a throttled stream. A client that ignores
 /// `Retry-After` thus causes ten refusals a second on each connection.
-pub(crate) const THROTTLE_PAUSE_MIN: Duration = Duration::from_millis(100);
+pub(crate) const THROTTLE_BACKOFF_MIN: Duration = Duration::from_millis(100);
 
 /// A throttled stream looks at its rate and its permission at least so often.
-pub(crate) const THROTTLE_PAUSE_MAX: Duration = Duration::from_secs(1);
+pub(crate) const THROTTLE_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// After so long a wait, a stream sends a little in spite of its account's debt. Its client would
 /// otherwise take the connection for broken.

@@ -42,7 +42,7 @@ pub(super) struct Preconditions {
 
 /// What the preconditions make of a read.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum ReadVerdict {
+pub(super) enum ReadDecision {
     /// Answer as usual.
     Respond,
     /// 304.
@@ -89,15 +89,15 @@ impl Preconditions {
     }
 
     /// Evaluates the headers for a read of an item with this tag, in the order of section 13.2.2.
-    pub(super) fn judge_read(&self, etag: ETag) -> ReadVerdict {
+    pub(super) fn judge_read(&self, etag: ETag) -> ReadDecision {
         let any_holds =
             |conditions: &Vec<Condition>| conditions.iter().any(|condition| condition.holds(etag));
         if !self.if_match.as_ref().is_none_or(any_holds) {
-            ReadVerdict::Failed
+            ReadDecision::Failed
         } else if self.if_none_match.as_ref().is_some_and(any_holds) {
-            ReadVerdict::NotModified
+            ReadDecision::NotModified
         } else {
-            ReadVerdict::Respond
+            ReadDecision::Respond
         }
     }
 }
@@ -232,28 +232,28 @@ mod tests {
         let weak = r#""x" ,, W/"0000000000000001","#;
         assert_eq!(
             judge(&[(IF_NONE_MATCH, weak)], ETag(1)),
-            ReadVerdict::NotModified
+            ReadDecision::NotModified
         );
         assert_eq!(
             judge(&[(IF_NONE_MATCH, weak)], ETag(2)),
-            ReadVerdict::Respond
+            ReadDecision::Respond
         );
-        assert_eq!(judge(&[(IF_MATCH, weak)], ETag(1)), ReadVerdict::Failed);
+        assert_eq!(judge(&[(IF_MATCH, weak)], ETag(1)), ReadDecision::Failed);
         assert_eq!(
             judge(&[(IF_MATCH, weak), (IF_MATCH, ONE)], ETag(1)),
-            ReadVerdict::Respond
+            ReadDecision::Respond
         );
         assert_eq!(
             judge(&[(IF_MATCH, ONE), (IF_NONE_MATCH, "*")], ETag(1)),
-            ReadVerdict::NotModified
+            ReadDecision::NotModified
         );
         assert_eq!(
             judge(&[(IF_MATCH, ONE), (IF_NONE_MATCH, "*")], ETag(2)),
-            ReadVerdict::Failed
+            ReadDecision::Failed
         );
         assert_eq!(
             judge(&[(IF_NONE_MATCH, "*")], ETag::ABSENT),
-            ReadVerdict::Respond
+            ReadDecision::Respond
         );
     }
 

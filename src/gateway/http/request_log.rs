@@ -9,7 +9,7 @@ use super::route::{Target, route};
 use super::sigv4::{Mismatch, RequestHead, SigV4Error, claimed_key_id};
 use crate::call::{Access, Call};
 use crate::metrics::top::partition_digest;
-use crate::metrics::{CallKind, CallMetrics, NotedRequest, Top};
+use crate::metrics::{CallKind, CallMetrics, RecordedRequest, Top};
 use actix_web::http::StatusCode;
 use actix_web::http::header::HeaderMap;
 use std::fmt;
@@ -125,7 +125,7 @@ impl RequestLog {
             self.top.count_refusal(&key.id, user, bucket);
         }
 
-        self.metrics.activity.note_refusal(NotedRequest {
+        self.metrics.activity.record_refusal(RecordedRequest {
             at: wall_now(),
             id: current_correlation_id(),
             call,
@@ -134,7 +134,7 @@ impl RequestLog {
             detail: printable(&detail(error, reason, id, bucket.is_some())),
             bucket,
             key: key.map(|key| key.id),
-            account: requester.map(Requester::account),
+            tenant: requester.map(Requester::tenant),
             user: user.cloned(),
             user_bucket,
             took: None,
@@ -208,7 +208,7 @@ impl RequestLog {
             .map(|name| format!("; partition {name}"))
             .unwrap_or_default();
 
-        self.metrics.activity.note_slow(NotedRequest {
+        self.metrics.activity.record_slow(RecordedRequest {
             at: wall_now(),
             id: current_correlation_id(),
             call: asked.call.name(),
@@ -220,7 +220,7 @@ impl RequestLog {
                 .collect(),
             bucket: asked.bucket,
             key: key_of(asked.requester),
-            account: asked.requester.map(Requester::account),
+            tenant: asked.requester.map(Requester::tenant),
             user: asked.requester.and_then(Requester::user).cloned(),
             // A request is admitted only to the bucket of its policy.
             user_bucket: asked.requester.and_then(Requester::user).and(asked.bucket),

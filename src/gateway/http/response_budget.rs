@@ -2,32 +2,32 @@
 
 use super::error::ApiError;
 use crate::budget::limits::{COPIES_OF_AN_ITEM, UNCOUNTED_BYTES_MAX};
-use crate::budget::{Budget, Payer, Share};
+use crate::budget::{Budget, BudgetOwner, Share};
 use actix_web::HttpResponse;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use bytes::Bytes;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use troupe_base::account::processor::time_sliced;
 use troupe_base::ids::{ItemKey, NodeId, Partition};
+use troupe_base::tenant::cpu::time_sliced;
 use troupe_causality::Item;
+use troupe_data_plane::Replicas;
 use troupe_quorum::ReadError;
-use troupe_replication::Replicas;
 
 /// One request's view of the memory budget for responses.
 #[derive(Debug, Clone)]
 pub struct ResponseBudget {
     /// `None` if the response must do without a share.
     answers: Option<Arc<Budget>>,
-    payer: Payer,
+    budget_owner: BudgetOwner,
 }
 
 impl ResponseBudget {
-    pub(crate) fn new(answers: Option<&Arc<Budget>>, payer: Payer) -> ResponseBudget {
+    pub(crate) fn new(answers: Option<&Arc<Budget>>, budget_owner: BudgetOwner) -> ResponseBudget {
         ResponseBudget {
             answers: answers.cloned(),
-            payer,
+            budget_owner,
         }
     }
 
@@ -35,7 +35,7 @@ impl ResponseBudget {
     pub fn separate(bytes_max: usize) -> ResponseBudget {
         ResponseBudget {
             answers: Some(Budget::new(2 * bytes_max, bytes_max)),
-            payer: Payer::STRANGER,
+            budget_owner: BudgetOwner::UNAUTHENTICATED_CLIENT,
         }
     }
 
@@ -46,7 +46,7 @@ impl ResponseBudget {
     pub(crate) async fn estimate(&self, bytes: usize) -> Result<Share, ApiError> {
         let answers = self.answers.as_ref().ok_or(ApiError::AnswersBusy)?;
         answers
-            .estimate(self.payer.clone(), bytes)
+            .estimate(self.budget_owner.clone(), bytes)
             .await
             .map_err(|_| ApiError::AnswersBusy)
     }
@@ -93,7 +93,7 @@ impl ResponseBudget {
         let mut bytes_max = small_bytes;
         let mut share = None;
         loop {
-            let outcome = {
+            let result = {
                 let attempt = pin!(read(bytes_max));
                 if share.is_none() {
                     attempt.await
@@ -102,7 +102,7 @@ impl ResponseBudget {
                 }
             };
 
-            match outcome {
+            match result {
                 // The item may have grown since the last attempt. No share is held while waiting
                 // for one.
                 Err(ReadError::TooLarge(bytes)) => {

@@ -19,12 +19,12 @@ use std::num::NonZeroUsize;
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::sync::watch;
-use troupe_base::account::processor::run_scheduler;
 use troupe_base::job::Stop;
+use troupe_base::tenant::cpu::run_scheduler;
 use troupe_base::wake::batch_wakes;
 use troupe_config::{Config, ListenAddr};
 use troupe_control::Control;
-use troupe_replication::Replicas;
+use troupe_data_plane::Replicas;
 
 /// The dependencies of the K2V server.
 pub struct K2vParts {
@@ -144,7 +144,7 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
         },
         verifier: VerifierConfig {
             region: config.k2v.region.clone(),
-            clock_window: config.requests.clock_window,
+            clock_skew_max: config.requests.clock_skew_max,
         },
         body_bytes_max: config.requests.body_bytes_max,
         item_limits: super::item_limits::document(config),

@@ -7,8 +7,8 @@ use super::body::UnreadBody;
 use super::error::ApiError;
 use super::grant::{Grant, Requester};
 use super::limits::{
-    THROTTLE_PAUSE_MAX, THROTTLE_PAUSE_MIN, THROTTLED_CHUNK_BYTES_MAX, THROTTLED_CHUNKS_PER_S_MIN,
-    THROTTLED_SILENCE, THROTTLED_TRICKLE_BYTES,
+    THROTTLE_BACKOFF_MAX, THROTTLE_BACKOFF_MIN, THROTTLED_CHUNK_BYTES_MAX,
+    THROTTLED_CHUNKS_PER_S_MIN, THROTTLED_SILENCE, THROTTLED_TRICKLE_BYTES,
 };
 use super::response_budget::sized_bytes;
 use crate::call::Call;
@@ -43,7 +43,7 @@ pub(super) fn admit(
 
 /// What a request with a body of `bytes` uses. A key that has used up its rates can still revoke.
 pub(super) fn usage(grant: &Grant, call: Call, bytes: Option<u64>) -> Usage {
-    if call == Call::Revoke && !grant.requester().account().is_user() {
+    if call == Call::Revoke && !grant.requester().tenant().is_user() {
         Usage::Admitted(0)
     } else if call == Call::Pipeline {
         // The least that one of its entries can use. Like any chunked body, that of a pipeline waits
@@ -185,7 +185,7 @@ pub(super) fn send(
         BodySize::Sized(bytes) if !admit(bytes) => {
             // A write is never displaced, so a slow response would pin its memory. The client
             // learns the outcome from the status, so from now on it counts as a read.
-            if let Some(request) = grant.payer().request {
+            if let Some(request) = grant.budget_owner().request {
                 request.allow_displacement();
             }
             allowance.is_small(bytes)
@@ -268,7 +268,7 @@ impl ThrottledStream {
                 .min(self.unsent.len() as u64);
 
             // The account's requests go first, but not for ever.
-            let headroom = if waited < THROTTLE_PAUSE_MAX {
+            let headroom = if waited < THROTTLE_BACKOFF_MAX {
                 bytes
             } else {
                 0
@@ -282,7 +282,9 @@ impl ThrottledStream {
                 return Ok(Some((self.unsent.split_to(bytes as usize), self)));
             };
 
-            let pause = exceeded.wait.clamp(THROTTLE_PAUSE_MIN, THROTTLE_PAUSE_MAX);
+            let pause = exceeded
+                .wait
+                .clamp(THROTTLE_BACKOFF_MIN, THROTTLE_BACKOFF_MAX);
             tokio::time::sleep(pause).await;
             waited += pause;
             self.grant.check(&self.control)?;

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use troupe_base::account::Account;
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::ids::BucketId;
 use troupe_base::lock;
 use troupe_base::request_context::CorrelationId;
+use troupe_base::tenant::Tenant;
 use troupe_control::{KeyId, User};
 
 const MINUTE_MS: u64 = 60_000;
@@ -23,11 +23,11 @@ pub struct Activity {
     /// The counters of the minute that is under way.
     latencies: [AtomicU64; BOUNDS_US.len() + 1],
     polls: AtomicU64,
-    refused: AtomicU64,
+    errors: AtomicU64,
     /// The minutes before it that had requests, the oldest first.
     minutes: Mutex<VecDeque<MinuteCounts>>,
-    refusals: Mutex<VecDeque<NotedRequest>>,
-    slow: Mutex<VecDeque<NotedRequest>>,
+    refusals: Mutex<VecDeque<RecordedRequest>>,
+    slow: Mutex<VecDeque<RecordedRequest>>,
 }
 
 /// The requests that were answered in one minute.
@@ -40,12 +40,12 @@ pub struct MinuteCounts {
     /// Polls, whose duration says nothing about the node.
     pub polls: u64,
     /// Requests that were answered with an error.
-    pub refused: u64,
+    pub errors: u64,
 }
 
 /// A slow or refused request. It holds no sort key and no value.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct NotedRequest {
+pub struct RecordedRequest {
     /// When it was answered.
     pub at: WallMs,
     /// Its id in the logs.
@@ -57,11 +57,11 @@ pub struct NotedRequest {
     pub reason: &'static str,
     /// The reason in words.
     pub detail: String,
-    /// The bucket, if the request got as far as finding it.
+    /// The bucket, if the request got as far as alarm it.
     pub bucket: Option<BucketId>,
     pub key: Option<KeyId>,
     /// Who signed it, if the signature was verified.
-    pub account: Option<Account>,
+    pub tenant: Option<Tenant>,
     /// The user of its temporary credentials.
     pub user: Option<User>,
     /// The bucket that these are for. A refused request may have asked for another one.
@@ -81,11 +81,11 @@ impl Activity {
 
     /// Keeps a refusal. It replaces an earlier one of the same kind, so that a flood does not
     /// displace all others.
-    pub(crate) fn note_refusal(&self, mut new: NotedRequest) {
-        self.refused.fetch_add(1, Ordering::Relaxed);
-        let kind = |noted: &NotedRequest| {
+    pub(crate) fn record_refusal(&self, mut new: RecordedRequest) {
+        self.errors.fetch_add(1, Ordering::Relaxed);
+        let kind = |noted: &RecordedRequest| {
             (
-                noted.account,
+                noted.tenant,
                 noted.status,
                 noted.call,
                 noted.reason,
@@ -102,17 +102,17 @@ impl Activity {
         keep(&mut refusals, new);
     }
 
-    pub(crate) fn note_slow(&self, new: NotedRequest) {
+    pub(crate) fn record_slow(&self, new: RecordedRequest) {
         keep(&mut lock(&self.slow), new);
     }
 
     /// The last refusals, the newest first.
-    pub fn refusals(&self) -> Vec<NotedRequest> {
+    pub fn refusals(&self) -> Vec<RecordedRequest> {
         lock(&self.refusals).iter().cloned().collect()
     }
 
     /// The last slow requests, the newest first.
-    pub fn slow(&self) -> Vec<NotedRequest> {
+    pub fn slow(&self) -> Vec<RecordedRequest> {
         lock(&self.slow).iter().cloned().collect()
     }
 
@@ -155,33 +155,32 @@ impl Activity {
     fn counts(&self, minute: u64, read: impl Fn(&AtomicU64) -> u64) -> Option<MinuteCounts> {
         let latencies = self.latencies.each_ref().map(&read);
         let polls = read(&self.polls);
-        let refused = read(&self.refused);
-        let is_used = polls + refused + latencies.iter().sum::<u64>() > 0;
+        let errors = read(&self.errors);
+        let is_used = polls + errors + latencies.iter().sum::<u64>() > 0;
         is_used.then_some(MinuteCounts {
             minute,
             latencies,
             polls,
-            refused,
+            errors,
         })
     }
 }
 
 /// Adds a request to a list. A full one drops the oldest request of the user with the most, within
 /// the key with the most. All unverified requests count as those of one key.
-fn keep(list: &mut VecDeque<NotedRequest>, new: NotedRequest) {
+fn keep(list: &mut VecDeque<RecordedRequest>, new: RecordedRequest) {
     list.push_front(new);
     if list.len() <= RECENT_REQUESTS_MAX {
         return;
     }
     let mut of_keys = BTreeMap::<_, usize>::new();
-    let mut of_accounts = BTreeMap::<_, usize>::new();
-    for NotedRequest { account, .. } in &*list {
-        *of_keys.entry(account.map(Account::key)).or_default() += 1;
-        *of_accounts.entry(*account).or_default() += 1;
+    let mut of_tenants = BTreeMap::<_, usize>::new();
+    for RecordedRequest { tenant, .. } in &*list {
+        *of_keys.entry(tenant.map(Tenant::key)).or_default() += 1;
+        *of_tenants.entry(*tenant).or_default() += 1;
     }
-    let held =
-        |account: Option<Account>| (of_keys[&account.map(Account::key)], of_accounts[&account]);
-    let dropped = (0..list.len()).max_by_key(|at| (held(list[*at].account), *at));
+    let held = |tenant: Option<Tenant>| (of_keys[&tenant.map(Tenant::key)], of_tenants[&tenant]);
+    let dropped = (0..list.len()).max_by_key(|at| (held(list[*at].tenant), *at));
     list.remove(dropped.unwrap_or_default());
 }
 
@@ -189,10 +188,10 @@ fn keep(list: &mut VecDeque<NotedRequest>, new: NotedRequest) {
 mod tests {
     use super::*;
 
-    fn refusal(status: u16) -> NotedRequest {
+    fn refusal(status: u16) -> RecordedRequest {
         let detail = String::new();
         let at = WallMs(0);
-        NotedRequest {
+        RecordedRequest {
             at,
             call: "",
             status,
@@ -201,7 +200,7 @@ mod tests {
             bucket: None,
             key: None,
             id: None,
-            account: None,
+            tenant: None,
             user: None,
             user_bucket: None,
             took: None,
@@ -232,22 +231,22 @@ mod tests {
     #[test]
     fn one_user_displaces_no_other_and_the_users_of_one_key_displace_no_other_key() {
         let activity = Activity::default();
-        let key = Account::of_key([1; 12]);
-        let other_key = Account::of_key([2; 12]);
-        let note = |account, status| {
-            activity.note_refusal(NotedRequest {
-                account: Some(account),
+        let key = Tenant::of_key([1; 12]);
+        let other_key = Tenant::of_key([2; 12]);
+        let note = |tenant, status| {
+            activity.record_refusal(RecordedRequest {
+                tenant: Some(tenant),
                 ..refusal(status)
             });
-            activity.note_slow(NotedRequest {
-                account: Some(account),
+            activity.record_slow(RecordedRequest {
+                tenant: Some(tenant),
                 ..refusal(status)
             });
         };
-        let is_kept = |account| {
+        let is_kept = |tenant| {
             [activity.refusals(), activity.slow()]
                 .iter()
-                .all(|list| list.iter().any(|noted| noted.account == Some(account)))
+                .all(|list| list.iter().any(|noted| noted.tenant == Some(tenant)))
         };
         note(other_key, 429);
         note(key.user("app", "ann"), 429);
@@ -261,15 +260,15 @@ mod tests {
     #[test]
     fn a_flood_of_one_refusal_displaces_no_other_and_the_list_is_bounded() {
         let activity = Activity::default();
-        activity.note_refusal(refusal(400));
-        (0..1000).for_each(|_| activity.note_refusal(refusal(403)));
+        activity.record_refusal(refusal(400));
+        (0..1000).for_each(|_| activity.record_refusal(refusal(403)));
         let kept: Vec<_> = activity
             .refusals()
             .iter()
             .map(|noted| (noted.status, noted.count))
             .collect();
         assert_eq!(kept, [(403, 1000), (400, 1)]);
-        (0..1000).for_each(|status| activity.note_refusal(refusal(status)));
+        (0..1000).for_each(|status| activity.record_refusal(refusal(status)));
         assert_eq!(activity.refusals().len(), RECENT_REQUESTS_MAX);
     }
 }

@@ -6,7 +6,7 @@ mod exposition;
 mod rpc;
 pub mod top;
 
-pub use activity::{Activity, MinuteCounts, NotedRequest};
+pub use activity::{Activity, MinuteCounts, RecordedRequest};
 
 pub use calls::{CallKind, CallMetrics};
 pub use exposition::{BOUNDS_US, Exposition};

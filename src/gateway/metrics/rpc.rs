@@ -8,7 +8,7 @@ use std::time::Duration;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::NodeId;
 use troupe_transport::{
-    Link, LinkState, NotSent, OnOutcome, Peers, RequestError, Subsystem, Transport, UnknownOutcome,
+    Link, LinkState, NotSent, OnResult, Peers, RequestError, Subsystem, Transport, UnknownResult,
 };
 
 /// A wrapper of the transport that counts every request to other nodes.
@@ -101,21 +101,21 @@ impl Transport for CountedPeers {
         subsystem: Subsystem,
         body: Bytes,
         deadline: Duration,
-        on_outcome: OnOutcome,
+        on_result: OnResult,
     ) -> Result<(), NotSent> {
         let counts = Arc::clone(&self.counts);
         let began = monotonic_now();
-        let counted: OnOutcome = Box::new(move |outcome| {
+        let counted: OnResult = Box::new(move |result| {
             let of_subsystem = of(&counts, subsystem);
             of_subsystem.requests.inc();
-            match &outcome {
+            match &result {
                 Ok(_) => of_subsystem.took.observe(began.elapsed()),
-                Err(RequestError::Unknown(UnknownOutcome::Deadline)) => {
+                Err(RequestError::Unknown(UnknownResult::Deadline)) => {
                     of_subsystem.timeouts.inc();
                 }
                 Err(_) => _ = of_subsystem.errors.inc(),
             }
-            on_outcome(outcome);
+            on_result(result);
         });
 
         self.peers

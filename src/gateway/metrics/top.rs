@@ -72,7 +72,7 @@ impl Top {
     /// Counts a refused request of temporary credentials. A user beyond its rate may have hardly
     /// any operation.
     pub(crate) fn count_refusal(&self, key: &KeyId, user: &User, bucket: BucketId) {
-        self.each_sample(|sample| sample.users.hit((*key, bucket, user.clone())).refused += 1);
+        self.each_sample(|sample| sample.users.hit((*key, bucket, user.clone())).errors += 1);
     }
 
     /// Begins to count operations.
@@ -131,7 +131,7 @@ pub struct Operations {
     /// Operations that wrote.
     pub writes: u64,
     /// Requests that were refused. They are counted only for users.
-    pub refused: u64,
+    pub errors: u64,
     /// The sum of these, minus the decrements. The key leaves the table at zero.
     weight: u64,
 }
@@ -146,7 +146,7 @@ impl<K: Eq + Hash> HeavyHitters<K> {
     /// The busiest keys, in descending order.
     pub fn busiest(self) -> impl Iterator<Item = (K, Operations)> {
         let mut rows: Vec<_> = self.0.into_iter().collect();
-        rows.sort_unstable_by_key(|(_, row)| Reverse(row.reads + row.writes + row.refused));
+        rows.sort_unstable_by_key(|(_, row)| Reverse(row.reads + row.writes + row.errors));
         rows.into_iter().take(TOP_REPORTED_MAX)
     }
 
@@ -223,7 +223,7 @@ mod tests {
             }
         }
         let ((_, _, user), counted) = sampling.finish().users.busiest().next().unwrap();
-        assert_eq!((user, counted.refused), (subject("eve"), 100));
+        assert_eq!((user, counted.errors), (subject("eve"), 100));
     }
 
     #[test]

@@ -37,7 +37,7 @@ pub(super) fn rounds(progress: &AntiEntropyProgress) -> JobReport {
         ),
         format!(
             "since the start: {} comparisons, {} rounds",
-            progress.comparisons, progress.rounds
+            progress.comparisons, progress.repairs
         ),
         format!(
             "since the start: {} items repaired, {} transferred",
@@ -57,7 +57,7 @@ pub(super) fn rounds(progress: &AntiEntropyProgress) -> JobReport {
     count(
         "anti_entropy_rounds_total",
         "Rounds that repaired a shard.",
-        progress.rounds,
+        progress.repairs,
     );
     count(
         "anti_entropy_failures_total",

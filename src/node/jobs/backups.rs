@@ -3,7 +3,7 @@
 use super::{WorkerId, of_worker, short, worker};
 use crate::snapshots::SnapshotProgress;
 use troupe_admin::model::{WorkerInfoResp, WorkerLastError};
-use troupe_admin::{FindingKind, JobReport};
+use troupe_admin::{AlarmKind, JobReport};
 use troupe_backup::{BackupStatus, BackupStopped};
 use troupe_base::ids::NodeId;
 use troupe_config::{Bytes, duration};
@@ -50,7 +50,7 @@ pub(super) fn continuous(status: &BackupStatus, node: NodeId, has_role: bool) ->
     }
 
     if has_role && status.is_late() {
-        report.findings.push(FindingKind::BackupLate.found(format!(
+        report.alarms.push(AlarmKind::BackupLagging.raise(format!(
             "no backup was completed for {}, so newer writes could not be restored: `troupe worker list` on each node \
              shows which one ships. The first backup of a large store takes a while",
             duration(status.age().as_secs())
@@ -59,7 +59,7 @@ pub(super) fn continuous(status: &BackupStatus, node: NodeId, has_role: bool) ->
     if has_role && let Some(failure) = &status.failure {
         let text =
             format!("the continuous backup failed on this node, and is tried again: {failure}");
-        report.findings.push(FindingKind::BackupFailed.found(text));
+        report.alarms.push(AlarmKind::BackupFailed.raise(text));
     }
     report
 }
@@ -76,13 +76,11 @@ pub(super) fn stopped(stopped: BackupStopped) -> JobReport {
         }
     };
     let mut report = JobReport::default();
-    report
-        .findings
-        .push(FindingKind::BackupStopped.found(format!(
-            "the continuous backup has stopped, because {cause}: start a node with \
+    report.alarms.push(AlarmKind::BackupStopped.raise(format!(
+        "the continuous backup has stopped, because {cause}: start a node with \
          `backup.repository` or TROUPE_BACKUP__REPOSITORY. If the cluster is meant to run without \
          that backup, run `troupe backup retire`"
-        )));
+    )));
     report
 }
 
@@ -114,9 +112,7 @@ pub(super) fn snapshots(progress: &SnapshotProgress) -> JobReport {
         let text = format!(
             "the automatic snapshot of this node failed, and is tried again within a minute: {failure}"
         );
-        report
-            .findings
-            .push(FindingKind::SnapshotFailed.found(text));
+        report.alarms.push(AlarmKind::SnapshotFailed.raise(text));
     }
     report
 }

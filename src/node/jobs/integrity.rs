@@ -3,7 +3,7 @@
 use super::{WorkerId, of_worker, worker};
 use crate::salvages::{REPORT_FILE, Salvages};
 use troupe_admin::model::WorkerInfoResp;
-use troupe_admin::{FindingKind, JobReport};
+use troupe_admin::{AlarmKind, JobReport};
 use troupe_base::limits::SHARD_COUNT;
 use troupe_engine::Engine;
 use troupe_integrity::repair::{RepairKind, RepairProgress, RepairState};
@@ -17,14 +17,15 @@ pub(super) fn data_loss(engine: &Engine) -> JobReport {
             }
             _ => "restore a snapshot, or accept",
         };
-        let text = format!("{warning}: {advice} the data loss with `troupe repair lost-data`");
-        report.findings.push(FindingKind::DataLoss.found(text));
+        let text =
+            format!("{warning}: {advice} the data loss with `troupe repair accept-data-loss`");
+        report.alarms.push(AlarmKind::DataLoss.raise(text));
     }
     if engine.replicas.router().history().has_rollback_alarm() {
         let text = "a client has seen a newer state than the store has, so the store was rolled \
                     back, or the client has used a copy of it: check for missing writes, and for \
                     keys and permissions that are back";
-        report.findings.push(FindingKind::RolledBack.found(text));
+        report.alarms.push(AlarmKind::RolledBack.raise(text));
     }
     report
 }
@@ -54,10 +55,10 @@ pub(super) fn salvages(salvages: &Salvages, engine: &Engine) -> JobReport {
             "the store of this node was damaged, and {shards} of its shards lost rows that no other \
              node has, so reads of them fail with 503. The lost key ranges are in {files}. Check \
              the disk, and then either restore a snapshot, or continue without those rows with \
-             `troupe repair lost-data` and restore them from a backup"
+             `troupe repair accept-data-loss` and restore them from a backup"
         ),
     };
-    report.findings.push(FindingKind::StoreDamaged.found(text));
+    report.alarms.push(AlarmKind::StoreDamaged.raise(text));
     report
 }
 
@@ -65,7 +66,7 @@ pub(super) fn salvages(salvages: &Salvages, engine: &Engine) -> JobReport {
 pub(crate) fn data_loss_warning(engine: &Engine) -> Option<String> {
     let of_control = "this node lost its disk, and votes on no change of buckets, keys or the layout until it has \
                       recovered its earlier votes from the other storage nodes: start those that are down. If they will \
-                      not come back: `troupe repair lost-data`";
+                      not come back: `troupe repair accept-data-loss`";
     let of_control = || {
         engine
             .control

@@ -1,4 +1,4 @@
-//! The report of each job of a node: its workers, its metrics and its findings.
+//! The report of each job of a node: its workers, its metrics and its alarms.
 
 mod anti_entropy;
 mod backups;
@@ -15,7 +15,7 @@ pub(super) use store::disk_reads;
 use super::parts::NodeParts;
 use std::sync::atomic::Ordering;
 use troupe_admin::model::{WorkerInfoResp, WorkerStateResp};
-use troupe_admin::{FindingKind, JobReport};
+use troupe_admin::{AlarmKind, JobReport};
 use troupe_audit::{IS_LOG_FAILING, LOST_LOG_LINES};
 use troupe_base::ids::NodeId;
 use troupe_base::job::Progress;
@@ -41,12 +41,16 @@ enum WorkerId {
 
 /// The reports of all jobs, in the order of `troupe stats`.
 pub(super) fn report(node: &NodeParts) -> JobReport {
-    let NodeParts { engine, upkeep, .. } = node;
+    let NodeParts {
+        engine,
+        maintenance,
+        ..
+    } = node;
     let id = node.prober.node;
     let snapshot = engine.control.snapshot();
     let has_role = snapshot.layout.is_assigned() && !snapshot.lacks_role(id);
     let entropy = engine.entropy.progress();
-    let backups = upkeep.backup.as_ref().map(Progress::get);
+    let backups = maintenance.backup.as_ref().map(Progress::get);
     let last_worker = if backups.is_some() {
         WorkerId::Backup
     } else {
@@ -57,7 +61,7 @@ pub(super) fn report(node: &NodeParts) -> JobReport {
         requests::counts(&engine.shards, engine.replicas.counts()),
         requests::leaders(engine),
         store::size(node.tree.latest()),
-        upkeep
+        maintenance
             .garage
             .follower()
             .map(|status| garage(status, has_role))
@@ -65,7 +69,7 @@ pub(super) fn report(node: &NodeParts) -> JobReport {
         backups
             .map(|status| backups::continuous(&status, id, has_role))
             .unwrap_or_default(),
-        upkeep
+        maintenance
             .backup_monitor
             .stopped()
             .map(backups::stopped)
@@ -84,8 +88,8 @@ pub(super) fn report(node: &NodeParts) -> JobReport {
         peers::membership(&engine.membership),
         integrity::data_loss(engine),
         integrity::salvages(&node.salvages, engine),
-        backups::snapshots(&upkeep.snapshots.progress()),
-        integrity::repair(upkeep.repairs.progress()),
+        backups::snapshots(&maintenance.snapshots.progress()),
+        integrity::repair(maintenance.repairs.progress()),
         requests::quotas(engine),
         log(),
     ];
@@ -127,15 +131,15 @@ fn garage(FollowerStatus { age, problem }: FollowerStatus, has_role: bool) -> Jo
     let help = "The time since all keys and buckets were compared with Garage's.";
     report.statistic("garage_age_seconds", help, age.as_secs_f64());
     if has_role && age > AGE_ALARM {
-        report.findings.push(FindingKind::GarageLate.found(format!(
+        report.alarms.push(AlarmKind::GarageLagging.raise(format!(
             "keys and buckets were last compared with Garage's {} ago, so a key that was revoked there may still work \
              here: check Garage, and `troupe garage follow` if you run it",
             duration(age.as_secs())
         )));
     }
     if has_role && let Some(problem) = problem {
-        report.findings.push(
-            FindingKind::GarageFailed.found(format!("Garage is not followed fully: {problem}")),
+        report.alarms.push(
+            AlarmKind::GarageFailed.raise(format!("Garage is not followed fully: {problem}")),
         );
     }
     report
@@ -150,7 +154,7 @@ fn log() -> JobReport {
         lost as f64,
     );
     if IS_LOG_FAILING.load(Ordering::Relaxed) {
-        report.findings.push(FindingKind::LogFailed.found(format!(
+        report.alarms.push(AlarmKind::LogFailed.raise(format!(
             "this node cannot write its log and audit log, and has lost {lost} lines: free the disk of its standard error, or \
              check its reader. Do not stop the node before that, because lines wait in memory"
         )));
@@ -164,17 +168,14 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_follower_that_is_late_or_fails_is_a_finding_only_on_a_node_with_a_role() {
+    fn a_follower_that_is_late_or_fails_is_an_alarm_only_on_a_node_with_a_role() {
         let status = |age, problem: Option<&str>| FollowerStatus {
             age,
             problem: problem.map(str::to_owned),
         };
         let late = AGE_ALARM + Duration::from_secs(1);
-        assert_eq!(garage(status(AGE_ALARM, None), true).findings, []);
-        assert_eq!(
-            garage(status(late, Some("refused")), true).findings.len(),
-            2
-        );
-        assert_eq!(garage(status(late, Some("refused")), false).findings, []);
+        assert_eq!(garage(status(AGE_ALARM, None), true).alarms, []);
+        assert_eq!(garage(status(late, Some("refused")), true).alarms.len(), 2);
+        assert_eq!(garage(status(late, Some("refused")), false).alarms, []);
     }
 }

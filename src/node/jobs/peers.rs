@@ -2,7 +2,7 @@
 
 use super::{WorkerId, of_worker, short, worker};
 use crate::rpc::Peering;
-use troupe_admin::{FindingKind, JobReport};
+use troupe_admin::{AlarmKind, JobReport};
 use troupe_control::{Control, Readiness};
 use troupe_membership::{MemberState, Membership};
 use troupe_transport::Transport;
@@ -51,8 +51,8 @@ pub(super) fn links(peering: &Peering) -> JobReport {
              its `metadata_dir`"
         );
         report
-            .findings
-            .push(FindingKind::Duplicate.found(text).about(duplicate));
+            .alarms
+            .push(AlarmKind::DuplicateNodeId.raise(text).about(duplicate));
     }
     report
 }

@@ -1,12 +1,12 @@
 //! Reports on the requests of clients: their queues, their leaders and their quotas.
 
 use troupe_admin::limits::QUOTA_NOTICE_PERCENT;
-use troupe_admin::{FindingKind, JobReport};
+use troupe_admin::{AlarmKind, JobReport};
+use troupe_data_plane::HealthRank;
+use troupe_data_plane::quota::QuotaScope;
 use troupe_engine::Engine;
-use troupe_quorum::message::transaction::OutcomePool;
+use troupe_quorum::message::transaction::IdempotencyPool;
 use troupe_quorum::router::ReplicaCounts;
-use troupe_replication::Fitness;
-use troupe_replication::quota::QuotaScope;
 use troupe_shard::Shards;
 
 pub(super) fn counts(shards: &Shards, counts: ReplicaCounts) -> JobReport {
@@ -88,14 +88,14 @@ pub(super) fn leaders(engine: &Engine) -> JobReport {
         counts.offers,
     );
     count(
-        "leader_pauses_total",
+        "leader_backoffs_total",
         "Times that this node waited for another leader or for a majority.",
-        counts.leader_pauses,
+        counts.leader_backoffs,
     );
     count(
-        "leader_hand_overs_total",
+        "leader_handovers_total",
         "Proposals that this node asked another leader to settle.",
-        counts.hand_overs,
+        counts.handovers,
     );
     count(
         "leader_relays_total",
@@ -108,19 +108,21 @@ pub(super) fn leaders(engine: &Engine) -> JobReport {
         counts.leader_changes,
     );
 
-    for (node, fitness) in engine.replicas.unfit_leaders() {
-        let next_step = match fitness {
-            Fitness::SlowDisk => "check its disk, and what else uses it",
-            Fitness::LinksInDoubt => "if that lasts, check the network and its MTU",
-            Fitness::WasSlow | Fitness::WasCutOff => "it leads again by itself, within ten minutes",
-            // Such a node answers again, or has a finding of its own within seconds.
-            Fitness::Fit | Fitness::Silent | Fitness::Unreachable => continue,
+    for (node, health_rank) in engine.replicas.demoted_leaders() {
+        let next_step = match health_rank {
+            HealthRank::SlowDisk => "check its disk, and what else uses it",
+            HealthRank::LinksInDoubt => "if that lasts, check the network and its MTU",
+            HealthRank::WasSlow | HealthRank::WasCutOff => {
+                "it leads again by itself, within ten minutes"
+            }
+            // Such a node answers again, or has an alarm of its own within seconds.
+            HealthRank::Healthy | HealthRank::Silent | HealthRank::Unreachable => continue,
         };
         let text =
-            format!("node {node} leads transactions last, because it {fitness}: {next_step}");
+            format!("node {node} leads transactions last, because it {health_rank}: {next_step}");
         report
-            .findings
-            .push(FindingKind::LeaderUnfit.found(text).about(node));
+            .alarms
+            .push(AlarmKind::LeaderDemoted.raise(text).about(node));
     }
     report
 }
@@ -140,13 +142,13 @@ pub(super) fn quotas(engine: &Engine) -> JobReport {
     let mut report = JobReport::default();
     let help = "Bytes of the stored outcomes that this node has recorded as a leader.";
     report.statistic(
-        "outcome_bytes",
+        "idempotency_bytes",
         help,
-        replicas.own_outcome_bytes(OutcomePool::Node) as f64,
+        replicas.own_idempotency_bytes(IdempotencyPool::Node) as f64,
     );
 
     if let Some(name) = replicas
-        .short_of_outcomes()
+        .short_of_idempotency_records()
         .and_then(|id| Some(snapshot.bucket(id)?.name()))
     {
         let text = format!(
@@ -154,8 +156,8 @@ pub(super) fn quotas(engine: &Engine) -> JobReport {
              sends them. A larger quota, or more free space, gives them more"
         );
         report
-            .findings
-            .push(FindingKind::QuotaLow.found(text).about("outcomes"));
+            .alarms
+            .push(AlarmKind::QuotaAlmostFull.raise(text).about("idempotency"));
     }
 
     for bucket in snapshot.buckets() {
@@ -169,9 +171,9 @@ pub(super) fn quotas(engine: &Engine) -> JobReport {
                 "bucket {name} uses {QUOTA_NOTICE_PERCENT} % of a quota or more: `troupe bucket largest {name}` shows what \
                  fills it, and `troupe bucket set-quotas` raises it"
             );
-            report.findings.push(
-                FindingKind::QuotaLow
-                    .found(text)
+            report.alarms.push(
+                AlarmKind::QuotaAlmostFull
+                    .raise(text)
                     .about(format!("bucket {name}")),
             );
         }
@@ -188,9 +190,11 @@ pub(super) fn quotas(engine: &Engine) -> JobReport {
                 "key {id} uses {used} of its {max} stored bytes: `troupe bucket largest` shows what fills its buckets, and \
                  `troupe key set {id} --stored-bytes` raises the limit"
             );
-            report
-                .findings
-                .push(FindingKind::QuotaLow.found(text).about(format!("key {id}")));
+            report.alarms.push(
+                AlarmKind::QuotaAlmostFull
+                    .raise(text)
+                    .about(format!("key {id}")),
+            );
         }
     }
     report

@@ -1,6 +1,6 @@
 //! Reports on a clock that may be wrong, and on revocations that are dated in the future.
 
-use troupe_admin::{FindingKind, JobReport};
+use troupe_admin::{AlarmKind, JobReport};
 use troupe_base::clock::wall_now;
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::limits::{CLOCK_OFF_MS, ISSUED_AHEAD_MS_MAX};
@@ -11,15 +11,15 @@ pub(super) fn clock(clock: &ClusterClock, is_deletion_held_back: bool) -> JobRep
     const NEXT_STEP: &str = "correct the clock, or confirm it with `troupe repair trust-clock`";
     let untrusted = clock.untrusted();
     let mut report = JobReport::default();
-    let ahead_ms = match untrusted.set_back_ms {
-        Some(set_back_ms) => -(set_back_ms as f64),
+    let ahead_ms = match untrusted.moved_back_ms {
+        Some(moved_back_ms) => -(moved_back_ms as f64),
         None => untrusted.gap_ms.unwrap_or(0) as f64,
     };
     let help = "How far the wall clock is from the time that this node trusts.";
     report.statistic("clock_untrusted_seconds", help, ahead_ms / 1000.0);
 
     if clock.now().latest.is_err() {
-        report.findings.push(FindingKind::TimeUnknown.found(format!(
+        report.alarms.push(AlarmKind::TimeUnknown.raise(format!(
             "this node does not know the time, and refuses what expires, revocations and backups: {NEXT_STEP}"
         )));
     }
@@ -29,23 +29,21 @@ pub(super) fn clock(clock: &ClusterClock, is_deletion_held_back: bool) -> JobRep
             "this node's clock is behind, and needs {} to reach the last time that the node trusted: {NEXT_STEP}",
             duration(mark.0.saturating_sub(wall_now().0) / 1000)
         );
-        report.findings.push(FindingKind::ClockJumped.found(text));
-    } else if let Some(set_back_ms) = untrusted.set_back_ms {
+        report.alarms.push(AlarmKind::ClockJumped.raise(text));
+    } else if let Some(moved_back_ms) = untrusted.moved_back_ms {
         let text = format!(
             "this node's clock has jumped back by {} s, and values may expire late: {NEXT_STEP}",
-            set_back_ms / 1000
+            moved_back_ms / 1000
         );
-        report.findings.push(FindingKind::ClockJumped.found(text));
+        report.alarms.push(AlarmKind::ClockJumped.raise(text));
     }
 
     if let Some(gap_ms) = untrusted.gap_ms.filter(|_| is_deletion_held_back) {
-        report
-            .findings
-            .push(FindingKind::ClockUntrusted.found(format!(
-                "by its clock, this node was stopped or asleep for {}: for an hour, expired values \
+        report.alarms.push(AlarmKind::ClockUntrusted.raise(format!(
+            "by its clock, this node was stopped or asleep for {}: for an hour, expired values \
              are hidden but keep their space: {NEXT_STEP}",
-                duration(gap_ms / 1000)
-            )));
+            duration(gap_ms / 1000)
+        )));
     }
     report
 }
@@ -71,7 +69,9 @@ pub(super) fn revocations(control: &ControlSnapshot, clock: &ClusterClock) -> Jo
              the future: {next_step}",
             duration(ahead_ms / 1000)
         );
-        report.findings.push(FindingKind::RevokedAhead.found(text));
+        report
+            .alarms
+            .push(AlarmKind::RevocationInFuture.raise(text));
     }
     report
 }

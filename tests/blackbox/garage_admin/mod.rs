@@ -50,7 +50,7 @@ impl Described {
         }
         self.check(name, &call["request"], body);
         let path = format!("/v2/{name}");
-        self.check_unused_words_are_refused(&call, &path, query, body);
+        self.check_unsupported_parameters_are_refused(&call, &path, query, body);
         let answer = match call["method"].as_str() {
             Some("GET") => self.admin.get(&path, query),
             _ => self.admin.post(&path, query, body),
@@ -62,7 +62,7 @@ impl Described {
         answer
     }
 
-    fn check_unused_words_are_refused(
+    fn check_unsupported_parameters_are_refused(
         &self,
         call: &Value,
         path: &str,
@@ -398,8 +398,8 @@ fn cluster_and_layout(api: &mut Described) {
         &json!({ "version": next, "allowMissingData": false }),
     );
     assert_eq!(skipped, json!({ "ackUpdated": [], "syncUpdated": [] }));
-    let outcome = api.call("ConnectClusterNodes", &[], &json!(["no address"]));
-    assert_eq!(outcome[0]["success"], false);
+    let result = api.call("ConnectClusterNodes", &[], &json!(["no address"]));
+    assert_eq!(result[0]["success"], false);
 }
 
 fn buckets_and_keys(api: &mut Described) {

@@ -137,8 +137,8 @@ impl Ledger {
             return;
         };
         loop {
-            let (request, outcome) = self.next_write(client);
-            self.uncertain = outcome;
+            let (request, result) = self.next_write(client);
+            self.uncertain = result;
             let Ok(answer) = connection.call(&client.credentials.sign(request)) else {
                 return;
             };
@@ -265,11 +265,11 @@ impl Ledger {
         let request = client
             .request("POST", None, &[])
             .with_body(Value::Array(items).to_string());
-        let outcome = keys
+        let result = keys
             .into_iter()
             .map(|sk| (sk, vec![Some(value.as_bytes().to_vec())]))
             .collect();
-        (request, outcome)
+        (request, result)
     }
 }
 

@@ -17,7 +17,7 @@ from troupe_k2v.adapters.limits import AsyncTroupeStorage, TroupeStorage
 
 STORAGES = {"memory://": TroupeStorage, "async+memory://": AsyncTroupeStorage}
 STRETCHES = (1, 4, 16, 32)
-PATIENCE = 120
+TIME_LIMIT = 120
 
 # For each method of a storage: the position of its argument `expiry`, and of the times in its result.
 TIMES = {
@@ -82,7 +82,7 @@ def pytest_collection_modifyitems(items):
     items[:] = [item for item in items if parameters(item).get("uri", "memory://") in STORAGES]
     for item in items:
         if storage := STORAGES.get(parameters(item).get("uri")):
-            parameters(item).update(expected_instance=storage, args={"deadline": PATIENCE})
+            parameters(item).update(expected_instance=storage, args={"deadline": TIME_LIMIT})
             item.add_marker(pytest.mark.flaky(max_runs=len(STRETCHES)), append=False)
 
 

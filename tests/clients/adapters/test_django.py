@@ -10,7 +10,7 @@ from importlib import import_module
 
 import django
 import pytest
-from conftest import PATIENCE
+from conftest import TIME_LIMIT
 from django.conf import settings
 from django.contrib.sessions.backends.base import UpdateError
 from django.core.cache import cache
@@ -24,7 +24,7 @@ from troupe_k2v.adapters.django import SessionStore, TroupeCache
 BACKEND = "troupe_k2v.adapters.django.TroupeCache"
 # A busy machine does not keep the usual deadlines.
 USUAL_OPTIONS = dict(adapter.CACHE_OPTIONS)
-adapter.CACHE_OPTIONS["DEADLINE"] = adapter.DEADLINE = PATIENCE
+adapter.CACHE_OPTIONS["DEADLINE"] = adapter.DEADLINE = TIME_LIMIT
 
 settings.configure(
     ALLOWED_HOSTS=["testserver"],
@@ -127,7 +127,7 @@ def test_a_frozen_node_costs_a_short_deadline(monkeypatch, faulty):
         pytest.raises(Unavailable, SessionStore("a" * 32).load).match("within 0.5 s")
 
 
-def test_a_lost_answer_is_still_repeated_within_the_deadline(monkeypatch, faulty):
+def test_a_lost_answer_is_still_retried_within_the_deadline(monkeypatch, faulty):
     cache.set("lost", 0)
     monkeypatch.setenv("K2V_ENDPOINT", faulty("lose"))
     with override_settings(TROUPE_BUCKET=Bucket.from_env()):

@@ -6,7 +6,7 @@ import uuid
 from urllib.request import urlopen
 
 import pytest
-from conftest import PATIENCE
+from conftest import TIME_LIMIT
 from key_value.aio.errors import InvalidTTLError, SerializationError
 from troupe_k2v import InvalidRequest, OutcomeUnknown
 from troupe_k2v.adapters._namespace import digest
@@ -15,7 +15,7 @@ from troupe_k2v.adapters.key_value import TroupeStore
 
 @pytest.fixture
 def store(monkeypatch):
-    monkeypatch.setattr("troupe_k2v.adapters.key_value.DEADLINE", PATIENCE)
+    monkeypatch.setattr("troupe_k2v.adapters.key_value.DEADLINE", TIME_LIMIT)
     return TroupeStore(default_collection=uuid.uuid4().hex)
 
 
@@ -64,7 +64,7 @@ async def test_concurrent_writers_leave_one_value(store):
 
 
 async def test_concurrent_calls_share_a_request(monkeypatch, faulty):
-    monkeypatch.setattr("troupe_k2v.adapters.key_value.DEADLINE", PATIENCE)
+    monkeypatch.setattr("troupe_k2v.adapters.key_value.DEADLINE", TIME_LIMIT)
     monkeypatch.setenv("K2V_ENDPOINT", endpoint := faulty("pass"))
     store = TroupeStore(default_collection=uuid.uuid4().hex)
     await store.put("a", {"n": 1})

@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
-from conftest import PATIENCE
+from conftest import TIME_LIMIT
 from limits import parse
 from limits.errors import ConfigurationError, StorageError
 from limits.storage import storage_from_string
@@ -28,7 +28,7 @@ TestAsyncConcurrency = test_concurrency.TestAsyncConcurrency
 
 
 def open_storage(name):
-    return storage_from_string(f"troupe://{name}", deadline=PATIENCE)
+    return storage_from_string(f"troupe://{name}", deadline=TIME_LIMIT)
 
 
 def test_reset_stays_within_its_name():
@@ -52,7 +52,7 @@ def test_hits_that_race_around_the_end_of_a_window_keep_the_limit(monkeypatch, s
     """Another process hits between this one's read and its write."""
     storage, read, clock = open_storage(f"race/{slow_at}"), Namespace.read, SimpleNamespace(time=lambda: slow_at)
 
-    def overtaken(*args):
+    def contended(*args):
         items = yield from read(*args)
         monkeypatch.setattr(Namespace, "read", read)
         clock.time = lambda: fast_at
@@ -61,7 +61,7 @@ def test_hits_that_race_around_the_end_of_a_window_keep_the_limit(monkeypatch, s
         return items
 
     monkeypatch.setattr(adapter, "time", clock)
-    monkeypatch.setattr(Namespace, "read", overtaken)
+    monkeypatch.setattr(Namespace, "read", contended)
     assert not storage.acquire_sliding_window_entry("a", 5, 60, 5)
 
 

@@ -178,7 +178,7 @@ class Members(unittest.TestCase):
         roles = {member["name"]: member["role"] for member in members}
         self.assertEqual(roles, {"Ann": "former", "Bob": "former", "Cem": "owner"})
 
-    def test_a_deletion_of_a_group_that_has_failed_can_be_repeated(self) -> None:
+    def test_a_deletion_of_a_group_that_has_failed_can_be_retried(self) -> None:
         spare = self.invitation("writer")
         self.bob.store(self.home, "write")[f"g/{self.home}/{self.bob.id}/2027"].set("e/1", "x")
         stores = [user.store(self.home, "read") for user in (self.ann, self.bob, self.cem)]
@@ -289,7 +289,7 @@ class Members(unittest.TestCase):
         backend.kv[name].touch("e/1", expires_in=NEVER)
         self.assertEqual(entries.get("e/1").expires, (None,))
 
-    def test_a_removal_that_has_failed_can_be_repeated(self) -> None:
+    def test_a_removal_that_has_failed_can_be_retried(self) -> None:
         store = self.bob.store(self.home, "read")
         with mock.patch.object(backend.kv, "revoke", side_effect=Unavailable("away")), self.assertRaises(Unavailable):
             backend.remove(self.ann.id, self.home, self.bob.id)

@@ -66,7 +66,7 @@ def load_backend(cluster: Cluster, code: str) -> SimpleNamespace:
     return SimpleNamespace(**names)
 
 
-def writes_under_way_are_deleted_too(cluster: Cluster, backend: SimpleNamespace, accounts: int) -> None:
+def writes_in_progress_are_deleted_too(cluster: Cluster, backend: SimpleNamespace, accounts: int) -> None:
     """The devices write to ever new partitions, and through another node than the backend."""
 
     def write(device: Bucket, prefix: str, has_written: threading.Event) -> None:
@@ -101,7 +101,7 @@ def outcome_seconds_max() -> int:
     def limit(name: str) -> int:
         return math.prod(map(int, re.search(rf"const {name}: u64 = (.*);", source)[1].split("*")))
 
-    return (limit("OUTCOME_KEPT_MS") + limit("REQUEST_ID_AHEAD_MS_MAX")) // 1000 + limit("OUTCOME_PURGE_INTERVAL_S")
+    return (limit("IDEMPOTENCY_KEPT_MS") + limit("IDEMPOTENCY_KEY_AHEAD_MS_MAX")) // 1000 + limit("IDEMPOTENCY_PURGE_INTERVAL_S")
 
 
 def restart_after_a_night(cluster: Cluster) -> None:
@@ -211,7 +211,7 @@ def main(troupe: str, package: str, blocks: str, accounts: str | None = None) ->
         backend = load_backend(cluster, guide["py"])
         no_file_of_a_node_keeps_a_value(cluster, backend, guide["sh"])
         if accounts:
-            writes_under_way_are_deleted_too(cluster, backend, int(accounts))
+            writes_in_progress_are_deleted_too(cluster, backend, int(accounts))
         no_file_of_a_browser_keeps_a_value(package, guide["text"], Path(folder) / "profile")
 
 

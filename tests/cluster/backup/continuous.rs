@@ -3,7 +3,7 @@ use serde_json::json;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use troupe_harness::{Cluster, faketime, program, wait_for_text, wait_until};
+use troupe_harness::{Cluster, binary, faketime, wait_for_text, wait_until};
 
 pub(super) fn the_shipper(cluster: &Cluster) -> usize {
     wait_until("one node ships", || {
@@ -84,7 +84,7 @@ fn a_repository_that_cannot_be_used_is_an_alarm_and_a_new_cluster_leaves_old_bac
     assert!(!Path::new(&repository.location).exists());
     fs::rename(unmounted, &repository.location).unwrap();
 
-    let new = Cluster::start_at_once(&program(), 1, "", &repository.settings());
+    let new = Cluster::start_at_once(&binary(), 1, "", &repository.settings());
     wait_for_text("another cluster", || alarms(&new));
     repository.run(&new.members[0].cli, "restore --yes");
     assert_eq!(items(&new.client(0)), stored);
@@ -95,7 +95,7 @@ fn a_backup_whose_settings_were_lost_is_an_alarm_until_it_is_retired() {
     let repository = Repository::folder();
     let mut cluster = Cluster::start(3);
     let is_raised = |cluster: &Cluster, at| {
-        let series = r#"troupe_findings{finding="backup_stopped",severity="warning"} 1"#;
+        let series = r#"troupe_alarms{alarm="backup_stopped",severity="warning"} 1"#;
         cluster.admin(at).metrics().contains(series)
     };
     let wait_for_all = |cluster: &Cluster, expected: bool| {
@@ -230,7 +230,7 @@ fn a_node_whose_clock_is_behind_dates_its_backups_by_the_clusters_time() {
         ("DONT_FAKE_MONOTONIC", "1"),
     ];
     cluster.start_node_under(0, &clock);
-    wait_for_text("clock_off", || cluster.try_command(0, &["alarms"]).text());
+    wait_for_text("clock_skew", || cluster.try_command(0, &["alarms"]).text());
     let cli = &cluster.members[0].cli;
     let before = text(&repository.run(&cluster.members[1].cli, "create")["time"]);
     // The first node knows the time only as exactly as its peers' messages are fast.

@@ -240,7 +240,7 @@ fn a_flipped_bit_fails_the_verification_and_the_restore_until_the_object_is_uplo
     fs::write(&chunk, bytes).unwrap();
     let verified = run(repository.command(&node.cli, "verify"));
     assert_eq!(
-        (verified.code, &verified.json()["faults"][0]["from"]),
+        (verified.code, &verified.json()["errors"][0]["from"]),
         (1, &time)
     );
     repository.refuses(

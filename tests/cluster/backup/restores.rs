@@ -1,7 +1,7 @@
 use super::repository::{AUTH_KEY, IDENTITY, RECIPIENT, Repository, fill, items, text, written};
 use serde_json::{Value, json};
 use troupe_harness::{
-    Admin, BUCKET, Cluster, Node, base64, check_error, now_s, program, wait_for_status,
+    Admin, BUCKET, Cluster, Node, base64, binary, check_error, now_s, wait_for_status,
 };
 
 /// What `bucket info` shows of a bucket's settings.
@@ -80,7 +80,7 @@ fn an_encrypted_backup_of_four_nodes_brings_everything_back_on_one() {
     let again = repository.run(&cluster.members[3].cli, &create);
     assert!(again["uploadedBytes"].as_u64().unwrap() < 10_000, "{again}");
 
-    let new = Cluster::start_at_once(&program(), 1, "", &[]);
+    let new = Cluster::start_at_once(&binary(), 1, "", &[]);
     let cli = &new.members[0].cli;
     let restore = format!(
         "restore --yes --identity {}",
@@ -122,11 +122,11 @@ fn a_whole_restore_into_another_cluster_is_a_loss_only_for_those_who_have_seen_m
     };
     fill(&old.client(), "p", 2, 1, 4);
     let before = cursors();
-    repository.run(&old.cli, "create --plain-secrets");
+    repository.run(&old.cli, "create --plaintext-secrets");
     let of_one_bucket = Repository::folder();
     of_one_bucket.run(
         &old.cli,
-        &format!("create --plain-secrets --bucket {bucket}"),
+        &format!("create --plaintext-secrets --bucket {bucket}"),
     );
     let token = old.client().write("p0", "late", None, "v").token;
     let after = cursors();
@@ -281,7 +281,7 @@ fn a_deleted_bucket_returns_by_undelete_or_from_a_backup_but_a_revoked_permissio
 
 #[test]
 fn items_go_back_in_time_but_revocations_do_not_unless_the_operator_asks() {
-    let [old, new, revived] = [(); 3].map(|()| Cluster::start_at_once(&program(), 1, "", &[]));
+    let [old, new, revived] = [(); 3].map(|()| Cluster::start_at_once(&binary(), 1, "", &[]));
     let repository = Repository::folder();
     let admin = old.admin(0);
     let mail = admin.create_bucket("mail");
@@ -291,20 +291,23 @@ fn items_go_back_in_time_but_revocations_do_not_unless_the_operator_asks() {
         .for_each(|key| admin.allow(&mail, key, &["read"]));
     let policy = |issued_s: u64| json!({ "expires": now_s() + 3600, "issued": issued_s * 1000, "bucket": "mail", "prefix": "u/ann/", "read": true });
     let before = policy(now_s());
-    let time = text(&repository.run(&old.members[0].cli, "create --plain-secrets")["time"]);
+    let time = text(&repository.run(&old.members[0].cli, "create --plaintext-secrets")["time"]);
     old.command(0, &["key", "delete", "deleted", "--yes"]);
     admin.deny(&mail, &keys[2], &["read"]);
     let past = json!({ "expiration": "2020-01-01T00:00:00Z" });
     admin
         .post("/v2/UpdateKey", &[("id", &keys[3].key_id)], &past)
         .expect(200);
-    repository.run(&old.members[0].cli, "create --plain-secrets");
-    repository.run(&old.members[0].cli, "create --plain-secrets --bucket mail");
+    repository.run(&old.members[0].cli, "create --plaintext-secrets");
+    repository.run(
+        &old.members[0].cli,
+        "create --plaintext-secrets --bucket mail",
+    );
     // No backup can know of this.
     old.command(0, &["key", "revoke", "kept", "--prefix", "u/ann/"]);
     for (cluster, option, expected) in [
         (&new, "", [200, 403, 403, 403]),
-        (&revived, "--revive-access", [200; 4]),
+        (&revived, "--restore-revoked-access", [200; 4]),
     ] {
         let report = repository.run(
             &cluster.members[0].cli,
@@ -335,7 +338,7 @@ fn items_go_back_in_time_but_revocations_do_not_unless_the_operator_asks() {
 }
 
 #[test]
-fn a_plain_backup_holds_secrets_only_on_request_and_a_token_for_backups_cannot_restore() {
+fn a_plaintext_backup_holds_secrets_only_on_request_and_a_token_for_backups_cannot_restore() {
     let node = Node::dev();
     let new = Node::dev();
     let repository = Repository::folder();
@@ -364,7 +367,7 @@ fn a_plain_backup_holds_secrets_only_on_request_and_a_token_for_backups_cannot_r
         report["keys"] == json!([]) && text(&report["warnings"][0]).contains("key import"),
         "{report}"
     );
-    repository.run(&node.cli, &format!("create --plain-secrets {remote}"));
+    repository.run(&node.cli, &format!("create --plaintext-secrets {remote}"));
     repository.run(&new.cli, "restore --yes");
     assert!(
         new.cli

@@ -140,7 +140,7 @@ fn nodes_that_were_not_given_the_new_key_ship_nothing_more_and_raise_an_alarm() 
     repository.run(cli, &format!("create {key}"));
 
     // The nodes that stand by notice it without a write.
-    let series = r#"troupe_findings{finding="backup_failed",severity="warning"} 1"#;
+    let series = r#"troupe_alarms{alarm="backup_failed",severity="warning"} 1"#;
     for at in (0..3).filter(|at| *at != shipper) {
         wait_for_text(series, || cluster.admin(at).metrics());
     }

@@ -97,7 +97,7 @@ fn what_garage_has_deleted_since_a_backup_is_revoked_after_its_restore() {
     // Garage does not know this grant, so only the revocation of the key ends it.
     old.admin(0)
         .allow(&old.admin(0).bucket_id(BUCKET), &gone, &["read"]);
-    old.command(0, &["backup", "create", &repository, "--plain-secrets"]);
+    old.command(0, &["backup", "create", &repository, "--plaintext-secrets"]);
     garage.admin("DeleteKey", &[("id", &gone.key_id)], Some(&json!({})));
     garage.run("bucket delete --yes mail");
 

@@ -225,9 +225,9 @@ fn empty_lists_errors_and_partial_answers_raise_alarms_and_take_nothing_away() {
         client(&cluster, 0).get("p", "s").expect(200);
     }
     garage.hold(&bucket, 0..1);
-    for finding in ["garage_late", "garage_failed"] {
+    for finding in ["garage_lagging", "garage_failed"] {
         wait_for_text(
-            &format!("finding=\"{finding}\",severity=\"warning\"}} 0"),
+            &format!("alarm=\"{finding}\",severity=\"warning\"}} 0"),
             || cluster.admin(0).metrics(),
         );
     }

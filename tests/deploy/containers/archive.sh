@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the archive as docs/how-to/install.md says, and runs its programs with the oldest C library that the page promises.
+# Installs the archive as docs/how-to/install.md says, and runs its binaries with the oldest C library that the page promises.
 # Then installs the three clients, which count together on that node. The machine borrows interpreters and compilers.
 #
 #   tests/deploy/containers/archive.sh FOLDER TOOLS      the files of a release, and the tools that deploy/release.sh has installed
@@ -49,4 +49,4 @@ counts 4 "tar -xf troupe-k2v-*.crate
         Ok(())
     }' >src/main.rs
     cargo run --quiet"
-echo "the archive's programs run${with_old_glibc:+ with glibc 2.28}, and serve the wheel, the npm package and the crate"
+echo "the archive's binaries run${with_old_glibc:+ with glibc 2.28}, and serve the wheel, the npm package and the crate"

@@ -1,7 +1,7 @@
 # A machine for the tests of a release: Debian 11 with systemd, without a network or the source. It is a container that is given
 # what the unit's sandbox takes, not all privileges: engines that run in containers themselves have none to give away.
 
-# Programs that deploy/release.sh has not compiled need a later release.
+# Binaries that deploy/release.sh has not compiled need a later release.
 debian=${TROUPE_TEST_DEBIAN:-bullseye}
 root=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../../..")
 machine=troupe-test-machine-$$

@@ -7,7 +7,7 @@ tests:
       - {series: 'troupe_shards_ok{instance="a"}', values: 1024x2 stale}
       - {series: 'troupe_shards_ok{instance="b"}', values: 1024x9 stale}
       - {series: 'troupe_shards_ok{instance="spare"}', values: 0x20}
-      - {series: 'troupe_findings{instance="spare",finding="no_role",severity="notice"}', values: 1x20}
+      - {series: 'troupe_alarms{instance="spare",alarm="no_role",severity="notice"}', values: 1x20}
     alert_rule_test:
       - {eval_time: 9m, alertname: TroupeDown, exp_alerts: []}
       - eval_time: 12m
@@ -18,59 +18,59 @@ tests:
   - name: automatic snapshots fail once on one node, and for good on another
     interval: 1m
     input_series:
-      - {series: 'troupe_findings{instance="a",finding="snapshot_failed",severity="warning"}', values: 1x2 0x20}
-      - {series: 'troupe_findings{instance="b",finding="snapshot_failed",severity="warning"}', values: 1x22}
+      - {series: 'troupe_alarms{instance="a",alarm="snapshot_failed",severity="warning"}', values: 1x2 0x20}
+      - {series: 'troupe_alarms{instance="b",alarm="snapshot_failed",severity="warning"}', values: 1x22}
     alert_rule_test:
       - {eval_time: 20m, alertname: TroupeWarning, exp_alerts: []}
       - eval_time: 20m
         alertname: TroupeSnapshotsFail
         exp_alerts:
-          - exp_labels: {severity: warning, instance: b, finding: snapshot_failed}
+          - exp_labels: {severity: warning, instance: b, alarm: snapshot_failed}
             exp_annotations: {summary: The automatic snapshots of b fail}
   - name: two nodes report a late backup
     interval: 1m
     input_series:
-      - {series: 'troupe_findings{instance="a",finding="backup_late",severity="warning"}', values: 1x22}
-      - {series: 'troupe_findings{instance="b",finding="backup_late",severity="warning"}', values: 1x22}
+      - {series: 'troupe_alarms{instance="a",alarm="backup_lagging",severity="warning"}', values: 1x22}
+      - {series: 'troupe_alarms{instance="b",alarm="backup_lagging",severity="warning"}', values: 1x22}
     alert_rule_test:
       - {eval_time: 20m, alertname: TroupeWarning, exp_alerts: []}
       - eval_time: 6m
-        alertname: TroupeBackupLate
+        alertname: TroupeBackupLagging
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations: {summary: The continuous backup is behind}
   - name: Garage is not followed
     interval: 1m
     input_series:
-      - {series: 'troupe_findings{instance="a",finding="garage_late",severity="warning"}', values: 1x22}
+      - {series: 'troupe_alarms{instance="a",alarm="garage_lagging",severity="warning"}', values: 1x22}
     alert_rule_test:
       - {eval_time: 20m, alertname: TroupeWarning, exp_alerts: []}
       - eval_time: 2m
-        alertname: TroupeGarageLate
+        alertname: TroupeGarageLagging
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations: {summary: Keys that were revoked in Garage may still work}
   - name: a quota is nearly full
     interval: 1m
     input_series:
-      - {series: 'troupe_findings{instance="a",finding="quota_low",severity="warning"}', values: 1x22}
+      - {series: 'troupe_alarms{instance="a",alarm="quota_almost_full",severity="warning"}', values: 1x22}
     alert_rule_test:
       - {eval_time: 20m, alertname: TroupeWarning, exp_alerts: []}
       - eval_time: 6m
-        alertname: TroupeQuotaLow
+        alertname: TroupeQuotaAlmostFull
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations: {summary: "Quotas are nearly full: troupe alarms names them"}
   - name: a disk hangs
     interval: 1m
     input_series:
-      - {series: 'troupe_findings{instance="a",finding="disk_stuck",severity="critical"}', values: 1x5}
+      - {series: 'troupe_alarms{instance="a",alarm="disk_stalled",severity="critical"}', values: 1x5}
     alert_rule_test:
       - eval_time: 2m
         alertname: TroupeCritical
         exp_alerts:
-          - exp_labels: {severity: critical, finding: disk_stuck}
-            exp_annotations: {summary: "disk_stuck: troupe alarms says what to do"}
+          - exp_labels: {severity: critical, alarm: disk_stalled}
+            exp_annotations: {summary: "disk_stalled: troupe alarms says what to do"}
   - name: a node has salvaged its store, and another one did so long ago
     interval: 10m
     input_series:

@@ -21,16 +21,16 @@ tests:
       - {series: 'troupe_anti_entropy_oldest_seconds{job="troupe",instance="a"}', values: 4000x70}
       - {series: 'troupe_shards_recovering{job="troupe",instance="a"}', values: 9x70}
       - {series: 'troupe_store_salvages{job="troupe",instance="a"}', values: 0 1x69}
-      - {series: 'troupe_findings{job="troupe",instance="a",finding="disk_stuck",severity="critical"}', values: 1x70}
-      - {series: 'troupe_findings{job="troupe",instance="a",finding="link_broken",severity="warning"}', values: 1x70}
-      - {series: 'troupe_findings{job="troupe",instance="a",finding="disk_low",severity="warning"}', values: 1x70}
-      - {series: 'troupe_findings{job="troupe",instance="a",finding="quota_low",severity="warning"}', values: 1x70}
-      - {series: 'troupe_findings{job="troupe",instance="a",finding="snapshot_failed",severity="warning"}', values: 1x70}
-      - {series: 'troupe_findings{job="troupe",instance="a",finding="backup_late",severity="warning"}', values: 1x70}
-      - {series: 'troupe_findings{job="troupe",instance="a",finding="garage_late",severity="warning"}', values: 1x70}
-      - {series: 'troupe_findings{job="troupe",instance="a",finding="certificate_expires",severity="warning"}', values: 1x70}
-      - {series: 'troupe_findings{job="troupe",instance="a",finding="clock_off",severity="warning"}', values: 1x70}
-      - {series: 'troupe_findings{job="troupe",instance="a",finding="key_expires",severity="warning"}', values: 1x70}
+      - {series: 'troupe_alarms{job="troupe",instance="a",alarm="disk_stalled",severity="critical"}', values: 1x70}
+      - {series: 'troupe_alarms{job="troupe",instance="a",alarm="link_broken",severity="warning"}', values: 1x70}
+      - {series: 'troupe_alarms{job="troupe",instance="a",alarm="disk_low",severity="warning"}', values: 1x70}
+      - {series: 'troupe_alarms{job="troupe",instance="a",alarm="quota_almost_full",severity="warning"}', values: 1x70}
+      - {series: 'troupe_alarms{job="troupe",instance="a",alarm="snapshot_failed",severity="warning"}', values: 1x70}
+      - {series: 'troupe_alarms{job="troupe",instance="a",alarm="backup_lagging",severity="warning"}', values: 1x70}
+      - {series: 'troupe_alarms{job="troupe",instance="a",alarm="garage_lagging",severity="warning"}', values: 1x70}
+      - {series: 'troupe_alarms{job="troupe",instance="a",alarm="certificate_expires",severity="warning"}', values: 1x70}
+      - {series: 'troupe_alarms{job="troupe",instance="a",alarm="clock_skew",severity="warning"}', values: 1x70}
+      - {series: 'troupe_alarms{job="troupe",instance="a",alarm="key_expires",severity="warning"}', values: 1x70}
       - {series: 'up{job="troupe-staging",instance="a"}', values: 1x70}
       - {series: 'troupe_shards_ok{job="troupe-staging",instance="b"}', values: 1024x70}
       - {series: 'cluster_available{job="troupe-staging",instance="b"}', values: 1x70}
@@ -47,18 +47,18 @@ tests:
       - {series: 'troupe_anti_entropy_oldest_seconds{job="troupe-staging",instance="a"}', values: 60x70}
       - {series: 'troupe_shards_recovering{job="troupe-staging",instance="a"}', values: 0x70}
       - {series: 'troupe_store_salvages{job="troupe-staging",instance="a"}', values: 0x70}
-      - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="disk_stuck",severity="critical"}', values: 0x70}
-      - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="link_broken",severity="warning"}', values: 0x70}
-      - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="disk_low",severity="warning"}', values: 0x70}
-      - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="quota_low",severity="warning"}', values: 0x70}
-      - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="snapshot_failed",severity="warning"}', values: 0x70}
-      - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="backup_late",severity="warning"}', values: 0x70}
-      - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="garage_late",severity="warning"}', values: 0x70}
-      - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="certificate_expires",severity="warning"}', values: 0x70}
-      - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="clock_off",severity="warning"}', values: 0x70}
-      - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="key_expires",severity="warning"}', values: 0x70}
+      - {series: 'troupe_alarms{job="troupe-staging",instance="a",alarm="disk_stalled",severity="critical"}', values: 0x70}
+      - {series: 'troupe_alarms{job="troupe-staging",instance="a",alarm="link_broken",severity="warning"}', values: 0x70}
+      - {series: 'troupe_alarms{job="troupe-staging",instance="a",alarm="disk_low",severity="warning"}', values: 0x70}
+      - {series: 'troupe_alarms{job="troupe-staging",instance="a",alarm="quota_almost_full",severity="warning"}', values: 0x70}
+      - {series: 'troupe_alarms{job="troupe-staging",instance="a",alarm="snapshot_failed",severity="warning"}', values: 0x70}
+      - {series: 'troupe_alarms{job="troupe-staging",instance="a",alarm="backup_lagging",severity="warning"}', values: 0x70}
+      - {series: 'troupe_alarms{job="troupe-staging",instance="a",alarm="garage_lagging",severity="warning"}', values: 0x70}
+      - {series: 'troupe_alarms{job="troupe-staging",instance="a",alarm="certificate_expires",severity="warning"}', values: 0x70}
+      - {series: 'troupe_alarms{job="troupe-staging",instance="a",alarm="clock_skew",severity="warning"}', values: 0x70}
+      - {series: 'troupe_alarms{job="troupe-staging",instance="a",alarm="key_expires",severity="warning"}', values: 0x70}
       # A spare node is ignored, but not its namesake in the other cluster.
-      - {series: 'troupe_findings{job="troupe-staging",instance="a",finding="no_role",severity="notice"}', values: 1x70}
+      - {series: 'troupe_alarms{job="troupe-staging",instance="a",alarm="no_role",severity="notice"}', values: 1x70}
     promql_expr_test:
       - eval_time: 65m
         expr: &firing count by (alertname, job) (ALERTS{alertstate="firing"})
@@ -67,14 +67,14 @@ tests:
           - {labels: '{alertname="TroupeCritical",job="troupe"}', value: 1}
           - {labels: '{alertname="TroupeWarning",job="troupe"}', value: 1}
           - {labels: '{alertname="TroupeDiskLow",job="troupe"}', value: 1}
-          - {labels: '{alertname="TroupeQuotaLow",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeQuotaAlmostFull",job="troupe"}', value: 1}
           - {labels: '{alertname="TroupeSnapshotsFail",job="troupe"}', value: 1}
-          - {labels: '{alertname="TroupeBackupLate",job="troupe"}', value: 1}
-          - {labels: '{alertname="TroupeGarageLate",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeBackupLagging",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeGarageLagging",job="troupe"}', value: 1}
           - {labels: '{alertname="TroupeCertificateExpires",job="troupe"}', value: 1}
           - {labels: '{alertname="TroupeClockSkew",job="troupe"}', value: 1}
           - {labels: '{alertname="TroupeKeyExpires",job="troupe"}', value: 1}
-          - {labels: '{alertname="TroupeNodeAway",job="troupe"}', value: 1}
+          - {labels: '{alertname="TroupeNodeDown",job="troupe"}', value: 1}
           - {labels: '{alertname="TroupeQuorumFailures",job="troupe"}', value: 1}
           - {labels: '{alertname="TroupeErrors",job="troupe"}', value: 1}
           - {labels: '{alertname="TroupeStoreAlmostFull",job="troupe"}', value: 1}
@@ -91,7 +91,7 @@ tests:
       - {series: 'up{job="troupe",instance="a"}', values: 1x4 0x9 1x5}
       - {series: 'troupe_shards_ok{job="troupe",instance="a"}', values: 1024x4 stale _x9 1024x5}
       - {series: 'troupe_shards_ok{job="troupe",instance="spare"}', values: 0x20}
-      - {series: 'troupe_findings{job="troupe",instance="spare",finding="no_role",severity="notice"}', values: 1x20}
+      - {series: 'troupe_alarms{job="troupe",instance="spare",alarm="no_role",severity="notice"}', values: 1x20}
     promql_expr_test:
       - eval_time: 4m
         expr: *firing

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Runs the recipes of docs/how-to/proxy.md on loopback. Of their two nodes, the second is down.
 #
-#   tests/deploy/proxies/check.sh TROUPE K2V-CLI PROXY...    the programs' paths; a proxy is nginx, caddy, haproxy or traefik
+#   tests/deploy/proxies/check.sh TROUPE K2V-CLI PROXY...    the binaries' paths; a proxy is nginx, caddy, haproxy or traefik
 #
 # It needs strace, and the right to trace a process.
 set -euo pipefail
 page=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../../../docs/how-to/proxy.md")
 lossy_nodes=$(realpath "$(dirname "${BASH_SOURCE[0]}")/lossy_nodes.py")
-mapfile -t programs < <(realpath --no-symlinks "$@")
-troupe=${programs[0]} cli=${programs[1]}
+mapfile -t binaries < <(realpath --no-symlinks "$@")
+troupe=${binaries[0]} cli=${binaries[1]}
 scratch=$(mktemp -d)
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$scratch"' EXIT
 trap 'exit 130' INT TERM
@@ -36,7 +36,7 @@ recipe() { # LANGUAGE
                   s,/etc/ssl/private,$scratch,g; s/^:8443 \{/:$port {\nbind 127.0.0.1/; s/:?\b8443\b/127.0.0.1:$port/"
 }
 
-run_nginx() { # PROGRAM [SED-SCRIPT]
+run_nginx() { # BINARY [SED-SCRIPT]
     {
         echo "daemon off; master_process off; pid nginx.pid; events {} http { access_log off;"
         printf '%s_temp_path temp;\n' client_body proxy fastcgi uwsgi scgi
@@ -46,17 +46,17 @@ run_nginx() { # PROGRAM [SED-SCRIPT]
     exec "$1" -p "$scratch" -c nginx.conf -e stderr
 }
 
-run_caddy() { # PROGRAM [SED-SCRIPT]
+run_caddy() { # BINARY [SED-SCRIPT]
     { printf '{\nadmin off\nauto_https off\n}\n' && recipe caddyfile | sed "${2:-}"; } >Caddyfile
     exec "$1" run
 }
 
-run_haproxy() { # PROGRAM
+run_haproxy() { # BINARY
     recipe haproxy | sed "s/abns@troupe/&-$port/" >haproxy.cfg
     exec "$1" -db -n 100 -f haproxy.cfg
 }
 
-run_traefik() { # PROGRAM
+run_traefik() { # BINARY
     { echo "global: {checkNewVersion: false}" && recipe yaml; } >traefik.yml
     exec "$1" --configFile=traefik.yml
 }
@@ -66,7 +66,7 @@ reaches_node() {
     [ "$(curl --silent "$K2V_ENDPOINT/[1-6]" | grep -o AccessDenied | wc -l)" -eq 6 ]
 }
 
-start_proxy() { # PROGRAM [ARGUMENT]
+start_proxy() { # BINARY [ARGUMENT]
     port=$(python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])')
     K2V_ENDPOINT=https://127.0.0.1:$port
     "run_${1##*/}" "$@" >proxy.log 2>&1 &
@@ -108,7 +108,7 @@ check_calls() { # NAME
 }
 
 # Each method meets a new proxy with open connections to two nodes, which both lose their answers.
-check_lost_answers() { # PROGRAM
+check_lost_answers() { # BINARY
     local k2v_port admin_port nodes method body version
     : >writes.log
     python3 "$lossy_nodes" >>writes.log &
@@ -131,7 +131,7 @@ check_lost_answers() { # PROGRAM
 }
 
 # The same nodes never end this answer, so a proxy that buffers or compresses it would hold its first line back.
-check_unfinished_pipeline() { # PROGRAM
+check_unfinished_pipeline() { # BINARY
     start_proxy "$1"
     await gets_first_line --http2
     await gets_first_line --http1.1
@@ -146,7 +146,7 @@ gets_first_line() { # HTTP-VERSION
 # Over HTTP/1.1, Go's server closes the body of a request when its answer begins. The thread that has forwarded the body reads once
 # more to find its end. If that read comes late, it fails, and the proxy closes its connection to the node. Caddy's `request_body`
 # remembers the end, so the read succeeds.
-check_whole_answers() { # PROGRAM
+check_whole_answers() { # BINARY
     start_busy_proxy "$1"
     gets_whole_answer && gets_whole_answer || fail "$1 cuts off an answer"
     stop_proxy
@@ -158,7 +158,7 @@ check_whole_answers() { # PROGRAM
 }
 
 # Each thread of this proxy is held up after a write, as on a busy machine.
-start_busy_proxy() { # PROGRAM [ARGUMENT]
+start_busy_proxy() { # BINARY [ARGUMENT]
     start_proxy "$@"
     : >strace.log
     strace --follow-forks --output=/dev/null --trace=write --inject=write:delay_exit=30ms --attach="$proxy" 2>strace.log &
@@ -190,16 +190,16 @@ cat certificate.pem key.pem >k2v.pem
 export SSL_CERT_FILE=$scratch/certificate.pem CURL_CA_BUNDLE=$scratch/certificate.pem
 
 runs=0
-for program in "${programs[@]:2}"; do
-    name=${program##*/}
-    start_proxy "$program"
+for binary in "${binaries[@]:2}"; do
+    name=${binary##*/}
+    start_proxy "$binary"
     # Two versions of a proxy must not share their items.
     check_calls "$name-$((++runs))"
     stop_proxy
-    check_lost_answers "$program"
-    echo "$program: the recipe works"
+    check_lost_answers "$binary"
+    echo "$binary: the recipe works"
     [ "$name" = nginx ] || continue
-    start_proxy "$program" '/proxy_set_header Host/d'
+    start_proxy "$binary" '/proxy_set_header Host/d'
     ! "$cli" doctor -o jsonl >doctor.log 2>&1 || fail "doctor accepts a replaced Host header"
     grep -q "\"proxy\".*'127.0.0.1:$port'.*'troupe'" doctor.log || fail "doctor does not name both hosts"
     stop_proxy

@@ -49,12 +49,12 @@ pub fn calling_during<T>(
             }
             (0..LAST_CALLS).for_each(|_| call());
         });
-        let outcome = attack();
+        let result = attack();
         drop(running);
         assert!(
             bystander.join().is_ok(),
             "{name}: the bystander was not served"
         );
-        outcome
+        result
     })
 }

@@ -4,41 +4,41 @@ use crate::{Ran, run};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The program under test: the one that `TROUPE_TEST_PROGRAM` names, or the one that cargo built
+/// The program under test: the one that `TROUPE_TEST_BINARY` names, or the one that cargo built
 /// for this test.
-pub fn program() -> PathBuf {
-    let named = ["TROUPE_TEST_PROGRAM", "CARGO_BIN_EXE_troupe"]
+pub fn binary() -> PathBuf {
+    let named = ["TROUPE_TEST_BINARY", "CARGO_BIN_EXE_troupe"]
         .into_iter()
         .find_map(std::env::var_os);
     named
-        .expect("run the test with cargo, or set TROUPE_TEST_PROGRAM")
+        .expect("run the test with cargo, or set TROUPE_TEST_BINARY")
         .into()
 }
 
 /// A command that runs the program under test, without the environment variables that would
 /// configure it, and without capabilities.
 pub fn troupe() -> Command {
-    unprivileged(&program())
+    unprivileged(&binary())
 }
 
 /// The options of `setpriv` with which even a program of root has no capabilities.
 pub const NO_CAPABILITIES: [&str; 2] = ["--bounding-set=-all", "--inh-caps=-all"];
 
 /// Like [`unconfigured`], and without capabilities, as the systemd unit and the image run a node.
-pub fn unprivileged(program: &Path) -> Command {
+pub fn unprivileged(binary: &Path) -> Command {
     let setpriv = Path::new("/usr/bin/setpriv");
     if !rustix::process::geteuid().is_root() || !setpriv.exists() {
-        return unconfigured(program);
+        return unconfigured(binary);
     }
 
     let mut command = unconfigured(setpriv);
-    command.args(NO_CAPABILITIES).arg(program);
+    command.args(NO_CAPABILITIES).arg(binary);
     command
 }
 
-/// A command that runs `program` without the environment variables that would configure a node.
-pub fn unconfigured(program: &Path) -> Command {
-    let mut command = Command::new(program);
+/// A command that runs `binary` without the environment variables that would configure a node.
+pub fn unconfigured(binary: &Path) -> Command {
+    let mut command = Command::new(binary);
     for (name, _) in std::env::vars_os() {
         let name = name.to_string_lossy().into_owned();
         if ["TROUPE_", "GARAGE_", "AWS_", "K2V_", "RUST_"]
@@ -54,21 +54,21 @@ pub fn unconfigured(program: &Path) -> Command {
 /// The commands for the node of one configuration file, whether it runs or not.
 #[derive(Clone, Debug)]
 pub struct Cli {
-    pub program: PathBuf,
+    pub binary: PathBuf,
     pub file: PathBuf,
 }
 
 impl Cli {
     pub fn new(file: PathBuf) -> Cli {
         Cli {
-            program: program(),
+            binary: binary(),
             file,
         }
     }
 
     /// The command, not started yet.
     pub fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = unprivileged(&self.program);
+        let mut command = unprivileged(&self.binary);
         command.arg("-c").arg(&self.file).args(arguments);
         command
     }

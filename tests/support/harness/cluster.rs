@@ -2,8 +2,8 @@
 
 use crate::permit::ClusterPermit;
 use crate::{
-    Admin, BUCKET, Cli, Client, Config, Credentials, Home, Node, Ran, Response, free_address,
-    program, wait_until,
+    Admin, BUCKET, Cli, Client, Config, Credentials, Home, Node, Ran, Response, binary,
+    free_address, wait_until,
 };
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ pub struct Member {
 pub struct Cluster {
     pub members: Vec<Member>,
     pub credentials: Credentials,
-    program: PathBuf,
+    binary: PathBuf,
     replication_factor: usize,
     extra: String,
     environment: Vec<(String, String)>,
@@ -50,7 +50,7 @@ impl Cluster {
     /// Like [`Cluster::start_with`], with environment variables for each process.
     pub fn start_under(nodes: usize, extra: &str, environment: &[(&str, &str)]) -> Cluster {
         let permit = ClusterPermit::take(nodes);
-        let mut cluster = Cluster::start_at_once(&program(), nodes, extra, environment);
+        let mut cluster = Cluster::start_at_once(&binary(), nodes, extra, environment);
         cluster.permit = Some(permit);
         cluster
     }
@@ -58,15 +58,15 @@ impl Cluster {
     /// Like [`Cluster::start_under`], for any build, and without waiting until few other clusters
     /// run.
     pub fn start_at_once(
-        program: &Path,
+        binary: &Path,
         nodes: usize,
         extra: &str,
         environment: &[(&str, &str)],
     ) -> Cluster {
         let mut cluster = Cluster {
-            members: (0..nodes).map(|_| Member::new(program)).collect(),
+            members: (0..nodes).map(|_| Member::new(binary)).collect(),
             credentials: Credentials::new("", ""),
-            program: program.to_owned(),
+            binary: binary.to_owned(),
             replication_factor: nodes.min(3),
             extra: extra.to_owned(),
             environment: owned(environment),
@@ -96,7 +96,7 @@ impl Cluster {
 
     /// Starts one more node that knows the others. It has no role yet.
     pub fn add_node(&mut self) -> usize {
-        self.members.push(Member::new(&self.program));
+        self.members.push(Member::new(&self.binary));
         let at = self.members.len() - 1;
         self.start_node(at);
         self.wait_until_all_are_linked();
@@ -182,11 +182,11 @@ impl Cluster {
     }
 
     /// Like [`Cluster::start_node`], with another build from now on.
-    pub fn start_node_as(&mut self, at: usize, program: &Path) {
+    pub fn start_node_as(&mut self, at: usize, binary: &Path) {
         let member = &mut self.members[at];
         let home = member.home.as_mut().expect("the node is not running");
-        home.hand_to(program);
-        program.clone_into(&mut member.cli.program);
+        home.hand_to(binary);
+        binary.clone_into(&mut member.cli.binary);
         self.start_node(at);
     }
 
@@ -414,8 +414,8 @@ impl Member {
     }
 
     /// Creates the node's id before its first start.
-    fn new(program: &Path) -> Member {
-        let home = Home::for_build(program);
+    fn new(binary: &Path) -> Member {
+        let home = Home::for_build(binary);
         let config = Config::new(3);
         let cli = home.configure(&config);
         Member {

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 /// The series that is 1 until a node has recovered from damage.
-pub const ALARM: &str = r#"troupe_findings{finding="store_damaged",severity="critical"}"#;
+pub const ALARM: &str = r#"troupe_alarms{alarm="store_damaged",severity="critical"}"#;
 
 /// Returns the path of a file of the current store, such as `data.mdb`.
 pub fn store_file(meta: &Path, name: &str) -> PathBuf {

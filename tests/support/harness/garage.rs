@@ -37,7 +37,7 @@ impl Garage {
         );
         home.write("garage.toml", &config);
         let garage = Garage {
-            process: home.start(program(&home, "server")),
+            process: home.start(binary(&home, "server")),
             s3_addr,
             k2v_addr,
             admin_addr,
@@ -54,7 +54,7 @@ impl Garage {
 
     /// Repeats a command of Garage until it succeeds.
     pub fn run(&self, line: &str) -> String {
-        wait_until(line, || match run(program(&self.home, line)) {
+        wait_until(line, || match run(binary(&self.home, line)) {
             ran if ran.is_success() => Ok(ran.text()),
             ran => Err(format!("{ran:?}")),
         })
@@ -143,7 +143,7 @@ fn grant(bucket_id: &str, key: &Credentials, permissions: &[&str]) -> Value {
     json!({ "bucketId": bucket_id, "accessKeyId": key.key_id, "permissions": flags })
 }
 
-fn program(home: &Home, line: &str) -> Command {
+fn binary(home: &Home, line: &str) -> Command {
     let mut command = unconfigured("garage".as_ref());
     command
         .arg("-c")

@@ -1,5 +1,5 @@
 use crate::cluster::Lender;
-use crate::{Cli, Config, Process, program};
+use crate::{Cli, Config, Process, binary};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,28 +11,28 @@ pub struct Home {
     /// The other nodes of its cluster. They end before the directory is removed.
     pub(crate) others: Option<Box<Lender>>,
     /// The build of `troupe` that runs here.
-    pub(crate) program: PathBuf,
+    pub(crate) binary: PathBuf,
     dir: TempDir,
 }
 
 impl Home {
     pub fn new() -> Home {
-        Home::for_build(&program())
+        Home::for_build(&binary())
     }
 
     /// A directory for another build than the one under test.
-    pub fn for_build(program: &Path) -> Home {
+    pub fn for_build(binary: &Path) -> Home {
         let dir = TempDir::with_prefix("troupe-test-").expect("a temporary directory");
         Home {
             others: None,
-            program: program.to_owned(),
+            binary: binary.to_owned(),
             dir,
         }
     }
 
     /// Has another build run in this directory from now on.
-    pub fn hand_to(&mut self, program: &Path) {
-        program.clone_into(&mut self.program);
+    pub fn hand_to(&mut self, binary: &Path) {
+        binary.clone_into(&mut self.binary);
     }
 
     pub fn path(&self) -> &Path {
@@ -49,7 +49,7 @@ impl Home {
     /// Writes the configuration file of a server.
     pub fn configure(&self, config: &Config) -> Cli {
         Cli {
-            program: self.program.clone(),
+            binary: self.binary.clone(),
             file: config.write(self.path()),
         }
     }
@@ -57,7 +57,7 @@ impl Home {
     /// The commands for the configuration file of this name.
     pub fn cli(&self, file: &str) -> Cli {
         Cli {
-            program: self.program.clone(),
+            binary: self.binary.clone(),
             file: self.path().join(file),
         }
     }

@@ -28,7 +28,7 @@ fn kib_while_running(pid: u32) -> Option<u64> {
 
 /// Waits for a [`promised`] minute until a process uses at most `kib_max`. Returns its memory at
 /// that point.
-pub fn settled_kib(pid: u32, kib_max: u64) -> u64 {
+pub fn steady_kib(pid: u32, kib_max: u64) -> u64 {
     let settled = || Some(anonymous_kib(pid)).filter(|kib| *kib <= kib_max);
     poll(
         promised(Duration::from_secs(60)),

@@ -98,10 +98,10 @@ pub fn obstacle() -> Option<String> {
     if !Path::new("/dev/net/tun").exists() {
         return Some("there is no /dev/net/tun".to_owned());
     }
-    for (program, package) in [("ip", "iproute2"), ("setpriv", "util-linux")] {
-        if Command::new(program).arg("-V").output().is_err() {
+    for (binary, package) in [("ip", "iproute2"), ("setpriv", "util-linux")] {
+        if Command::new(binary).arg("-V").output().is_err() {
             return Some(format!(
-                "there is no `{program}` (Debian's package {package})"
+                "there is no `{binary}` (Debian's package {package})"
             ));
         }
     }

@@ -50,7 +50,7 @@ impl Node {
 
     /// `troupe dev` in an existing directory, under these environment variables.
     pub fn dev_in(home: Home, environment: &[(&str, &str)]) -> Node {
-        let mut command = dev_command(unprivileged(&home.program), &home, ANY_PORT);
+        let mut command = dev_command(unprivileged(&home.binary), &home, ANY_PORT);
         command.envs(environment.iter().copied());
         Node::dev_as(home, command)
     }
@@ -64,7 +64,7 @@ impl Node {
     pub fn dev_under(home: Home, first: &str) -> Node {
         let mut shell = unprivileged("sh".as_ref());
         let script = format!("{first}; exec \"$0\" \"$@\"");
-        shell.args(["-c", &script]).arg(&home.program);
+        shell.args(["-c", &script]).arg(&home.binary);
         let command = dev_command(shell, &home, ANY_PORT);
         Node::dev_as(home, command)
     }
@@ -91,7 +91,7 @@ impl Node {
 
     /// The bare process of [`Node::dev_in`], not waited for.
     pub fn dev_process(home: &Home) -> Process {
-        let mut command = dev_command(unprivileged(&home.program), home, ANY_PORT);
+        let mut command = dev_command(unprivileged(&home.binary), home, ANY_PORT);
         command.stdout(Stdio::null());
         home.start(command)
     }

@@ -7,7 +7,7 @@ use std::thread::{self, ThreadId, available_parallelism};
 use std::time::Duration;
 
 /// One cluster a processor. A larger cluster counts as this many nodes too.
-const NODES_PER_PROCESSOR: usize = 3;
+const NODES_PER_CPU: usize = 3;
 
 /// Clusters mostly wait for their timers. While half a processor is idle, one more starts after
 /// each [`SAMPLE`], up to this many times the nodes.
@@ -33,7 +33,7 @@ impl ClusterPermit {
     /// that could deadlock.
     pub fn take(nodes: usize) -> ClusterPermit {
         let test = thread::current().id();
-        let nodes = nodes.min(NODES_PER_PROCESSOR);
+        let nodes = nodes.min(NODES_PER_CPU);
         let has_permit = running().iter().any(|(holder, _)| *holder == test);
         let _turn = (!has_permit).then(|| wait_for_room(nodes));
         running().push((test, nodes));
@@ -49,7 +49,7 @@ fn running() -> MutexGuard<'static, Running> {
 fn wait_for_room(nodes: usize) -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
     let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    let nodes_max = NODES_PER_PROCESSOR * available_parallelism().map_or(1, NonZero::get);
+    let nodes_max = NODES_PER_CPU * available_parallelism().map_or(1, NonZero::get);
     let wanted = |running: &Running| nodes + running.iter().map(|(_, nodes)| nodes).sum::<usize>();
     loop {
         let idle_before = idle_seconds();

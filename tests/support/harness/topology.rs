@@ -4,7 +4,7 @@
 //! request for the shared node to a random one. Tests of one process (its files, signals and exit
 //! codes) start it with [`Node::dev`] or a variant, and always run against a single node.
 
-use crate::{Cluster, Home, Node, Process, program};
+use crate::{Cluster, Home, Node, Process, binary};
 use rand::seq::IndexedRandom;
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
@@ -60,7 +60,7 @@ impl Node {
             Topology::Node(at) => at,
             Topology::Spread => 0,
         };
-        Cluster::start_at_once(&program(), NODES, "", environment).lend(at)
+        Cluster::start_at_once(&binary(), NODES, "", environment).lend(at)
     }
 
     /// Restarts a node from [`Node::fresh`] after its process ended.

@@ -1,23 +1,23 @@
-//! The stories of the clients are those that `tests/vectors/behaviours.md` lists. A client lacks one
+//! The scenarios of the clients are those that `tests/vectors/behaviours.md` lists. A client lacks one
 //! only for a reason that the page gives.
 
 use crate::source::Source;
 
 const PAGE: &str = "tests/vectors/behaviours.md";
 
-/// Stories that are written once for all clients.
+/// Scenarios that are written once for all clients.
 struct Suite {
     /// Under it, the page lists them.
     heading: &'static str,
     folder: &'static str,
-    /// How the head of a story ends, and that of no other function.
+    /// How the head of a scenario ends, and that of no other function.
     ending: &'static str,
 }
 
 const SUITES: &[Suite] = &[
     Suite {
         heading: "The behaviours",
-        folder: "tests/clients/python_js/behaviours/stories/",
+        folder: "tests/clients/python_js/behaviours/scenarios/",
         ending: ") -> None:",
     },
     Suite {
@@ -41,7 +41,7 @@ fn check(suite: &Suite, sources: &[Source]) -> Vec<String> {
     if rows.is_empty() {
         return vec![format!("nothing is listed under \"{}\"", suite.heading)];
     }
-    let stories = stories(suite, sources);
+    let scenarios = scenarios(suite, sources);
 
     let mut complaints = Vec::new();
     for (name, not_for) in &rows {
@@ -49,15 +49,15 @@ fn check(suite: &Suite, sources: &[Source]) -> Vec<String> {
         if !lacking.is_empty() && reason.is_empty() {
             complaints.push(format!("say why `{name}` is not for {lacking}"));
         }
-        if !stories.contains(name) {
-            complaints.push(format!("there is no story `{name}`"));
+        if !scenarios.contains(name) {
+            complaints.push(format!("there is no scenario `{name}`"));
         }
     }
 
-    let unlisted = stories
+    let unlisted = scenarios
         .iter()
-        .filter(|story| rows.iter().all(|(name, _)| name != *story));
-    complaints.extend(unlisted.map(|name| format!("list the story `{name}`")));
+        .filter(|scenario| rows.iter().all(|(name, _)| name != *scenario));
+    complaints.extend(unlisted.map(|name| format!("list the scenario `{name}`")));
     complaints
 }
 
@@ -77,7 +77,7 @@ fn rows<'a>(page: &'a str, heading: &str) -> Vec<(&'a str, &'a str)> {
         .collect()
 }
 
-fn stories<'a>(suite: &Suite, sources: &'a [Source]) -> Vec<&'a str> {
+fn scenarios<'a>(suite: &Suite, sources: &'a [Source]) -> Vec<&'a str> {
     sources
         .iter()
         .filter(|source| source.path.starts_with(suite.folder))
@@ -88,7 +88,7 @@ fn stories<'a>(suite: &Suite, sources: &'a [Source]) -> Vec<&'a str> {
 }
 
 #[test]
-fn a_missing_story_an_unlisted_one_and_a_missing_reason_are_found() {
+fn a_missing_scenario_an_unlisted_one_and_a_missing_reason_are_found() {
     let page = "| `get` | a call |
 ## The behaviours
 | `one` | a | |
@@ -97,7 +97,7 @@ fn a_missing_story_an_unlisted_one_and_a_missing_reason_are_found() {
 | `four` | d | Rust |
 ## Another list
 | `five` | e |";
-    let stories = "def one(items) -> None:
+    let scenarios = "def one(items) -> None:
     def two() -> None:
 def three(stage) -> None:
 def four(stage) -> None:
@@ -106,14 +106,14 @@ def seven(items) -> str:";
     let suite = &SUITES[0];
     let sources = [
         Source::new(PAGE, page),
-        Source::new(&format!("{}data.py", suite.folder), stories),
+        Source::new(&format!("{}data.py", suite.folder), scenarios),
     ];
     assert_eq!(
         check(suite, &sources),
         [
-            "there is no story `two`",
+            "there is no scenario `two`",
             "say why `four` is not for Rust",
-            "list the story `six`",
+            "list the scenario `six`",
         ]
     );
     assert_eq!(rule(&sources[1..]).len(), SUITES.len());

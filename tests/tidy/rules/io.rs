@@ -31,7 +31,7 @@ const ADDITIONS: &[(&str, &str)] = &[
         "paces the check of all pages",
     ),
     (
-        "actors/store/integrity/witness.rs",
+        "actors/store/integrity/shutdown_marker.rs",
         "the file that proves a clean close",
     ),
     (

@@ -31,7 +31,7 @@ pub(crate) fn rule(source: &Source) -> Vec<String> {
 const TIERS: [&str; 3] = [
     "#[ignore = \"slow: run `.ci/run`\"]",
     "#[ignore = \"long: run `.ci/run simulator`\"]",
-    "#[ignore = \"long: run `.ci/run seeds`\"]",
+    "#[ignore = \"long: run `.ci/run simulator_sample`\"]",
 ];
 
 /// A test that cannot run must not count as passed. `.ci/run` provides what an ignored test needs,

@@ -3,7 +3,7 @@
 
 use super::Book;
 use crate::caller::{Caller, bucket, entry};
-use crate::history::{Batch, Outcome, Values};
+use crate::history::{Batch, Result, Values};
 use rand::RngExt;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -52,7 +52,7 @@ impl Writer {
             node,
             bucket("POST", &[]).with_body(Value::Array(body).to_string()),
         );
-        batch.end(caller.outcome(&format!("batch {number} at {node}"), answer.as_ref()));
+        batch.end(caller.result(&format!("batch {number} at {node}"), answer.as_ref()));
         match self.batches.get_mut(number) {
             Some(deleted) => *deleted = batch,
             None => self.batches.push(batch),
@@ -66,22 +66,22 @@ impl Writer {
             node,
             bucket("POST", &[("delete", "")]).with_body(query.to_string()),
         );
-        let mut outcome = caller.outcome(
+        let mut result = caller.result(
             &format!("deletion of batch {number} at {node}"),
             answer.as_ref(),
         );
         if let Some(answer) = answer.filter(|answer| answer.status == 200) {
             let deleted = &answer.json()[0]["deletedItems"];
             if *deleted != ITEMS_OF_A_BATCH {
-                caller.findings.add(format!(
+                caller.violations.add(format!(
                     "of batch {number}, {deleted} items were deleted at {node}"
                 ));
             }
-        } else if outcome == Outcome::Refused {
+        } else if result == Result::Refused {
             // DeleteBatch lists first and then deletes, item by item.
-            outcome = Outcome::Unknown;
+            result = Result::Unknown;
         }
-        self.batches[number].end_deletion(outcome);
+        self.batches[number].end_deletion(result);
     }
 
     fn look(
@@ -110,7 +110,7 @@ impl Writer {
         for &number in numbers {
             let items = shown.remove(&Self::prefix(number)).unwrap_or_default();
             let result = self.batches[number].check(&items, may_be_torn);
-            caller.findings.check(
+            caller.violations.check(
                 &format!("{}/{} at {node}", self.pk, Self::prefix(number)),
                 result,
             );

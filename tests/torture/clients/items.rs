@@ -35,7 +35,7 @@ impl Writer {
     fn read(&mut self, caller: &mut Caller, node: IpAddr, sk: &str) -> Option<()> {
         let shown = caller.read(node, &self.pk, sk)?;
         let key = self.keys.entry(sk.to_owned()).or_default();
-        caller.findings.check(
+        caller.violations.check(
             &format!("{}/{sk} at {node}", self.pk),
             key.item.check(&shown.values),
         );
@@ -67,8 +67,8 @@ impl Writer {
         };
         let node = caller.pick();
         let answer = caller.call(node, request);
-        let outcome = caller.outcome(&format!("{}/{sk} at {node}", self.pk), answer.as_ref());
-        key.item.end(value, &covered, outcome);
+        let result = caller.result(&format!("{}/{sk} at {node}", self.pk), answer.as_ref());
+        key.item.end(value, &covered, result);
     }
 }
 

@@ -7,8 +7,8 @@ mod probes;
 mod sets;
 mod subscribers;
 
-use crate::arena::Arena;
-use crate::caller::{Caller, Count, Findings};
+use crate::caller::{Caller, Count, Violations};
+use crate::cluster::TestCluster;
 use crate::service::Service;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,13 +35,13 @@ pub(crate) struct Clients {
 impl Clients {
     /// Starts clients that pause this long between two calls.
     pub(crate) fn start(
-        arena: &Arena,
+        cluster: &TestCluster,
         service: &Arc<Service>,
-        findings: &Findings,
+        violations: &Violations,
         seed: u64,
         rest: Duration,
     ) -> Clients {
-        let addrs = arena.addrs();
+        let addrs = cluster.addrs();
         let sets = [(); 2].map(|()| Arc::new(Mutex::default()));
         let mut books: Vec<Box<dyn Book>> = Vec::new();
         for writer in 0..3 {
@@ -62,7 +62,7 @@ impl Clients {
         }
         let acknowledged = Arc::default();
         for _ in 0..2 {
-            books.push(Box::new(names::Operator::new(arena, &acknowledged)));
+            books.push(Box::new(names::Operator::new(cluster, &acknowledged)));
         }
         for &node in &addrs {
             books.push(Box::new(probes::Probe::new(node, service)));
@@ -70,9 +70,9 @@ impl Clients {
         let is_over = Arc::new(AtomicBool::new(false));
         let start = |(number, mut book): (usize, Box<dyn Book>)| {
             let own_seed = seed.wrapping_mul(1_000).wrapping_add(number as u64);
-            let mut caller = Caller::new(addrs.clone(), &arena.credentials, findings, own_seed);
-            caller.allows_damage = arena.allows_damage;
-            caller.allows_unknown = arena.allows_unknown;
+            let mut caller = Caller::new(addrs.clone(), &cluster.credentials, violations, own_seed);
+            caller.allows_damage = cluster.allows_damage;
+            caller.allows_unknown = cluster.allows_unknown;
             let is_over = Arc::clone(&is_over);
             std::thread::spawn(move || {
                 while !is_over.load(Ordering::Relaxed) {
@@ -122,14 +122,14 @@ pub(crate) struct Books {
 
 impl Books {
     /// Compares all of it with what each node shows.
-    pub(crate) fn check(&mut self, nodes: &[IpAddr], may_be_torn: bool, findings: &Findings) {
+    pub(crate) fn check(&mut self, nodes: &[IpAddr], may_be_torn: bool, violations: &Violations) {
         for (book, caller) in &mut self.books {
             caller.addrs = nodes.to_vec();
             for &node in nodes {
                 let deadline = Instant::now() + Duration::from_secs(60);
                 while book.check(caller, node, may_be_torn).is_none() {
                     if Instant::now() > deadline {
-                        findings.add(format!(
+                        violations.add(format!(
                             "{node} does not answer although nothing is broken any more"
                         ));
                         return;

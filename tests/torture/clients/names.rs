@@ -2,8 +2,8 @@
 //! default key a permission that every node start tries to grant.
 
 use super::Book;
-use crate::arena::{Arena, PROVISIONED_BUCKET, PROVISIONED_KEY};
 use crate::caller::Caller;
+use crate::cluster::{PROVISIONED_BUCKET, PROVISIONED_KEY, TestCluster};
 use rand::RngExt;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,9 +36,14 @@ pub(super) struct Operator {
 }
 
 impl Operator {
-    pub(super) fn new(arena: &Arena, acknowledged: &Arc<Mutex<Acknowledged>>) -> Operator {
-        let socket = |at: usize| (arena.members[at].addr, arena.meta(at).join("admin.sock"));
-        let sockets = (0..arena.members.len()).map(socket).collect();
+    pub(super) fn new(cluster: &TestCluster, acknowledged: &Arc<Mutex<Acknowledged>>) -> Operator {
+        let socket = |at: usize| {
+            (
+                cluster.members[at].addr,
+                cluster.meta(at).join("admin.sock"),
+            )
+        };
+        let sockets = (0..cluster.members.len()).map(socket).collect();
         Operator {
             sockets,
             acknowledged: Arc::clone(acknowledged),
@@ -90,7 +95,7 @@ impl Operator {
             .insert(name.to_owned(), id.clone())
         {
             caller
-                .findings
+                .violations
                 .add(format!("the name {name} was given to {other} and to {id}"));
         }
     }
@@ -164,7 +169,7 @@ impl Book for Operator {
         for (name, id) in &acknowledged.buckets {
             if names.get(name) != Some(id) {
                 let shown = names.get(name);
-                caller.findings.add(format!(
+                caller.violations.add(format!(
                     "the bucket {id} was made as {name}, which is {shown:?} at {node}"
                 ));
             }
@@ -172,7 +177,7 @@ impl Book for Operator {
         for key in keys.as_array()?.iter().filter_map(|key| key["id"].as_str()) {
             if acknowledged.revoked.contains(key) {
                 caller
-                    .findings
+                    .violations
                     .add(format!("the key {key} was deleted, and is there at {node}"));
             }
         }
@@ -181,7 +186,7 @@ impl Book for Operator {
         };
         if acknowledged.is_denied && info["keys"].as_array()?.iter().any(writes) {
             caller
-                .findings
+                .violations
                 .add(format!("the default key may write again at {node}"));
         }
         Some(())

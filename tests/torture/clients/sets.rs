@@ -40,7 +40,7 @@ impl Adder {
             .collect();
         let result = self.set().check(&promised, &members);
         caller
-            .findings
+            .violations
             .check(&format!("{PK}/{} at {node}", self.sk), result);
         Some((shown.token, members))
     }
@@ -70,8 +70,8 @@ impl Book for Adder {
         }
         let node = caller.pick();
         let answer = caller.call(node, request);
-        let outcome = caller.outcome(&format!("{PK}/{} at {node}", self.sk), answer.as_ref());
-        self.set().end(&member, outcome);
+        let result = caller.result(&format!("{PK}/{} at {node}", self.sk), answer.as_ref());
+        self.set().end(&member, result);
     }
 
     fn check(&mut self, caller: &mut Caller, node: IpAddr, _: bool) -> Option<()> {

@@ -77,7 +77,7 @@ impl Book for OfRange {
             while self.ask(caller, node, LAST_TIMEOUT_SECONDS)? {
                 polls += 1;
                 if polls > LAST_POLLS_MAX {
-                    caller.findings.add(format!(
+                    caller.violations.add(format!(
                         "a poll of {} at {node} shows the same for ever",
                         self.pk
                     ));
@@ -91,7 +91,7 @@ impl Book for OfRange {
             if self.shown.get(sk) != Some(values) {
                 let shown = self.shown.get(sk);
                 let pk = &self.pk;
-                caller.findings.add(format!(
+                caller.violations.add(format!(
                     "a subscriber of {pk} was last shown {shown:?} of {sk}, and {node} holds {values:?}"
                 ));
             }
@@ -168,7 +168,7 @@ impl Book for OfItem {
             let pk = self.pk;
             let sk = &self.sk;
             let held = truth.values.len();
-            caller.findings.add(format!(
+            caller.violations.add(format!(
                 "a subscriber of {pk}/{sk} was not shown the {held} values of {node}"
             ));
         }

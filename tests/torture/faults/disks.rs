@@ -1,7 +1,7 @@
 //! Disks that are full, slow, wiped, damaged, or put back to what they were.
 
 use super::processes::{start_or_report, start_recovering};
-use crate::arena::Arena;
+use crate::cluster::TestCluster;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::fs::{self, File};
@@ -17,9 +17,9 @@ fn problem(error: impl std::fmt::Display) -> String {
 }
 
 /// Another program fills the file system of the node's folder to its last byte.
-pub(super) fn fill(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
-    arena.hinder(at);
-    let mut file = File::create(ballast(arena, at)).map_err(problem)?;
+pub(super) fn fill(cluster: &mut TestCluster, at: usize, _: &mut StdRng) -> Result<(), String> {
+    cluster.hinder(at);
+    let mut file = File::create(ballast(cluster, at)).map_err(problem)?;
     let block = vec![1; 1 << 20];
     let mut length = block.len();
     while length > 0 {
@@ -32,44 +32,48 @@ pub(super) fn fill(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), S
     Ok(())
 }
 
-pub(super) fn empty(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
-    let removed = fs::remove_file(ballast(arena, at)).map_err(problem);
-    arena.unhinder(at);
+pub(super) fn empty(cluster: &mut TestCluster, at: usize, _: &mut StdRng) -> Result<(), String> {
+    let removed = fs::remove_file(ballast(cluster, at)).map_err(problem);
+    cluster.unhinder(at);
     removed
 }
 
-fn ballast(arena: &Arena, at: usize) -> PathBuf {
-    arena.meta(at).join("ballast")
+fn ballast(cluster: &TestCluster, at: usize) -> PathBuf {
+    cluster.meta(at).join("ballast")
 }
 
 /// A disk that carries out few writes a second, by the kernel's throttling of block devices (cgroup
 /// v1).
-pub(super) fn slow_down(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
-    let pid = arena.pid(at).ok_or("the node does not run")?;
+pub(super) fn slow_down(
+    cluster: &mut TestCluster,
+    at: usize,
+    rng: &mut StdRng,
+) -> Result<(), String> {
+    let pid = cluster.pid(at).ok_or("the node does not run")?;
     let group = group(at);
     fs::create_dir_all(&group)
         .map_err(|error| format!("no cgroup of the controller blkio: {error}"))?;
-    let device = fs::metadata(arena.meta(at)).map_err(problem)?.dev();
+    let device = fs::metadata(cluster.meta(at)).map_err(problem)?.dev();
     let major = rustix::fs::major(device);
     let minor = rustix::fs::minor(device);
     let writes = rng.random_range(4..40);
     let throttle = format!("{major}:{minor} {writes}");
     fs::write(group.join("blkio.throttle.write_iops_device"), throttle).map_err(problem)?;
     fs::write(group.join("cgroup.procs"), pid.to_string()).map_err(problem)?;
-    arena.hinder(at);
+    cluster.hinder(at);
     Ok(())
 }
 
-pub(super) fn speed_up(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
+pub(super) fn speed_up(cluster: &mut TestCluster, at: usize, _: &mut StdRng) -> Result<(), String> {
     let group = group(at);
     if !group.exists() {
         return Ok(());
     }
     let all = group.parent().ok_or("a cgroup has a parent")?;
-    if let Some(pid) = arena.pid(at) {
+    if let Some(pid) = cluster.pid(at) {
         fs::write(all.join("cgroup.procs"), pid.to_string()).map_err(problem)?;
     }
-    arena.unhinder(at);
+    cluster.unhinder(at);
     fs::remove_dir(&group).map_err(problem)
 }
 
@@ -81,10 +85,10 @@ fn group(at: usize) -> PathBuf {
 }
 
 /// Everything but the node's key is gone.
-pub(super) fn wipe(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
-    arena.lost_data = true;
-    arena.kill(at);
-    remove_contents(&arena.meta(at), &["node_key"]).map_err(problem)
+pub(super) fn wipe(cluster: &mut TestCluster, at: usize, _: &mut StdRng) -> Result<(), String> {
+    cluster.lost_data = true;
+    cluster.kill(at);
+    remove_contents(&cluster.meta(at), &["node_key"]).map_err(problem)
 }
 
 fn remove_contents(folder: &Path, kept: &[&str]) -> std::io::Result<()> {
@@ -103,60 +107,60 @@ fn remove_contents(folder: &Path, kept: &[&str]) -> std::io::Result<()> {
 
 /// What a kill leaves now, to be put back later.
 pub(super) fn keep_image_of_killed(
-    arena: &mut Arena,
+    cluster: &mut TestCluster,
     at: usize,
     _: &mut StdRng,
 ) -> Result<(), String> {
-    arena.kill(at);
-    let copied = copy(&arena.meta(at), &image(arena, at));
-    start_or_report(arena, at);
+    cluster.kill(at);
+    let copied = copy(&cluster.meta(at), &image(cluster, at));
+    start_or_report(cluster, at);
     copied
 }
 
 pub(super) fn put_back_killed(
-    arena: &mut Arena,
+    cluster: &mut TestCluster,
     at: usize,
     rng: &mut StdRng,
 ) -> Result<(), String> {
-    arena.kill(at);
-    put_back(arena, at, rng)
+    cluster.kill(at);
+    put_back(cluster, at, rng)
 }
 
 /// A backup that an operator made of a stopped node, to be put back later.
 pub(super) fn keep_image_of_stopped(
-    arena: &mut Arena,
+    cluster: &mut TestCluster,
     at: usize,
     _: &mut StdRng,
 ) -> Result<(), String> {
-    arena.stop(&[at]);
-    let copied = copy(&arena.meta(at), &image(arena, at));
-    start_or_report(arena, at);
+    cluster.stop(&[at]);
+    let copied = copy(&cluster.meta(at), &image(cluster, at));
+    start_or_report(cluster, at);
     copied
 }
 
 pub(super) fn put_back_stopped(
-    arena: &mut Arena,
+    cluster: &mut TestCluster,
     at: usize,
     rng: &mut StdRng,
 ) -> Result<(), String> {
-    arena.stop(&[at]);
-    put_back(arena, at, rng)
+    cluster.stop(&[at]);
+    put_back(cluster, at, rng)
 }
 
-fn put_back(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
-    arena.lost_data = true;
-    let meta = arena.meta(at);
-    let image = image(arena, at);
+fn put_back(cluster: &mut TestCluster, at: usize, rng: &mut StdRng) -> Result<(), String> {
+    cluster.lost_data = true;
+    let meta = cluster.meta(at);
+    let image = image(cluster, at);
     if image.exists() {
         remove_contents(&meta, &[]).map_err(problem)?;
         copy(&image, &meta)?;
         fs::remove_dir_all(&image).map_err(problem)?;
     }
-    start_recovering(arena, at, rng)
+    start_recovering(cluster, at, rng)
 }
 
-fn image(arena: &Arena, at: usize) -> PathBuf {
-    arena.members[at].dir.join("image")
+fn image(cluster: &TestCluster, at: usize) -> PathBuf {
+    cluster.members[at].dir.join("image")
 }
 
 /// Sockets are not copied.
@@ -179,16 +183,20 @@ fn copy(from: &Path, to: &Path) -> Result<(), String> {
 }
 
 /// Flips three bits of the tree's file while the node is stopped. The node must then repair itself.
-pub(super) fn flip_bits(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
-    arena.allows_damage = true;
-    arena.lost_data = true;
-    arena.members[at].was_damaged = true;
-    arena.stop(&[at]);
+pub(super) fn flip_bits(
+    cluster: &mut TestCluster,
+    at: usize,
+    rng: &mut StdRng,
+) -> Result<(), String> {
+    cluster.allows_damage = true;
+    cluster.lost_data = true;
+    cluster.members[at].was_damaged = true;
+    cluster.stop(&[at]);
 
-    let file = store_file(&arena.meta(at), "data.mdb");
+    let file = store_file(&cluster.meta(at), "data.mdb");
     let length = file.metadata().map_err(problem)?.len();
     for _ in 0..3 {
         flip_at(&file, rng.random_range(0..length), rng.random_range(0..8));
     }
-    start_recovering(arena, at, rng)
+    start_recovering(cluster, at, rng)
 }

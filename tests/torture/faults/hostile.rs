@@ -1,20 +1,23 @@
 //! A hostile node: first without `rpc_secret`, then with it and without a role. And a hostile
 //! client of HTTP/2.
 
-use crate::arena::{ADMIN_PORT, Arena, RPC_PORT};
+use crate::cluster::{ADMIN_PORT, RPC_PORT, TestCluster};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::io;
 use troupe_harness::flood::{Windowless, frame};
 use troupe_harness::{BUCKET, RPC_SECRET, Request, tls};
-use troupe_intruder as intruder;
+use troupe_hostile_peer as hostile_peer;
 
 /// Forgeries that took effect also break the clients' promises: one of them deletes their bucket.
-pub(super) fn intrude(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
-    if !arena.is_running(at) || !arena.members[at].has_role || arena.members[at].hindrances > 0 {
+pub(super) fn intrude(cluster: &mut TestCluster, at: usize, _: &mut StdRng) -> Result<(), String> {
+    if !cluster.is_running(at)
+        || !cluster.members[at].has_role
+        || cluster.members[at].hindrances > 0
+    {
         return Err(format!("node {at} is not at work"));
     }
-    let buckets = arena
+    let buckets = cluster
         .admin(at)
         .try_call(Request::new("GET", "/v2/ListBuckets", ""));
     let buckets = buckets.map_err(|error| error.to_string())?.json();
@@ -26,15 +29,15 @@ pub(super) fn intrude(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<()
     let bucket = bucket
         .and_then(|bucket| bucket["id"].as_str())
         .ok_or("the node does not know the bucket")?;
-    let addr = arena.network.address(at, RPC_PORT);
-    if !intruder::send_bad_frames(addr).map_err(|error| error.to_string())? {
-        arena
-            .findings
+    let addr = cluster.network.address(at, RPC_PORT);
+    if !hostile_peer::send_bad_frames(addr).map_err(|error| error.to_string())? {
+        cluster
+            .violations
             .add(format!("node {at} keeps a connection that proves nothing"));
     }
-    for wrong in intruder::forge(addr, RPC_SECRET, bucket).ok_or("the link ended early")? {
-        arena
-            .findings
+    for wrong in hostile_peer::forge(addr, RPC_SECRET, bucket).ok_or("the link ended early")? {
+        cluster
+            .violations
             .add(format!("node {at} trusts a node without a role: {wrong}"));
     }
     Ok(())
@@ -42,14 +45,18 @@ pub(super) fn intrude(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<()
 
 /// Opens more streams than the admin port admits, and takes one byte of each response. Random
 /// frames follow.
-pub(super) fn flood(arena: &mut Arena, at: usize, random: &mut StdRng) -> Result<(), String> {
-    if !arena.is_running(at) || arena.members[at].hindrances > 0 {
+pub(super) fn flood(
+    cluster: &mut TestCluster,
+    at: usize,
+    random: &mut StdRng,
+) -> Result<(), String> {
+    if !cluster.is_running(at) || cluster.members[at].hindrances > 0 {
         return Err(format!("node {at} is not at work"));
     }
-    let addr = arena.network.address(at, ADMIN_PORT);
+    let addr = cluster.network.address(at, ADMIN_PORT);
     let get = |path| Request::new("GET", path, "").with("host", "node");
     let stall = |_| {
-        let mut client = Windowless::open(addr, &arena.certificate)?;
+        let mut client = Windowless::open(addr, &cluster.certificate)?;
         client.ask(&get("/metrics"), 90)?;
         client.trickle()?;
         client.ask(&get("/v2/ListKeys").with_body("never"), 1)?;
@@ -59,10 +66,10 @@ pub(super) fn flood(arena: &mut Arena, at: usize, random: &mut StdRng) -> Result
         .map(stall)
         .collect::<io::Result<_>>()
         .map_err(|error| error.to_string())?;
-    let probe = tls::connect(addr, &arena.certificate)
+    let probe = tls::connect(addr, &cluster.certificate)
         .and_then(|mut tls| tls::call(&mut tls, &get("/livez")));
     if !probe.as_ref().is_ok_and(|answer| answer.status == 200) {
-        arena.findings.add(format!(
+        cluster.violations.add(format!(
             "node {at} fails a probe beside a flood of HTTP/2: {probe:?}"
         ));
     }

@@ -1,7 +1,7 @@
 //! Clock jumps, new addresses and resource limits.
 
 use super::processes::{restart_all, start_or_report};
-use crate::arena::Arena;
+use crate::cluster::TestCluster;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::fs;
@@ -9,69 +9,77 @@ use std::process::Command;
 use std::time::Duration;
 
 /// The wall clock alone: a machine's monotonic clock does not jump.
-pub(super) fn jump(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
+pub(super) fn jump(cluster: &mut TestCluster, at: usize, rng: &mut StdRng) -> Result<(), String> {
     // Beyond the window for signatures the node turns all clients away, and goes on as a replica.
     let seconds: i64 = match rng.random_range(0..4) {
         0 => rng.random_range(-864_000..864_000),
         _ => rng.random_range(-850..850),
     };
-    arena.say(&format!("the clock of node {at} jumps by {seconds} s"));
-    arena.set_clock(at, seconds);
+    cluster.say(&format!("the clock of node {at} jumps by {seconds} s"));
+    cluster.set_clock(at, seconds);
     Ok(())
 }
 
-pub(super) fn jump_back(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
-    arena.set_clock(at, 0);
+pub(super) fn jump_back(
+    cluster: &mut TestCluster,
+    at: usize,
+    _: &mut StdRng,
+) -> Result<(), String> {
+    cluster.set_clock(at, 0);
     Ok(())
 }
 
 /// All machines start a month behind, as those without a battery do after a power cut.
 pub(super) fn boot_without_clocks(
-    arena: &mut Arena,
+    cluster: &mut TestCluster,
     at: usize,
     rng: &mut StdRng,
 ) -> Result<(), String> {
     // Running nodes would see a jump, but they keep the time that they trust either way.
-    (0..arena.members.len()).for_each(|node| arena.set_clock(node, -30 * 86_400));
-    restart_all(arena, at, rng)
+    (0..cluster.members.len()).for_each(|node| cluster.set_clock(node, -30 * 86_400));
+    restart_all(cluster, at, rng)
 }
 
-pub(super) fn set_all_clocks(arena: &mut Arena, _: usize, _: &mut StdRng) -> Result<(), String> {
-    (0..arena.members.len()).for_each(|node| arena.set_clock(node, 0));
+pub(super) fn set_all_clocks(
+    cluster: &mut TestCluster,
+    _: usize,
+    _: &mut StdRng,
+) -> Result<(), String> {
+    (0..cluster.members.len()).for_each(|node| cluster.set_clock(node, 0));
     Ok(())
 }
 
 /// The machine gets a new address under the running node, and its old one drops packets. Its name
 /// still points there.
-pub(super) fn renumber(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
-    arena.hinder(at);
-    arena.network.renumber(at)
+pub(super) fn renumber(cluster: &mut TestCluster, at: usize, _: &mut StdRng) -> Result<(), String> {
+    cluster.hinder(at);
+    cluster.network.renumber(at)
 }
 
 /// The name follows. Half of the nodes restart and advertise the new address, and the others keep
 /// advertising the old one.
 pub(super) fn publish_address(
-    arena: &mut Arena,
+    cluster: &mut TestCluster,
     at: usize,
     rng: &mut StdRng,
 ) -> Result<(), String> {
-    arena.publish_addresses();
+    cluster.publish_addresses();
     if rng.random() {
-        arena.stop(&[at]);
-        start_or_report(arena, at);
+        cluster.stop(&[at]);
+        start_or_report(cluster, at);
     }
-    arena.unhinder(at);
+    cluster.unhinder(at);
     Ok(())
 }
 
 /// Hardly any more files, or hardly any more memory, than the process has now. It may end, but not
 /// with a panic.
-pub(super) fn limit(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
+pub(super) fn limit(cluster: &mut TestCluster, at: usize, rng: &mut StdRng) -> Result<(), String> {
     const SPARE_FILES: usize = 4;
     const SPARE_KIB: u64 = 8 << 10;
-    let pid = arena.pid(at).ok_or("the node does not run")?;
-    arena.members[at].may_end = true;
-    arena.hinder(at);
+    let pid = cluster.pid(at).ok_or("the node does not run")?;
+    cluster.members[at].may_end = true;
+    cluster.hinder(at);
     if rng.random() {
         let open = fs::read_dir(format!("/proc/{pid}/fd"))
             .map_err(|error| error.to_string())?
@@ -93,20 +101,20 @@ pub(super) fn limit(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<()
     }
 }
 
-pub(super) fn unlimit(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
+pub(super) fn unlimit(cluster: &mut TestCluster, at: usize, _: &mut StdRng) -> Result<(), String> {
     let mut lifted = Ok(());
     // A process that ends just now has no limits to lift: the one that is started in its place has
     // none.
     for _ in 0..2 {
-        arena.look_after_processes();
-        lifted = arena.pid(at).map_or(Ok(()), lift);
+        cluster.look_after_processes();
+        lifted = cluster.pid(at).map_or(Ok(()), lift);
         if lifted.is_ok() {
             break;
         }
         std::thread::sleep(Duration::from_millis(200));
     }
-    arena.members[at].may_end = false;
-    arena.unhinder(at);
+    cluster.members[at].may_end = false;
+    cluster.unhinder(at);
     lifted
 }
 

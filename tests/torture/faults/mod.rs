@@ -8,7 +8,7 @@ mod operators;
 mod power;
 mod processes;
 
-use crate::arena::Arena;
+use crate::cluster::TestCluster;
 use rand::rngs::StdRng;
 
 /// What a fault takes away, which decides which faults may be combined.
@@ -35,7 +35,7 @@ pub(crate) struct Fault {
 
 /// Injects the fault at the node of that number. An error is the reason why it could not be
 /// injected, and breaks no promise.
-type Act = fn(&mut Arena, usize, &mut StdRng) -> Result<(), String>;
+type Act = fn(&mut TestCluster, usize, &mut StdRng) -> Result<(), String>;
 
 const fn fault(name: &'static str, kind: Kind, begin: Act, end: Act) -> Fault {
     Fault {
@@ -153,13 +153,13 @@ pub(crate) const ALL: &[Fault] = &[
         "re-zone",
         Kind::Operator,
         operators::rezone,
-        operators::settle,
+        operators::converge,
     ),
     fault(
         "applies",
         Kind::Operator,
         operators::apply_at_once,
-        operators::settle,
+        operators::converge,
     ),
     fault("revoke", Kind::Operator, operators::revoke, nothing),
     fault("intruder", Kind::Operator, hostile::intrude, nothing),
@@ -186,6 +186,6 @@ pub(crate) fn named(name: &str) -> Option<&'static Fault> {
     ALL.iter().find(|fault| fault.name == name)
 }
 
-fn nothing(_: &mut Arena, _: usize, _: &mut StdRng) -> Result<(), String> {
+fn nothing(_: &mut TestCluster, _: usize, _: &mut StdRng) -> Result<(), String> {
     Ok(())
 }

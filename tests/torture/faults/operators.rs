@@ -1,7 +1,7 @@
 //! Operators who change the layout, also two at once, and who revoke a key's permissions.
 
 use super::{machines, processes};
-use crate::arena::{Arena, K2V_PORT};
+use crate::cluster::{K2V_PORT, TestCluster};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::time::{Duration, Instant};
@@ -14,23 +14,23 @@ const SPREAD: Duration = Duration::from_secs(2);
 const LINKED_AGAIN: Duration = Duration::from_secs(20);
 
 /// The node without a role.
-fn spare(arena: &Arena) -> usize {
-    arena.members.len() - 1
+fn spare(cluster: &TestCluster) -> usize {
+    cluster.members.len() - 1
 }
 
 /// A node that runs, has a role, and is not the one that is meant.
-fn operator(arena: &Arena, at: usize) -> usize {
-    arena
+fn operator(cluster: &TestCluster, at: usize) -> usize {
+    cluster
         .replicas()
         .into_iter()
         .find(|&other| {
-            other != at && arena.is_running(other) && arena.members[other].hindrances == 0
+            other != at && cluster.is_running(other) && cluster.members[other].hindrances == 0
         })
         .unwrap_or(0)
 }
 
-fn assign(arena: &Arena, by: usize, at: usize, zone: &str) -> Result<(), String> {
-    arena
+fn assign(cluster: &TestCluster, by: usize, at: usize, zone: &str) -> Result<(), String> {
+    cluster
         .command(
             by,
             &[
@@ -40,22 +40,22 @@ fn assign(arena: &Arena, by: usize, at: usize, zone: &str) -> Result<(), String>
                 zone,
                 "-c",
                 "1G",
-                &arena.members[at].id,
+                &cluster.members[at].id,
             ],
         )
         .map(drop)
 }
 
 /// Stages a role for a node. If the node was removed, the others reconnect to it.
-fn take_in(arena: &mut Arena, by: usize, at: usize, zone: &str) -> Result<(), String> {
-    assign(arena, by, at, zone)?;
-    if std::mem::replace(&mut arena.members[at].is_cut_off, false) {
+fn take_in(cluster: &mut TestCluster, by: usize, at: usize, zone: &str) -> Result<(), String> {
+    assign(cluster, by, at, zone)?;
+    if std::mem::replace(&mut cluster.members[at].is_cut_off, false) {
         let staged = Instant::now();
-        arena.wait_until_linked()?;
+        cluster.wait_until_linked()?;
         let linked = staged.elapsed();
-        arena.say(&format!("node {at} is linked again after {linked:.1?}"));
+        cluster.say(&format!("node {at} is linked again after {linked:.1?}"));
         if linked > LINKED_AGAIN {
-            arena.findings.add(format!(
+            cluster.violations.add(format!(
                 "node {at} was linked {linked:?} after it was given a role again"
             ));
         }
@@ -63,27 +63,27 @@ fn take_in(arena: &mut Arena, by: usize, at: usize, zone: &str) -> Result<(), St
     Ok(())
 }
 
-fn unassign(arena: &Arena, by: usize, at: usize) -> Result<(), String> {
-    arena
-        .command(by, &["layout", "remove", &arena.members[at].id])
+fn unassign(cluster: &TestCluster, by: usize, at: usize) -> Result<(), String> {
+    cluster
+        .command(by, &["layout", "remove", &cluster.members[at].id])
         .map(drop)
 }
 
 /// Applies what is staged, and waits until the older version is retired.
-fn apply(arena: &mut Arena, by: usize) -> Result<(), String> {
-    let version = version(arena, by)? + 1;
-    let applied = arena.command(by, &["layout", "apply", "--version", &version.to_string()]);
+fn apply(cluster: &mut TestCluster, by: usize) -> Result<(), String> {
+    let version = version(cluster, by)? + 1;
+    let applied = cluster.command(by, &["layout", "apply", "--version", &version.to_string()]);
     if let Err(error) = applied {
         // Revert the staged changes, so that they do not affect later faults.
-        let _ = arena.command(by, &["layout", "revert"]);
+        let _ = cluster.command(by, &["layout", "revert"]);
         return Err(error);
     }
-    arena.say(&format!("layout version {version}"));
+    cluster.say(&format!("layout version {version}"));
     Ok(())
 }
 
-fn version(arena: &Arena, by: usize) -> Result<u64, String> {
-    let layout = arena
+fn version(cluster: &TestCluster, by: usize) -> Result<u64, String> {
+    let layout = cluster
         .ask(by, "/v2/GetClusterLayout")
         .map_err(|error| error.to_string())?;
     layout.json()["version"]
@@ -91,113 +91,129 @@ fn version(arena: &Arena, by: usize) -> Result<u64, String> {
         .ok_or_else(|| layout.to_string())
 }
 
-pub(super) fn settle(arena: &mut Arena, _: usize, _: &mut StdRng) -> Result<(), String> {
-    arena.wait_until_whole()
+pub(super) fn converge(cluster: &mut TestCluster, _: usize, _: &mut StdRng) -> Result<(), String> {
+    cluster.wait_until_whole()
 }
 
-fn set_role(arena: &mut Arena, at: usize, has_role: bool) {
-    arena.members[at].has_role = has_role;
-    arena.members[at].is_cut_off = !has_role;
-    arena.look();
+fn set_role(cluster: &mut TestCluster, at: usize, has_role: bool) {
+    cluster.members[at].has_role = has_role;
+    cluster.members[at].is_cut_off = !has_role;
+    cluster.look();
 }
 
-pub(super) fn add(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
-    let spare = spare(arena);
-    let by = operator(arena, at);
-    if arena.members[spare].has_role {
+pub(super) fn add(cluster: &mut TestCluster, at: usize, _: &mut StdRng) -> Result<(), String> {
+    let spare = spare(cluster);
+    let by = operator(cluster, at);
+    if cluster.members[spare].has_role {
         return Ok(());
     }
-    take_in(arena, by, spare, "zone-spare")?;
-    apply(arena, by)?;
-    set_role(arena, spare, true);
+    take_in(cluster, by, spare, "zone-spare")?;
+    apply(cluster, by)?;
+    set_role(cluster, spare, true);
     Ok(())
 }
 
-pub(super) fn take_away(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
-    arena.wait_until_whole()?;
-    let spare = spare(arena);
-    let by = operator(arena, at);
-    if arena.members[spare].has_role {
-        unassign(arena, by, spare)?;
-        set_role(arena, spare, false);
-        apply(arena, by)?;
+pub(super) fn take_away(
+    cluster: &mut TestCluster,
+    at: usize,
+    _: &mut StdRng,
+) -> Result<(), String> {
+    cluster.wait_until_whole()?;
+    let spare = spare(cluster);
+    let by = operator(cluster, at);
+    if cluster.members[spare].has_role {
+        unassign(cluster, by, spare)?;
+        set_role(cluster, spare, false);
+        apply(cluster, by)?;
     }
-    arena.wait_until_whole()
+    cluster.wait_until_whole()
 }
 
 /// One of the others goes; with three replicas a fourth node has to be there first.
-pub(super) fn remove(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
-    if arena.replicas().len() <= crate::arena::REPLICAS {
-        add(arena, at, rng)?;
-        arena.wait_until_whole()?;
+pub(super) fn remove(cluster: &mut TestCluster, at: usize, rng: &mut StdRng) -> Result<(), String> {
+    if cluster.replicas().len() <= crate::cluster::REPLICAS {
+        add(cluster, at, rng)?;
+        cluster.wait_until_whole()?;
     }
-    let by = operator(arena, at);
-    unassign(arena, by, at)?;
-    set_role(arena, at, false);
-    apply(arena, by)
+    let by = operator(cluster, at);
+    unassign(cluster, by, at)?;
+    set_role(cluster, at, false);
+    apply(cluster, by)
 }
 
-pub(super) fn give_back(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
-    arena.wait_until_whole()?;
-    let by = operator(arena, at);
-    if !arena.members[at].has_role {
-        take_in(arena, by, at, &format!("zone{at}"))?;
-        apply(arena, by)?;
-        set_role(arena, at, true);
+pub(super) fn give_back(
+    cluster: &mut TestCluster,
+    at: usize,
+    rng: &mut StdRng,
+) -> Result<(), String> {
+    cluster.wait_until_whole()?;
+    let by = operator(cluster, at);
+    if !cluster.members[at].has_role {
+        take_in(cluster, by, at, &format!("zone{at}"))?;
+        apply(cluster, by)?;
+        set_role(cluster, at, true);
     }
-    take_away(arena, at, rng)
+    take_away(cluster, at, rng)
 }
 
 /// The spare node in the place of another one, in one version.
-pub(super) fn replace(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
-    let spare = spare(arena);
-    let by = operator(arena, at);
-    if arena.members[spare].has_role {
+pub(super) fn replace(cluster: &mut TestCluster, at: usize, _: &mut StdRng) -> Result<(), String> {
+    let spare = spare(cluster);
+    let by = operator(cluster, at);
+    if cluster.members[spare].has_role {
         return Ok(());
     }
-    take_in(arena, by, spare, &format!("zone{at}"))?;
-    unassign(arena, by, at)?;
-    apply(arena, by)?;
-    set_role(arena, spare, true);
-    set_role(arena, at, false);
+    take_in(cluster, by, spare, &format!("zone{at}"))?;
+    unassign(cluster, by, at)?;
+    apply(cluster, by)?;
+    set_role(cluster, spare, true);
+    set_role(cluster, at, false);
     Ok(())
 }
 
-pub(super) fn replace_back(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
-    arena.wait_until_whole()?;
-    let spare = spare(arena);
-    let by = operator(arena, at);
-    if !arena.members[at].has_role {
-        take_in(arena, by, at, &format!("zone{at}"))?;
-        unassign(arena, by, spare)?;
-        apply(arena, by)?;
-        set_role(arena, at, true);
-        set_role(arena, spare, false);
+pub(super) fn replace_back(
+    cluster: &mut TestCluster,
+    at: usize,
+    _: &mut StdRng,
+) -> Result<(), String> {
+    cluster.wait_until_whole()?;
+    let spare = spare(cluster);
+    let by = operator(cluster, at);
+    if !cluster.members[at].has_role {
+        take_in(cluster, by, at, &format!("zone{at}"))?;
+        unassign(cluster, by, spare)?;
+        apply(cluster, by)?;
+        set_role(cluster, at, true);
+        set_role(cluster, spare, false);
     }
-    arena.wait_until_whole()
+    cluster.wait_until_whole()
 }
 
 /// A node moves to another zone, which another node may have, too.
-pub(super) fn rezone(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
-    let by = operator(arena, at);
-    assign(arena, by, at, &format!("zone{}", rng.random_range(0..7)))?;
-    apply(arena, by)
+pub(super) fn rezone(cluster: &mut TestCluster, at: usize, rng: &mut StdRng) -> Result<(), String> {
+    let by = operator(cluster, at);
+    assign(cluster, by, at, &format!("zone{}", rng.random_range(0..7)))?;
+    apply(cluster, by)
 }
 
 /// Two operators stage and apply different layouts at two nodes in the same moment: one version
 /// follows, or none.
-pub(super) fn apply_at_once(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
-    let one = operator(arena, at);
+pub(super) fn apply_at_once(
+    cluster: &mut TestCluster,
+    at: usize,
+    rng: &mut StdRng,
+) -> Result<(), String> {
+    let one = operator(cluster, at);
     let other = at;
-    let next = (version(arena, one)? + 1).to_string();
+    let next = (version(cluster, one)? + 1).to_string();
     let zone: u32 = rng.random_range(0..5);
     let place = |by: usize| {
-        let arena = &*arena;
+        let cluster = &*cluster;
         let next = &next;
         let zone = format!("both{zone}-{by}");
         move || {
-            assign(arena, by, at, &zone)?;
-            arena
+            assign(cluster, by, at, &zone)?;
+            cluster
                 .command(by, &["layout", "apply", "--version", next])
                 .map(drop)
         }
@@ -212,36 +228,36 @@ pub(super) fn apply_at_once(arena: &mut Arena, at: usize, rng: &mut StdRng) -> R
     });
     for by in [one, other] {
         // The loser's changes stay staged.
-        let _ = arena.command(by, &["layout", "revert"]);
+        let _ = cluster.command(by, &["layout", "revert"]);
     }
-    arena.say(&format!("two applies at once: {first:?} and {second:?}"));
-    let reached = version(arena, one)?;
+    cluster.say(&format!("two applies at once: {first:?} and {second:?}"));
+    let reached = version(cluster, one)?;
     if first.is_ok() && second.is_ok() && reached.to_string() == next {
         // Both may succeed if their staged changes were merged first.
-        arena.say("both succeeded with the same version");
+        cluster.say("both succeeded with the same version");
     }
     Ok(())
 }
 
 /// A key that may write, and then may not: within moments no node that is linked with the others
 /// takes its writes.
-pub(super) fn revoke(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
-    let key = new_key(arena, at)?;
+pub(super) fn revoke(cluster: &mut TestCluster, at: usize, _: &mut StdRng) -> Result<(), String> {
+    let key = new_key(cluster, at)?;
     let permitted = Instant::now();
     // A node without a role receives no keys.
-    let insiders = arena.replicas();
+    let insiders = cluster.replicas();
     let is_linked = |node: usize| {
         insiders
             .iter()
-            .all(|&other| other == node || arena.network.are_linked(node, other))
+            .all(|&other| other == node || cluster.network.are_linked(node, other))
     };
-    let works = |node: usize| arena.is_running(node) && arena.members[node].hindrances == 0;
+    let works = |node: usize| cluster.is_running(node) && cluster.members[node].hindrances == 0;
     let nodes: Vec<usize> = insiders
         .iter()
         .copied()
         .filter(|&node| works(node) && is_linked(node))
         .collect();
-    let status = |node: usize| write_status(arena, node, &key);
+    let status = |node: usize| write_status(cluster, node, &key);
     while !nodes
         .iter()
         .all(|&node| status(node).is_ok_and(|status| status == 204))
@@ -251,8 +267,8 @@ pub(super) fn revoke(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(),
         }
         std::thread::sleep(Duration::from_millis(50));
     }
-    arena.command(
-        operator(arena, at),
+    cluster.command(
+        operator(cluster, at),
         &["key", "delete", "--yes", &key.key_id],
     )?;
     let revoked = Instant::now();
@@ -260,7 +276,7 @@ pub(super) fn revoke(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(),
     for &node in &nodes {
         let asked = revoked.elapsed();
         if matches!(status(node), Ok(204)) {
-            arena.findings.add(format!(
+            cluster.violations.add(format!(
                 "node {node} takes writes of a key {asked:?} after it was deleted"
             ));
         }
@@ -270,27 +286,31 @@ pub(super) fn revoke(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(),
 
 /// A node sleeps for ten minutes, in which a key is deleted. Its monotonic clock counts only the
 /// seconds that it hangs, and all wall clocks count the rest.
-pub(super) fn suspend(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
-    let key = new_key(arena, at)?;
-    machines::set_all_clocks(arena, at, rng)?;
+pub(super) fn suspend(
+    cluster: &mut TestCluster,
+    at: usize,
+    rng: &mut StdRng,
+) -> Result<(), String> {
+    let key = new_key(cluster, at)?;
+    machines::set_all_clocks(cluster, at, rng)?;
     std::thread::sleep(SPREAD);
-    processes::hang(arena, at, rng)?;
-    let deleted = arena.command(
-        operator(arena, at),
+    processes::hang(cluster, at, rng)?;
+    let deleted = cluster.command(
+        operator(cluster, at),
         &["key", "delete", "--yes", &key.key_id],
     );
-    (0..arena.members.len()).for_each(|node| arena.set_clock(node, 600));
-    processes::go_on(arena, at, rng)?;
-    if deleted.is_ok() && matches!(write_status(arena, at, &key), Ok(204)) {
-        arena.findings.add(format!(
+    (0..cluster.members.len()).for_each(|node| cluster.set_clock(node, 600));
+    processes::go_on(cluster, at, rng)?;
+    if deleted.is_ok() && matches!(write_status(cluster, at, &key), Ok(204)) {
+        cluster.violations.add(format!(
             "node {at} takes writes of a key that was deleted while it slept"
         ));
     }
     Ok(())
 }
 
-fn new_key(arena: &Arena, at: usize) -> Result<Credentials, String> {
-    let admin = arena.admin(operator(arena, at));
+fn new_key(cluster: &TestCluster, at: usize) -> Result<Credentials, String> {
+    let admin = cluster.admin(operator(cluster, at));
     let problem = |error: std::io::Error| error.to_string();
     let request =
         Request::new("POST", "/v2/CreateKey", "").with("content-type", "application/json");
@@ -302,11 +322,11 @@ fn new_key(arena: &Arena, at: usize) -> Result<Credentials, String> {
     }
     let made = made.json();
     let text = |field: &str| made[field].as_str().unwrap_or_default().to_owned();
-    let mut key = arena.credentials.clone();
+    let mut key = cluster.credentials.clone();
     key.key_id = text("accessKeyId");
     key.secret = text("secretAccessKey");
-    arena.command(
-        operator(arena, at),
+    cluster.command(
+        operator(cluster, at),
         &[
             "bucket",
             "allow",
@@ -320,8 +340,8 @@ fn new_key(arena: &Arena, at: usize) -> Result<Credentials, String> {
     Ok(key)
 }
 
-fn write_status(arena: &Arena, node: usize, key: &Credentials) -> std::io::Result<u16> {
-    let addr = std::net::SocketAddr::new(arena.members[node].addr, K2V_PORT);
+fn write_status(cluster: &TestCluster, node: usize, key: &Credentials) -> std::io::Result<u16> {
+    let addr = std::net::SocketAddr::new(cluster.members[node].addr, K2V_PORT);
     let put =
         Client::new(addr, key.clone(), BUCKET).put_request("revoked", &node.to_string(), None, "x");
     let mut connection = Connection::open(addr)?;

@@ -9,7 +9,7 @@ pub(crate) type Values = BTreeSet<String>;
 
 /// What became of a write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Outcome {
+pub(crate) enum Result {
     /// It was acknowledged: it is durable.
     Done,
     /// It was refused: nothing happened.
@@ -43,9 +43,9 @@ impl Item {
     }
 
     /// A write ended: a value, or a deletion without one, over the values that its token covers.
-    pub(crate) fn end(&mut self, value: Option<&str>, covered: &Values, outcome: Outcome) {
-        match outcome {
-            Outcome::Done => {
+    pub(crate) fn end(&mut self, value: Option<&str>, covered: &Values, result: Result) {
+        match result {
+            Result::Done => {
                 if let Some(fate) = value.and_then(|value| self.fates.get_mut(value)) {
                     fate.is_acknowledged = true;
                 }
@@ -53,10 +53,10 @@ impl Item {
                     .iter()
                     .for_each(|old| self.fate(old).is_superseded = true);
             }
-            Outcome::Refused => {
+            Result::Refused => {
                 value.map(|value| self.fates.remove(value));
             }
-            Outcome::Unknown => covered
+            Result::Unknown => covered
                 .iter()
                 .for_each(|old| self.fate(old).is_in_doubt = true),
         }
@@ -103,8 +103,8 @@ impl Set {
         self.offered.insert(member.to_owned());
     }
 
-    pub(crate) fn end(&mut self, member: &str, outcome: Outcome) {
-        if outcome == Outcome::Done {
+    pub(crate) fn end(&mut self, member: &str, result: Result) {
+        if result == Result::Done {
             self.acknowledged.insert(member.to_owned());
         }
     }
@@ -132,36 +132,36 @@ impl Set {
 pub(crate) struct Batch {
     /// Sort keys and values.
     pub(crate) items: BTreeMap<String, String>,
-    inserted: Outcome,
-    deleted: Option<Outcome>,
+    inserted: Result,
+    deleted: Option<Result>,
 }
 
 impl Batch {
     pub(crate) fn new(items: BTreeMap<String, String>) -> Batch {
         Batch {
             items,
-            inserted: Outcome::Unknown,
+            inserted: Result::Unknown,
             deleted: None,
         }
     }
 
-    pub(crate) fn end(&mut self, outcome: Outcome) {
-        self.inserted = outcome;
+    pub(crate) fn end(&mut self, result: Result) {
+        self.inserted = result;
     }
 
     /// Whether it may be deleted as a whole: it is there for certain, and nobody has tried before.
     pub(crate) fn is_there(&self) -> bool {
-        self.inserted == Outcome::Done && self.deleted.is_none()
+        self.inserted == Result::Done && self.deleted.is_none()
     }
 
     /// Whether nothing is left of it for certain, so that another one may take its keys.
     pub(crate) fn is_deleted(&self) -> bool {
-        self.deleted == Some(Outcome::Done)
+        self.deleted == Some(Result::Done)
     }
 
-    pub(crate) fn end_deletion(&mut self, outcome: Outcome) {
-        if outcome != Outcome::Refused {
-            self.deleted = Some(outcome);
+    pub(crate) fn end_deletion(&mut self, result: Result) {
+        if result != Result::Refused {
+            self.deleted = Some(result);
         }
     }
 
@@ -189,16 +189,16 @@ impl Batch {
         let some = held.len();
         let all = self.items.len();
         match (self.inserted, self.deleted) {
-            (_, Some(Outcome::Done)) if some > 0 => {
+            (_, Some(Result::Done)) if some > 0 => {
                 Err(format!("{some} items are back that were deleted"))
             }
-            (Outcome::Refused, _) if some > 0 => {
+            (Result::Refused, _) if some > 0 => {
                 Err(format!("{some} items of a batch that was refused"))
             }
-            (Outcome::Done, None) if some < all => {
+            (Result::Done, None) if some < all => {
                 Err(format!("{some} of {all} acknowledged items are left"))
             }
-            (Outcome::Unknown, None) if some > 0 && some < all && !may_be_torn => {
+            (Result::Unknown, None) if some > 0 && some < all && !may_be_torn => {
                 Err(format!("{some} of {all} items of a batch in one partition"))
             }
             _ => Ok(()),

@@ -1,6 +1,6 @@
 //! Forged histories: each broken promise is found, and what is allowed is not called broken.
 
-use super::{Batch, Item, Outcome, Set, Values};
+use super::{Batch, Item, Result, Set, Values};
 use std::collections::BTreeMap;
 
 fn values(list: &[&str]) -> Values {
@@ -8,11 +8,11 @@ fn values(list: &[&str]) -> Values {
 }
 
 /// An item after these writes: value, what it covers, outcome.
-fn item(writes: &[(Option<&str>, &[&str], Outcome)]) -> Item {
+fn item(writes: &[(Option<&str>, &[&str], Result)]) -> Item {
     let mut item = Item::default();
-    for (value, covered, outcome) in writes {
+    for (value, covered, result) in writes {
         item.begin(*value);
-        item.end(*value, &values(covered), *outcome);
+        item.end(*value, &values(covered), *result);
     }
     item
 }
@@ -27,13 +27,13 @@ fn broken(item: &Item, shown: &[&str], complaint: &str) {
 
 #[test]
 fn an_acknowledged_value_that_is_lost_is_found() {
-    let one = item(&[(Some("a"), &[], Outcome::Done)]);
+    let one = item(&[(Some("a"), &[], Result::Done)]);
     assert_eq!(one.check(&values(&["a"])), Ok(()));
     broken(&one, &[], "lost");
     broken(
         &item(&[
-            (Some("a"), &[], Outcome::Done),
-            (Some("b"), &[], Outcome::Done),
+            (Some("a"), &[], Result::Done),
+            (Some("b"), &[], Result::Done),
         ]),
         &["b"],
         "lost",
@@ -43,23 +43,20 @@ fn an_acknowledged_value_that_is_lost_is_found() {
 #[test]
 fn a_value_that_was_overwritten_or_deleted_and_is_back_is_found() {
     let overwritten = item(&[
-        (Some("a"), &[], Outcome::Done),
-        (Some("b"), &["a"], Outcome::Done),
+        (Some("a"), &[], Result::Done),
+        (Some("b"), &["a"], Result::Done),
     ]);
     assert_eq!(overwritten.check(&values(&["b"])), Ok(()));
     broken(&overwritten, &["a", "b"], "back");
     broken(
-        &item(&[
-            (Some("a"), &[], Outcome::Done),
-            (None, &["a"], Outcome::Done),
-        ]),
+        &item(&[(Some("a"), &[], Result::Done), (None, &["a"], Result::Done)]),
         &["a"],
         "back",
     );
     broken(
         &item(&[
-            (Some("a"), &[], Outcome::Unknown),
-            (None, &["a"], Outcome::Done),
+            (Some("a"), &[], Result::Unknown),
+            (None, &["a"], Result::Done),
         ]),
         &["a"],
         "back",
@@ -69,8 +66,8 @@ fn a_value_that_was_overwritten_or_deleted_and_is_back_is_found() {
 #[test]
 fn what_may_have_happened_is_allowed_either_way() {
     let in_doubt = item(&[
-        (Some("a"), &[], Outcome::Done),
-        (Some("b"), &["a"], Outcome::Unknown),
+        (Some("a"), &[], Result::Done),
+        (Some("b"), &["a"], Result::Unknown),
     ]);
     for shown in [&["a"][..], &["b"], &["a", "b"]] {
         assert_eq!(in_doubt.check(&values(shown)), Ok(()));
@@ -80,7 +77,7 @@ fn what_may_have_happened_is_allowed_either_way() {
 #[test]
 fn a_refused_value_that_is_there_is_found() {
     broken(
-        &item(&[(Some("a"), &[], Outcome::Refused)]),
+        &item(&[(Some("a"), &[], Result::Refused)]),
         &["a"],
         "refused or never written",
     );
@@ -90,13 +87,13 @@ fn a_refused_value_that_is_there_is_found() {
 #[test]
 fn a_set_that_lost_an_acknowledged_member_is_found() {
     let mut set = Set::default();
-    for (member, outcome) in [
-        ("a", Outcome::Done),
-        ("b", Outcome::Unknown),
-        ("c", Outcome::Done),
+    for (member, result) in [
+        ("a", Result::Done),
+        ("b", Result::Unknown),
+        ("c", Result::Done),
     ] {
         set.begin(member);
-        set.end(member, outcome);
+        set.end(member, result);
     }
     let promised = set.promised();
     assert_eq!(set.check(&promised, &values(&["a", "c"])), Ok(()));
@@ -105,12 +102,12 @@ fn a_set_that_lost_an_acknowledged_member_is_found() {
     assert!(set.check(&promised, &values(&["a", "c", "d"])).is_err());
 }
 
-fn batch(inserted: Outcome, deleted: Option<Outcome>) -> Batch {
+fn batch(inserted: Result, deleted: Option<Result>) -> Batch {
     let items = [("1", "x"), ("2", "y")].map(|(sk, value)| (sk.to_owned(), value.to_owned()));
     let mut batch = Batch::new(items.into());
     batch.end(inserted);
-    if let Some(outcome) = deleted {
-        batch.end_deletion(outcome);
+    if let Some(result) = deleted {
+        batch.end_deletion(result);
     }
     batch
 }
@@ -127,24 +124,24 @@ fn a_batch_that_is_torn_lost_back_or_mixed_up_is_found() {
     let all = shown(&[("1", "x"), ("2", "y")]);
     let one = shown(&[("1", "x")]);
     let none = shown(&[]);
-    let done = batch(Outcome::Done, None);
+    let done = batch(Result::Done, None);
     assert_eq!(done.check(&all, false), Ok(()));
     assert!(done.check(&one, false).is_err());
-    let unknown = batch(Outcome::Unknown, None);
+    let unknown = batch(Result::Unknown, None);
     assert_eq!(
         (unknown.check(&all, false), unknown.check(&none, false)),
         (Ok(()), Ok(()))
     );
     assert!(unknown.check(&one, false).is_err());
     assert_eq!(unknown.check(&one, true), Ok(()));
-    let deleted = batch(Outcome::Done, Some(Outcome::Done));
+    let deleted = batch(Result::Done, Some(Result::Done));
     assert_eq!(deleted.check(&none, false), Ok(()));
     assert!(deleted.check(&one, false).is_err());
     assert_eq!(
-        batch(Outcome::Done, Some(Outcome::Unknown)).check(&one, false),
+        batch(Result::Done, Some(Result::Unknown)).check(&one, false),
         Ok(())
     );
-    assert!(batch(Outcome::Refused, None).check(&one, false).is_err());
+    assert!(batch(Result::Refused, None).check(&one, false).is_err());
     assert!(
         done.check(&shown(&[("1", "y"), ("2", "x")]), false)
             .is_err()

@@ -2,7 +2,7 @@
 //! returns an error.
 
 use super::ledger::Ledger;
-use crate::arena::TIMEOUT;
+use crate::cluster::TIMEOUT;
 use crate::volatile::VolatileDisks;
 use std::fs;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use troupe_harness::damage::check_no_report;
 use troupe_harness::network::{self, PREFIX};
 use troupe_harness::{
-    Admin, BUCKET, Cli, Config, KEY, Process, RPC_SECRET, Request, Response, free_address, program,
+    Admin, BUCKET, Cli, Config, KEY, Process, RPC_SECRET, Request, Response, binary, free_address,
     unconfigured, unique, wait_until,
 };
 
@@ -40,7 +40,7 @@ pub(super) struct Rig {
 pub(super) struct RigNode {
     pub(super) addr: SocketAddr,
     /// The build that its next start runs.
-    pub(super) program: PathBuf,
+    pub(super) binary: PathBuf,
     dir: PathBuf,
     was_wiped: bool,
 }
@@ -83,7 +83,7 @@ impl Rig {
                 .write(&dir(at));
             RigNode {
                 addr,
-                program: program(),
+                binary: binary(),
                 dir: dir(at),
                 was_wiped: false,
             }
@@ -172,7 +172,7 @@ impl Rig {
             command
                 .args(["--pdeathsig", "KILL"])
                 .args(troupe_harness::NO_CAPABILITIES)
-                .arg(&node.program)
+                .arg(&node.binary)
                 .arg("-c")
                 .arg(node.dir.join("troupe.toml"));
             command

@@ -6,7 +6,7 @@ use crate::caller::{bucket, call, entry};
 use crate::set;
 use serde_json::Value;
 use std::path::PathBuf;
-use troupe_harness::{program, unique};
+use troupe_harness::{binary, unique};
 
 #[derive(Clone, Copy)]
 pub(super) struct Scenario {
@@ -23,17 +23,17 @@ pub(super) struct Scenario {
     pub(super) finish: Step,
 }
 
-/// All scenarios, the quickest first. Those of an upgrade need `TROUPE_TORTURE_NEW_PROGRAM`.
+/// All scenarios, the quickest first. Those of an upgrade need `TROUPE_TORTURE_NEW_BINARY`.
 pub(super) fn all() -> Vec<Scenario> {
     let first_start = Scenario::new("first-start", Rig::erase, start_and_write);
     let checkpoint = Scenario::new("checkpoint", delete_ballast, fill_journal);
     let compaction = Scenario::new("compaction", start_and_write, compact);
     let refill = Scenario {
-        finish: settle,
+        finish: converge,
         ..Scenario::new("refill", wipe, refill)
     };
     let rebalance = Scenario {
-        finish: settle,
+        finish: converge,
         ..Scenario::new("rebalance", stage_layout, apply_layout)
     };
     let mut all = vec![
@@ -58,7 +58,7 @@ pub(super) fn all() -> Vec<Scenario> {
         victims,
         ..rebalance
     }));
-    if set("NEW_PROGRAM").is_some() {
+    if set("NEW_BINARY").is_some() {
         let upgrade = Scenario {
             finish: finish_upgrade,
             ..Scenario::new("upgrade", install_old, upgrade)
@@ -195,7 +195,7 @@ fn wipe(rig: &mut Rig) -> Result<(), String> {
 /// A node with an empty disk copies all shards from its peers.
 fn refill(rig: &mut Rig) -> Result<(), String> {
     start_and_write(rig)?;
-    settle(rig)
+    converge(rig)
 }
 
 /// Stages a layout in which half of the shards move, to the first node and from it in turn.
@@ -220,7 +220,7 @@ fn apply_layout(rig: &mut Rig) -> Result<(), String> {
     let version = gauge(rig, 0, "layout_version")? + 1;
     rig.command(0, &["layout", "apply", "--version", &version.to_string()])?;
     rig.write()?;
-    settle(rig)
+    converge(rig)
 }
 
 /// Gives a new cluster some shards to transfer.
@@ -229,11 +229,11 @@ fn fill(rig: &mut Rig) -> Result<(), String> {
     while rig.ledger.acknowledged < 32 {
         rig.write()?;
     }
-    settle(rig)
+    converge(rig)
 }
 
 /// Waits until no shard is on its way, and checks the ledger again.
-fn settle(rig: &mut Rig) -> Result<(), String> {
+fn converge(rig: &mut Rig) -> Result<(), String> {
     rig.wait("all transfers have ended", |rig| {
         let mut items = Vec::new();
         for at in 0..rig.nodes.len() {
@@ -265,9 +265,7 @@ fn settle(rig: &mut Rig) -> Result<(), String> {
 }
 
 fn install_old(rig: &mut Rig) -> Result<(), String> {
-    rig.nodes
-        .iter_mut()
-        .for_each(|node| node.program = program());
+    rig.nodes.iter_mut().for_each(|node| node.binary = binary());
     rig.is_finalized = false;
     rig.erase()?;
     start_and_write(rig)
@@ -277,9 +275,9 @@ fn install_old(rig: &mut Rig) -> Result<(), String> {
 fn upgrade(rig: &mut Rig) -> Result<(), String> {
     for at in 0..rig.nodes.len() {
         rig.stop(at)?;
-        rig.nodes[at].program = new_program();
+        rig.nodes[at].binary = new_binary();
         let started = start_and_write(rig);
-        rig.nodes[at].program = program();
+        rig.nodes[at].binary = binary();
         started?;
     }
     if upgrade_state(rig)? != "unfinalized" {
@@ -287,7 +285,7 @@ fn upgrade(rig: &mut Rig) -> Result<(), String> {
     }
     rig.nodes
         .iter_mut()
-        .for_each(|node| node.program = new_program());
+        .for_each(|node| node.binary = new_binary());
     finalize(rig)
 }
 
@@ -297,7 +295,7 @@ fn finish_upgrade(rig: &mut Rig) -> Result<(), String> {
         return Err("an acknowledged finalisation is lost".to_owned());
     }
     for at in 0..rig.nodes.len() {
-        if std::mem::replace(&mut rig.nodes[at].program, new_program()) != new_program() {
+        if std::mem::replace(&mut rig.nodes[at].binary, new_binary()) != new_binary() {
             rig.stop(at)?;
         }
     }
@@ -318,8 +316,8 @@ fn upgrade_state(rig: &Rig) -> Result<Value, String> {
     Ok(rig.ask(0, "/troupe/v1/GetUpgradeStatus")?.json()["state"].take())
 }
 
-fn new_program() -> PathBuf {
-    set("NEW_PROGRAM").expect("the scenario was chosen").into()
+fn new_binary() -> PathBuf {
+    set("NEW_BINARY").expect("the scenario was chosen").into()
 }
 
 fn gauge(rig: &Rig, at: usize, name: &str) -> Result<u64, String> {

@@ -64,7 +64,7 @@ pub(super) fn acknowledge(
     let step = if existed {
         JobStep::Acknowledged { attempt }
     } else {
-        JobStep::Overtaken { attempt }
+        JobStep::Superseded { attempt }
     };
     record(sender, name, began_us, step);
 }
@@ -128,7 +128,7 @@ fn requeue(sender: &mut Sender, lease: Lease) -> Option<Lease> {
     let step = if results.is_some() {
         JobStep::Requeued { attempt, delay_ms }
     } else {
-        JobStep::Overtaken { attempt }
+        JobStep::Superseded { attempt }
     };
     record(sender, &lease.name, began_us, step);
     Some(Lease {
@@ -191,7 +191,7 @@ pub(super) fn check(history: &[&Operation<JobStep>], has_true_clocks: bool) -> R
             }
             JobStep::Requeued { delay_ms, .. } => due_us = began_us + delay_ms * 1000,
             JobStep::Acknowledged { .. } => is_done = true,
-            JobStep::Overtaken { .. } => {}
+            JobStep::Superseded { .. } => {}
         }
     }
     if is_done {
@@ -239,7 +239,7 @@ mod tests {
                     leased(1),
                     leased(2),
                     done(2),
-                    JobStep::Overtaken { attempt: 1 }
+                    JobStep::Superseded { attempt: 1 }
                 ]
             ),
             ""
@@ -259,7 +259,7 @@ mod tests {
         assert_eq!(complaint(1, [ENQUEUED]), "is lost");
         assert_eq!(complaint(1, [ENQUEUED, leased(1)]), "is lost");
         assert_eq!(
-            complaint(1, [ENQUEUED, leased(1), JobStep::Overtaken { attempt: 1 }]),
+            complaint(1, [ENQUEUED, leased(1), JobStep::Superseded { attempt: 1 }]),
             "is lost"
         );
     }

@@ -5,15 +5,15 @@
 //! works on two queues, and checks a session that expires. Their records are judged after the race.
 
 mod bank;
+mod decision;
 mod leases;
 mod linearizability;
 pub(crate) mod racer;
 mod record;
 mod sender;
-mod verdict;
 
-use crate::arena::Arena;
 use crate::checker;
+use crate::cluster::TestCluster;
 use crate::driver::{self, Options, Pace};
 use crate::faults::{ALL, needs_fake_clocks};
 use crate::hostile_user::HostileUser;
@@ -49,36 +49,36 @@ pub(crate) fn run() {
         options.faults = mixture(options.seed);
     }
     println!("TROUPE_TORTURE_SEED={} draws the same faults", options.seed);
-    let (mut arena, ((rounds, mut records), hostile)) = driver::disturb(&options, |arena| {
+    let (mut cluster, ((rounds, mut records), hostile)) = driver::disturb(&options, |cluster| {
         let racers = (0..RACERS)
-            .map(|racer| RacerProcess::start(&setup(arena, racer, options.seed)))
+            .map(|racer| RacerProcess::start(&setup(cluster, racer, options.seed)))
             .collect();
         let end = Instant::now() + Duration::from_secs(options.seconds);
-        let hostile = HostileUser::start(arena, options.seed, options.pace.client_rest);
+        let hostile = HostileUser::start(cluster, options.seed, options.pace.client_rest);
         std::thread::spawn(move || (race(racers, end), hostile))
     });
     hostile.finish().print();
-    arena
+    cluster
         .wait_until_whole()
-        .unwrap_or_else(|error| arena.findings.add(error));
-    arena.say("the race is over");
-    let has_true_clocks = !arena.fakes_clocks;
+        .unwrap_or_else(|error| cluster.violations.add(error));
+    cluster.say("the race is over");
+    let has_true_clocks = !cluster.fakes_clocks;
     // Progress counts only if the racers made it under the faults.
-    let idle = verdict::missing_progress(&records, has_true_clocks);
-    records.extend(Racer::new(setup(&arena, RACERS, options.seed)).inspect(rounds));
-    checker::check_logs(&arena);
+    let idle = decision::missing_progress(&records, has_true_clocks);
+    records.extend(Racer::new(setup(&cluster, RACERS, options.seed)).inspect(rounds));
+    checker::check_logs(&cluster);
     let violations = [
-        arena.findings.all(),
+        cluster.violations.all(),
         idle,
-        verdict::violations(&records, has_true_clocks),
+        decision::violations(&records, has_true_clocks),
     ]
     .concat();
-    arena.say(&format!("{rounds} rounds: {}", verdict::summary(&records)));
+    cluster.say(&format!("{rounds} rounds: {}", decision::summary(&records)));
     violations
         .iter()
         .for_each(|violation| println!("BROKEN: {violation}"));
     if !violations.is_empty() {
-        driver::keep_logs(&arena);
+        driver::keep_logs(&cluster);
     }
     assert!(
         violations.is_empty(),
@@ -103,16 +103,16 @@ fn mixture(seed: u64) -> Vec<String> {
         .collect()
 }
 
-fn setup(arena: &Arena, racer: u64, seed: u64) -> RacerSetup {
-    let key_id = arena.credentials.key_id.clone();
-    let secret = arena.credentials.secret.clone();
+fn setup(cluster: &TestCluster, racer: u64, seed: u64) -> RacerSetup {
+    let key_id = cluster.credentials.key_id.clone();
+    let secret = cluster.credentials.secret.clone();
     RacerSetup {
         racer,
         seed,
-        nodes: arena.addrs(),
+        nodes: cluster.addrs(),
         key_id,
         secret,
-        has_true_clocks: !arena.fakes_clocks,
+        has_true_clocks: !cluster.fakes_clocks,
     }
 }
 

@@ -3,9 +3,9 @@
 use super::leases::{self, Lease};
 use super::record::{EARLY_US, Operation, RECORDS_MARK, Record, Step, now_us};
 use super::sender::{Sender, repeat};
-use super::{bank, verdict};
-use crate::caller::{Caller, Findings, call, values_of};
-use crate::history::Outcome;
+use super::{bank, decision};
+use crate::caller::{Caller, Violations, call, values_of};
+use crate::history::Result;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -135,7 +135,7 @@ impl Racer {
         let caller = Caller::new(
             nodes,
             &credentials,
-            &Findings::default(),
+            &Violations::default(),
             seed.wrapping_mul(1000) + racer,
         );
         let sender = Sender::new(caller, has_true_clocks);
@@ -177,7 +177,7 @@ impl Racer {
         bank::transfer(&mut self.sender, &bank);
         bank::read(&mut self.sender, &bank);
         if let Some(version) = self.read(&counter(round)) {
-            let next = version.0.as_deref().map_or(0, verdict::count_of) + 1;
+            let next = version.0.as_deref().map_or(0, decision::count_of) + 1;
             self.write(how, &counter(round), Some(version), &next.to_string());
         }
         self.replace(&slot(round));
@@ -199,11 +199,11 @@ impl Racer {
     }
 
     fn take_records(&mut self) -> Vec<Record> {
-        let findings = std::mem::take(&mut self.sender.caller.findings).all();
+        let violations = std::mem::take(&mut self.sender.caller.violations).all();
         self.sender
             .records
             .drain(..)
-            .chain(findings.into_iter().map(Record::Finding))
+            .chain(violations.into_iter().map(Record::Violation))
             .collect()
     }
 
@@ -262,7 +262,7 @@ impl Racer {
                     (answer.status == 204, answer.etag())
                 }
                 answer => {
-                    if self.sender.outcome(pk, answer.as_ref()) != Outcome::Refused {
+                    if self.sender.result(pk, answer.as_ref()) != Result::Refused {
                         self.record(key, began_us, Step::Unknown { expected, value });
                     }
                     return None;
@@ -343,11 +343,11 @@ impl Racer {
         let answer = self
             .sender
             .call(call("PUT", queue, &[("sort_key", &job)]).with_body(job.clone()));
-        let outcome = self.sender.outcome(&job, answer.as_ref());
-        if outcome != Outcome::Refused {
+        let result = self.sender.result(&job, answer.as_ref());
+        if result != Result::Refused {
             self.sender.records.push(Record::Queued {
                 job,
-                is_acknowledged: outcome == Outcome::Done,
+                is_acknowledged: result == Result::Done,
             });
         }
     }
@@ -374,7 +374,7 @@ impl Racer {
                 &pk,
                 &[("expires", &seconds), ("sort_key", &sk)],
             ));
-            if self.sender.outcome(&pk, answer.as_ref()) == Outcome::Done {
+            if self.sender.result(&pk, answer.as_ref()) == Result::Done {
                 self.sessions.push_back((sk, expires));
             }
         }
@@ -400,13 +400,13 @@ impl Racer {
             (true, _, true) => {
                 self.sender
                     .caller
-                    .findings
+                    .violations
                     .add(format!("{key:?} is shown after its end at {expires}"));
             }
             (false, true, _) => {
                 self.sender
                     .caller
-                    .findings
+                    .violations
                     .add(format!("{key:?} is gone before its end at {expires}"));
             }
             (_, false, false) => {}

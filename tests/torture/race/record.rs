@@ -45,7 +45,7 @@ pub(super) enum Record {
     /// A session was read while it had to exist, or while it had to be gone, and was as expected.
     Session { is_live: bool },
     /// A promise was broken.
-    Finding(String),
+    Violation(String),
 }
 
 /// One request to an item, a bank or a job, from its first copy until its answer.
@@ -115,14 +115,14 @@ pub(super) enum BankStep {
     },
 }
 
-/// A worker is `Overtaken` if the job's key is gone when it acknowledges or requeues the job.
+/// A worker is `Superseded` if the job's key is gone when it acknowledges or requeues the job.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum JobStep {
     Enqueued { delay_ms: u64 },
     Leased { attempt: usize },
     Requeued { attempt: usize, delay_ms: u64 },
     Acknowledged { attempt: usize },
-    Overtaken { attempt: usize },
+    Superseded { attempt: usize },
 }
 
 impl JobStep {
@@ -133,7 +133,7 @@ impl JobStep {
             JobStep::Leased { attempt }
             | JobStep::Requeued { attempt, .. }
             | JobStep::Acknowledged { attempt }
-            | JobStep::Overtaken { attempt } => attempt,
+            | JobStep::Superseded { attempt } => attempt,
         }
     }
 }

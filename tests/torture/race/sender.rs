@@ -3,9 +3,9 @@
 //! minutes later.
 
 use super::record::{Delivery, Record, now_us};
-use crate::arena::TIMEOUT;
 use crate::caller::{Caller, call};
-use crate::history::Outcome;
+use crate::cluster::TIMEOUT;
+use crate::history::Result;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use troupe_harness::{Request, Response};
 
 /// How long a racer waits for an answer, and how long it then avoids a node that did not serve it.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIME_LIMIT: Duration = Duration::from_secs(2);
 
 /// The age of the latest copy. With its repetitions, it stays within the ten minutes that are
 /// promised.
@@ -71,10 +71,10 @@ impl Sender {
 
     /// The outcome of a write without an id. A 503 that promises to have stored nothing is held to
     /// that.
-    pub(super) fn outcome(&mut self, place: &str, answer: Option<&Response>) -> Outcome {
+    pub(super) fn result(&mut self, place: &str, answer: Option<&Response>) -> Result {
         match answer.and_then(|answer| answer.header("x-troupe-applied")) {
-            Some("no") => Outcome::Refused,
-            Some(_) | None => self.caller.outcome(place, answer),
+            Some("no") => Result::Refused,
+            Some(_) | None => self.caller.result(place, answer),
         }
     }
 
@@ -128,7 +128,7 @@ impl Sender {
             .rng
             .random_bool(DISTURBED_SHARE)
             .then(|| self.pick(None));
-        let concurrent = other.and_then(|node| self.caller.send(node, request.clone(), PATIENCE));
+        let concurrent = other.and_then(|node| self.caller.send(node, request.clone(), TIME_LIMIT));
         let answer = self.deliver(&id, &request, other, delivery);
         if let Some(second) = concurrent.and_then(|mut connection| connection.receive().ok())
             && self.is_outcome(&second)
@@ -160,7 +160,7 @@ impl Sender {
     /// Sends a copy, and hangs up before, while or after it is decided. `None` if the node is down.
     fn drop_answer(&mut self, request: &Request) -> Option<()> {
         let node = self.pick(None);
-        let _connection = self.caller.send(node, request.clone(), PATIENCE)?;
+        let _connection = self.caller.send(node, request.clone(), TIME_LIMIT)?;
         std::thread::sleep(Duration::from_micros(
             100 << self.caller.rng.random_range(0..10),
         ));
@@ -190,7 +190,7 @@ impl Sender {
         let blames_time = || {
             matches!(
                 answer.json()["code"].as_str(),
-                Some("RequestIdTooNew" | "RequestIdExpired")
+                Some("IdempotencyKeyTooNew" | "IdempotencyKeyExpired")
             )
         };
         match answer.status {
@@ -219,7 +219,8 @@ impl Sender {
 
     /// A node that has not just failed and is not `except`, or else any.
     fn pick(&mut self, except: Option<IpAddr>) -> IpAddr {
-        self.failures.retain(|_, since| since.elapsed() < PATIENCE);
+        self.failures
+            .retain(|_, since| since.elapsed() < TIME_LIMIT);
         let mut nodes = self.caller.addrs.clone();
         nodes.retain(|node| Some(*node) != except && !self.failures.contains_key(node));
         nodes
@@ -229,7 +230,7 @@ impl Sender {
     }
 
     fn call_at(&mut self, node: IpAddr, request: Request) -> Option<Response> {
-        let answer = self.caller.call_within(node, request, PATIENCE);
+        let answer = self.caller.call_within(node, request, TIME_LIMIT);
         if answer
             .as_ref()
             .is_none_or(|answer| !matches!(answer.status, 200 | 204 | 404 | 412))

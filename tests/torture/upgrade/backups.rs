@@ -1,7 +1,7 @@
 //! The backups of a cluster that is being upgraded. Both programs write to one repository.
 
 use super::labels::{self, WrittenValue};
-use crate::arena::Arena;
+use crate::cluster::TestCluster;
 use jiff::Timestamp;
 use serde_json::Value;
 use std::cell::Cell;
@@ -31,15 +31,15 @@ impl Backups {
     /// Waits for a continuous backup that holds all writes that have been acknowledged by now.
     pub(super) fn wait_for_next(
         &self,
-        arena: &mut Arena,
-        program: &Path,
+        cluster: &mut TestCluster,
+        binary: &Path,
     ) -> Result<Backup, String> {
         let repository = self.repository("continuous");
         let now = Timestamp::now();
         let at = Cell::new(now);
-        arena.wait_until("a backup has the latest writes", |arena| {
+        cluster.wait_until("a backup has the latest writes", |cluster| {
             let line = format!("-o json backup restore {repository} --bucket {BUCKET} --dry-run");
-            let report: Value = serde_json::from_str(&run(arena, program, &line)?).expect("JSON");
+            let report: Value = serde_json::from_str(&run(cluster, binary, &line)?).expect("JSON");
             let [complete, time] = ["completeUntil", "time"].map(|field| {
                 let text = report[field].as_str().expect("a time");
                 text.parse::<Timestamp>().expect("a time")
@@ -57,10 +57,10 @@ impl Backups {
     }
 
     /// Makes a single backup in a new repository, so that all items come from a scan.
-    pub(super) fn create(&self, arena: &Arena, program: &Path) -> Result<Backup, String> {
+    pub(super) fn create(&self, cluster: &TestCluster, binary: &Path) -> Result<Backup, String> {
         let repository = self.repository("single");
         let line = format!("backup create {repository} --bucket {BUCKET}");
-        run(arena, program, &line)?;
+        run(cluster, binary, &line)?;
         Ok(Backup {
             repository,
             at: Timestamp::now(),
@@ -73,39 +73,44 @@ impl Backups {
 }
 
 impl Backup {
-    /// Has `program` restore the clients' bucket under the name `into`.
-    pub(super) fn restore(&self, arena: &Arena, program: &Path, into: &str) -> Result<(), String> {
+    /// Has `binary` restore the clients' bucket under the name `into`.
+    pub(super) fn restore(
+        &self,
+        cluster: &TestCluster,
+        binary: &Path,
+        into: &str,
+    ) -> Result<(), String> {
         let Backup { repository, at } = self;
         let line =
             format!("backup restore {repository} --bucket {BUCKET} --into {into} --at {at} --yes");
-        run(arena, program, &line).map(drop)
+        run(cluster, binary, &line).map(drop)
     }
 
     /// Restores it, and looks for each of the values in the new bucket.
     pub(super) fn check_restore(
         &self,
-        arena: &mut Arena,
-        program: &Path,
+        cluster: &mut TestCluster,
+        binary: &Path,
         into: &str,
         values: &[WrittenValue],
     ) -> Result<(), String> {
-        self.restore(arena, program, into)?;
-        let key = arena.credentials.key_id.clone();
+        self.restore(cluster, binary, into)?;
+        let key = cluster.credentials.key_id.clone();
         // The clients' own decrees compete with this one.
-        arena.wait_until("the restored bucket may be read", |arena| {
-            arena
+        cluster.wait_until("the restored bucket may be read", |cluster| {
+            cluster
                 .command(0, &["bucket", "allow", into, "--read", "--key", &key])
                 .map(drop)
         })?;
-        labels::check_values(arena, 0, into, values)
+        labels::check_values(cluster, 0, into, values)
     }
 }
 
-/// Runs a command of `program` at the first node. Backups need the node's own version.
-fn run(arena: &Arena, program: &Path, line: &str) -> Result<String, String> {
+/// Runs a command of `binary` at the first node. Backups need the node's own version.
+fn run(cluster: &TestCluster, binary: &Path, line: &str) -> Result<String, String> {
     let cli = Cli {
-        program: program.to_owned(),
-        ..arena.cli(0)
+        binary: binary.to_owned(),
+        ..cluster.cli(0)
     };
     let ran = cli.try_run(&line.split(' ').collect::<Vec<_>>());
     if ran.is_success() {

@@ -4,8 +4,8 @@
 //! The client asks for a label with every write, whichever program runs. If a node refuses that, it
 //! writes the value without one. So the first label is stored as soon as any node takes it.
 
-use crate::arena::Arena;
 use crate::caller::{Caller, call};
+use crate::cluster::TestCluster;
 use rand::RngExt;
 use serde_json::json;
 use std::cell::{Cell, RefCell};
@@ -73,16 +73,22 @@ struct WriterState {
 
 impl LabelWriter {
     /// Starts a client beside others that pause this long between two calls.
-    pub(super) fn start(arena: &Arena, seed: u64, rest: Duration) -> LabelWriter {
-        let mut caller = Caller::new(arena.addrs(), &arena.credentials, &arena.findings, seed);
+    pub(super) fn start(cluster: &TestCluster, seed: u64, rest: Duration) -> LabelWriter {
+        let mut caller = Caller::new(
+            cluster.addrs(),
+            &cluster.credentials,
+            &cluster.violations,
+            seed,
+        );
         let shared = Arc::new(WriterState::default());
         let state = Arc::clone(&shared);
         let thread = std::thread::spawn(move || {
             for number in (0..).take_while(|_| !state.is_over.load(Ordering::SeqCst)) {
                 if let Some(value) = write(&mut caller, number) {
                     if value.label.is_some() && !state.allows_labels.load(Ordering::SeqCst) {
-                        let finding = format!("{value:?} has a label, although nodes can go back");
-                        caller.findings.add(finding);
+                        let violation =
+                            format!("{value:?} has a label, although nodes can go back");
+                        caller.violations.add(violation);
                     }
                     lock(&state.written).push(value);
                 }
@@ -137,13 +143,13 @@ pub(super) fn check_all_ways(values: &[WrittenValue]) -> Result<(), String> {
 
 /// Reads each value from `bucket` at a node, and compares its bytes, its label and its tag.
 pub(super) fn check_values(
-    arena: &mut Arena,
+    cluster: &mut TestCluster,
     at: usize,
     bucket: &str,
     values: &[WrittenValue],
 ) -> Result<(), String> {
     let labelled = values.iter().filter(|value| value.label.is_some()).count();
-    arena.say(&format!(
+    cluster.say(&format!(
         "{} values, {labelled} with a label, are read from {bucket} at node {at}",
         values.len()
     ));
@@ -151,11 +157,11 @@ pub(super) fn check_values(
         return Err("no value was acknowledged".to_owned());
     }
 
-    let node = arena.members[at].addr;
+    let node = cluster.members[at].addr;
     let caller = RefCell::new(Caller::new(
         vec![node],
-        &arena.credentials,
-        &arena.findings,
+        &cluster.credentials,
+        &cluster.violations,
         0,
     ));
     for value in values.iter().filter(|value| value.way != Way::Expired) {
@@ -163,7 +169,7 @@ pub(super) fn check_values(
         let query = query_of(&[("sort_key", &value.sort_key())]);
         let request = Request::new("GET", &path, &query).with("accept", "application/octet-stream");
         let answer = Cell::new(None);
-        arena.wait_until("a value can be read", |_| {
+        cluster.wait_until("a value can be read", |_| {
             let served = caller.borrow_mut().call(node, request.clone());
             let served = served.filter(|answer| answer.status != 503);
             answer.set(Some(served.ok_or("the node does not serve")?));

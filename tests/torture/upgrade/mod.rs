@@ -1,18 +1,18 @@
 //! Upgrades a cluster under load, goes back, upgrades again, finalises, and undoes that from
 //! snapshots. No plain write may have an unknown outcome.
 //!
-//! `TROUPE_TEST_PROGRAM` names the old program, and `TROUPE_TORTURE_NEW_PROGRAM` the new one. For a
+//! `TROUPE_TEST_BINARY` names the old program, and `TROUPE_TORTURE_NEW_BINARY` the new one. For a
 //! rehearsal, that is the present source with `next_version.patch`, which gives a value one more
 //! field: see [`labels`].
 
 mod backups;
 mod labels;
 
-use crate::arena::{Arena, Plan};
-use crate::caller::Findings;
+use crate::caller::Violations;
 use crate::clients::{Books, Clients};
+use crate::cluster::{Plan, TestCluster};
 use crate::driver::{self, Options, Pace};
-use crate::holdings::Holdings;
+use crate::resources::Resources;
 use crate::service::Service;
 use crate::standing::StandingCondition;
 use crate::{checker, set};
@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use troupe_harness::{BUCKET, program};
+use troupe_harness::{BUCKET, binary};
 
 /// The node without a role.
 const SPARE: usize = 3;
@@ -36,7 +36,7 @@ const WORK: Duration = Duration::from_secs(1);
 
 /// What the cluster is upgraded to.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NewProgram {
+pub(crate) enum NewBinary {
     /// A later release, with or without a new format version.
     Release,
     /// The program of `next_version.patch`.
@@ -46,24 +46,24 @@ pub(crate) enum NewProgram {
 struct Upgrade {
     /// Declared first, so that it ends before the arena.
     writer: LabelWriter,
-    arena: Arena,
+    cluster: TestCluster,
     old: PathBuf,
     new: PathBuf,
-    kind: NewProgram,
+    kind: NewBinary,
     backups: Backups,
     /// What the writer had written when the first node took its snapshot.
     in_snapshots: Vec<WrittenValue>,
 }
 
-pub(crate) fn run(kind: NewProgram) {
-    let new = set("NEW_PROGRAM")
-        .expect("TROUPE_TORTURE_NEW_PROGRAM names the program to upgrade to")
+pub(crate) fn run(kind: NewBinary) {
+    let new = set("NEW_BINARY")
+        .expect("TROUPE_TORTURE_NEW_BINARY names the program to upgrade to")
         .into();
     let Options {
         seed, extra, pace, ..
     } = Options::given(0, Pace::fast());
     let service = Arc::new(Service::new());
-    let findings = Findings::default();
+    let violations = Violations::default();
     let backups = Backups::new();
     let plan = Plan {
         nodes: SPARE,
@@ -74,21 +74,27 @@ pub(crate) fn run(kind: NewProgram) {
         extra: format!("{extra}\n{}", backups.configuration()),
         standing: StandingCondition::None,
     };
-    let mut arena = Arena::start(&plan, Arc::clone(&service), &findings);
-    arena.allows_unknown = false;
+    let mut cluster = TestCluster::start(&plan, Arc::clone(&service), &violations);
+    cluster.allows_unknown = false;
     service.expect(false, Instant::now());
-    arena.look();
-    let at_rest = Holdings::of(&arena);
+    cluster.look();
+    let quiescent = Resources::of(&cluster);
     let mut upgrade = Upgrade {
-        writer: LabelWriter::start(&arena, seed, pace.client_rest),
-        arena,
-        old: program(),
+        writer: LabelWriter::start(&cluster, seed, pace.client_rest),
+        cluster,
+        old: binary(),
         new,
         kind,
         backups,
         in_snapshots: Vec::new(),
     };
-    let clients = Clients::start(&upgrade.arena, &service, &findings, seed, pace.client_rest);
+    let clients = Clients::start(
+        &upgrade.cluster,
+        &service,
+        &violations,
+        seed,
+        pace.client_rest,
+    );
     service.take_lately(Instant::now());
     let played = upgrade.under_load();
     upgrade.writer.stop();
@@ -104,18 +110,18 @@ pub(crate) fn run(kind: NewProgram) {
 
     // The checker needs a cluster at rest, and a cluster that is set back needs another repository.
     // So nodes start without backups from here on.
-    upgrade.arena.extra = extra;
-    findings.check(
+    upgrade.cluster.extra = extra;
+    violations.check(
         "the upgrade",
         played.and_then(|(is_raised, backups)| {
-            upgrade.check(is_raised, books, &at_rest)?;
+            upgrade.check(is_raised, books, &quiescent)?;
             upgrade.check_way_back(is_raised, &backups)
         }),
     );
-    if !findings.all().is_empty() {
-        driver::keep_logs(&upgrade.arena);
+    if !violations.all().is_empty() {
+        driver::keep_logs(&upgrade.cluster);
     }
-    assert_eq!(findings.all(), Vec::<String>::new());
+    assert_eq!(violations.all(), Vec::<String>::new());
 }
 
 impl Upgrade {
@@ -125,35 +131,39 @@ impl Upgrade {
         let new = self.new.clone();
         (0..SPARE).try_for_each(|at| self.install(at, &new))?;
         let written = self.writer.written();
-        let backup = self.backups.wait_for_next(&mut self.arena, &new)?;
+        let backup = self.backups.wait_for_next(&mut self.cluster, &new)?;
 
         // The new program makes this store, and the old one must be able to take it over.
-        self.arena.stop(&[SPARE]);
-        fs::remove_dir_all(self.arena.meta(SPARE).join("store")).expect("it has a store");
-        fs::remove_file(self.arena.meta(SPARE).join("has-store")).expect("it has a store");
+        self.cluster.stop(&[SPARE]);
+        fs::remove_dir_all(self.cluster.meta(SPARE).join("store")).expect("it has a store");
+        fs::remove_file(self.cluster.meta(SPARE).join("has-store")).expect("it has a store");
         self.install(SPARE, &new)?;
         (0..=SPARE).try_for_each(|at| self.install(at, &old))?;
         // It must also restore the backups that the new program has written.
-        backup.check_restore(&mut self.arena, &old, "gone-back", &written)?;
+        backup.check_restore(&mut self.cluster, &old, "gone-back", &written)?;
 
         (0..2).try_for_each(|at| self.install(at, &new))?;
         if self.status(0)?["state"] == "finalized" {
-            if self.kind == NewProgram::Rehearsal {
+            if self.kind == NewBinary::Rehearsal {
                 return Err("the patch has added no format version".to_owned());
             }
-            self.arena.say("both programs have the same format version");
+            self.cluster
+                .say("both programs have the same format version");
             return (2..=SPARE)
                 .try_for_each(|at| self.install(at, &new))
                 .map(|()| false);
         }
-        let last = self.arena.members[2].id.clone();
+        let last = self.cluster.members[2].id.clone();
         refused(
-            self.arena.command(0, FINALIZE),
+            self.cluster.command(0, FINALIZE),
             &format!("{last} is too old"),
         )?;
-        self.arena.stop(&[2]);
-        self.wait_for_finding(0, &format!("layout replace {last}"))?;
-        refused(self.arena.command(0, FINALIZE), &format!("{last} is down"))?;
+        self.cluster.stop(&[2]);
+        self.wait_for_alarm(0, &format!("layout replace {last}"))?;
+        refused(
+            self.cluster.command(0, FINALIZE),
+            &format!("{last} is down"),
+        )?;
         self.install(2, &new)?;
         self.finalize().map(|()| true)
     }
@@ -161,26 +171,28 @@ impl Upgrade {
     /// Finalises while the node without a role still runs the old program.
     fn finalize(&mut self) -> Result<(), String> {
         let new = self.new.clone();
-        self.wait_for_finding(0, "is not finalised")?;
+        self.wait_for_alarm(0, "is not finalised")?;
         self.in_snapshots = self.writer.written();
         for at in 0..SPARE {
-            self.arena.command(at, &["meta", "snapshot"])?;
+            self.cluster.command(at, &["meta", "snapshot"])?;
         }
         refused(
-            self.arena.command(0, &FINALIZE[..2]),
+            self.cluster.command(0, &FINALIZE[..2]),
             "has no role and is too old",
         )?;
         let target = self.status(0)?["targetFormatVersion"].clone();
         self.writer.allow_labels();
         // The clients' own decrees compete with these, so a slow machine may need another attempt.
-        self.arena.wait_until("the upgrade ends", |arena| {
-            arena.command(0, FINALIZE).map(|shown| arena.say(&shown))
+        self.cluster.wait_until("the upgrade ends", |cluster| {
+            cluster
+                .command(0, FINALIZE)
+                .map(|shown| cluster.say(&shown))
         })?;
-        self.wait_for_finding(
+        self.wait_for_alarm(
             SPARE,
             &format!("the cluster uses {target}, so this node is too old"),
         )?;
-        self.wait_for_finding(
+        self.wait_for_alarm(
             0,
             &format!("the cluster uses {target}, so the peer is too old"),
         )?;
@@ -191,11 +203,11 @@ impl Upgrade {
         self.restore_snapshot(1);
         self.install(1, &new)?;
         self.wait_for_labels()?;
-        self.arena
-            .wait_until("all nodes use the new version", |arena| {
+        self.cluster
+            .wait_until("all nodes use the new version", |cluster| {
                 (0..=SPARE).try_for_each(|at| {
                     says(
-                        &arena.command(at, &["upgrade", "status"])?,
+                        &cluster.command(at, &["upgrade", "status"])?,
                         &format!("uses format version {target}."),
                     )
                 })
@@ -204,19 +216,19 @@ impl Upgrade {
 
     /// In a rehearsal, waits until one more label has been written in each way.
     fn wait_for_labels(&mut self) -> Result<(), String> {
-        if self.kind != NewProgram::Rehearsal {
+        if self.kind != NewBinary::Rehearsal {
             return Ok(());
         }
         let before = self.writer.written().len();
-        self.arena.wait_until("labels are written", |_| {
+        self.cluster.wait_until("labels are written", |_| {
             labels::check_all_ways(&self.writer.written()[before..])
         })
     }
 
     /// Stops a node, and gives it the store that it had before the upgrade was finalised.
     fn restore_snapshot(&mut self, at: usize) {
-        self.arena.stop(&[at]);
-        let meta = self.arena.meta(at);
+        self.cluster.stop(&[at]);
+        let meta = self.cluster.meta(at);
         let snapshot = fs::read_dir(meta.join("snapshots"))
             .expect("a folder")
             .flatten()
@@ -234,25 +246,30 @@ impl Upgrade {
     fn back_up(&mut self) -> Result<[Backup; 2], String> {
         let new = self.new.clone();
         let written = self.writer.written();
-        let shipped = self.backups.wait_for_next(&mut self.arena, &new)?;
-        shipped.check_restore(&mut self.arena, &new, "shipped", &written)?;
-        let scanned = self.backups.create(&self.arena, &new)?;
-        scanned.check_restore(&mut self.arena, &new, "scanned", &written)?;
+        let shipped = self.backups.wait_for_next(&mut self.cluster, &new)?;
+        shipped.check_restore(&mut self.cluster, &new, "shipped", &written)?;
+        let scanned = self.backups.create(&self.cluster, &new)?;
+        scanned.check_restore(&mut self.cluster, &new, "scanned", &written)?;
         Ok([shipped, scanned])
     }
 
     /// Kills all nodes, so that the checker reads what their journals held.
-    fn check(&mut self, is_raised: bool, books: Books, at_rest: &Holdings) -> Result<(), String> {
-        (0..=SPARE).for_each(|at| self.arena.kill(at));
+    fn check(
+        &mut self,
+        is_raised: bool,
+        books: Books,
+        quiescent: &Resources,
+    ) -> Result<(), String> {
+        (0..=SPARE).for_each(|at| self.cluster.kill(at));
         for at in (0..=SPARE).filter(|_| is_raised) {
             self.check_no_way_back(at)?;
         }
-        (0..=SPARE).try_for_each(|at| self.arena.start_node(at))?;
-        checker::check(&mut self.arena, books, at_rest);
+        (0..=SPARE).try_for_each(|at| self.cluster.start_node(at))?;
+        checker::check(&mut self.cluster, books, quiescent);
 
         // The checker has left a layout by which each node reads only its own replica.
         let written = self.writer.written();
-        (0..SPARE).try_for_each(|at| labels::check_values(&mut self.arena, at, BUCKET, &written))
+        (0..SPARE).try_for_each(|at| labels::check_values(&mut self.cluster, at, BUCKET, &written))
     }
 
     /// Undoes the upgrade. `backups` were made after it was finalised.
@@ -260,13 +277,13 @@ impl Upgrade {
         if is_raised {
             self.undo()?;
         }
-        if self.kind != NewProgram::Rehearsal {
+        if self.kind != NewBinary::Rehearsal {
             return Ok(());
         }
 
         // The old program must neither drop the labels of a backup, nor take them for damage.
         for backup in backups {
-            let restored = backup.restore(&self.arena, &self.old, "refused");
+            let restored = backup.restore(&self.cluster, &self.old, "refused");
             refused(restored, "has another format")?;
         }
 
@@ -274,42 +291,42 @@ impl Upgrade {
         let new = self.new.clone();
         self.install(0, &new)?;
         backups.iter().try_for_each(|backup| {
-            let restored = backup.restore(&self.arena, &new, "refused");
+            let restored = backup.restore(&self.cluster, &new, "refused");
             refused(restored, "troupe upgrade finalize")
         })
     }
 
     /// The guide's way back from a finalised upgrade.
     fn undo(&mut self) -> Result<(), String> {
-        self.arena.say("all nodes go back to their snapshots");
-        self.arena.stop(&[0, 1, 2, SPARE]);
+        self.cluster.say("all nodes go back to their snapshots");
+        self.cluster.stop(&[0, 1, 2, SPARE]);
         for at in 0..SPARE {
             self.restore_snapshot(at);
-            self.arena.members[at].program.clone_from(&self.old);
+            self.cluster.members[at].binary.clone_from(&self.old);
         }
-        (0..SPARE).try_for_each(|at| self.arena.start_node(at))?;
+        (0..SPARE).try_for_each(|at| self.cluster.start_node(at))?;
         for at in 0..SPARE {
-            self.arena.wait_until("the loss is reported", |arena| {
-                arena
-                    .command(at, &["repair", "lost-data", "--yes"])
+            self.cluster.wait_until("the loss is reported", |cluster| {
+                cluster
+                    .command(at, &["repair", "accept-data-loss", "--yes"])
                     .map(drop)
             })?;
         }
 
-        self.arena.wait_until_whole()?;
-        labels::check_values(&mut self.arena, 0, BUCKET, &self.in_snapshots)
+        self.cluster.wait_until_whole()?;
+        labels::check_values(&mut self.cluster, 0, BUCKET, &self.in_snapshots)
     }
 
     fn check_no_way_back(&mut self, at: usize) -> Result<(), String> {
-        let store = self.arena.meta(at).join("store/db");
+        let store = self.cluster.meta(at).join("store/db");
         let files = || {
             ["data.mdb", "data.sums", "journal"]
                 .map(|name| fs::read(store.join(name)).expect("a file of the store"))
         };
         let before = files();
-        self.arena.members[at].program.clone_from(&self.old);
-        refused(self.arena.start_node(at), "cannot go back")?;
-        self.arena.members[at].program.clone_from(&self.new);
+        self.cluster.members[at].binary.clone_from(&self.old);
+        refused(self.cluster.start_node(at), "cannot go back")?;
+        self.cluster.members[at].binary.clone_from(&self.new);
         if files() == before {
             Ok(())
         } else {
@@ -318,16 +335,16 @@ impl Upgrade {
     }
 
     /// The steps of the guide on one machine.
-    fn install(&mut self, at: usize, program: &Path) -> Result<(), String> {
-        self.arena
-            .say(&format!("node {at} gets {}", program.display()));
-        self.arena.stop(&[at]);
-        self.arena.members[at].program = program.to_owned();
-        self.arena.start_node(at)?;
+    fn install(&mut self, at: usize, binary: &Path) -> Result<(), String> {
+        self.cluster
+            .say(&format!("node {at} gets {}", binary.display()));
+        self.cluster.stop(&[at]);
+        self.cluster.members[at].binary = binary.to_owned();
+        self.cluster.start_node(at)?;
         match at {
-            SPARE => self.wait_for_finding(at, "this node has no role")?,
-            _ => self.arena.wait_until("all replicas are up", |arena| {
-                arena
+            SPARE => self.wait_for_alarm(at, "this node has no role")?,
+            _ => self.cluster.wait_until("all replicas are up", |cluster| {
+                cluster
                     .command(at, &["healthcheck", "--wait", "10s"])
                     .map(drop)
             })?,
@@ -339,15 +356,15 @@ impl Upgrade {
     fn status(&self, at: usize) -> Result<Value, String> {
         Ok(serde_json::from_str(
             &self
-                .arena
+                .cluster
                 .command(at, &["-o", "json", "upgrade", "status"])?,
         )
         .expect("JSON"))
     }
 
-    fn wait_for_finding(&mut self, at: usize, text: &str) -> Result<(), String> {
-        self.arena.wait_until("a finding appears", |arena| {
-            says(&arena.command(at, &["-o", "json", "status"])?, text)
+    fn wait_for_alarm(&mut self, at: usize, text: &str) -> Result<(), String> {
+        self.cluster.wait_until("a finding appears", |cluster| {
+            says(&cluster.command(at, &["-o", "json", "status"])?, text)
         })
     }
 }
@@ -360,9 +377,9 @@ fn says(output: &str, text: &str) -> Result<(), String> {
     }
 }
 
-fn refused<T>(outcome: Result<T, String>, reason: &str) -> Result<(), String> {
+fn refused<T>(result: Result<T, String>, reason: &str) -> Result<(), String> {
     says(
-        &outcome
+        &result
             .err()
             .ok_or_else(|| format!("it succeeded instead of saying `{reason}`"))?,
         reason,

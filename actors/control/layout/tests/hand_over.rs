@@ -9,7 +9,7 @@ use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::ShardIndex;
-use troupe_test_kit::effort::tried;
+use troupe_test_fakes::effort::tried;
 
 const NODES: u8 = 6;
 

@@ -73,8 +73,8 @@ fn a_node_may_have_unreplicated_writes_until_its_version_with_one_replica_retire
 }
 
 #[test]
-fn a_sole_holder_is_one_that_every_live_version_gives_a_shard_and_nobody_else() {
-    let is_sole = |layout: Layout| layout.is_sole_holder(node(1), shard());
+fn a_sole_replica_is_one_that_every_live_version_gives_a_shard_and_nobody_else() {
+    let is_sole = |layout: Layout| layout.is_sole_replica(node(1), shard());
     assert!(is_sole(Layout::of(
         versions_of(&[(1, &[1])]),
         BTreeMap::new(),
@@ -101,7 +101,7 @@ fn a_write_needs_a_quorum_in_each_live_version_and_reads_ask_the_oldest() {
     );
     assert_eq!(layout.read_set(shard()).nodes.to_vec(), nodes(&[1, 2, 3]));
     assert_eq!(
-        layout.holders(shard()),
+        layout.replica_nodes(shard()),
         BTreeSet::from_iter(nodes(&[1, 2, 3, 4, 5, 6]))
     );
 }
@@ -324,7 +324,7 @@ fn giving_up_the_data_of_dead_nodes_never_drops_what_running_nodes_hold() {
     };
     let all_new_are_dead = layout(&[1, 2, 3], &[4], &[4]);
     assert_eq!(all_new_are_dead.reads_by(), 1);
-    assert!(all_new_are_dead.withdrawal(2).is_some());
+    assert!(all_new_are_dead.cancellation(2).is_some());
     assert_eq!(
         all_new_are_dead.to_sync(node(4)).len(),
         1024,

@@ -38,7 +38,7 @@ impl Voter {
     }
 
     /// A voter whose command waits behind a ticket of node 1.
-    fn second_in_line() -> Voter {
+    fn second_in_queue() -> Voter {
         let mut voter = Voter::new();
         voter.receive(1, waits(5));
         voter.command(create_key(KEY, "key"));
@@ -77,27 +77,27 @@ impl Voter {
 
 #[test]
 fn a_proposer_waits_until_the_peer_ahead_leaves_disconnects_or_falls_silent() {
-    let mut voter = Voter::second_in_line();
+    let mut voter = Voter::second_in_queue();
     assert_eq!(voter.receive(1, left(5)).told("Prepare"), [1, 2]);
     // An earlier announcement that arrives late does not restore the ticket.
     voter.receive(1, waits(5));
     assert_eq!(voter.tick(1).told("Prepare"), [1, 2]);
 
-    let mut voter = Voter::second_in_line();
+    let mut voter = Voter::second_in_queue();
     voter.step(Event::Link {
         peer: node(1),
         is_up: false,
     });
     assert!(voter.tick(1).told("Prepare").contains(&2));
 
-    let mut voter = Voter::second_in_line();
+    let mut voter = Voter::second_in_queue();
     let first_request = (1..100).find(|_| !voter.tick(1).told("Prepare").is_empty());
     assert_eq!(first_request, Some(TICKET_SILENCE_TICKS_MAX + 1));
 }
 
 #[test]
 fn a_command_keeps_its_ticket_when_it_loses_a_number() {
-    let mut voter = Voter::second_in_line();
+    let mut voter = Voter::second_in_queue();
     voter.receive(2, waits(7)).receive(1, waits(8));
     voter.receive(1, decided(2, &named("aaa")));
     assert_eq!(voter.told("Prepare"), [1, 2]);
@@ -169,7 +169,7 @@ fn a_proposer_with_a_stalled_disk_leaves_the_line() {
 
 #[test]
 fn decrees_of_other_nodes_extend_a_deadline_up_to_a_limit() {
-    let mut voter = Voter::second_in_line();
+    let mut voter = Voter::second_in_queue();
     let failed_at_s = (1..100).find(|second| {
         voter.receive(1, waits(5)).agree(1);
         voter.receive(1, decided(second + 1, &named("aaa")));

@@ -12,7 +12,7 @@ fn summary() -> ControlMessage {
     }
 }
 
-fn newcomer() -> Voter {
+fn joining_node() -> Voter {
     Voter::of(&ControlState::default())
 }
 
@@ -35,7 +35,7 @@ fn a_new_node_with_peers_draws_no_secret_and_founds_nothing_before_it_has_met_on
 
 #[test]
 fn a_founder_asks_all_founders_and_at_once_those_of_a_decree_that_may_be_chosen() {
-    let mut voter = newcomer();
+    let mut voter = joining_node();
     [1, ME]
         .into_iter()
         .for_each(|founder| _ = voter.command(stage(node(founder), "here")));
@@ -68,7 +68,7 @@ fn a_founder_asks_all_founders_and_at_once_those_of_a_decree_that_may_be_chosen(
 
 #[test]
 fn the_first_decree_is_only_a_layout_and_replaces_all_that_was_staged_or_queued() {
-    let mut voter = newcomer();
+    let mut voter = joining_node();
     let first = with_versions(&[&[1, 2, 3]]);
     let more = ControlState {
         global_aliases: named("aaa").global_aliases,
@@ -92,7 +92,7 @@ fn the_first_decree_is_only_a_layout_and_replaces_all_that_was_staged_or_queued(
 
 #[test]
 fn a_node_that_accepted_a_first_decree_applies_it_on_meeting_its_cluster_and_joins_no_other() {
-    let mut voter = newcomer();
+    let mut voter = joining_node();
     let first = with_versions(&[&[1, 2, 3]]);
     voter
         .receive(1, accept(1, &first))
@@ -109,7 +109,7 @@ fn a_node_that_accepted_a_first_decree_applies_it_on_meeting_its_cluster_and_joi
         1
     );
 
-    let mut voter = newcomer();
+    let mut voter = joining_node();
     voter
         .hold_disk()
         .receive(1, accept(1, &first))
@@ -123,7 +123,7 @@ fn a_node_that_accepted_a_first_decree_applies_it_on_meeting_its_cluster_and_joi
 
 #[test]
 fn a_node_that_meets_a_cluster_drops_its_rows_and_waits_for_those_of_the_cluster() {
-    let mut voter = newcomer();
+    let mut voter = joining_node();
     let first = with_versions(&[&[1, 2, 3]]);
     voter
         .receive(1, gossip(&staged(8)))
@@ -200,7 +200,7 @@ fn a_voter_that_lost_data_tells_its_peers_and_needs_more_of_them_to_serve() {
 
 #[test]
 fn a_node_takes_no_layout_of_a_format_that_is_too_new_and_does_not_serve_without_voters() {
-    let mut voter = newcomer();
+    let mut voter = joining_node();
     let first = with_versions(&[&[1, 2, 3]]);
     let format = ClusterFormat {
         active: OLD.next().next().newest,
@@ -221,7 +221,7 @@ fn a_node_takes_no_layout_of_a_format_that_is_too_new_and_does_not_serve_without
     );
     assert_eq!(
         Voter::of(&ControlState {
-            electorate: 0,
+            voter_version: 0,
             ..first
         })
         .readiness(),

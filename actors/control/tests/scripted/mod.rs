@@ -43,7 +43,7 @@ fn latest<T: Ord + Clone>(time_ms: u64, value: T) -> Latest<T> {
 /// The layout versions 1, 2, … of these nodes. Those of the first one vote.
 fn with_versions(versions: &[&[u8]]) -> ControlState {
     let mut state = ControlState {
-        electorate: 1,
+        voter_version: 1,
         ..ControlState::default()
     };
     let mut before = Arc::new(LayoutVersion::empty());
@@ -154,7 +154,7 @@ impl Voter {
             decided,
         }));
         let core = ControlCore::load(node(ME), LayoutParameters::replicated(1), &rows).unwrap();
-        let core = core.of_program(OLD.next()).signing_with(&[ME; 32]);
+        let core = core.of_build(OLD.next()).signing_with(&[ME; 32]);
         let disk = rows.into_iter().collect();
         let effects = Vec::new();
         let mut voter = Voter {

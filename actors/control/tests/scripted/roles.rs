@@ -3,13 +3,13 @@
 use super::*;
 use crate::layout::{LayoutsInUse, ParameterChanges, ShardSet, Skipped};
 use troupe_base::ids::ShardIndex;
-use troupe_base::limits::{LAYOUT_ANSWERS_PER_TICK_MAX, NEWCOMER_ABSENT_MS};
+use troupe_base::limits::{JOINING_NODE_ABSENT_MS, LAYOUT_ANSWERS_PER_TICK_MAX};
 
-const STRANGER: u8 = 9;
+const UNKNOWN_PEER: u8 = 9;
 
-fn second_electorate() -> ControlMessage {
+fn second_voter_version() -> ControlMessage {
     gossip(&ControlState {
-        electorate: 2,
+        voter_version: 2,
         ..ControlState::default()
     })
 }
@@ -42,7 +42,7 @@ impl Voter {
 }
 
 #[test]
-fn the_first_reachable_voter_moves_the_electorate_once_the_older_version_has_retired() {
+fn the_first_reachable_voter_moves_the_voter_version_once_the_older_version_has_retired() {
     let versions = with_versions(&[&[2, 3, 4], &[2, 3]]);
     let proposes = |voter: &mut Voter| !voter.tick(1).told("Prepare").is_empty();
     let down = Event::Link {
@@ -58,7 +58,7 @@ fn the_first_reachable_voter_moves_the_electorate_once_the_older_version_has_ret
         .granted_by(&[4], "Prepare")
         .granted_by(&[4], "Accept");
     assert_eq!(
-        (voter.state().electorate, voter.told("Prepare")),
+        (voter.state().voter_version, voter.told("Prepare")),
         (2, vec![])
     );
     assert!(!proposes(&mut voter));
@@ -91,7 +91,7 @@ fn a_retired_version_drains_until_no_linked_node_uses_it() {
 fn earlier_voters_stay_trusted_until_the_decree_that_replaced_them_is_held() {
     let mut voter = Voter::of(&retired(with_versions(&[&[1, 2, 3], &[2, 3]])));
     assert_eq!(
-        voter.receive(2, second_electorate()).readiness(),
+        voter.receive(2, second_voter_version()).readiness(),
         Readiness::Alone,
         "one of two voters"
     );
@@ -103,7 +103,7 @@ fn earlier_voters_stay_trusted_until_the_decree_that_replaced_them_is_held() {
 fn a_node_that_has_lost_its_role_stops_serving_and_tells_nothing() {
     let mut voter = Voter::of(&retired(with_versions(&[&[1, 2, 3], &[1]])));
     assert_eq!(
-        voter.receive(1, second_electorate()).readiness(),
+        voter.receive(1, second_voter_version()).readiness(),
         Readiness::Joining
     );
     assert_eq!(voter.agree(1).tick(1).readiness(), Readiness::Joining);
@@ -200,13 +200,15 @@ fn a_peer_without_a_role_gets_the_public_rows_and_the_newer_versions_and_changes
         ..state.clone()
     });
     state.layouts.remove(&1);
-    assert_eq!(voter.layout_for(STRANGER, 1), Some(state));
+    assert_eq!(voter.layout_for(UNKNOWN_PEER, 1), Some(state));
     let Envelope {
         decided, decreed, ..
     } = voter.sent_envelope("Rows");
     assert_eq!((decided, decreed), (0, 0));
     assert_eq!(
-        voter.receive(STRANGER, gossip(&staged(STRANGER))).writes(),
+        voter
+            .receive(UNKNOWN_PEER, gossip(&staged(UNKNOWN_PEER)))
+            .writes(),
         0
     );
 }
@@ -221,24 +223,27 @@ fn a_peer_that_has_just_lost_its_role_gets_the_layout_and_the_confirmation_of_it
     };
     assert_eq!(
         voter
-            .receive_in(None, STRANGER, summary.clone())
+            .receive_in(None, UNKNOWN_PEER, summary.clone())
             .told("Rows"),
         []
     );
-    assert_eq!(voter.receive(STRANGER, summary).told("Rows"), [STRANGER]);
+    assert_eq!(
+        voter.receive(UNKNOWN_PEER, summary).told("Rows"),
+        [UNKNOWN_PEER]
+    );
     let held = [1, 2].map(|number| {
         voter
-            .receive(STRANGER, decided(number, &named("aaa")))
+            .receive(UNKNOWN_PEER, decided(number, &named("aaa")))
             .told("Held")
     });
-    assert_eq!(held, [vec![STRANGER], vec![]]);
+    assert_eq!(held, [vec![UNKNOWN_PEER], vec![]]);
 }
 
 #[test]
 fn the_layout_goes_to_each_peer_once_a_tick_and_to_few_without_a_role() {
     let mut voter = Voter::new();
     let mut gets = |peer| voter.layout_for(peer, 1).is_some();
-    assert_eq!([STRANGER; 2].map(&mut gets), [true, false]);
+    assert_eq!([UNKNOWN_PEER; 2].map(&mut gets), [true, false]);
     assert_eq!(
         (100..150).filter(|peer| gets(*peer)).count(),
         LAYOUT_ANSWERS_PER_TICK_MAX - 1
@@ -258,10 +263,10 @@ fn only_a_peer_that_has_just_got_a_role_is_greeted() {
 }
 
 #[test]
-fn an_absent_newcomer_is_reported_after_a_while_and_its_version_is_withdrawn_once() {
+fn an_absent_joining_node_is_reported_after_a_while_and_its_version_is_cancelled_once() {
     let mut voter = Voter::of(&with_versions(&[&[1, 2, 3], &[1, 2, 3, 4]]));
     assert_eq!(voter.tick(1).told("Absent"), []);
-    assert_eq!(voter.tick(NEWCOMER_ABSENT_MS).told("Absent"), [1, 2]);
+    assert_eq!(voter.tick(JOINING_NODE_ABSENT_MS).told("Absent"), [1, 2]);
     voter.receive(
         1,
         ControlMessage::Absent {
@@ -275,7 +280,7 @@ fn an_absent_newcomer_is_reported_after_a_while_and_its_version_is_withdrawn_onc
         .granted_by(&[1], "Prepare")
         .granted_by(&[1], "Accept");
     assert_eq!(
-        (voter.state().withdrawn_version(), voter.told("Prepare")),
+        (voter.state().cancelled_version(), voter.told("Prepare")),
         (Some(2), vec![])
     );
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_control::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
 use troupe_membership::incarnation::{CommitReport, IncarnationId, Message};
-use troupe_test_kit::gossip::node_id;
+use troupe_test_fakes::gossip::node_id;
 use troupe_transport::Environment;
 
 const REPLICATION_FACTOR: u8 = 3;

@@ -16,7 +16,7 @@ use troupe_control::{
     ClusterSecret, Command, ControlCore, ControlState, Effect, Event, PublishedLayouts, RequestId,
     Row, Secrets, Timestamp,
 };
-use troupe_test_kit::gossip::node_id;
+use troupe_test_fakes::gossip::node_id;
 
 const REPLICATION_FACTOR: u8 = 3;
 const MESSAGE_US: u64 = 2_000;

@@ -1,6 +1,6 @@
 use crate::{Figures, now};
 use std::time::Duration;
-use troupe_test_kit::gossip::{Event, MemberState, World};
+use troupe_test_fakes::gossip::{Event, MemberState, World};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -26,7 +26,7 @@ pub(crate) fn measure(count: usize) -> Figures {
     let bytes = bytes_sent(&world);
     world.run(IDLE);
     let idle = (bytes_sent(&world) - bytes) / count as u64 / IDLE.as_secs();
-    let processor = started.elapsed().as_secs_f64() / IDLE.as_secs_f64() / count as f64;
+    let cpu = started.elapsed().as_secs_f64() / IDLE.as_secs_f64() / count as f64;
 
     let mut seen = Vec::new();
     let mut busiest = 0;
@@ -63,7 +63,7 @@ pub(crate) fn measure(count: usize) -> Figures {
         ("gossip: bytes/s when idle", idle.to_string()),
         ("gossip: bytes/s after a failure", busiest.to_string()),
         ("gossip: memory", format!("{} KB", per_node / 1000)),
-        ("gossip: processor", format!("{:.3} %", processor * 100.0)),
+        ("gossip: processor", format!("{:.3} %", cpu * 100.0)),
     ]
 }
 

@@ -4,7 +4,7 @@
 use crate::Figures;
 use actix::System;
 use troupe_causality::{Context, Value};
-use troupe_test_engines::Cluster;
+use troupe_in_memory_cluster::Cluster;
 
 const REQUESTS: usize = 600;
 const VALUE_BYTES: usize = 256;
@@ -32,8 +32,9 @@ async fn measure_in(cluster: &Cluster) -> Figures {
             .held_of(at, &place(request).1, "sort key")
             .is_empty()
     };
-    let holders = (0..REQUESTS).map(|request| (0..count).filter(|at| holds(*at, request)).count());
-    let synced = holders.sum::<usize>() as f64 / REQUESTS as f64;
+    let replica_nodes =
+        (0..REQUESTS).map(|request| (0..count).filter(|at| holds(*at, request)).count());
+    let synced = replica_nodes.sum::<usize>() as f64 / REQUESTS as f64;
     let reads = per_request(cluster, async |request| {
         let (at, pk) = place(request);
         let item = cluster

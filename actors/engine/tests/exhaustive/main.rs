@@ -28,7 +28,7 @@ struct Scenario {
 const NONE: Bounds = Bounds {
     writes: 0,
     deletions: 0,
-    rounds: 0,
+    repairs: 0,
     crashes: 0,
     wipes: 0,
     images: 0,
@@ -48,8 +48,8 @@ const COMPARED: &[Step] = &[
     Step::Commit { at: 0 },
     Step::Arrive { message: 0 },
     Step::Commit { at: 1 },
-    Step::RoundBegins { a: 0, b: 1 },
-    Step::RoundArrives { half: 1 },
+    Step::RepairBegins { a: 0, b: 1 },
+    Step::RepairArrives { half: 1 },
 ];
 
 const SCENARIOS: &[Scenario] = &[
@@ -70,7 +70,7 @@ const SCENARIOS: &[Scenario] = &[
         before: &[],
         bounds: Bounds {
             writes: 1,
-            rounds: 1,
+            repairs: 1,
             reads: 1,
             steps: 12,
             ..NONE
@@ -82,7 +82,7 @@ const SCENARIOS: &[Scenario] = &[
         before: &[],
         bounds: Bounds {
             writes: 1,
-            rounds: 2,
+            repairs: 2,
             wipes: 1,
             steps: 9,
             ..NONE
@@ -106,7 +106,7 @@ const SCENARIOS: &[Scenario] = &[
         bounds: Bounds {
             writes: 2,
             crashes: 1,
-            rounds: 1,
+            repairs: 1,
             is_ordered: true,
             steps: 8,
             ..NONE
@@ -119,7 +119,7 @@ const SCENARIOS: &[Scenario] = &[
         bounds: Bounds {
             writes: 2,
             deletions: 1,
-            rounds: 2,
+            repairs: 2,
             wipes: 1,
             steps: 11,
             ..NONE
@@ -131,7 +131,7 @@ const SCENARIOS: &[Scenario] = &[
         before: &[],
         bounds: Bounds {
             writes: 2,
-            rounds: 1,
+            repairs: 1,
             images: 1,
             steps: 11,
             ..NONE
@@ -143,7 +143,7 @@ const SCENARIOS: &[Scenario] = &[
         before: &[],
         bounds: Bounds {
             writes: 1,
-            rounds: 2,
+            repairs: 2,
             wipes: 1,
             steps: 9,
             ..NONE

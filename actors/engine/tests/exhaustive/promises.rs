@@ -18,7 +18,7 @@ impl Cluster {
             self.check(&self.view(a), &self.view(b), &acknowledged)
                 .map_err(|what| format!("{what} at {a}, {b}"))?;
         }
-        let Some((at, early, acknowledged)) = self.read_under_way() else {
+        let Some((at, early, acknowledged)) = self.read_in_progress() else {
             return Ok(());
         };
         for a in (0..self.copies()).filter(|a| *a != at && self.votes(*a)) {

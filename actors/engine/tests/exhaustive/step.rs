@@ -1,7 +1,7 @@
 //! The steps that are possible in a state.
 
 use crate::cluster::Cluster;
-use troupe_test_kit::effort::tried;
+use troupe_test_fakes::effort::tried;
 
 /// The depth of a short test run. Each step makes a search about three times as long.
 const STEPS_OF_A_SHORT_RUN: usize = 5;
@@ -20,9 +20,9 @@ pub(crate) enum Step {
     /// A message arrives. It may arrive again.
     Arrive { message: usize },
     /// A round of anti-entropy begins. Each side reads what the other has committed.
-    RoundBegins { a: usize, b: usize },
+    RepairBegins { a: usize, b: usize },
     /// One side of a round receives the other side's state.
-    RoundArrives { half: usize },
+    RepairArrives { half: usize },
     /// A read begins at one replica. It is completed at a second replica in every later state.
     ReadBegins { at: usize },
     /// A node loses what it has not committed, and starts again.
@@ -41,7 +41,7 @@ pub(crate) struct Bounds {
     pub(crate) writes: usize,
     /// How many of the writes may be deletions.
     pub(crate) deletions: usize,
-    pub(crate) rounds: usize,
+    pub(crate) repairs: usize,
     pub(crate) crashes: usize,
     pub(crate) wipes: usize,
     pub(crate) images: usize,
@@ -77,7 +77,7 @@ pub(crate) fn possible_steps(cluster: &Cluster, bounds: Bounds) -> Vec<Step> {
         next.push(Step::Arrive { message });
     }
     for half in 0..cluster.half_count() {
-        next.push(Step::RoundArrives { half });
+        next.push(Step::RepairArrives { half });
     }
     if spent.writes < bounds.writes {
         // The nodes are symmetric, so the first write is at node 0.
@@ -112,12 +112,12 @@ pub(crate) fn possible_steps(cluster: &Cluster, bounds: Bounds) -> Vec<Step> {
     if spent.writes == 0 {
         return next;
     }
-    if spent.rounds < bounds.rounds {
+    if spent.repairs < bounds.repairs {
         next.extend(
             cluster
                 .pairs()
                 .into_iter()
-                .map(|(a, b)| Step::RoundBegins { a, b }),
+                .map(|(a, b)| Step::RepairBegins { a, b }),
         );
     }
     if spent.reads < bounds.reads {

@@ -5,9 +5,9 @@ use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::limits::ANTI_ENTROPY_INTERVAL_MS;
 use troupe_causality::Value;
+use troupe_in_memory_cluster::{Cluster, until, with_paused_time};
 use troupe_quorum::message::transaction::ItemAction;
 use troupe_shard::Condition;
-use troupe_test_engines::{Cluster, until, with_paused_time};
 
 const INTERVAL: Duration = Duration::from_millis(ANTI_ENTROPY_INTERVAL_MS);
 

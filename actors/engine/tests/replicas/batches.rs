@@ -14,12 +14,12 @@ use tokio::time::sleep;
 use troupe_base::ids::SortKey;
 use troupe_base::limits::DELETED_RUN_ROWS_MIN;
 use troupe_causality::{Context, Item, Value};
+use troupe_in_memory_cluster::{Cluster, partition, texts};
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_quorum::page::{PageBudget, PageLimits, Selection};
 use troupe_shard::ItemWrite;
 use troupe_store::range::KeyRange;
-use troupe_test_engines::{Cluster, partition, texts};
-use troupe_test_kit::effort::tried;
+use troupe_test_fakes::effort::tried;
 
 const SEEDS: u64 = 4;
 

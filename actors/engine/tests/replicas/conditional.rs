@@ -5,21 +5,21 @@ use futures_util::future::{join, join_all};
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
-use troupe_base::account::Account;
 use troupe_base::ids::{ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{PROPOSAL_BYTES_MAX, PROPOSAL_KEPT_BYTES_MAX, REGISTER_TIMEOUT_S};
-use troupe_base::request_context::on_account;
+use troupe_base::request_context::for_tenant;
+use troupe_base::tenant::Tenant;
 use troupe_causality::{Context, Dot, Item, Value};
+use troupe_in_memory_cluster::{Cluster, TIME_LIMIT, partition, with_cluster, with_nodes};
 use troupe_quorum::message::Message;
 use troupe_quorum::message::transaction::{
-    ItemAction, ItemOperation, RequestOutcome, Transaction, TransactionBody,
+    ItemAction, ItemOperation, RequestResult, Transaction, TransactionBody,
 };
 use troupe_shard::{
     Condition, ItemState, Lineage, Proposal, ProposalId, RegisterBallot, RegisterReply,
     RegisterRequest, States, WriteError,
 };
 use troupe_store::CommitError;
-use troupe_test_engines::{Cluster, PATIENCE, partition, with_cluster, with_nodes};
 use troupe_transport::{Link, Refusal, Subsystem, Transport};
 
 fn shard() -> ShardIndex {
@@ -59,7 +59,7 @@ pub(crate) fn transaction(body: TransactionBody) -> Transaction {
 
 /// The leaders of the shard under test, and their proposals.
 pub(crate) trait Leading {
-    async fn decide(&self, at: usize, operations: Vec<ItemOperation>) -> RequestOutcome;
+    async fn decide(&self, at: usize, operations: Vec<ItemOperation>) -> RequestResult;
 
     /// The replicas in the order in which they lead.
     fn leaders(&self) -> Vec<usize>;
@@ -71,7 +71,7 @@ pub(crate) trait Leading {
 }
 
 impl Leading for Cluster {
-    async fn decide(&self, at: usize, operations: Vec<ItemOperation>) -> RequestOutcome {
+    async fn decide(&self, at: usize, operations: Vec<ItemOperation>) -> RequestResult {
         self.nodes[at]
             .replicas
             .transact(Arc::new(transaction(TransactionBody::Operations(
@@ -120,7 +120,7 @@ impl Leading for Cluster {
             .shards
             .ask_register(shard(), accept, false)
             .await;
-        assert_eq!(reply, Ok(RegisterReply::Accepted { is_complete: true }));
+        assert_eq!(reply, Ok(RegisterReply::Accepted { is_in_sync: true }));
     }
 
     async fn await_no_open_proposal(&self) {
@@ -134,7 +134,7 @@ impl Leading for Cluster {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, closed)
+        tokio::time::timeout(TIME_LIMIT, closed)
             .await
             .expect("every proposal is finished");
     }
@@ -159,8 +159,8 @@ fn one_of_many_racers_through_all_nodes_creates_the_item_and_the_others_learn_it
             cluster.values(3, "key").await.expect("a quorum is up"),
             [winner.to_string()]
         );
-        for outcome in outcomes {
-            match outcome {
+        for result in outcomes {
+            match result {
                 Ok(results) => assert_eq!(results[0].item_version.etag, item.etag()),
                 Err(WriteError::ConditionFailed(failed)) => assert_eq!(failed[0].etag, item.etag()),
                 Err(error) => panic!("{error}"),
@@ -174,7 +174,7 @@ fn every_increment_is_counted_while_each_replica_in_turn_is_away() {
     with_cluster(async |cluster| {
         let increment = async |at: usize| loop {
             let item = cluster.item(at, "count").await.expect("a quorum is up");
-            let count = troupe_test_engines::texts(&item)
+            let count = troupe_in_memory_cluster::texts(&item)
                 .first()
                 .map_or(0, |text| text.parse().expect("a number"));
             let write = write_if(
@@ -211,10 +211,10 @@ fn a_leader_without_a_majority_refuses_and_nothing_appears_later() {
     with_cluster(async |cluster| {
         let leader = cluster.leaders()[0];
         cluster.sever(leader);
-        let outcome = cluster
+        let result = cluster
             .decide(leader, vec![write_if("key", Condition::Absent, "cut off")])
             .await;
-        assert_eq!(outcome, Err(WriteError::NoCoordinator));
+        assert_eq!(result, Err(WriteError::NoCoordinator));
         cluster.reconnect(leader);
         cluster
             .decide(leader, vec![write_if("key", Condition::Absent, "linked")])
@@ -275,11 +275,11 @@ fn a_replica_that_falls_silent_after_its_promise_is_not_waited_for() {
 #[test]
 fn a_batch_sees_a_value_that_its_leader_lacks_and_stores_nothing_but_that_value() {
     with_cluster(async |cluster| {
-        let [leader, holder, away] = cluster.leaders()[..] else {
+        let [leader, replica, away] = cluster.leaders()[..] else {
             panic!("three replicas")
         };
         cluster
-            .write_only_at(holder, "b", Context::empty(), "plain")
+            .write_only_at(replica, "b", Context::empty(), "plain")
             .await;
         cluster.sever(away);
         let batch = ["a", "b"]
@@ -319,9 +319,9 @@ fn a_proposal_that_a_failed_leader_left_open_is_finished_without_another_request
 }
 
 #[test]
-fn a_node_that_is_no_replica_cannot_have_a_proposal_settled() {
+fn a_node_that_is_no_replica_cannot_have_a_proposal_resolved() {
     with_cluster(async |cluster| {
-        let settle = Message::Settle {
+        let converge = Message::Resolve {
             version: 1,
             shard: shard(),
             register: Box::default(),
@@ -334,8 +334,8 @@ fn a_node_that_is_no_replica_cannot_have_a_proposal_settled() {
                 to,
                 Link::Request,
                 Subsystem::Replication,
-                settle.clone().into(),
-                PATIENCE,
+                converge.clone().into(),
+                TIME_LIMIT,
             )
         };
         ask(1).await.expect("a replica may ask");
@@ -347,12 +347,12 @@ fn a_node_that_is_no_replica_cannot_have_a_proposal_settled() {
 fn a_sole_replica_finishes_an_open_proposal_before_it_decides_by_itself() {
     with_nodes(1, 1, async |cluster| {
         cluster.leave_open(0, "key").await;
-        let outcome = cluster
+        let result = cluster
             .decide(0, vec![write_if("key", Condition::Absent, "late")])
             .await;
         assert!(
-            matches!(outcome, Err(WriteError::ConditionFailed(_))),
-            "{outcome:?}"
+            matches!(result, Err(WriteError::ConditionFailed(_))),
+            "{result:?}"
         );
         assert_eq!(cluster.held(0, "key"), ["open"]);
         assert_eq!(cluster.nodes[0].shards.register(shard()).open, None);
@@ -404,11 +404,11 @@ fn a_user_passes_the_failing_conditions_of_another_also_through_a_node_that_does
             let writes = (0..items)
                 .map(|n| write_if(&n.to_string(), Condition::Exists, "v"))
                 .collect();
-            let account = Account::of_key([1; 12]).user("app", user);
-            let outcome = on_account(Some(account), cluster.decide(at, writes)).await;
+            let tenant = Tenant::of_key([1; 12]).user("app", user);
+            let result = for_tenant(Some(tenant), cluster.decide(at, writes)).await;
             assert!(
-                matches!(outcome, Err(WriteError::ConditionFailed(_))),
-                "{outcome:?}"
+                matches!(result, Err(WriteError::ConditionFailed(_))),
+                "{result:?}"
             );
             answered.borrow_mut().push(user);
         };

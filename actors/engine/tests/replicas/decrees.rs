@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 use troupe_base::clock::{WallMs, simulate_clocks, wall_now};
 use troupe_base::limits::{CONTROL_QUIET_MS, CUT_OFF_AFTER_MS};
 use troupe_control::{Command, Quotas};
-use troupe_test_engines::{BUCKET, Cluster, with_nodes};
+use troupe_in_memory_cluster::{BUCKET, Cluster, with_nodes};
 
 /// Two neighbours take turns to change one row, so the third node never has their digest.
 async fn serves_throughout_a_stream(cluster: Cluster, far_flush: Duration) {

@@ -2,13 +2,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use troupe_base::ids::SortKey;
 use troupe_causality::{Context, Item, Value};
+use troupe_in_memory_cluster::{Cluster, partition, texts, with_cluster};
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_quorum::page::{PageBudget, PageLimits, Selection};
 use troupe_shard::{ItemWrite, WritePlan};
 use troupe_store::range::KeyRange;
-use troupe_test_engines::{Cluster, partition, texts, with_cluster};
-use troupe_test_kit::layouts::held_by;
-use troupe_test_kit::network::MemoryTraffic;
+use troupe_test_fakes::layouts::held_by;
+use troupe_test_fakes::network::MemoryTraffic;
 
 fn name(number: usize) -> String {
     format!("job{number:06}")

@@ -9,9 +9,9 @@ use troupe_base::cluster_time::SavedTime;
 use troupe_base::ids::{Partition, SortKey};
 use troupe_base::limits::{EXPIRY_INDEX_LOOKUPS_MAX, EXPIRY_INDEX_ROWS_MAX, EXPIRY_STEP_ROWS};
 use troupe_causality::{Context, Expiry, Value};
+use troupe_in_memory_cluster::{BUCKET, Cluster, partition, until, with_cluster, with_paused_time};
 use troupe_shard::ItemWrite;
 use troupe_store::Snapshot;
-use troupe_test_engines::{BUCKET, Cluster, partition, until, with_cluster, with_paused_time};
 
 /// A value that expired `at_ms` after 1970.
 fn expired(partition: &Partition, at_ms: usize) -> ItemWrite {

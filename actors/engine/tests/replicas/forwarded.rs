@@ -9,11 +9,11 @@ use crate::transactions::Transacting;
 use futures_util::future::{join, join_all};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
+use troupe_in_memory_cluster::{Cluster, partition};
 use troupe_quorum::message::Message;
-use troupe_quorum::message::transaction::RequestOutcome;
+use troupe_quorum::message::transaction::RequestResult;
 use troupe_shard::{Condition, Transition, UnknownCause, WriteError};
 use troupe_store::CommitError;
-use troupe_test_engines::{Cluster, partition};
 use troupe_transport::{Subsystem, Transport};
 
 const ONE_WAY: Duration = Duration::from_millis(50);
@@ -39,7 +39,7 @@ async fn distant(cluster: &Cluster) -> [usize; 3] {
     [leader, second, third]
 }
 
-async fn create(cluster: &Cluster, at: usize, key: &str) -> RequestOutcome {
+async fn create(cluster: &Cluster, at: usize, key: &str) -> RequestResult {
     cluster
         .decide(at, vec![write_if(key, Condition::Absent, "new")])
         .await
@@ -83,7 +83,7 @@ fn a_forwarder_answers_only_when_its_own_commit_and_the_leaders_are_durable() {
 }
 
 #[test]
-fn a_commit_that_the_leaders_disk_refuses_sends_no_early_outcome() {
+fn a_commit_that_the_leaders_disk_refuses_sends_no_early_result() {
     simulate(3, async |cluster| {
         let [leader, forwarder, third] = distant(&cluster).await;
         cluster.sever(third);
@@ -131,7 +131,7 @@ fn a_forwarder_whose_merge_is_lost_slow_or_refused_takes_the_leaders_answer() {
 }
 
 #[test]
-fn an_early_outcome_is_discarded_if_the_leader_has_lost_data_meanwhile() {
+fn an_early_result_is_discarded_if_the_leader_has_lost_data_meanwhile() {
     simulate(3, async |cluster| {
         let [leader, forwarder, _] = distant(&cluster).await;
         let report_loss = async {
@@ -147,7 +147,7 @@ fn an_early_outcome_is_discarded_if_the_leader_has_lost_data_meanwhile() {
 }
 
 #[test]
-fn an_early_outcome_is_discarded_if_the_forwarder_has_lost_data_since_its_commit() {
+fn an_early_result_is_discarded_if_the_forwarder_has_lost_data_since_its_commit() {
     let trips = simulate(3, async |cluster| {
         let [leader, forwarder, _] = distant(&cluster).await;
 
@@ -168,13 +168,13 @@ fn an_early_outcome_is_discarded_if_the_forwarder_has_lost_data_since_its_commit
 }
 
 #[test]
-fn an_early_outcome_for_a_call_before_the_forwarders_restart_answers_no_new_call() {
+fn an_early_result_for_a_call_before_the_forwarders_restart_answers_no_new_call() {
     let is_misled = simulate(3, async |cluster| {
         let [leader, forwarder, _] = distant(&cluster).await;
         let leader = &cluster.nodes[leader];
-        let stale = Message::EarlyOutcomes {
+        let stale = Message::EarlyResults {
             proposal: leader.shards.register(partition("pk").shard()).accepted,
-            outcomes: vec![(0, Ok(Vec::new()))],
+            results: vec![(0, Ok(Vec::new()))],
         };
         let to = cluster.nodes[forwarder].id;
         let peers = cluster.network.node(leader.id);
@@ -194,9 +194,9 @@ fn a_group_costs_one_more_message_for_a_distant_replica_and_none_for_other_forwa
         let [_, forwarder, _] = distant(&cluster).await;
         let further_messages = async |at: usize, key: &str| {
             let before = cluster.network.traffic().messages;
-            let mut outcomes = join_all((0..5).map(|_| create(&cluster, at, key))).await;
-            outcomes.retain(|outcome| !matches!(outcome, Err(WriteError::ConditionFailed(_))));
-            assert!(matches!(outcomes[..], [Ok(_)]), "{outcomes:?}");
+            let mut results = join_all((0..5).map(|_| create(&cluster, at, key))).await;
+            results.retain(|result| !matches!(result, Err(WriteError::ConditionFailed(_))));
+            assert!(matches!(results[..], [Ok(_)]), "{results:?}");
 
             // Five requests, an offer and two merges, each with its answer.
             sleep(2 * ROUND_TRIP).await;
@@ -244,7 +244,7 @@ fn a_relay_that_loses_the_leader_during_a_transaction_leaves_its_outcome_unknown
             sleep(Duration::from_millis(175)).await;
             cut_from_leader(relay);
         };
-        let (outcome, ()) = join(create(&cluster, cut, "key"), fault).await;
-        assert_eq!(outcome, Err(WriteError::Unknown(UnknownCause::Remote)));
+        let (result, ()) = join(create(&cluster, cut, "key"), fault).await;
+        assert_eq!(result, Err(WriteError::Unknown(UnknownCause::Remote)));
     });
 }

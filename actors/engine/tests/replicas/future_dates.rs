@@ -7,18 +7,18 @@ use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::clock::{WallMs, simulate_clocks, wall_now};
 use troupe_causality::{Context, Expiry, Value};
+use troupe_in_memory_cluster::{Cluster, Node, with_nodes, with_paused_time};
 use troupe_quorum::message::transaction::{
     ItemAction, JobKey, TakeKind, TakeQuery, TransactionBody,
 };
-use troupe_test_engines::{Cluster, Node, with_nodes, with_paused_time};
 
 const HOUR_MS: u64 = 3_600_000;
 
-fn with_background_work(nodes: u8, story: impl AsyncFnOnce(Cluster)) {
+fn with_background_work(nodes: u8, scenario: impl AsyncFnOnce(Cluster)) {
     with_paused_time(async {
         let cluster =
             Cluster::start_with_anti_entropy(nodes, nodes, |network, id| network.node(id));
-        story(cluster.await).await;
+        scenario(cluster.await).await;
     });
 }
 
@@ -150,9 +150,9 @@ fn five_nodes_with_slow_disks_that_are_confirmed_at_once_share_one_correction() 
             node.disk.set_flush(Duration::from_millis(700));
         }
         let nodes = cluster.nodes.iter();
-        let outcomes =
+        let results =
             join_all(nodes.map(|node| node.engine.record_clock_correction(wall_now()))).await;
-        assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
         assert_eq!(
             cluster.nodes[0]
                 .control

@@ -11,11 +11,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 use troupe_base::limits::PROBATION_S;
 use troupe_causality::Value;
+use troupe_in_memory_cluster::{Cluster, partition};
 use troupe_quorum::message::transaction::ItemAction;
 use troupe_shard::WriteError;
-use troupe_test_engines::{Cluster, partition};
-use troupe_test_kit::effort::seeds;
-use troupe_test_kit::effort::tried;
+use troupe_test_fakes::effort::seeds;
+use troupe_test_fakes::effort::tried;
 
 /// Longer than two probations, if the second one were not prolonged.
 const FAULT: Duration = Duration::from_secs(30);
@@ -40,7 +40,7 @@ struct Observed {
     /// The longest time without a success at one client.
     gap: Duration,
     /// The slowest request, with its repetitions, that began in the last half of the run.
-    settled: Duration,
+    converged: Duration,
     /// The most unknown outcomes at one client.
     unknown: usize,
     /// Whether the first leader has the shard at the end.
@@ -111,7 +111,7 @@ async fn play(cluster: &Cluster, trouble: Trouble, seed: u64) -> Observed {
             observed.gap = observed.gap.max(began.elapsed());
             observed.unknown = observed.unknown.max(unknown);
             if began > struck + FAULT / 2 {
-                observed.settled = observed.settled.max(began.elapsed());
+                observed.converged = observed.converged.max(began.elapsed());
             }
         }
     };
@@ -140,12 +140,14 @@ fn run(trouble: Trouble, seed: u64) -> Observed {
 fn is_kept(trouble: Trouble, seed: u64) -> bool {
     let Observed {
         gap,
-        settled,
+        converged,
         unknown,
         ..
     } = run(trouble, seed);
     let unknown_max = usize::from(matches!(trouble, Trouble::Tunnel | Trouble::TunnelToOne));
-    gap <= GAP_MAX + Duration::from_millis(250) && settled <= GAP_MAX / 10 && unknown <= unknown_max
+    gap <= GAP_MAX + Duration::from_millis(250)
+        && converged <= GAP_MAX / 10
+        && unknown <= unknown_max
 }
 
 fn check(troubles: &[Trouble]) {
@@ -190,7 +192,7 @@ fn a_leader_behind_a_tunnel_leads_last_even_if_all_links_are_on_probation() {
             play(&cluster, Trouble::Tunnel, seed).await
         });
         println!("seed {seed}: {observed:?}");
-        observed.settled <= GAP_MAX / 10 && observed.unknown <= 1
+        observed.converged <= GAP_MAX / 10 && observed.unknown <= 1
     };
     assert!((0..seeds(3)).all(is_kept));
 }

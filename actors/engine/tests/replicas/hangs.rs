@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use troupe_base::limits::{LINK_TICK_MS, PING_INTERVAL_BUSY_MS, PING_TIMEOUT_MS};
 use troupe_causality::Context;
+use troupe_in_memory_cluster::Cluster;
 use troupe_shard::Condition;
-use troupe_test_engines::Cluster;
-use troupe_test_kit::effort::tried;
+use troupe_test_fakes::effort::tried;
 
 /// The longest time until the transport gives up a link on which a request waits. Both of its
 /// timers may be a tick late.

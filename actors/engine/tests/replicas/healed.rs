@@ -11,9 +11,9 @@ use std::cell::RefCell;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use troupe_base::limits::PROBATION_S;
-use troupe_test_engines::{Cluster, partition};
-use troupe_test_kit::effort::{seeds, tried};
-use troupe_transactions::Fitness;
+use troupe_in_memory_cluster::{Cluster, partition};
+use troupe_test_fakes::effort::{seeds, tried};
+use troupe_transactions::HealthRank;
 
 /// Three replicas and a gateway.
 const NODES: usize = 4;
@@ -41,14 +41,14 @@ enum Fault {
     Cut(usize),
 }
 
-struct Story {
+struct Scenario {
     cluster: Cluster,
     random: RefCell<StdRng>,
     /// The time of a flush on a sound disk.
     flush: Duration,
 }
 
-impl Story {
+impl Scenario {
     fn below_ms(&self, bound: u64) -> Duration {
         Duration::from_millis(self.random.borrow_mut().random_range(1..bound))
     }
@@ -152,19 +152,19 @@ impl Story {
             sleep(WATCHED / 2).await;
             (Instant::now(), round(&self.cluster))
         };
-        let (writes, (settled_at, settled_round)) = join(clients, strike).await;
+        let (writes, (converged_at, converged_round)) = join(clients, strike).await;
 
         // Once the takeover is done, one sound leader serves all clients at the usual pace.
         let writes = writes.concat();
         let gap = writes.iter().map(|(_, took)| *took).max()?;
-        let late = writes.iter().filter(|(began, _)| *began > settled_at);
-        let settled = late.map(|(_, took)| *took).max().unwrap_or(gap);
-        let ballots = round(&self.cluster) - settled_round;
+        let late = writes.iter().filter(|(began, _)| *began > converged_at);
+        let converged = late.map(|(_, took)| *took).max().unwrap_or(gap);
+        let ballots = round(&self.cluster) - converged_round;
         let observed = format!(
-            "{healed:?}, {fault:?}: gap {gap:?}, calm {calm:?}, then {settled:?} and {ballots} ballots"
+            "{healed:?}, {fault:?}: gap {gap:?}, calm {calm:?}, then {converged:?} and {ballots} ballots"
         );
         println!("{observed}");
-        let is_settled = settled <= GAP_MAX / 10 + 5 * calm && ballots == 0;
+        let is_settled = converged <= GAP_MAX / 10 + 5 * calm && ballots == 0;
         (gap > GAP_MAX + 5 * calm || !is_settled).then_some(observed)
     }
 }
@@ -187,12 +187,12 @@ fn round(cluster: &Cluster) -> u64 {
 
 fn broken(healed: Healed, fault: Fault, seed: u64) -> Option<String> {
     let observed = simulate(3, async move |cluster| {
-        let story = Story {
+        let scenario = Scenario {
             cluster,
             random: StdRng::seed_from_u64(seed).into(),
             flush: Duration::from_millis(if seed.is_multiple_of(2) { 80 } else { 2 }),
         };
-        story.play(healed, fault).await
+        scenario.play(healed, fault).await
     });
     observed.map(|observed| format!("seed {seed}, {observed}"))
 }
@@ -201,12 +201,12 @@ fn broken(healed: Healed, fault: Fault, seed: u64) -> Option<String> {
 /// one in place, and ruled out the only relay.
 #[test]
 fn a_fault_that_has_healed_does_not_prolong_the_next_takeover() {
-    let stories = [
+    let scenarios = [
         (Healed::Link(0, 1), Fault::Cut(2)),
         (Healed::LinksOf(1), Fault::Stall),
         (Healed::Disk(1), Fault::SlowDisk),
     ];
-    for (healed, fault) in stories.into_iter().take(tried(stories.len(), 1)) {
+    for (healed, fault) in scenarios.into_iter().take(tried(scenarios.len(), 1)) {
         assert_eq!(broken(healed, fault, 0), None);
     }
 }
@@ -260,8 +260,8 @@ fn a_node_that_was_cut_off_leads_again_only_after_its_probation() {
                 assert_eq!(leader(&cluster) == own, leads, "through node {node}");
 
                 let replicas = &cluster.nodes[node].replicas;
-                let reason = replicas.unfit_leaders().remove(&cluster.nodes[first].id);
-                assert_eq!(reason, (!leads).then_some(Fitness::WasCutOff));
+                let reason = replicas.demoted_leaders().remove(&cluster.nodes[first].id);
+                assert_eq!(reason, (!leads).then_some(HealthRank::WasCutOff));
                 assert_eq!(replicas.counts().leader_changes, 1 + u64::from(leads));
             }
         }

@@ -10,19 +10,19 @@ use troupe_base::limits::ANTI_ENTROPY_INTERVAL_MS;
 use troupe_causality::{Context, StoreChange, Timeline, Value};
 use troupe_control::layout::ShardSet;
 use troupe_control::{Command, KeyId, Limits, SecretKey};
+use troupe_in_memory_cluster::{
+    BUCKET, Cluster, partition, until, with_cluster, with_nodes, with_paused_time,
+};
 use troupe_polls::feed::{BucketPosition, Feed, FeedEvent};
-use troupe_quorum::history::vouched_shards;
+use troupe_quorum::history::covered_shards;
 use troupe_quorum::message::{HistoryPurpose, HistoryQuery};
 use troupe_shard::{ShardLimits, Transition};
 use troupe_store::timelines::StoreProgress;
-use troupe_test_engines::{
-    BUCKET, Cluster, partition, until, with_cluster, with_nodes, with_paused_time,
-};
 
 const KEY: KeyId = KeyId::from_random([7; 12]);
 const GATEWAY: usize = 3;
 const PARTITIONS: [&str; 4] = ["a", "b", "c", "d"];
-const SETTLING: Duration = Duration::from_secs(2);
+const CONVERGING: Duration = Duration::from_secs(2);
 
 /// Lists all partitions, and replaces the gateway's links after the first, when the others have
 /// been read ahead. Returns how many pages fail.
@@ -47,7 +47,7 @@ async fn failures_of_a_listing(cluster: &Cluster, mut feed: impl Feed) -> usize 
             cluster.reconnect(GATEWAY);
             has_reconnected = true;
         }
-        sleep(SETTLING).await;
+        sleep(CONVERGING).await;
     }
 
     assert_eq!(listed, PARTITIONS);
@@ -62,7 +62,7 @@ fn pages_that_were_read_ahead_are_read_again_if_their_replicas_may_have_gone_bac
             let written = cluster.write_to(0, key, "sk", Context::empty(), value);
             written.await.expect("all nodes are up");
         }
-        sleep(SETTLING).await;
+        sleep(CONVERGING).await;
 
         let replicas = &cluster.nodes[GATEWAY].replicas;
         let list = list_feed(replicas, &PARTITIONS, &Vec::new(), false);
@@ -119,7 +119,7 @@ fn a_stamp_that_is_dated_in_the_future_signs_users_out_only_once() {
         stamp.issued = WallMs(wall_now().0 + 86_400_000);
         let revoked_after_a_report = async || {
             node.replicas.router().history().report_rollback(&stamp);
-            sleep(SETTLING).await;
+            sleep(CONVERGING).await;
             all_revoked_up_to_ms(&cluster)
         };
 
@@ -131,8 +131,8 @@ fn a_stamp_that_is_dated_in_the_future_signs_users_out_only_once() {
 
 /// Regression: a former replica without further writes vouched for what its successor had lost.
 #[test]
-fn a_history_that_was_handed_over_vouches_for_no_later_stamp() {
-    let vouches = simulate_with_limits(1, ShardLimits::default(), async |cluster| {
+fn a_history_that_was_handed_over_confirms_no_later_stamp() {
+    let covers = simulate_with_limits(1, ShardLimits::default(), async |cluster| {
         let replicas = &cluster.nodes[0].replicas;
         let query = HistoryQuery {
             shards: ShardSet::ALL,
@@ -143,9 +143,9 @@ fn a_history_that_was_handed_over_vouches_for_no_later_stamp() {
 
         let stamp = replicas.stamp(&partition("pk")).await;
         let read = stamp.expect("the node is up").read;
-        read.missing(|change| !vouched_shards(&entries, change).is_empty()) == 0
+        read.missing(|change| !covered_shards(&entries, change).is_empty()) == 0
     });
-    assert!(!vouches);
+    assert!(!covers);
 }
 
 fn progress_of(cluster: &Cluster, at: usize) -> StoreProgress {
@@ -181,7 +181,7 @@ fn a_peers_progress_goes_back_only_with_a_new_run_and_is_forgotten_with_its_link
 }
 
 #[test]
-fn a_replica_that_has_lost_or_received_a_shard_no_longer_vouches_for_its_past() {
+fn a_replica_that_has_lost_or_received_a_shard_no_longer_confirms_its_past() {
     with_nodes(1, 1, async |cluster| {
         let history = cluster.nodes[0].replicas.router().history();
         let shards: ShardSet = [partition("pk").shard()].into_iter().collect();

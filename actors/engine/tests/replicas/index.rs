@@ -1,5 +1,5 @@
 use troupe_causality::{Context, Value};
-use troupe_test_engines::with_cluster;
+use troupe_in_memory_cluster::with_cluster;
 
 #[test]
 fn the_index_counts_every_acknowledged_write_through_every_node() {

@@ -1,12 +1,12 @@
 use troupe_base::ids::{ItemKey, SortKey};
 use troupe_causality::{Context, Item, Value};
+use troupe_in_memory_cluster::{partition, with_cluster, with_nodes};
 use troupe_quorum::ReadError;
 use troupe_quorum::item_read::remote_state;
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_quorum::page::{PageBudget, PageLimits, Selection};
 use troupe_store::CommitError;
 use troupe_store::range::KeyRange;
-use troupe_test_engines::{partition, with_cluster, with_nodes};
 
 #[test]
 fn a_read_repairs_a_replica_that_was_behind_before_it_answers() {
@@ -26,10 +26,10 @@ fn a_read_repairs_a_replica_that_was_behind_before_it_answers() {
             cluster.values(2, "key").await.expect("nothing fails here"),
             ["new"]
         );
-        let holders = (0..3)
+        let replica_nodes = (0..3)
             .filter(|at| cluster.held(*at, "key") == ["new"])
             .count();
-        assert!(holders >= 2, "every later read returns it");
+        assert!(replica_nodes >= 2, "every later read returns it");
         cluster.sever(2);
         assert_eq!(
             cluster.values(0, "key").await.expect("nothing fails here"),

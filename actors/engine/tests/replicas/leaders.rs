@@ -7,11 +7,11 @@ use std::cell::RefCell;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use troupe_causality::{Context, Value};
+use troupe_in_memory_cluster::{Cluster, TIME_LIMIT, partition};
 use troupe_quorum::message::Message;
-use troupe_quorum::message::transaction::{ItemAction, RequestOutcome};
+use troupe_quorum::message::transaction::{ItemAction, RequestResult};
 use troupe_shard::{Lineage, ProposalId, RegisterBallot, RegisterRequest, WriteError};
-use troupe_test_engines::{Cluster, PATIENCE, partition};
-use troupe_test_kit::effort::tried;
+use troupe_test_fakes::effort::tried;
 use troupe_transport::{Link, Subsystem, Transport};
 
 /// The time of a flush and the delays of messages in milliseconds. Nodes go to three sites in turn,
@@ -46,10 +46,10 @@ struct Observed {
     gap: Duration,
     unknown: usize,
     /// The slowest transaction long after the change.
-    settled: Duration,
+    converged: Duration,
 }
 
-async fn add(cluster: &Cluster, node: usize) -> RequestOutcome {
+async fn add(cluster: &Cluster, node: usize) -> RequestResult {
     let add = ItemAction::Add {
         amount: 1,
         min: None,
@@ -103,16 +103,16 @@ async fn play(
         let mut succeeded = changed;
         while Instant::now() < end {
             let began = Instant::now();
-            let outcome = add(&cluster, node).await;
+            let result = add(&cluster, node).await;
             {
                 let mut observed = observed.borrow_mut();
                 observed.gap = observed.gap.max(succeeded.elapsed());
-                observed.unknown += usize::from(matches!(outcome, Err(WriteError::Unknown(_))));
+                observed.unknown += usize::from(matches!(result, Err(WriteError::Unknown(_))));
                 if Instant::now() > end - 5 * calm {
-                    observed.settled = observed.settled.max(began.elapsed());
+                    observed.converged = observed.converged.max(began.elapsed());
                 }
             }
-            if outcome.is_ok() {
+            if result.is_ok() {
                 succeeded = changed.max(Instant::now());
             }
             sleep(Duration::from_millis(1)).await;
@@ -156,7 +156,7 @@ fn broken(change: Change) -> Vec<String> {
                 calm,
                 gap,
                 unknown,
-                settled,
+                converged,
             } = observed;
             println!("{change:?} {condition:?} {percent}: {observed:?}");
             // A link that is lost leaves the requests on it unknown: those of one node's two
@@ -167,9 +167,9 @@ fn broken(change: Change) -> Vec<String> {
                 0
             };
             // In a triangle, the next leader may be farther from every client.
-            let settled_max = 4 * calm.max(Duration::from_millis(4 * condition.1[3]));
+            let converged_max = 4 * calm.max(Duration::from_millis(4 * condition.1[3]));
             let holds =
-                unknown <= unknown_max && gap <= GAP_MAX + 5 * calm && settled <= settled_max;
+                unknown <= unknown_max && gap <= GAP_MAX + 5 * calm && converged <= converged_max;
             (!holds).then(|| format!("{condition:?}, {percent} % into a transaction: {observed:?}"))
         });
     broken.collect()
@@ -196,7 +196,7 @@ fn a_node_that_is_cut_from_the_leader_goes_through_the_third_one() {
 /// Regression: after a restart, the leader paused for seconds for a substitute that had already
 /// given way.
 #[test]
-fn the_first_leader_does_not_wait_for_a_rival_that_has_gone() {
+fn the_first_leader_does_not_wait_for_a_competitor_that_has_gone() {
     simulate(3, async |cluster| {
         let first = cluster.leaders()[0];
         cluster
@@ -210,7 +210,7 @@ fn the_first_leader_does_not_wait_for_a_rival_that_has_gone() {
         };
         timed().await;
         let calm = timed().await;
-        let rival = RegisterRequest::Prepare {
+        let competitor = RegisterRequest::Prepare {
             ballot: RegisterBallot {
                 round: 99,
                 leader: 9,
@@ -224,18 +224,18 @@ fn the_first_leader_does_not_wait_for_a_rival_that_has_gone() {
         };
         let shards = &cluster.nodes[first].shards;
         shards
-            .ask_register(partition("pk").shard(), rival, false)
+            .ask_register(partition("pk").shard(), competitor, false)
             .await
             .expect("it promises");
-        let outbid = timed().await;
-        assert!(outbid <= 4 * calm, "{outbid:?} after {calm:?}");
+        let preempted = timed().await;
+        assert!(preempted <= 4 * calm, "{preempted:?} after {calm:?}");
     });
 }
 
 /// Regression: the third replica took a ballot of its own for a substitute's proposal, and so three
 /// leaders competed.
 #[test]
-fn a_replica_that_is_asked_to_settle_does_not_interrupt_the_leader() {
+fn a_replica_that_is_asked_to_resolve_does_not_interrupt_the_leader() {
     simulate(3, async |cluster| {
         let [first, second, third] = cluster.leaders()[..] else {
             panic!("three replicas")
@@ -244,7 +244,7 @@ fn a_replica_that_is_asked_to_settle_does_not_interrupt_the_leader() {
         add(&cluster, first).await.expect("a majority is up");
         let register = cluster.nodes[first].shards.register(shard);
         let ballot = register.promised;
-        let settle = Message::Settle {
+        let converge = Message::Resolve {
             version: 1,
             shard,
             register: Box::new(register),
@@ -252,20 +252,24 @@ fn a_replica_that_is_asked_to_settle_does_not_interrupt_the_leader() {
         .encode();
         let peers = cluster.network.node(cluster.nodes[second].id);
         let to = cluster.nodes[third].id;
-        let settle = || {
+        let converge = || {
             peers.request(
                 to,
                 Link::Request,
                 Subsystem::Replication,
-                settle.clone().into(),
-                PATIENCE,
+                converge.clone().into(),
+                TIME_LIMIT,
             )
         };
-        assert_eq!(settle().await.as_deref(), Ok(&[1, 0][..]), "it is finished");
+        assert_eq!(
+            converge().await.as_deref(),
+            Ok(&[1, 0][..]),
+            "it is finished"
+        );
 
         // A replica with a slow disk asks about a proposal long after the next one.
         add(&cluster, first).await.expect("a majority is up");
-        assert_eq!(settle().await.as_deref(), Ok(&[2][..]), "it is forgotten");
+        assert_eq!(converge().await.as_deref(), Ok(&[2][..]), "it is forgotten");
         assert_eq!(cluster.nodes[third].shards.register(shard).promised, ballot);
     });
 }
@@ -320,7 +324,7 @@ fn a_replica_that_has_missed_many_takes_does_not_hold_up_the_next() {
 }
 
 #[test]
-fn ballots_offers_relays_and_hand_overs_are_counted() {
+fn ballots_offers_relays_and_handovers_are_counted() {
     simulate(3, async |cluster| {
         let [first, second, _] = cluster.leaders()[..] else {
             panic!("three replicas")
@@ -345,6 +349,6 @@ fn ballots_offers_relays_and_hand_overs_are_counted() {
 
         cluster.nodes[first].disk.stall(GAP_MAX);
         add(&cluster, second).await.expect("a majority is sound");
-        assert_eq!(counts(first).hand_overs, 1);
+        assert_eq!(counts(first).handovers, 1);
     });
 }

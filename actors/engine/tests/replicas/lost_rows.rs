@@ -6,10 +6,13 @@ use std::ops::Bound::Unbounded;
 use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::clock::wall_now;
-use troupe_base::limits::REQUEST_ID_AHEAD_MS_MAX;
+use troupe_base::limits::IDEMPOTENCY_KEY_AHEAD_MS_MAX;
 use troupe_causality::{Context, SeenMarker, Value};
 use troupe_control::Command;
 use troupe_control::layout::{ParameterChanges, StagedRole};
+use troupe_in_memory_cluster::{
+    Cluster, Node, layout_of_copies, partition, until, with_paused_time,
+};
 use troupe_quorum::ReadError;
 use troupe_quorum::message::transaction::{Transaction, TransactionBody};
 use troupe_quorum::subscription::QuorumSubscription;
@@ -17,20 +20,19 @@ use troupe_shard::{
     Lineage, ProposalId, Register, RegisterRequest, Transition, Watched, WriteError,
 };
 use troupe_store::committer::Owner;
-use troupe_store::outcomes::{self, KnownOutcome, Outcomes, TransactionId};
+use troupe_store::idempotency::{self, IdempotencyRecords, IdempotencyState, TransactionId};
 use troupe_store::range::KeyRange;
 use troupe_store::rows::{Keyspace, RowChange, RowView};
 use troupe_store::tree::Tree;
 use troupe_store::{Snapshot, Write};
-use troupe_test_engines::{Cluster, Node, layout_of_copies, partition, until, with_paused_time};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Runs a test with anti-entropy. The first `storage` nodes store all shards.
-fn with_background(storage: u8, nodes: u8, story: impl AsyncFnOnce(Cluster)) {
+fn with_background(storage: u8, nodes: u8, scenario: impl AsyncFnOnce(Cluster)) {
     with_paused_time(async {
         let cluster = Cluster::start_with_anti_entropy(storage, nodes, |links, id| links.node(id));
-        story(cluster.await).await;
+        scenario(cluster.await).await;
     });
 }
 
@@ -39,7 +41,7 @@ async fn lose_records(node: &Node) {
     node.store.checkpoint().expect("the tree has space");
     let tree = node.store.tree();
     let view = tree.view().expect("it is in memory");
-    let keyspace = Keyspace::Outcomes;
+    let keyspace = Keyspace::IdempotencyRecords;
     let rows = view.range(keyspace, (Unbounded, Unbounded), false);
     let mut removals = rows.expect("it is in memory").map(|row| RowChange {
         keyspace,
@@ -184,7 +186,7 @@ fn a_retry_whose_record_was_lost_is_rejected_after_the_loss_is_accepted() {
         let cluster = Cluster::start(1, 1).await;
         let node = &cluster.nodes[0];
         let mut ahead = increment(2);
-        ahead.once.as_mut().unwrap().id.time_ms = began_ms + REQUEST_ID_AHEAD_MS_MAX;
+        ahead.once.as_mut().unwrap().id.time_ms = began_ms + IDEMPOTENCY_KEY_AHEAD_MS_MAX;
         let requests = [increment(1), ahead];
         for request in &requests {
             cluster.send(0, request).await.unwrap();
@@ -192,7 +194,7 @@ fn a_retry_whose_record_was_lost_is_rejected_after_the_loss_is_accepted() {
 
         // The operator comes late enough for new ids to work at once.
         lose_records(node).await;
-        sleep(Duration::from_millis(REQUEST_ID_AHEAD_MS_MAX) + MINUTE).await;
+        sleep(Duration::from_millis(IDEMPOTENCY_KEY_AHEAD_MS_MAX) + MINUTE).await;
         accept_loss(node).await;
 
         for request in &requests {
@@ -221,11 +223,11 @@ fn a_recovery_copies_records_forgotten_ids_and_the_register_although_the_digests
 
         // Only the peers have the rows and the promise, as if node 0 had lost them.
         for peer in &cluster.nodes[1..] {
-            let added = Outcomes {
+            let added = IdempotencyRecords {
                 recorded: vec![(recorded, b"record".to_vec().into())],
-                ..Outcomes::default()
+                ..IdempotencyRecords::default()
             };
-            let write = Write::Outcomes {
+            let write = Write::IdempotencyRecords {
                 shard,
                 added,
                 purged: vec![purged],
@@ -258,9 +260,9 @@ fn a_recovery_copies_records_forgotten_ids_and_the_register_although_the_digests
         statuses.wait_for(|| node.shards.may_vote(shard)).await;
 
         let snapshot = node.store.snapshot().unwrap();
-        let known = [recorded, purged].map(|id| outcomes::lookup(&snapshot, shard, id).unwrap());
-        let record = KnownOutcome::Recorded(b"record".to_vec().into());
-        assert_eq!(known, [record, KnownOutcome::Forgotten]);
+        let known = [recorded, purged].map(|id| idempotency::lookup(&snapshot, shard, id).unwrap());
+        let record = IdempotencyState::Recorded(b"record".to_vec().into());
+        assert_eq!(known, [record, IdempotencyState::Forgotten]);
         assert_eq!(node.shards.register(shard).promised, promised);
         until(|| {
             node.store

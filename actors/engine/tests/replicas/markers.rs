@@ -7,13 +7,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use troupe_base::clock::wall_now;
 use troupe_causality::{Context, SeenMarker, Value};
+use troupe_in_memory_cluster::{Cluster, partition};
 use troupe_polls::feed::{Feed, FeedEvent, PartitionPositions};
-use troupe_polls::range_poll::{PollVerdict, RangeChange, renewal_of};
+use troupe_polls::range_poll::{PollDecision, RangeChange, renewal_of};
 use troupe_quorum::ReadError;
 use troupe_shard::ShardLimits;
-use troupe_store::SerialNumber;
+use troupe_store::SequenceNumber;
 use troupe_store::range::KeyRange;
-use troupe_test_engines::{Cluster, partition};
 
 /// How long tombstones are kept. Markers are renewed after a quarter of it.
 const DELAY: Duration = Duration::from_secs(80);
@@ -45,7 +45,7 @@ fn beside_a_collection<T: Send + 'static>(
             let deletion =
                 cluster.write_to(0, &neighbour, "key", Context::empty(), Value::Tombstone);
             deletion.await.expect("all nodes are up");
-            let upto = SerialNumber(wall_now().0 + 1000);
+            let upto = SequenceNumber(wall_now().0 + 1000);
             sleep(DELAY).await;
             for node in &cluster.nodes[..3] {
                 node.shards
@@ -76,7 +76,7 @@ async fn poll(cluster: &Cluster, node: usize, seen: SeenMarker) -> Result<SeenMa
     let is_last = changes.next_page(usize::MAX, &mut emit).await?;
     let needs_marker = renewal_of(&seen, issued, replicas.marker_renewal()).is_none();
     Ok(
-        if PollVerdict::of(has_items, is_last, needs_marker) == PollVerdict::Respond {
+        if PollDecision::of(has_items, is_last, needs_marker) == PollDecision::Respond {
             next
         } else {
             seen
@@ -86,7 +86,7 @@ async fn poll(cluster: &Cluster, node: usize, seen: SeenMarker) -> Result<SeenMa
 
 #[test]
 fn a_client_that_keeps_polling_never_loses_its_marker() {
-    let outcome = beside_a_collection(async |cluster, end| {
+    let result = beside_a_collection(async |cluster, end| {
         let mut marker = SeenMarker::default();
         for node in (0..4).cycle().take_while(|_| Instant::now() < end) {
             marker = poll(cluster, node, marker).await?;
@@ -94,7 +94,7 @@ fn a_client_that_keeps_polling_never_loses_its_marker() {
         }
         Ok::<(), ReadError>(())
     });
-    assert_eq!(outcome, Ok(()));
+    assert_eq!(result, Ok(()));
 }
 
 /// The replica that was away has no pair in the marker, whose other pairs are as old as the last
@@ -102,7 +102,7 @@ fn a_client_that_keeps_polling_never_loses_its_marker() {
 #[test]
 #[ignore = "slow: run `.ci/run`"]
 fn a_marker_that_was_renewed_without_a_replica_is_accepted_there() {
-    let outcome = simulate_with_limits(3, limits(), async |cluster| {
+    let result = simulate_with_limits(3, limits(), async |cluster| {
         cluster
             .write(0, "key", Context::empty(), "v")
             .await
@@ -113,7 +113,7 @@ fn a_marker_that_was_renewed_without_a_replica_is_accepted_there() {
         cluster.reconnect(2);
         poll(&cluster, 2, marker).await.map(drop)
     });
-    assert_eq!(outcome, Ok(()));
+    assert_eq!(result, Ok(()));
 }
 
 #[test]

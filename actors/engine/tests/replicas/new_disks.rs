@@ -12,13 +12,13 @@ use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_causality::Context;
 use troupe_control::Command;
 use troupe_control::layout::StagedRole;
+use troupe_in_memory_cluster::{Cluster, Node, partition, until, with_cluster, with_paused_time};
 use troupe_shard::Transition;
-use troupe_store::outcomes::{self, KnownOutcome, TransactionId};
-use troupe_test_engines::{Cluster, Node, partition, until, with_cluster, with_paused_time};
-use troupe_transport::{Link, LinkState, NotSent, OnOutcome, Peers, Subsystem, Transport};
+use troupe_store::idempotency::{self, IdempotencyState, TransactionId};
+use troupe_transport::{Link, LinkState, NotSent, OnResult, Peers, Subsystem, Transport};
 
 /// Long enough for a node to join the cluster, and for its peers to record its commits.
-const SETTLING: Duration = Duration::from_secs(5);
+const CONVERGING: Duration = Duration::from_secs(5);
 
 /// A transport that can be disabled, which to the peers is a crash of its node.
 struct Switchable {
@@ -41,10 +41,10 @@ impl Transport for Switchable {
         subsystem: Subsystem,
         body: Bytes,
         deadline: Duration,
-        on_outcome: OnOutcome,
+        on_result: OnResult,
     ) -> Result<(), NotSent> {
         self.peers()?
-            .ask(to, link, subsystem, body, deadline, on_outcome)
+            .ask(to, link, subsystem, body, deadline, on_result)
     }
 
     fn tell(&self, to: NodeId, subsystem: Subsystem, body: Bytes) -> Result<(), NotSent> {
@@ -77,7 +77,7 @@ impl Scene {
         .await;
         let written = cluster.write(0, "key", Context::empty(), "v").await;
         written.expect("all nodes are up");
-        sleep(SETTLING).await;
+        sleep(CONVERGING).await;
 
         Scene {
             cluster,
@@ -115,8 +115,8 @@ impl Scene {
         let is_done = |node: &Node| {
             let snapshot = node.control.snapshot();
             let is_served =
-                |shard| !snapshot.layout.is_holder(node.id, shard) || node.shards.may_vote(shard);
-            snapshot.electorate == version && ShardIndex::all().all(is_served)
+                |shard| !snapshot.layout.is_replica(node.id, shard) || node.shards.may_vote(shard);
+            snapshot.voter_version == version && ShardIndex::all().all(is_served)
         };
         until(|| self.cluster.nodes.iter().all(is_done)).await;
     }
@@ -134,7 +134,7 @@ fn drained_nodes_with_new_disks_do_not_recover_the_shards_that_they_gain() {
             scene.stop(at);
             scene.cluster.replace_disk(at).await;
         }
-        sleep(SETTLING).await;
+        sleep(CONVERGING).await;
 
         let losses = || {
             let of_node = |node: &Node| -> u64 {
@@ -176,7 +176,7 @@ fn a_node_that_gets_a_new_disk_while_it_is_drained_recovers_the_shards_of_the_ol
         let shard = partition("pk").shard();
         let holds = |at: &usize| {
             let id = scene.cluster.nodes[*at].id;
-            scene.cluster.layout.is_holder(id, shard)
+            scene.cluster.layout.is_replica(id, shard)
         };
         let [wiped, absent, third] = (0..5).filter(holds).collect::<Vec<_>>()[..] else {
             panic!("three replicas")
@@ -187,7 +187,7 @@ fn a_node_that_gets_a_new_disk_while_it_is_drained_recovers_the_shards_of_the_ol
         scene.assign(third, &[wiped], false).await;
         scene.stop(wiped);
         scene.cluster.replace_disk(wiped).await;
-        sleep(SETTLING * 2).await;
+        sleep(CONVERGING * 2).await;
         let node = &scene.cluster.nodes[wiped];
         assert!(node.control.is_current());
         assert!(node.shards.status(shard).is_recovering());
@@ -207,7 +207,7 @@ fn accepting_a_loss_ignores_a_recovering_shard_that_has_moved_away() {
         let node = &cluster.nodes[3];
         let shard = partition("pk").shard();
         node.engine.data_loss.accept(wall_now()).await.unwrap();
-        sleep(SETTLING).await;
+        sleep(CONVERGING).await;
         let marked = node.shards.transition(shard, Transition::DataLost);
         marked.await.unwrap();
         until(|| node.shards.status(shard).is_recovering()).await;
@@ -217,7 +217,7 @@ fn accepting_a_loss_ignores_a_recovering_shard_that_has_moved_away() {
             time_ms: wall_now().0,
             hash: [1; 16],
         };
-        let known = outcomes::lookup(&node.store.snapshot().unwrap(), shard, id);
-        assert_ne!(known.unwrap(), KnownOutcome::Forgotten);
+        let known = idempotency::lookup(&node.store.snapshot().unwrap(), shard, id);
+        assert_ne!(known.unwrap(), IdempotencyState::Forgotten);
     });
 }

@@ -4,17 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 use troupe_base::ids::{ItemKey, NodeId, SortKey};
-use troupe_base::limits::{RESUBSCRIBE_PAUSE_MS, SUBSCRIBE_TIMEOUT_MS};
+use troupe_base::limits::{RESUBSCRIBE_BACKOFF_MS, SUBSCRIBE_TIMEOUT_MS};
 use troupe_base::process::{self, ProcessState};
 use troupe_causality::{Context, SeenMarker};
 use troupe_control::Command;
 use troupe_control::layout::StagedRole;
+use troupe_in_memory_cluster::{
+    Cluster, TIME_LIMIT, partition, texts, with_cluster, with_paused_time,
+};
 use troupe_polls::poll::core::Event;
 use troupe_polls::range_poll::{RangeChange, RangeChanges};
 use troupe_quorum::subscription::{QuorumSubscription, WakeReason};
 use troupe_shard::Watched;
 use troupe_store::range::KeyRange;
-use troupe_test_engines::{Cluster, PATIENCE, partition, texts, with_cluster, with_paused_time};
 
 fn item(sort_key: &str) -> Watched {
     Watched::Item(ItemKey {
@@ -36,7 +38,7 @@ fn a_poller_at_any_node_is_woken_by_a_write_through_any_other() {
                 .write(writer, "key", Context::empty(), "v")
                 .await
                 .expect("nothing fails here");
-            let rung = tokio::time::timeout(PATIENCE, watch.wait()).await;
+            let rung = tokio::time::timeout(TIME_LIMIT, watch.wait()).await;
             assert_eq!(rung, Ok(WakeReason::Signalled), "{waiter} {writer}");
         }
     });
@@ -52,7 +54,7 @@ fn a_poller_is_woken_when_a_replica_is_lost() {
             .expect("nothing fails here");
         cluster.sever(3);
         assert_eq!(
-            tokio::time::timeout(PATIENCE, watch.wait()).await,
+            tokio::time::timeout(TIME_LIMIT, watch.wait()).await,
             Ok(WakeReason::Lost)
         );
         assert!(
@@ -73,7 +75,7 @@ fn a_poller_is_woken_when_a_replica_is_lost() {
             .await
             .expect("nothing fails here");
         assert_eq!(
-            tokio::time::timeout(PATIENCE, watch.wait()).await,
+            tokio::time::timeout(TIME_LIMIT, watch.wait()).await,
             Ok(WakeReason::Signalled)
         );
     });
@@ -100,7 +102,7 @@ fn a_poller_begins_again_when_its_shard_moves_although_no_link_is_lost() {
             old.control.change(command).await.expect("it is valid");
         }
 
-        let event = tokio::time::timeout(PATIENCE, subscription.next_event(&watched, &[])).await;
+        let event = tokio::time::timeout(TIME_LIMIT, subscription.next_event(&watched, &[])).await;
         assert_eq!(event, Ok(Event::Lost));
     });
 }
@@ -164,7 +166,7 @@ fn a_poller_subscribes_at_a_replica_that_it_read() {
             .subscribe_at_readers(&mut watch, &item("key"), &readers)
             .await;
         assert_eq!(
-            tokio::time::timeout(PATIENCE, watch.wait()).await,
+            tokio::time::timeout(TIME_LIMIT, watch.wait()).await,
             Ok(WakeReason::Signalled)
         );
         replicas
@@ -176,7 +178,7 @@ fn a_poller_subscribes_at_a_replica_that_it_read() {
             .write_only_at(other, "key", Context::empty(), "v")
             .await;
         assert_eq!(
-            tokio::time::timeout(PATIENCE, watch.wait()).await,
+            tokio::time::timeout(TIME_LIMIT, watch.wait()).await,
             Ok(WakeReason::Signalled)
         );
     });
@@ -214,7 +216,7 @@ fn a_poller_that_cannot_subscribe_at_a_replica_that_it_read_begins_again_after_a
             .await;
         assert_eq!(watch.wait().await, WakeReason::Lost);
         assert!(
-            began.elapsed() >= Duration::from_millis(RESUBSCRIBE_PAUSE_MS),
+            began.elapsed() >= Duration::from_millis(RESUBSCRIBE_BACKOFF_MS),
             "in virtual time"
         );
     });

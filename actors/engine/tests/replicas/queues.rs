@@ -12,14 +12,14 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use troupe_base::limits::{LATE_COMMIT_MS, STALLED_AFTER_MS};
 use troupe_causality::{Context, Value};
+use troupe_in_memory_cluster::{Cluster, partition, with_paused_time};
 use troupe_quorum::message::transaction::{TakeKind, TakeQuery, TransactionBody};
 use troupe_quorum::range_read::tombstone;
 use troupe_shard::{Condition, ShardLimits, WriteError, WritePlan};
 use troupe_store::range::KeyRange;
-use troupe_test_engines::{Cluster, partition, with_paused_time};
-use troupe_test_kit::effort::seeds;
-use troupe_test_kit::effort::tried;
-use troupe_test_kit::layouts::held_by;
+use troupe_test_fakes::effort::seeds;
+use troupe_test_fakes::effort::tried;
+use troupe_test_fakes::layouts::held_by;
 
 /// The seeds of each condition, unless `TROUPE_SIM_SHELL_SEEDS` names another number.
 const SEEDS: u64 = 3;
@@ -68,19 +68,19 @@ struct Run {
 /// Runs a story with paused time, on a thread of its own. Node `replicas` is a gateway only.
 pub(crate) fn simulate<T: Send + 'static>(
     replicas: u8,
-    story: impl AsyncFnOnce(Cluster) -> T + Send + 'static,
+    scenario: impl AsyncFnOnce(Cluster) -> T + Send + 'static,
 ) -> T {
-    simulate_with_limits(replicas, ShardLimits::default(), story)
+    simulate_with_limits(replicas, ShardLimits::default(), scenario)
 }
 
 pub(crate) fn simulate_with_limits<T: Send + 'static>(
     replicas: u8,
     limits: ShardLimits,
-    story: impl AsyncFnOnce(Cluster) -> T + Send + 'static,
+    scenario: impl AsyncFnOnce(Cluster) -> T + Send + 'static,
 ) -> T {
     let run = move || {
         with_paused_time(async {
-            story(Cluster::start_with_limits(replicas, replicas + 1, limits).await).await
+            scenario(Cluster::start_with_limits(replicas, replicas + 1, limits).await).await
         })
     };
     std::thread::spawn(run).join().expect("the story ends")
@@ -209,10 +209,10 @@ impl Run {
     ) -> Result<T, WriteError> {
         sleep(self.draw(40)).await;
         let began = Instant::now();
-        let outcome = loop {
+        let result = loop {
             match request().await {
                 Err(
-                    WriteError::Outbid
+                    WriteError::Preempted
                     | WriteError::NotAdmitted
                     | WriteError::QueueFull
                     | WriteError::OutOfCandidates
@@ -221,13 +221,13 @@ impl Run {
                 ) if began.elapsed() <= 12 * GAP_MAX => {
                     sleep(Duration::from_millis(10)).await;
                 }
-                outcome => break outcome,
+                result => break result,
             }
         };
         let mut observed = self.observed.borrow_mut();
         observed.gap = observed.gap.max(began.elapsed());
-        observed.unknown += usize::from(matches!(outcome, Err(WriteError::Unknown(_))));
-        outcome
+        observed.unknown += usize::from(matches!(result, Err(WriteError::Unknown(_))));
+        result
     }
 
     async fn take(&self, node: usize) -> Result<usize, WriteError> {

@@ -9,9 +9,9 @@ use troupe_base::ids::SortKey;
 use troupe_base::limits::SHARD_COUNT;
 use troupe_causality::{Context, Value};
 use troupe_control::{Command, Quotas};
-use troupe_replication::quota::{CallerQuotas, QuotaScope, WriteDemand};
+use troupe_data_plane::quota::{CallerQuotas, QuotaScope, WriteDemand};
+use troupe_in_memory_cluster::{BUCKET, Cluster, partition, until, with_cluster, with_paused_time};
 use troupe_shard::{ItemWrite, QuotaOwner, WriteError};
-use troupe_test_engines::{BUCKET, Cluster, partition, until, with_cluster, with_paused_time};
 
 const ROUND_TRIP: Duration = Duration::from_millis(100);
 

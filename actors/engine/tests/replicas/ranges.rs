@@ -9,16 +9,16 @@ use troupe_base::ids::{ItemKey, NodeId, SortKey};
 use troupe_base::limits::{PAGE_ITEMS_MAX, PAGE_SIBLINGS_MAX};
 use troupe_causality::{Context, Item, Value};
 use troupe_control::layout::{Layout, LayoutParameters, NodeRole, StagedRole};
+use troupe_data_plane::Replicas;
+use troupe_in_memory_cluster::{
+    Cluster, layout_of_copies, partition, with_cluster, with_nodes, with_paused_time,
+};
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_quorum::page::{PageBudget, PageLimits, Selection};
 use troupe_quorum::range_read::deletion;
-use troupe_replication::Replicas;
 use troupe_shard::{ItemWrite, WritePlan};
 use troupe_store::range::KeyRange;
-use troupe_test_engines::{
-    Cluster, layout_of_copies, partition, with_cluster, with_nodes, with_paused_time,
-};
-use troupe_test_kit::layouts::held_by;
+use troupe_test_fakes::layouts::held_by;
 use troupe_transport::{Services, Subsystem};
 
 /// Writes `count` concurrent tombstones at one replica only.
@@ -60,7 +60,7 @@ async fn keys(replicas: &Replicas, range: KeyRange) -> Option<Vec<String>> {
     Some(keys)
 }
 
-fn holders(cluster: &Cluster, sort_key: &str, value: &str) -> usize {
+fn replica_nodes(cluster: &Cluster, sort_key: &str, value: &str) -> usize {
     (0..cluster.nodes.len())
         .filter(|at| cluster.held(*at, sort_key) == [value])
         .count()
@@ -104,7 +104,7 @@ fn a_write_quorum_holds_what_a_range_read_returns() {
                 ["key"]
             );
             assert!(
-                holders(&cluster, "key", "new") >= write_quorum,
+                replica_nodes(&cluster, "key", "new") >= write_quorum,
                 "of {copies}"
             );
         });
@@ -143,8 +143,8 @@ fn the_next_layout_version_holds_what_a_range_read_returns() {
                 .expect("a quorum"),
             ["key"]
         );
-        let holders = (3..6).filter(|at| cluster.held(*at, "key") == ["new"]);
-        assert!(holders.count() >= 2);
+        let replica_nodes = (3..6).filter(|at| cluster.held(*at, "key") == ["new"]);
+        assert!(replica_nodes.count() >= 2);
     });
 }
 
@@ -304,7 +304,10 @@ fn a_non_monotonic_read_of_an_item_does_not_wait_for_its_repair() {
             .read_item(&pk, &key, usize::MAX, |item| item.siblings().count())
             .await;
         assert_eq!(
-            (read.expect("a quorum").0, holders(&cluster, "key", "new")),
+            (
+                read.expect("a quorum").0,
+                replica_nodes(&cluster, "key", "new")
+            ),
             (1, 1)
         );
     });

@@ -11,9 +11,9 @@ use troupe_base::clock::wall_now;
 use troupe_base::ids::PartitionKey;
 use troupe_base::limits::{CUT_OFF_AFTER_MS, REVOCATION_REFRESH_MS};
 use troupe_control::{ClockCorrections, Command, KeyId, Limits, Revocation, SecretKey, User};
-use troupe_replication::UserRevocations;
-use troupe_test_engines::{BUCKET, Cluster, until, with_cluster, with_paused_time};
-use troupe_test_kit::effort::seeds;
+use troupe_data_plane::UserRevocations;
+use troupe_in_memory_cluster::{BUCKET, Cluster, until, with_cluster, with_paused_time};
+use troupe_test_fakes::effort::seeds;
 
 const KEY: KeyId = KeyId::from_random([7; 12]);
 const CUT_OFF_AFTER: Duration = Duration::from_millis(CUT_OFF_AFTER_MS);
@@ -90,7 +90,7 @@ fn a_node_admits_a_subject_only_if_it_knows_the_revocations_of_its_prefix_too() 
 }
 
 #[test]
-fn a_node_reads_for_the_users_whose_requests_are_under_way_and_for_no_others() {
+fn a_node_reads_for_the_users_whose_requests_are_in_progress_and_for_no_others() {
     with_cluster(async |cluster| {
         let waiting = begin_request(&cluster, 3, "@waiting").await;
         drop(begin_request(&cluster, 3, "idle/").await);
@@ -133,12 +133,12 @@ fn a_read_that_a_revocation_overtakes_does_not_lift_it() {
         cluster
             .network
             .delay(near, gateway, Duration::from_millis(500));
-        let overtaking = async {
+        let reordering = async {
             sleep(Duration::from_millis(300)).await;
             cluster.network.delay(near, gateway, Duration::ZERO);
             assert!(revoke(&cluster, 0, "/", 5).await);
         };
-        let (request, ()) = join(begin_request(&cluster, 3, "/"), overtaking).await;
+        let (request, ()) = join(begin_request(&cluster, 3, "/"), reordering).await;
         assert_eq!(is_revoked(&request, 5), Some(true));
     });
 }
@@ -212,7 +212,7 @@ impl Oracle {
 /// Backends revoke at random nodes, while nodes are cut off and messages are late or lost. Each
 /// node holds requests of each user, for short and long times.
 fn simulate(seed: u64) -> Result<(), String> {
-    let story = async move {
+    let scenario = async move {
         let cluster = &Cluster::start(3, NODES as u8).await;
         let random = RefCell::new(StdRng::seed_from_u64(seed));
         let draw = &|bound: usize| random.borrow_mut().random_range(0..bound);
@@ -287,5 +287,5 @@ fn simulate(seed: u64) -> Result<(), String> {
         }
         Ok(())
     };
-    with_paused_time(story)
+    with_paused_time(scenario)
 }

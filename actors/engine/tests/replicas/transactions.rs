@@ -9,27 +9,27 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-use troupe_base::account::Account;
 use troupe_base::clock::wall_now;
-use troupe_base::limits::{OUTCOME_KEPT_MS, OUTCOME_PURGE_INTERVAL_S, TAKE_ITEMS_MAX};
-use troupe_base::request_context::on_account;
+use troupe_base::limits::{IDEMPOTENCY_KEPT_MS, IDEMPOTENCY_PURGE_INTERVAL_S, TAKE_ITEMS_MAX};
+use troupe_base::request_context::for_tenant;
+use troupe_base::tenant::Tenant;
 use troupe_causality::{Context, Expiry, Value};
+use troupe_in_memory_cluster::{Cluster, partition};
 use troupe_quorum::message::transaction::{
-    Idempotency, ItemAction, ItemOperation, JobKey, OperationResult, RequestOutcome, RequeueReason,
+    Idempotency, ItemAction, ItemOperation, JobKey, OperationResult, RequestResult, RequeueReason,
     TakeKind, TakeQuery, Transaction, TransactionBody,
 };
 use troupe_shard::{Condition, FailureReason, Quota, ShardLimits, WriteError};
-use troupe_store::outcomes::{self, KnownOutcome, TransactionId};
+use troupe_store::idempotency::{self, IdempotencyState, TransactionId};
 use troupe_store::range::KeyRange;
-use troupe_test_engines::{Cluster, partition};
-use troupe_transactions::outcomes::keep_purging;
+use troupe_transactions::idempotency::keep_purging;
 
 const LEASE: TakeKind = TakeKind::Lease { lease_ms: 1000 };
 
-fn with_one_replica_and_three(story: impl AsyncFnOnce(Cluster) + Copy + Send + 'static) {
+fn with_one_replica_and_three(scenario: impl AsyncFnOnce(Cluster) + Copy + Send + 'static) {
     [1, 3]
         .into_iter()
-        .for_each(|replicas| simulate(replicas, story));
+        .for_each(|replicas| simulate(replicas, scenario));
 }
 
 fn value(text: &str) -> Value<'static> {
@@ -99,7 +99,7 @@ fn name_and_attempts(job: &OperationResult) -> (&str, u32) {
 
 /// Transactions on the shard under test.
 pub(crate) trait Transacting {
-    async fn send(&self, at: usize, transaction: &Transaction) -> RequestOutcome;
+    async fn send(&self, at: usize, transaction: &Transaction) -> RequestResult;
 
     /// Delays each message by this long.
     fn spread(&self, delay: Duration);
@@ -110,7 +110,7 @@ pub(crate) trait Transacting {
 }
 
 impl Transacting for Cluster {
-    async fn send(&self, at: usize, transaction: &Transaction) -> RequestOutcome {
+    async fn send(&self, at: usize, transaction: &Transaction) -> RequestResult {
         self.nodes[at % self.nodes.len()]
             .replicas
             .transact(Arc::new(transaction.clone()))
@@ -180,11 +180,11 @@ fn a_refusal_names_each_item_that_failed_and_changes_no_other() {
             ("low", -1),
             ("high", 101),
         ];
-        let outcome = cluster
+        let result = cluster
             .decide(1, amounts.map(|(key, amount)| add(key, amount)).into())
             .await;
-        let Err(WriteError::ConditionFailed(failed)) = outcome else {
-            panic!("{outcome:?}")
+        let Err(WriteError::ConditionFailed(failed)) = result else {
+            panic!("{result:?}")
         };
         use FailureReason::{AboveMax, BelowMin, NotInteger, Overflow, SeveralValues};
         let reasons: Vec<_> = failed.iter().map(|item| item.reason).collect();
@@ -253,7 +253,7 @@ fn a_read_proposes_nothing() {
 }
 
 #[test]
-fn a_leader_that_missed_a_refusal_repeats_it_although_the_condition_holds_by_now() {
+fn a_leader_that_missed_a_refusal_retries_it_although_the_condition_holds_by_now() {
     simulate(3, async |cluster| {
         let [first, second, _] = cluster.leaders()[..] else {
             panic!("three replicas")
@@ -280,12 +280,12 @@ fn a_leader_that_missed_a_refusal_repeats_it_although_the_condition_holds_by_now
 }
 
 #[test]
-fn an_outcome_is_repeated_until_it_is_purged_and_its_request_is_never_evaluated_again() {
+fn a_result_is_replayed_until_it_is_purged_and_its_request_is_never_evaluated_again() {
     simulate(1, async |cluster| {
         actix::spawn(keep_purging(cluster.nodes[0].shards.clone()));
-        let pass = Duration::from_secs(OUTCOME_PURGE_INTERVAL_S + 1);
+        let pass = Duration::from_secs(IDEMPOTENCY_PURGE_INTERVAL_S + 1);
         let id = TransactionId {
-            time_ms: wall_now().0 - OUTCOME_KEPT_MS + 1500 * pass.as_secs(),
+            time_ms: wall_now().0 - IDEMPOTENCY_KEPT_MS + 1500 * pass.as_secs(),
             hash: [1; 16],
         };
         let addition = transaction(TransactionBody::Operations(vec![add("n", 1)]));
@@ -306,8 +306,8 @@ fn an_outcome_is_repeated_until_it_is_purged_and_its_request_is_never_evaluated_
         assert_eq!(cluster.send(0, &request).await, Err(WriteError::IdExpired));
         let snapshot = cluster.nodes[0].store.snapshot().expect("it is in memory");
         assert_eq!(
-            outcomes::lookup(&snapshot, partition("pk").shard(), id),
-            Ok(KnownOutcome::Forgotten)
+            idempotency::lookup(&snapshot, partition("pk").shard(), id),
+            Ok(IdempotencyState::Forgotten)
         );
     });
 }
@@ -642,28 +642,34 @@ fn a_value_goes_to_each_replica_once() {
 }
 
 #[test]
-fn a_take_is_charged_to_its_own_account_although_it_shares_the_read_of_another() {
+fn a_take_is_charged_to_its_own_tenant_although_it_shares_the_read_of_another() {
     simulate(1, async |cluster| {
-        let outcomes = troupe_shard::OutcomeLimits {
+        let idempotency_records = troupe_shard::IdempotencyLimits {
             user: Some(1),
             ..Default::default()
         };
         let quota = Some(Quota {
-            outcomes,
+            idempotency_records,
             ..Quota::default()
         });
         let take = |user: &'static str, id| {
-            let account = Account::of_key([1; 12]).user("app", user);
+            let tenant = Tenant::of_key([1; 12]).user("app", user);
             let request = Arc::new(Transaction {
                 quota,
                 ..once(id, lease(false))
             });
-            on_account(Some(account), cluster.nodes[0].replicas.transact(request))
+            for_tenant(Some(tenant), cluster.nodes[0].replicas.transact(request))
         };
         assert_eq!(take("eve", 1).await, Ok(vec![]));
-        let outcomes = join(take("eve", 2), take("ann", 3)).await;
-        assert_eq!(outcomes, (Err(WriteError::TooManyOutcomes), Ok(vec![])));
-        assert_eq!(take("ann", 4).await, Err(WriteError::TooManyOutcomes));
+        let results = join(take("eve", 2), take("ann", 3)).await;
+        assert_eq!(
+            results,
+            (Err(WriteError::TooManyIdempotencyRecords), Ok(vec![]))
+        );
+        assert_eq!(
+            take("ann", 4).await,
+            Err(WriteError::TooManyIdempotencyRecords)
+        );
     });
 }
 

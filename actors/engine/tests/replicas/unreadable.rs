@@ -4,12 +4,12 @@ use crate::conditional::{Leading, transaction};
 use crate::transactions::{Transacting, add};
 use std::ops::Bound::Unbounded;
 use troupe_causality::{Context, SeenMarker};
+use troupe_in_memory_cluster::{Cluster, Node, partition, until, with_cluster};
 use troupe_polls::range_poll::RangeChange;
 use troupe_quorum::message::transaction::{TakeKind, TakeQuery, TransactionBody};
 use troupe_store::range::KeyRange;
 use troupe_store::rows::{Keyspace, RowChange, RowView};
 use troupe_store::tree::Tree;
-use troupe_test_engines::{Cluster, Node, partition, until, with_cluster};
 
 /// Makes every row of a keyspace fail its checksum.
 fn damage(node: &Node, keyspace: Keyspace) {

@@ -6,11 +6,11 @@ use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use troupe_base::ids::NodeId;
 use troupe_causality::{Context, Value};
+use troupe_data_plane::Replicas;
+use troupe_in_memory_cluster::{Cluster, until, with_paused_time};
 use troupe_quorum::ReadError;
 use troupe_quorum::message::{Message, PageAnswer, PageRows, PartitionsAnswer};
-use troupe_replication::Replicas;
 use troupe_store::range::KeyRange;
-use troupe_test_engines::{Cluster, until, with_paused_time};
 use troupe_transport::{PeerService, Refusal, Services, Subsystem};
 
 const KEYS: [&str; 3] = ["a", "b", "c"];

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{ItemKey, NodeId, ShardIndex, SortKey};
+use troupe_in_memory_cluster::{BUCKET, partition, with_paused_time};
 use troupe_quorum::local_replica::{PageRequest, item_hash, item_state, pages, partitions};
 use troupe_quorum::message::PageForm;
 use troupe_quorum::page::PageLimits;
@@ -15,9 +16,8 @@ use troupe_store::Epoch;
 use troupe_store::committer::CommitterHandle;
 use troupe_store::committer::actor::CommitterActor;
 use troupe_store::range::KeyRange;
-use troupe_test_engines::{BUCKET, partition, with_paused_time};
-use troupe_test_kit::network::MemoryNetwork;
-use troupe_test_kit::store::memory_store;
+use troupe_test_fakes::network::MemoryNetwork;
+use troupe_test_fakes::store::memory_store;
 
 fn start(may_read: impl Fn(ShardIndex) -> bool + Send + Sync + 'static) -> Shards {
     let node = NodeId([1; 32]);

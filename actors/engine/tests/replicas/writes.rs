@@ -5,14 +5,14 @@ use troupe_base::ids::{NodeId, SortKey, WriterId};
 use troupe_causality::{CLOSED, Context, Item, Value};
 use troupe_control::Command;
 use troupe_control::layout::StagedRole;
+use troupe_in_memory_cluster::{
+    Cluster, partition, texts, until, with_cluster, with_nodes, with_paused_time,
+};
 use troupe_shard::clock::{Moment, PeerSide};
 use troupe_shard::message::{MergeAnswer, MergeRequest, MergedProposal};
 use troupe_shard::{
-    BatchPart, ItemState, ItemWrite, MergeServer, RoundEnd, ShardLimits, States, UnknownCause,
+    BatchPart, ItemState, ItemWrite, MergeServer, RepairEnd, ShardLimits, States, UnknownCause,
     WriteError,
-};
-use troupe_test_engines::{
-    Cluster, partition, texts, until, with_cluster, with_nodes, with_paused_time,
 };
 use troupe_transport::PeerService;
 
@@ -77,12 +77,12 @@ fn a_write_and_its_read_do_not_miss_a_replica_that_is_away() {
 fn a_cut_off_node_does_not_acknowledge_and_says_what_may_have_happened() {
     with_cluster(async |cluster| {
         cluster.sever(3);
-        let outcome = cluster.write(3, "key", Context::empty(), "value").await;
-        assert_eq!(outcome, Err(WriteError::NoCoordinator));
+        let result = cluster.write(3, "key", Context::empty(), "value").await;
+        assert_eq!(result, Err(WriteError::NoCoordinator));
         cluster.sever(2);
-        let outcome = cluster.write(2, "key", Context::empty(), "value").await;
+        let result = cluster.write(2, "key", Context::empty(), "value").await;
         assert!(
-            outcome.is_err_and(|error| error.is_certainly_not_stored()),
+            result.is_err_and(|error| error.is_certainly_not_stored()),
             "it is refused before it is stored"
         );
     });
@@ -101,8 +101,8 @@ fn a_coordinator_that_falls_silent_leaves_an_unknown_outcome() {
             tokio::time::sleep(std::time::Duration::from_millis(200)).await;
             cluster.sever(3);
         };
-        let (outcome, ()) = tokio::join!(coordinate, sever);
-        assert_eq!(outcome, Err(WriteError::Unknown(UnknownCause::Remote)));
+        let (result, ()) = tokio::join!(coordinate, sever);
+        assert_eq!(result, Err(WriteError::Unknown(UnknownCause::Remote)));
         cluster.reconnect(3);
         assert_eq!(
             cluster.values(3, "key").await.expect("nothing fails here"),
@@ -141,10 +141,10 @@ async fn write_all(cluster: &Cluster, at: usize, value: &str) {
         .check_all(&cluster.layout, &batch(value))
         .await
         .expect("nothing speaks against it");
-    let outcomes = replicas
+    let results = replicas
         .write_all(&cluster.layout, batch(value), false)
         .await;
-    assert_eq!(outcomes, vec![Ok(vec![]); PARTITIONS], "through {at}");
+    assert_eq!(results, vec![Ok(vec![]); PARTITIONS], "through {at}");
 }
 
 #[test]
@@ -160,10 +160,10 @@ fn a_part_of_a_batch_whose_outcome_is_unknown_is_not_written_again() {
         let written = coordinator
             .replicas
             .write_all(&cluster.layout, parts, false);
-        let outcomes = written.await;
+        let results = written.await;
         assert!(
-            matches!(outcomes[..], [Err(WriteError::Unknown(_))]),
-            "{outcomes:?}"
+            matches!(results[..], [Err(WriteError::Unknown(_))]),
+            "{results:?}"
         );
         assert_eq!(cluster.held_of(0, "p0", "key").siblings().count(), 1);
     });
@@ -284,19 +284,19 @@ fn a_write_waits_for_a_node_that_learns_of_a_layout_version_late() {
 }
 
 /// The end of a round of anti-entropy that has brought everything that `clock` covers.
-pub(crate) fn round_with(peer: NodeId, clock: Context) -> RoundEnd {
-    RoundEnd {
+pub(crate) fn round_with(peer: NodeId, clock: Context) -> RepairEnd {
+    RepairEnd {
         began: Moment(1),
         side: PeerSide {
             peer,
             writer: WriterId(0),
             committed: 0,
-            is_complete: true,
+            is_in_sync: true,
             finished: 0,
         },
         register: Default::default(),
         others: [peer].into(),
-        under_way: [].into(),
+        in_progress: [].into(),
         is_answer: false,
         clock,
     }
@@ -319,7 +319,7 @@ fn replicas_acknowledge_writes_whichever_writers_each_has_closed() {
                 Context::from_ascending(pairs).expect("they ascend"),
             );
             node.shards
-                .round_is_stored(shard, end)
+                .repair_is_stored(shard, end)
                 .await
                 .expect("the shard runs");
             for write in 0..3 {

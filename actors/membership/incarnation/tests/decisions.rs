@@ -297,7 +297,7 @@ fn the_reply_of_a_peer_that_lost_data_does_not_count() {
 }
 
 #[test]
-fn a_peer_that_lost_data_vouches_for_reports_received_since() {
+fn a_peer_that_lost_data_confirms_reports_received_since() {
     let mut core = started(10);
     let delivery = |from, message| Event::Received { from, message };
     core.step(
@@ -355,14 +355,17 @@ fn a_restarted_peer_is_answered_once_its_acks_are_void() {
         }
         core.step(store(10), Event::LinkDown(B));
         core.step(store(10), Event::LinkUp(B));
-        assert_eq!(core.step(store(10), question(2)), [Effect::VoidAcks(B)]);
+        assert_eq!(
+            core.step(store(10), question(2)),
+            [Effect::InvalidateAcks(B)]
+        );
         assert_eq!(
             core.step(store(10), question(2)),
             [],
             "it asks every second"
         );
         assert_eq!(
-            core.step(store(10), Event::AcksVoided(B)),
+            core.step(store(10), Event::AcksInvalidated(B)),
             std::slice::from_ref(&delivery)
         );
         assert_eq!(
@@ -494,7 +497,7 @@ fn an_image_from_before_a_run_is_noticed_however_short_the_run_was() {
         let query = sent(B, node.step(store(10), Event::LinkUp(C)));
         // The first reply is lost.
         peer.step(store(10), query.clone());
-        peer.step(store(10), Event::AcksVoided(B));
+        peer.step(store(10), Event::AcksInvalidated(B));
         node.step(store(10), sent(C, peer.step(store(10), query)));
         node
     };

@@ -156,7 +156,7 @@ fn the_bytes_of_the_file_never_change() {
 }
 
 #[test]
-fn a_file_of_a_newer_program_is_refused_by_its_format() {
+fn a_file_of_a_newer_build_is_refused_by_its_format() {
     let body = b"TRPI\x02";
     let bytes = [crc32c::crc32c(body).to_be_bytes().as_slice(), body].concat();
     assert_eq!(

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 use troupe_base::ids::NodeId;
-use troupe_test_kit::network::MemoryNetwork;
+use troupe_test_fakes::network::MemoryNetwork;
 use troupe_transport::{Environment, PeerService, Refusal, Services, Subsystem};
 
 const A: NodeId = NodeId([1; 32]);
@@ -18,14 +18,14 @@ const B: NodeId = NodeId([2; 32]);
 /// Shards that recover when the test lets them.
 #[derive(Default)]
 struct Shards {
-    voiding: AtomicUsize,
+    invalidating: AtomicUsize,
     lost: AtomicUsize,
     recovered: Arc<Notify>,
 }
 
 impl LocalShards for Shards {
-    fn void_acks(&self, _: NodeId) -> BoxFuture<'static, ()> {
-        self.voiding.fetch_add(1, Ordering::SeqCst);
+    fn invalidate_acks(&self, _: NodeId) -> BoxFuture<'static, ()> {
+        self.invalidating.fetch_add(1, Ordering::SeqCst);
         Box::pin(std::future::ready(()))
     }
 
@@ -121,14 +121,14 @@ async fn an_older_image_of_a_running_node_is_detected_and_recovers() {
     tokio::time::sleep(Duration::from_millis(2500)).await;
     network.stop(B);
     drop(b);
-    let voided = a.shards.voiding.load(Ordering::SeqCst);
+    let invalidated = a.shards.invalidating.load(Ordering::SeqCst);
     let b = start(&network, b_home.path(), B, 2, 7).await;
     until(&b, |data_state| {
         data_state == DataState::Lost(DataLoss::RolledBack { heard: 9, mine: 7 })
     })
     .await;
     assert!(
-        a.shards.voiding.load(Ordering::SeqCst) > voided,
+        a.shards.invalidating.load(Ordering::SeqCst) > invalidated,
         "shards of A knew before B was answered"
     );
     b.shards.recovered.notify_one();

@@ -1,5 +1,5 @@
 use super::world::World;
-use troupe_test_kit::effort::tried;
+use troupe_test_fakes::effort::tried;
 
 const EVENTS: usize = 1500;
 
@@ -9,10 +9,10 @@ const SEEDS: [u64; 2] = [2_000, 40];
 /// Runs a cluster. Returns the number of lost disks, or the broken promise.
 fn run(seed: u64) -> Result<usize, (String, Vec<String>)> {
     let mut world = World::new(seed);
-    let outcome = (0..EVENTS)
+    let result = (0..EVENTS)
         .try_for_each(|_| world.random_step())
         .and_then(|()| world.settle());
-    outcome
+    result
         .map_err(|broken| (broken, world.history))
         .map(|()| world.disks_lost)
 }

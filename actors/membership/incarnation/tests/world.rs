@@ -37,7 +37,7 @@ enum Envelope {
     CommitReport(Message),
     Merge(u64),
     Ack(u64),
-    AcksVoided(usize),
+    AcksInvalidated(usize),
     Saved(IncarnationRecord),
     /// A comparison: what each side had when it began, and whether it counts for either.
     Round {
@@ -446,7 +446,7 @@ impl World {
             ),
             Envelope::Merge(value) => self.nodes[to].pending.push((value, from)),
             Envelope::Ack(value) => self.acknowledge(to, value, from),
-            Envelope::AcksVoided(peer) => self.give(to, Event::AcksVoided(id(peer))),
+            Envelope::AcksInvalidated(peer) => self.give(to, Event::AcksInvalidated(id(peer))),
             Envelope::Saved(state) => {
                 self.nodes[to].disk.file = Some(state);
                 self.give(to, Event::Saved);
@@ -490,13 +490,13 @@ impl World {
                     self.send(node, index(to), Envelope::CommitReport(message));
                 }
                 Effect::Save(state) => self.send(node, node, Envelope::Saved(state)),
-                Effect::VoidAcks(peer) => {
+                Effect::InvalidateAcks(peer) => {
                     let peer = index(peer);
                     self.nodes[node]
                         .open
                         .values_mut()
                         .for_each(|acks| _ = acks.remove(&peer));
-                    self.send(node, node, Envelope::AcksVoided(peer));
+                    self.send(node, node, Envelope::AcksInvalidated(peer));
                 }
                 Effect::Recover => {
                     self.nodes[node].has_begun = true;

@@ -1,19 +1,19 @@
 //! How a replica merges the states that others send, and when it acknowledges them.
 
 mod expiries;
+mod in_progress;
 mod promises;
 mod shard_row;
 mod states;
 mod tombstones;
-mod under_way;
 
 use super::*;
-use crate::{Moment, PeerSide, Removal, RoundEnd};
+use crate::{Moment, PeerSide, Removal, RepairEnd};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::WriterId;
 use troupe_control::layout::Layout;
-use troupe_store::{SerialNumber, ShardState, StoreError, StoredItem};
-use troupe_test_kit::layouts::{held_by, versions};
+use troupe_store::{SequenceNumber, ShardState, StoreError, StoredItem};
+use troupe_test_fakes::layouts::{held_by, versions};
 
 const B: NodeId = NodeId([2; 32]);
 const C: NodeId = NodeId([3; 32]);
@@ -78,7 +78,7 @@ impl Replica {
     fn merge(&mut self, states: &States) -> Vec<Effect> {
         self.requests += 1;
         let stored = |item: &Item<'static>| StoredItem {
-            changed: SerialNumber(0),
+            changed: SequenceNumber(0),
             item: item.clone(),
         };
         let rows = &self.rows;
@@ -125,7 +125,7 @@ impl Replica {
                     Write::PutRegister { register, .. } => {
                         self.register = Register::decode(&register);
                     }
-                    Write::Outcomes { .. }
+                    Write::IdempotencyRecords { .. }
                     | Write::PutControl { .. }
                     | Write::EmptyChange
                     | Write::PutAdoptedHistory(_)
@@ -153,7 +153,7 @@ impl Replica {
         for (batch, _) in std::mem::take(&mut self.pending) {
             self.step(Event::Persisted {
                 batch,
-                outcome: Err(PersistError::Full(CommitError::MapFull)),
+                result: Err(PersistError::Full(CommitError::MapFull)),
             });
         }
     }
@@ -208,7 +208,7 @@ fn states(key: &str, item: &Item<'_>, clock: Context) -> States {
 /// The result of reading a row that holds `item`.
 fn found(item: &Item<'static>) -> Result<Option<StoredItem<'static>>, StoreError> {
     Ok(Some(StoredItem {
-        changed: SerialNumber(1),
+        changed: SequenceNumber(1),
         item: item.clone(),
     }))
 }
@@ -228,19 +228,19 @@ fn row_bytes(item: &Item<'_>) -> usize {
 fn ok(request: u64) -> Effect {
     Effect::Answer {
         request: RequestId(request),
-        outcome: Ok(()),
+        result: Ok(()),
     }
 }
 
 fn round(side: PeerSide, began: Moment) -> Event {
     let others = [B, C].into();
-    let under_way = BTreeSet::new();
+    let in_progress = BTreeSet::new();
     let clock = Context::empty();
-    Event::RoundStored(RoundEnd {
+    Event::RepairStored(RepairEnd {
         began,
         side,
         others,
-        under_way,
+        in_progress,
         is_answer: true,
         clock,
         register: Default::default(),
@@ -252,7 +252,7 @@ fn side(peer: NodeId, writer: WriterId, committed: u64) -> PeerSide {
         peer,
         writer,
         committed,
-        is_complete: true,
+        is_in_sync: true,
         finished: 0,
     }
 }
@@ -323,11 +323,11 @@ fn a_refused_merge_fails_together_with_the_merges_that_wait_for_it() {
     let full = PersistError::Full(CommitError::MapFull);
     let effects = replica.step(Event::Persisted {
         batch: BatchId(0),
-        outcome: Err(full.clone()),
+        result: Err(full.clone()),
     });
     let refused = |request| Effect::Answer {
         request: RequestId(request),
-        outcome: Err(full.clone().into()),
+        result: Err(full.clone().into()),
     };
     assert_eq!(effects, vec![refused(1), refused(2)]);
     replica.merge(&sent);
@@ -379,8 +379,8 @@ fn a_batch_is_stripped_only_by_a_clock_that_is_stored_with_it_or_before() {
     assert_eq!(meta.clock.time_of(THEIRS), 9);
     // The batch is refused, and the clock with it. The next batch stores the clock again.
     let (batch, _) = replica.pending.pop().unwrap();
-    let outcome = Err(PersistError::Full(CommitError::MapFull));
-    replica.step(Event::Persisted { batch, outcome });
+    let result = Err(PersistError::Full(CommitError::MapFull));
+    replica.step(Event::Persisted { batch, result });
     replica.write("k", &replica.row("k").token_context(), b"new");
     let (_, writes) = replica.pending.last().unwrap();
     assert!(
@@ -450,7 +450,7 @@ fn a_write_does_not_cover_an_earlier_one_that_only_peers_hold() {
     let full = PersistError::Full(CommitError::DiskFull);
     replica.step(Event::Persisted {
         batch: BatchId(0),
-        outcome: Err(full),
+        result: Err(full),
     });
     let effects = replica.write("k", &Context::empty(), b"two");
     let [Effect::SendMerge { states, .. }, ..] = effects.as_slice() else {
@@ -474,10 +474,10 @@ fn a_batch_that_was_refused_here_and_sent_to_peers_retires_the_writer() {
         panic!("{effects:?}")
     };
     replica.pending.clear();
-    let outcome = Err(PersistError::Full(CommitError::MapFull));
+    let result = Err(PersistError::Full(CommitError::MapFull));
     replica.step(Event::Persisted {
         batch: BatchId(0),
-        outcome,
+        result,
     });
     assert_ne!(replica.core.clock().writer(), mine);
     // The peers have the write, and send it back.
@@ -514,7 +514,7 @@ fn the_quorum_of_each_layout_version_has_to_be_durable() {
         BTreeMap::new(),
         0,
     ));
-    let outcome_after = |answers: &[(NodeId, bool)]| {
+    let result_after = |answers: &[(NodeId, bool)]| {
         let mut shard = shard();
         let request = Request {
             plan: plan.clone(),
@@ -533,7 +533,7 @@ fn the_quorum_of_each_layout_version_has_to_be_durable() {
             ));
         }
         effects.into_iter().find_map(|effect| match effect {
-            Effect::Answer { outcome, .. } => Some(outcome.is_ok()),
+            Effect::Answer { result, .. } => Some(result.is_ok()),
             Effect::Persist { .. }
             | Effect::SendMerge { .. }
             | Effect::ScheduleTick
@@ -541,19 +541,19 @@ fn the_quorum_of_each_layout_version_has_to_be_durable() {
         })
     };
     assert_eq!(
-        outcome_after(&[(B, true)]),
+        result_after(&[(B, true)]),
         None,
         "two of the old version, one of the new one"
     );
-    assert_eq!(outcome_after(&[(B, true), (D, true)]), Some(true));
-    assert_eq!(outcome_after(&[(B, true), (C, true)]), Some(true));
-    assert_eq!(outcome_after(&[(B, false), (C, false)]), Some(false));
+    assert_eq!(result_after(&[(B, true), (D, true)]), Some(true));
+    assert_eq!(result_after(&[(B, true), (C, true)]), Some(true));
+    assert_eq!(result_after(&[(B, false), (C, false)]), Some(false));
     assert_eq!(
-        outcome_after(&[(D, true), (B, false), (C, false)]),
+        result_after(&[(D, true), (B, false), (C, false)]),
         Some(false),
         "the old version lacks one"
     );
-    assert_eq!(outcome_after(&[(D, true)]), None);
+    assert_eq!(result_after(&[(D, true)]), None);
 }
 
 #[test]
@@ -563,12 +563,12 @@ fn only_a_replica_of_the_shard_coordinates() {
         plan: WritePlan::new(held_by(&[B, C])),
         ..write(1, "k", &Context::empty(), b"v", None)
     };
-    let outcome = Err(WriteError::NotHere);
+    let result = Err(WriteError::NotHere);
     assert_eq!(
         shard.feed(NOW, request),
         vec![Effect::Answer {
             request: RequestId(1),
-            outcome
+            result
         }]
     );
 }

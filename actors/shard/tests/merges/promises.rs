@@ -7,7 +7,7 @@ use serde_bytes::ByteBuf;
 use std::sync::Arc;
 use troupe_base::limits::CONDITIONAL_ITEMS_MAX;
 use troupe_control::layout::Consistency;
-use troupe_store::outcomes::{KnownOutcome, TransactionId};
+use troupe_store::idempotency::{IdempotencyState, TransactionId};
 
 const ID: TransactionId = TransactionId {
     time_ms: 1,
@@ -99,7 +99,7 @@ impl Replica {
             request,
             is_sole,
             &mut read,
-            &|_| Ok(KnownOutcome::Unseen),
+            &|_| Ok(IdempotencyState::Unseen),
             Some(&[]),
         )
     }
@@ -111,10 +111,10 @@ impl Replica {
     }
 
     fn copy(&mut self, register: &Register) {
-        let Event::RoundStored(end) = round(side(B, THEIRS, 0), self.core.clock().moment()) else {
+        let Event::RepairStored(end) = round(side(B, THEIRS, 0), self.core.clock().moment()) else {
             panic!()
         };
-        self.step(Event::RoundStored(RoundEnd {
+        self.step(Event::RepairStored(RepairEnd {
             register: register.clone(),
             ..end
         }));
@@ -159,7 +159,7 @@ fn a_promise_is_answered_after_its_commit_and_binds_before_it() {
     for request in [accept(5, 7), accept(6, 8)] {
         assert_eq!(
             replica.ask(&request, false),
-            (RegisterReply::Accepted { is_complete: true }, true)
+            (RegisterReply::Accepted { is_in_sync: true }, true)
         );
     }
 }
@@ -295,7 +295,7 @@ fn an_offer_is_accepted_only_by_a_complete_replica_that_has_nothing_to_report() 
     let accepts = |prepare: fn(&mut Replica), unlisted: Option<&[ItemKey]>| {
         let mut replica = Replica::new();
         prepare(&mut replica);
-        let unseen = &|_| Ok(KnownOutcome::Unseen);
+        let unseen = &|_| Ok(IdempotencyState::Unseen);
         let (staged, reply) = replica
             .core
             .stage_register(NOW, &request, false, &mut |_| Ok(None), unseen, unlisted)
@@ -305,7 +305,7 @@ fn an_offer_is_accepted_only_by_a_complete_replica_that_has_nothing_to_report() 
             "the reply waits for a commit"
         );
         replica.commit();
-        let is_accepted = reply == RegisterReply::Accepted { is_complete: true };
+        let is_accepted = reply == RegisterReply::Accepted { is_in_sync: true };
         assert_eq!(replica.register.as_ref() == Some(&offered), is_accepted);
         is_accepted
     };
@@ -353,13 +353,18 @@ fn an_offer_is_accepted_only_by_a_complete_replica_that_has_nothing_to_report() 
 fn a_promise_has_as_many_rows_as_fit_and_at_least_one() {
     let keys = vec![query("k", None); 4];
     let row = ByteBuf::from([0; 10]);
-    let outcome = |_| Ok(KnownOutcome::Recorded(row.clone()));
+    let result = |_| Ok(IdempotencyState::Recorded(row.clone()));
     for (bytes_max, count) in [(0, 1), (19, 1), (20, 2), (35, 3), (99, 4)] {
-        let (items, outcomes) = read_for_leader(&keys, &[ID; 4], bytes_max, &outcome, |_| {
-            Ok(Some(row.clone()))
-        })
-        .unwrap();
-        assert_eq!((items.len(), outcomes.len()), (count, count), "{bytes_max}");
+        let (items, idempotency_records) =
+            read_for_leader(&keys, &[ID; 4], bytes_max, &result, |_| {
+                Ok(Some(row.clone()))
+            })
+            .unwrap();
+        assert_eq!(
+            (items.len(), idempotency_records.len()),
+            (count, count),
+            "{bytes_max}"
+        );
     }
 }
 
@@ -389,7 +394,7 @@ fn only_a_complete_or_sole_replica_counts_and_one_that_may_have_lost_promises_re
         replica.step(Event::Transition(transition));
         let reply = replica.stage(&prepare(5), is_sole);
         assert_eq!(
-            reply.map(|(_, reply)| promise_of(reply).is_complete),
+            reply.map(|(_, reply)| promise_of(reply).is_in_sync),
             counts,
             "{transition:?}"
         );
@@ -459,7 +464,7 @@ fn a_sole_replica_stores_a_proposal_in_the_commit_that_accepts_it() {
     let (older, _) = replica.ask(&accept(5, 3), true);
     assert_eq!(
         older,
-        RegisterReply::Accepted { is_complete: true },
+        RegisterReply::Accepted { is_in_sync: true },
         "an outranked proposal is not stored"
     );
 }
@@ -592,15 +597,20 @@ fn decided_states_go_to_the_other_replicas_even_if_they_change_nothing_here() {
 }
 
 #[test]
-fn outcomes_are_stored_and_count_towards_the_bytes_in_flight() {
+fn idempotency_records_are_stored_and_count_towards_the_bytes_in_flight() {
     let mut replica = Replica::new();
     let mut sent = States::default();
-    sent.outcomes.recorded.push((ID, ByteBuf::from([0; 10])));
+    sent.idempotency_records
+        .recorded
+        .push((ID, ByteBuf::from([0; 10])));
     assert_eq!(replica.merge(&sent), []);
-    assert_eq!(replica.core.bytes_in_flight(), sent.outcomes.bytes());
+    assert_eq!(
+        replica.core.bytes_in_flight(),
+        sent.idempotency_records.bytes()
+    );
     let writes = &replica.pending[0].1;
     assert!(
-        matches!(&writes[..], [Write::Outcomes { added, grows: true, .. }] if *added == sent.outcomes)
+        matches!(&writes[..], [Write::IdempotencyRecords { added, grows: true, .. }] if *added == sent.idempotency_records)
     );
 }
 

@@ -21,10 +21,10 @@ fn each_change_of_the_shards_row_is_stored_and_again_after_a_refusal() {
         ),
         (
             |_| Event::AllowCollection {
-                upto: SerialNumber(9),
+                upto: SequenceNumber(9),
                 is_sole_replica: false,
             },
-            |meta| meta.collected_upto == SerialNumber(9),
+            |meta| meta.collected_upto == SequenceNumber(9),
         ),
     ];
     for (change, is_stored) in changes {
@@ -72,12 +72,12 @@ fn a_refused_watermark_is_raised_again_and_one_that_is_only_reached_is_not() {
     let mut dots =
         crate::dots::Dots::open(index(), None, Epoch(1), ShardLimits::default(), [7; 32]);
     let watermark = |dots: &mut crate::dots::Dots| {
-        dots.for_row(Context::empty(), ShardState::Live, SerialNumber(0))
+        dots.for_row(Context::empty(), ShardState::Live, SequenceNumber(0))
             .watermark
     };
-    dots.mint_serial_number(NOW);
+    dots.mint_sequence_number(NOW);
     let stored = watermark(&mut dots);
-    dots.mint_serial_number(WallMs(stored));
+    dots.mint_sequence_number(WallMs(stored));
     assert_eq!((dots.is_dirty(), watermark(&mut dots)), (false, stored));
     dots.mark_dirty();
     assert!(dots.is_dirty());

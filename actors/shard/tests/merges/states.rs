@@ -128,5 +128,5 @@ fn a_late_value_that_is_dead_here_and_leaves_only_its_context_is_no_change_for_r
         Since::Recent(vec![])
     );
     replica.store_row();
-    assert_eq!(replica.meta.unwrap().collected_upto, SerialNumber(0));
+    assert_eq!(replica.meta.unwrap().collected_upto, SequenceNumber(0));
 }

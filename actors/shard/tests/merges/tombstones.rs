@@ -19,7 +19,7 @@ fn collect(replica: &mut Replica) -> Vec<Write> {
     let began = replica.core.clock().moment();
     replica.step(round(side(B, THEIRS, 9), began));
     replica.step(Event::AllowCollection {
-        upto: SerialNumber(u64::MAX),
+        upto: SequenceNumber(u64::MAX),
         is_sole_replica: false,
     });
     replica.step(Event::StoreRow);
@@ -33,7 +33,7 @@ fn collect(replica: &mut Replica) -> Vec<Write> {
     let item = replica.row("k");
     let mut read = |_: &ItemKey| {
         Ok(Some(StoredItem {
-            changed: SerialNumber(1),
+            changed: SequenceNumber(1),
             item: item.clone(),
         }))
     };
@@ -82,7 +82,7 @@ fn a_live_value_is_removed_only_with_its_shard() {
     let mut replica = Replica::new();
     let item = value(THEIRS, 5, b"v");
     replica.step(Event::AllowCollection {
-        upto: SerialNumber(u64::MAX),
+        upto: SequenceNumber(u64::MAX),
         is_sole_replica: false,
     });
     replica.store_row();
@@ -134,11 +134,11 @@ fn only_a_merge_that_removes_the_last_value_raises_the_collection_horizon() {
     replica.commit();
     assert_eq!(
         replica.meta.as_ref().unwrap().collected_upto,
-        SerialNumber(0)
+        SequenceNumber(0)
     );
     replica.merge(&states("k", &Item::empty(), context(&[(THEIRS, 5)])));
     replica.commit();
-    assert!(replica.meta.unwrap().collected_upto >= SerialNumber(NOW.0));
+    assert!(replica.meta.unwrap().collected_upto >= SequenceNumber(NOW.0));
 }
 
 #[test]

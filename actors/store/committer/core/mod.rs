@@ -21,7 +21,7 @@ pub enum Event<B> {
     Committed {
         /// The group, in the same order.
         group: Vec<Batch<B>>,
-        outcome: Result<(), CommitError>,
+        result: Result<(), CommitError>,
     },
 }
 
@@ -99,10 +99,10 @@ impl<B> CommitterCore<B> {
                 self.flush_is_scheduled = false;
                 self.flush(now_ms, &mut effects);
             }
-            Event::Committed { group, outcome } => {
+            Event::Committed { group, result } => {
                 debug_assert!(self.is_committing, "only a commit that began can end");
                 self.is_committing = false;
-                self.committed(now_ms, group, outcome, &mut effects);
+                self.committed(now_ms, group, result, &mut effects);
                 self.after_commit(now_ms, &mut effects);
             }
         }
@@ -285,10 +285,10 @@ impl<B> CommitterCore<B> {
         &mut self,
         now_ms: u64,
         group: Vec<Batch<B>>,
-        outcome: Result<(), CommitError>,
+        result: Result<(), CommitError>,
         effects: &mut Vec<Effect<B>>,
     ) {
-        match outcome {
+        match result {
             Ok(()) => {
                 if group.iter().any(|batch| batch.grows) {
                     self.condition = StoreHealth::Writable;

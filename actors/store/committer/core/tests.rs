@@ -46,14 +46,14 @@ fn fenced(batch: Batch<&'static str>) -> Effect<&'static str> {
 fn failed(group: Vec<Batch<&'static str>>) -> Event<&'static str> {
     Event::Committed {
         group,
-        outcome: Err(CommitError::DiskFull),
+        result: Err(CommitError::DiskFull),
     }
 }
 
 fn done(group: Vec<Batch<&'static str>>) -> Event<&'static str> {
     Event::Committed {
         group,
-        outcome: Ok(()),
+        result: Ok(()),
     }
 }
 
@@ -373,13 +373,13 @@ fn after_a_fatal_failure_no_write_is_accepted() {
     );
     let eio = Failure::from(FailureCause::Io(std::io::Error::other("EIO")));
     let broken = |batch| Effect::Answer(batch, Err(PersistError::Broken(eio.clone())));
-    let outcome = Err(CommitError::Broken(eio.clone()));
+    let result = Err(CommitError::Broken(eio.clone()));
     check(
         &mut core,
         0,
         Event::Committed {
             group: vec![a.clone()],
-            outcome,
+            result,
         },
         &[
             Effect::ReportBroken(eio.clone()),

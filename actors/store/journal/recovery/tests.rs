@@ -8,7 +8,7 @@ use crate::rows::{Keyspace, RowChange};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use troupe_test_kit::effort::tried;
+use troupe_test_fakes::effort::tried;
 
 const CAPACITY: u64 = 16 * SECTOR_BYTES as u64;
 const HEADER: JournalHeader = JournalHeader {

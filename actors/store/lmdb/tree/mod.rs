@@ -15,7 +15,7 @@ use super::snapshot::LmdbSnapshot;
 use super::stored_files::{StoredFiles, Verification, check_stored_format};
 use super::{packing, replacement};
 use crate::epoch::{CloseEvidence, FileIdentity};
-use crate::integrity::{lost_files, witness};
+use crate::integrity::{lost_files, shutdown_marker};
 use crate::keys::environment::{self, CLEAN_KEY, EPOCH_KEY, FORMAT_KEY};
 use crate::rows::{Keyspace, RowChange};
 use crate::tree::{SpaceNeed, Tree};
@@ -91,7 +91,7 @@ impl LmdbTree {
         }
         check_stored_format(dir)?;
         let compactor = Compactor::new(dir).map_err(io)?;
-        let data_file = witness::file_identity(dir).ok();
+        let data_file = shutdown_marker::file_identity(dir).ok();
 
         let env = Environment::open(dir, read_files(dir)?, options.map_size)?;
         let epoch = begin_epoch(dir, &env, options.fresh_epoch, data_file)?;
@@ -135,7 +135,7 @@ impl LmdbTree {
         if let Err(error) = self.compactor().install(self.nonce, InstallStep::Finished) {
             log::warn!("the compacted file could not replace the store's file: {error}");
         }
-        witness::write(&self.dir, self.nonce).map_err(io)
+        shutdown_marker::write(&self.dir, self.nonce).map_err(io)
     }
 
     /// Restores `data.sums` from memory where it is damaged, and logs a failure to do so. Call it
@@ -385,9 +385,12 @@ impl Tree for LmdbTree {
         (size - map_reserve_bytes(size)).saturating_sub(stats.used_bytes)
     }
 
-    fn outcome_bytes(&self) -> u64 {
-        let outcomes = self.env.sealed().tree(TreeId::Rows(Keyspace::Outcomes));
-        outcomes.pages * self.cache.page_bytes() as u64
+    fn idempotency_bytes(&self) -> u64 {
+        let idempotency_records = self
+            .env
+            .sealed()
+            .tree(TreeId::Rows(Keyspace::IdempotencyRecords));
+        idempotency_records.pages * self.cache.page_bytes() as u64
     }
 
     fn release_space(&self) {
@@ -469,11 +472,11 @@ fn begin_epoch(
     let evidence = CloseEvidence {
         epoch: number(EPOCH_KEY)?.map(Epoch),
         mark: number(CLEAN_KEY)?,
-        witness: witness::read(dir),
+        shutdown_marker: shutdown_marker::read(dir),
         file: data_file,
     };
     let epoch = evidence.epoch(fresh);
-    witness::remove(dir).map_err(|source| OpenError::io(dir, source))?;
+    shutdown_marker::remove(dir).map_err(|source| OpenError::io(dir, source))?;
 
     let encoded = environment::encode_u64(epoch.0);
     let rows = [

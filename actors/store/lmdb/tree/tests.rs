@@ -4,7 +4,7 @@ use super::*;
 use crate::journalled::{Durability, JournalOptions, NodeStore};
 use crate::range::KeyRange;
 use crate::rows::RowView;
-use crate::{SerialNumber, Snapshot, Store, Write};
+use crate::{SequenceNumber, Snapshot, Store, Write};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use troupe_base::format::{FormatVersion, SUPPORTED};
@@ -21,7 +21,7 @@ fn open(dir: &Path, epoch: u64) -> NodeStore {
         &options,
         JournalOptions {
             bytes_max: 256 << 10,
-            durability: Durability::Commit,
+            durability: Durability::Strict,
         },
     )
     .unwrap()
@@ -45,7 +45,7 @@ fn put(store: &NodeStore, name: &str) {
     let write = Write::put_item(
         partition(),
         SortKey::new(name).unwrap(),
-        SerialNumber(1),
+        SequenceNumber(1),
         &old,
         &new,
     );
@@ -64,8 +64,8 @@ fn names(store: &NodeStore) -> Vec<String> {
 }
 
 #[test]
-fn a_store_knows_the_bytes_of_its_outcomes_from_its_start() {
-    use crate::outcomes::{Outcomes, TransactionId};
+fn a_store_knows_the_bytes_of_its_idempotency_records_from_its_start() {
+    use crate::idempotency::{IdempotencyRecords, TransactionId};
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path(), 1);
     (0..20).for_each(|name| put(&store, &name.to_string()));
@@ -76,11 +76,11 @@ fn a_store_knows_the_bytes_of_its_outcomes_from_its_start() {
         },
         vec![7; 100_000].into(),
     )];
-    let added = Outcomes {
+    let added = IdempotencyRecords {
         recorded,
-        ..Outcomes::default()
+        ..IdempotencyRecords::default()
     };
-    let write = Write::Outcomes {
+    let write = Write::IdempotencyRecords {
         shard: partition().shard(),
         added,
         purged: Vec::new(),
@@ -91,9 +91,9 @@ fn a_store_knows_the_bytes_of_its_outcomes_from_its_start() {
     drop(store);
     let store = open(dir.path(), 2);
     assert!(
-        (100_000..130_000).contains(&store.outcome_bytes()),
+        (100_000..130_000).contains(&store.idempotency_bytes()),
         "{}",
-        store.outcome_bytes()
+        store.idempotency_bytes()
     );
 }
 
@@ -323,7 +323,7 @@ fn a_format_that_no_finished_store_has_is_refused() {
 }
 
 #[test]
-fn a_clean_mark_without_its_witness_proves_nothing() {
+fn a_clean_mark_without_its_shutdown_marker_proves_nothing() {
     let mark = environment::encode_u64(1);
     let store = reopen_with(CLEAN_KEY, &mark).unwrap();
     assert_eq!(store.epoch, Epoch(1));

@@ -26,8 +26,8 @@ use troupe_store::journal::JournalHeader;
 use troupe_store::journalled::{Durability, JournalledStore};
 use troupe_store::lmdb::{LmdbTree, OpenError};
 use troupe_store::{Store, Write};
-use troupe_test_kit::effort::tried;
-use troupe_test_kit::model::{Model, options};
+use troupe_test_fakes::effort::tried;
+use troupe_test_fakes::model::{Model, options};
 
 /// In a whole and in a short test run.
 const IMAGES_DEFAULT: [usize; 2] = [10_000, 300];
@@ -60,7 +60,7 @@ impl CrashScenario {
     fn run(seed: u64, dir: &Path, new_tree: &TreeFiles, images_max: usize) -> usize {
         let mut random = StdRng::seed_from_u64(seed);
         let durability = if random.random_bool(0.5) {
-            Durability::Commit
+            Durability::Strict
         } else {
             Durability::Relaxed
         };
@@ -216,7 +216,7 @@ impl CrashScenario {
             0..6 => {
                 let writes = self.group();
                 store.commit(&mut writes.iter()).unwrap();
-                if self.durability == Durability::Commit {
+                if self.durability == Durability::Strict {
                     moments.promise(self.models.len() - 1);
                 }
             }

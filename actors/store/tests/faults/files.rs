@@ -12,10 +12,10 @@ use troupe_store::Snapshot;
 use troupe_store::journalled::NodeStore;
 use troupe_store::lmdb::{OpenError, Unusable};
 use troupe_store::salvage::{
-    RebuildOutcome, SalvageError, rebuild_checksums, remove_damaged_files, reports,
+    RebuildResult, SalvageError, rebuild_checksums, remove_damaged_files, reports,
 };
-use troupe_test_kit::pages::{Fault, MAIN_TREE, damage};
-use troupe_test_kit::random::Random;
+use troupe_test_fakes::pages::{Fault, MAIN_TREE, damage};
+use troupe_test_fakes::random::Random;
 
 fn stopped_node(random: &mut Random) -> (TempDir, Acknowledged) {
     let home = tempfile::tempdir().unwrap();
@@ -117,7 +117,7 @@ fn intact_checksums_are_not_rebuilt_over_damaged_pages() {
         assert!(!advice.contains("rebuild-checksums"), "{advice}");
 
         let checksums = fs::read(file(home, "data.sums")).unwrap();
-        assert_ne!(rebuild_checksums(home).ok(), Some(RebuildOutcome::Rebuilt));
+        assert_ne!(rebuild_checksums(home).ok(), Some(RebuildResult::Rebuilt));
         assert!(fs::read(file(home, "data.sums")).unwrap() == checksums);
         assert!(matches!(unusable(home), Unusable::Structure(_)));
     }

@@ -11,8 +11,8 @@ mod trees;
 mod workload;
 
 use std::ops::Range;
-use troupe_test_kit::effort::tried;
-use troupe_test_kit::random::Random;
+use troupe_test_fakes::effort::tried;
+use troupe_test_fakes::random::Random;
 
 /// Runs `test` once for each seed.
 fn for_each_seed(sample: u64, mut test: impl FnMut(&mut Random)) {

@@ -10,9 +10,9 @@ use troupe_store::journalled::NodeStore;
 use troupe_store::lmdb::{OpenError, Unusable};
 use troupe_store::salvage::reports;
 use troupe_store::{Epoch, Store};
-use troupe_test_kit::model::partition;
-use troupe_test_kit::pages::{FREE_LIST, Fault, Injected, MAIN_TREE, damage};
-use troupe_test_kit::random::Random;
+use troupe_test_fakes::model::partition;
+use troupe_test_fakes::pages::{FREE_LIST, Fault, Injected, MAIN_TREE, damage};
+use troupe_test_fakes::random::Random;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Moment {
@@ -88,7 +88,7 @@ fn check_bound_of_loss(missing: &Missing, injected: &Injected, report: &str) {
     }
 
     // Only lost metadata and outcomes mark a shard that has all its items.
-    if !has("shards") && !has("outcomes") && !has("environment") {
+    if !has("shards") && !has("idempotency") && !has("environment") {
         let shards = missing
             .items
             .iter()

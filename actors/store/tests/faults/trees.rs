@@ -9,15 +9,15 @@ use troupe_store::lmdb::{LmdbOptions, LmdbTree, OpenError};
 use troupe_store::rows::{Keyspace, RowChange, RowView};
 use troupe_store::tree::Tree;
 use troupe_store::{Epoch, StoreError};
-use troupe_test_kit::pages::{Fault, damage};
-use troupe_test_kit::random::Random;
+use troupe_test_fakes::pages::{Fault, damage};
+use troupe_test_fakes::random::Random;
 
 /// The keyspaces that the tests fill: with short rows, long keys, large values, and few rows.
 const KEYSPACES: [Keyspace; 4] = [
     Keyspace::Items,
     Keyspace::Names,
     Keyspace::Values,
-    Keyspace::Outcomes,
+    Keyspace::IdempotencyRecords,
 ];
 
 const OPTIONS: LmdbOptions = LmdbOptions {

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use troupe_base::ids::{ShardIndex, SortKey, WriterId};
 use troupe_causality::{Context, Dot, Expiry, Item, Timeline, Value};
+use troupe_store::idempotency::{self, IdempotencyRecords, IdempotencyState, TransactionId};
 use troupe_store::journalled::{Durability, NodeStore, StoreOptions};
 use troupe_store::lmdb::{LmdbOptions, LmdbTree};
-use troupe_store::outcomes::{self, KnownOutcome, Outcomes, TransactionId};
 use troupe_store::rows::{Keyspace, RowView};
-use troupe_store::{Epoch, SerialNumber, ShardMeta, Snapshot, Store, StoreError, Write};
-use troupe_test_kit::model::{key, partition};
-use troupe_test_kit::random::Random;
-use troupe_test_kit::store::{MemoryStore, memory_store};
+use troupe_store::{Epoch, SequenceNumber, ShardMeta, Snapshot, Store, StoreError, Write};
+use troupe_test_fakes::model::{key, partition};
+use troupe_test_fakes::random::Random;
+use troupe_test_fakes::store::{MemoryStore, memory_store};
 
 /// The keyspaces whose rows follow from the items, whatever the order of the writes.
 const DERIVED: [Keyspace; 7] = [
@@ -27,7 +27,7 @@ const DERIVED: [Keyspace; 7] = [
 pub(crate) fn options(epoch: u64) -> StoreOptions {
     StoreOptions {
         map_size: 256 << 20,
-        durability: Durability::Commit,
+        durability: Durability::Strict,
         journal_bytes_max: 1 << 20,
         fresh_epoch: Epoch(epoch),
         may_resume_epoch: true,
@@ -54,10 +54,10 @@ pub(crate) fn new_store(home: &Path, page_bytes: usize) -> NodeStore {
 #[derive(Clone, Default)]
 pub(crate) struct Acknowledged {
     /// By partition key and sort key.
-    pub(crate) items: BTreeMap<(String, String), (SerialNumber, Item<'static>)>,
+    pub(crate) items: BTreeMap<(String, String), (SequenceNumber, Item<'static>)>,
     metadata: BTreeMap<ShardIndex, ShardMeta>,
     registers: BTreeMap<ShardIndex, Vec<u8>>,
-    outcomes: Vec<(ShardIndex, TransactionId)>,
+    idempotency_records: Vec<(ShardIndex, TransactionId)>,
     control: BTreeMap<Vec<u8>, Vec<u8>>,
     time: u64,
 }
@@ -161,9 +161,16 @@ impl Acknowledged {
                 Some(&self.registers[shard][..])
             );
         }
-        for (shard, id) in self.outcomes.iter().filter(|(shard, _)| !is_marked(*shard)) {
-            let outcome = outcomes::lookup(&snapshot, *shard, *id).unwrap();
-            assert!(matches!(outcome, KnownOutcome::Recorded(_)), "{outcome:?}");
+        for (shard, id) in self
+            .idempotency_records
+            .iter()
+            .filter(|(shard, _)| !is_marked(*shard))
+        {
+            let result = idempotency::lookup(&snapshot, *shard, *id).unwrap();
+            assert!(
+                matches!(result, IdempotencyState::Recorded(_)),
+                "{result:?}"
+            );
         }
         assert_eq!(
             snapshot.control().unwrap(),
@@ -218,7 +225,7 @@ impl Acknowledged {
         let mut new = old.clone();
         new.write(dot, &seen, value);
 
-        let changed = SerialNumber(self.time);
+        let changed = SequenceNumber(self.time);
         let write = Write::put_item(
             partition(&at.0),
             SortKey::new(&at.1).unwrap(),
@@ -239,11 +246,11 @@ impl Acknowledged {
         };
         self.metadata.insert(shard, meta.clone());
         self.registers.insert(shard, register.clone());
-        self.outcomes.push((shard, id));
+        self.idempotency_records.push((shard, id));
 
-        let added = Outcomes {
+        let added = IdempotencyRecords {
             recorded: vec![(id, vec![1; 50].into())],
-            ..Outcomes::default()
+            ..IdempotencyRecords::default()
         };
         [
             Write::PutShardMeta { shard, meta },
@@ -252,7 +259,7 @@ impl Acknowledged {
                 register,
                 grows: true,
             },
-            Write::Outcomes {
+            Write::IdempotencyRecords {
                 shard,
                 added,
                 purged: Vec::new(),

@@ -15,15 +15,15 @@ use troupe_store::committer::{
 use troupe_store::journalled::NodeStore;
 use troupe_store::lmdb::LmdbOptions;
 use troupe_store::{
-    CommitError, Epoch, Failure, FailureCause, SerialNumber, ShardMeta, Snapshot, Store, Write,
+    CommitError, Epoch, Failure, FailureCause, SequenceNumber, ShardMeta, Snapshot, Store, Write,
 };
-use troupe_test_kit::model::{JOURNAL, Model, open_journalled as open};
-use troupe_test_kit::store::memory_store;
+use troupe_test_fakes::model::{JOURNAL, Model, open_journalled as open};
+use troupe_test_fakes::store::memory_store;
 
 const FENCE: Fence = Fence::first(1);
 
 fn partition() -> Partition {
-    troupe_test_kit::model::partition("p")
+    troupe_test_fakes::model::partition("p")
 }
 
 fn put(number: u64) -> Write {
@@ -41,7 +41,7 @@ fn put(number: u64) -> Write {
     Write::put_item(
         partition(),
         sort_key,
-        SerialNumber(number),
+        SequenceNumber(number),
         &Item::empty(),
         &item,
     )
@@ -55,14 +55,14 @@ struct TestSender {
 }
 
 impl TestSender {
-    fn new(committer: &actix::Addr<CommitterActor>) -> (TestSender, Outcomes) {
+    fn new(committer: &actix::Addr<CommitterActor>) -> (TestSender, Results) {
         let (done, answers) = mpsc::unbounded_channel();
         (
             TestSender {
                 committer: CommitterHandle::new(committer.clone().recipient()),
                 done,
             },
-            Outcomes(answers),
+            Results(answers),
         )
     }
 
@@ -90,23 +90,23 @@ impl TestSender {
 }
 
 /// The outcomes that a shard receives.
-struct Outcomes(mpsc::UnboundedReceiver<Persisted>);
+struct Results(mpsc::UnboundedReceiver<Persisted>);
 
-type BatchOutcome = (u64, Result<(), PersistError>);
+type BatchResult = (u64, Result<(), PersistError>);
 
-impl Outcomes {
-    async fn next(&mut self) -> Option<BatchOutcome> {
+impl Results {
+    async fn next(&mut self) -> Option<BatchResult> {
         self.0
             .recv()
             .await
-            .map(|persisted| (persisted.batch.0, persisted.outcome))
+            .map(|persisted| (persisted.batch.0, persisted.result))
     }
 
-    fn ready(&mut self) -> Option<BatchOutcome> {
+    fn ready(&mut self) -> Option<BatchResult> {
         self.0
             .try_recv()
             .ok()
-            .map(|persisted| (persisted.batch.0, persisted.outcome))
+            .map(|persisted| (persisted.batch.0, persisted.result))
     }
 }
 
@@ -289,7 +289,7 @@ fn a_small_write_is_in_the_next_transaction_whatever_large_ones_wait_before_it()
                     &Context::empty(),
                     value,
                 );
-                let of_partition = troupe_test_kit::model::partition(&format!("large-{number}"));
+                let of_partition = troupe_test_fakes::model::partition(&format!("large-{number}"));
                 let shard = of_partition.shard();
                 let sort_key = SortKey::new("k").unwrap();
                 (
@@ -297,7 +297,7 @@ fn a_small_write_is_in_the_next_transaction_whatever_large_ones_wait_before_it()
                     vec![Write::put_item(
                         of_partition,
                         sort_key,
-                        SerialNumber(number),
+                        SequenceNumber(number),
                         &Item::empty(),
                         &item,
                     )],
@@ -372,8 +372,8 @@ impl Node {
             sender.send_writes(shard, fence, batch, writes);
         }
         drop(sender);
-        while let Some((batch, outcome)) = answers.next().await {
-            match outcome {
+        while let Some((batch, result)) = answers.next().await {
+            match result {
                 Ok(()) => kept[batch as usize] = true,
                 Err(PersistError::Full(_) | PersistError::Fenced) => {}
                 Err(error @ (PersistError::Broken(_) | PersistError::Stopping)) => {
@@ -403,7 +403,7 @@ impl Node {
         };
         let batches = names
             .iter()
-            .map(|name| (troupe_test_kit::model::partition(name), put(name, model)))
+            .map(|name| (troupe_test_fakes::model::partition(name), put(name, model)))
             .collect();
         let kept = self.send(batches).await;
         for (name, _) in names.iter().zip(&kept).filter(|(_, kept)| !**kept) {
@@ -420,7 +420,7 @@ fn a_committer_over_a_full_map_loses_nothing_and_recovers_by_deletions() {
     let dir = tempfile::tempdir().unwrap();
     let small = LmdbOptions {
         map_size: 4 << 20,
-        ..troupe_test_kit::model::options(1)
+        ..troupe_test_fakes::model::options(1)
     };
     let store = Arc::new(NodeStore::open(dir.path(), &small, JOURNAL).unwrap());
     let mut model = Model::default();
@@ -442,7 +442,7 @@ fn a_committer_over_a_full_map_loses_nothing_and_recovers_by_deletions() {
             for name in (0..200).map(|number| format!("p{number}")) {
                 for (sort_key, _) in model.items(&name) {
                     deletions.push((
-                        troupe_test_kit::model::partition(&name),
+                        troupe_test_fakes::model::partition(&name),
                         vec![model.put(&name, &sort_key, None)],
                     ));
                 }

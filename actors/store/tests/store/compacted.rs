@@ -2,7 +2,7 @@
 
 use std::fs;
 use troupe_store::{Epoch, Store};
-use troupe_test_kit::model::{Model, commit, open_journalled};
+use troupe_test_fakes::model::{Model, commit, open_journalled};
 
 #[test]
 fn a_compacted_store_holds_what_it_held_in_a_shorter_file() {

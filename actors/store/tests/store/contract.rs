@@ -12,10 +12,10 @@ use troupe_store::segments::Segment;
 use troupe_store::{
     CommitError, Epoch, ShardMeta, Snapshot, Store, StoreSnapshot, StoredItem, Write,
 };
-use troupe_test_kit::model::{
+use troupe_test_fakes::model::{
     BUCKET, Model, commit, index, items, key, open_journalled, partition,
 };
-use troupe_test_kit::store::memory_store;
+use troupe_test_fakes::store::memory_store;
 
 macro_rules! contract {
     ($store:ident, $open:expr, [$($law:ident),* $(,)?]) => {

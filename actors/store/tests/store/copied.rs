@@ -5,7 +5,7 @@ use std::path::Path;
 use troupe_store::journalled::{Durability, NodeStore, StoreOptions};
 use troupe_store::lmdb::{CopyError, OpenError};
 use troupe_store::{Epoch, Store};
-use troupe_test_kit::model::{Model, commit};
+use troupe_test_fakes::model::{Model, commit};
 
 fn open(home: &Path, epoch: u64) -> Result<NodeStore, OpenError> {
     let options = StoreOptions {

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 use std::path::Path;
 use troupe_store::{Snapshot, Store};
-use troupe_test_kit::model::{Model, commit, partition};
+use troupe_test_fakes::model::{Model, commit, partition};
 
 /// One write: partition, item, value and kind.
 type Step = (usize, usize, Option<Vec<u8>>, How);
@@ -33,7 +33,7 @@ pub(crate) fn counters_equal_a_full_count_whatever_is_written<S: Store>(open: im
         failure_persistence: None,
         ..Config::default()
     });
-    let outcome = runner.run(&steps(), |commits| {
+    let result = runner.run(&steps(), |commits| {
         let dir = tempfile::tempdir().unwrap();
         let store = open(dir.path());
         let mut model = Model::default();
@@ -63,5 +63,5 @@ pub(crate) fn counters_equal_a_full_count_whatever_is_written<S: Store>(open: im
         }
         Ok(())
     });
-    outcome.unwrap();
+    result.unwrap();
 }

@@ -4,14 +4,14 @@
 use std::cell::Cell;
 use std::ops::Bound::Unbounded;
 use std::ops::ControlFlow::Continue;
-use troupe_store::outcomes::{self, OutcomeSpan, Outcomes, TransactionId};
+use troupe_store::idempotency::{self, IdempotencyRecords, IdempotencySpan, TransactionId};
 use troupe_store::partition::StoredPartition;
 use troupe_store::range::KeyRange;
 use troupe_store::rows::{Keyspace, RowBounds, RowChange, RowIter, RowView};
 use troupe_store::tree::Tree;
 use troupe_store::{Epoch, ShardMeta, Snapshot, Store, StoreError, StoreSnapshot, Write};
-use troupe_test_kit::model::{Model, commit, key, partition};
-use troupe_test_kit::store::{MemoryStore, memory_store};
+use troupe_test_fakes::model::{Model, commit, key, partition};
+use troupe_test_fakes::store::{MemoryStore, memory_store};
 
 /// A snapshot that counts the reports of damage.
 struct Watched<'s> {
@@ -59,9 +59,9 @@ fn written() -> (MemoryStore, Model) {
     let store = memory_store(Epoch(1));
     let mut model = Model::default();
     let shard = partition("p").shard();
-    let added = Outcomes {
+    let added = IdempotencyRecords {
         recorded: vec![(id(9), b"outcome".to_vec().into())],
-        ..Outcomes::default()
+        ..IdempotencyRecords::default()
     };
     let writes = [
         model.put("p", "a", Some(b"value")),
@@ -76,7 +76,7 @@ fn written() -> (MemoryStore, Model) {
             register: b"register".to_vec(),
             grows: false,
         },
-        Write::Outcomes {
+        Write::IdempotencyRecords {
             shard,
             added,
             purged: vec![id(1)],
@@ -122,14 +122,14 @@ fn a_read_reports_a_damaged_row_and_fails() {
         |view| StoredPartition::page(view, partition("p").bucket, &KeyRange::all(), 9).map(drop);
     let meta: Read = |view| view.shard_meta(partition("p").shard()).map(drop);
     let register: Read = |view| view.register(partition("p").shard()).map(drop);
-    let recorded: Read = |view| outcomes::lookup(view, partition("p").shard(), id(9)).map(drop);
-    let forgotten: Read = |view| outcomes::lookup(view, partition("p").shard(), id(1)).map(drop);
+    let recorded: Read = |view| idempotency::lookup(view, partition("p").shard(), id(9)).map(drop);
+    let forgotten: Read = |view| idempotency::lookup(view, partition("p").shard(), id(1)).map(drop);
     let page: Read = |view| {
-        let all = OutcomeSpan {
+        let all = IdempotencySpan {
             after: None,
             upto_ms: u64::MAX,
         };
-        outcomes::page(view, partition("p").shard(), all, 9, 99).map(drop)
+        idempotency::page(view, partition("p").shard(), all, 9, 99).map(drop)
     };
 
     for (keyspace, fault, reads) in [
@@ -144,7 +144,11 @@ fn a_read_reports_a_damaged_row_and_fails() {
         (Keyspace::Buckets, MISSING, vec![state, name]),
         (Keyspace::Unlisted, DAMAGED, vec![index]),
         (Keyspace::Shards, DAMAGED, vec![meta, register]),
-        (Keyspace::Outcomes, DAMAGED, vec![recorded, forgotten, page]),
+        (
+            Keyspace::IdempotencyRecords,
+            DAMAGED,
+            vec![recorded, forgotten, page],
+        ),
     ] {
         for (number, read) in reads.into_iter().enumerate() {
             let (store, _) = written();

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 use troupe_store::{Epoch, Store};
-use troupe_test_kit::model::{Model, commit, open_journalled as open};
+use troupe_test_fakes::model::{Model, commit, open_journalled as open};
 
 /// Opens the store, writes to it, closes it cleanly, and returns its epoch.
 fn session(dir: &Path, fresh_epoch: u64) -> Epoch {

@@ -2,7 +2,7 @@
 
 use std::fs;
 use troupe_store::lmdb::{LmdbTree, OpenError};
-use troupe_test_kit::model::{Model, commit, open_journalled as open, options};
+use troupe_test_fakes::model::{Model, commit, open_journalled as open, options};
 
 #[test]
 fn a_folder_that_is_open_cannot_be_opened_again() {

@@ -7,8 +7,8 @@ use troupe_causality::Item;
 use troupe_store::journalled::{JournalOptions, NodeStore};
 use troupe_store::lmdb::{LmdbOptions, LmdbTree};
 use troupe_store::{CommitError, Store, Write};
-use troupe_test_kit::model::{JOURNAL, Model, commit, options};
-use troupe_test_kit::store::store_over;
+use troupe_test_fakes::model::{JOURNAL, Model, commit, options};
+use troupe_test_fakes::store::store_over;
 
 const VALUE: [u8; 600] = [0x5a; 600];
 const GROUP: usize = 50;

@@ -5,7 +5,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use troupe_store::segments::SegmentDigests;
 use troupe_store::timelines::Timelines;
 use troupe_store::{CommitError, Epoch, Store, StoreError, StoreSnapshot, Write};
-use troupe_test_kit::store::{MemoryStore, memory_store};
+use troupe_test_fakes::store::{MemoryStore, memory_store};
 
 pub(crate) struct GatedStore {
     inner: MemoryStore,

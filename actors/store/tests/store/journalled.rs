@@ -11,10 +11,10 @@ use troupe_store::journalled::{CheckpointStep, Durability, JournalledStore, Node
 use troupe_store::lmdb::{OpenError, Unusable};
 use troupe_store::tree::{SpaceNeed, Tree};
 use troupe_store::{Epoch, Snapshot, Store};
-use troupe_test_kit::model::{
+use troupe_test_fakes::model::{
     JOURNAL, JOURNAL_BYTES, Model, commit, key, open_journalled, options,
 };
-use troupe_test_kit::store::MemoryTree;
+use troupe_test_fakes::store::MemoryTree;
 
 /// Commits so many groups of three items.
 fn write_groups(store: &NodeStore, model: &mut Model, groups: std::ops::Range<usize>) {
@@ -101,7 +101,7 @@ fn a_commit_whose_sync_failed_is_not_the_last_commit() {
     };
     let file = RecordedFile::new(header);
     let tree = MemoryTree::new(Epoch(1));
-    let store = JournalledStore::recover(tree, file.clone(), header, Durability::Commit).unwrap();
+    let store = JournalledStore::recover(tree, file.clone(), header, Durability::Strict).unwrap();
     let mut model = Model::default();
     commit(&store, &[model.put("p", "1", Some(b"stored"))]);
     file.breaks();

@@ -6,7 +6,7 @@ use troupe_store::Epoch;
 use troupe_store::integrity::lost_files::FileLoss;
 use troupe_store::journalled::{Durability, NodeStore, StoreOptions};
 use troupe_store::lmdb::{LmdbTree, OpenError};
-use troupe_test_kit::model::{Model, commit, open_journalled as open, options};
+use troupe_test_fakes::model::{Model, commit, open_journalled as open, options};
 
 const OPTIONS: StoreOptions = StoreOptions {
     map_size: 64 << 20,

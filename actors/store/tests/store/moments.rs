@@ -8,9 +8,9 @@ use troupe_store::journal::JournalHeader;
 use troupe_store::journalled::{Durability, JournalledStore};
 use troupe_store::rows::RowChange;
 use troupe_store::tree::{SpaceNeed, Tree};
-use troupe_store::{BACKUP_NOTES, CommitError, Epoch, Store, StoreError, Write};
-use troupe_test_kit::model::{Model, commit};
-use troupe_test_kit::store::{MemorySnapshot, MemoryTree};
+use troupe_store::{BACKUP_SEQUENCE_NUMBERS, CommitError, Epoch, Store, StoreError, Write};
+use troupe_test_fakes::model::{Model, commit};
+use troupe_test_fakes::store::{MemorySnapshot, MemoryTree};
 
 type Meanwhile = Box<dyn FnOnce(&Interrupted) + Send>;
 type Interrupted = JournalledStore<InterruptedTree, RecordedFile>;
@@ -78,7 +78,7 @@ fn interrupted_store() -> Arc<Interrupted> {
         stamped: Mutex::default(),
     };
     let store = Arc::new(
-        JournalledStore::recover(tree, RecordedFile::new(header), header, Durability::Commit)
+        JournalledStore::recover(tree, RecordedFile::new(header), header, Durability::Strict)
             .unwrap(),
     );
     place.set(Arc::clone(&store)).ok().unwrap();
@@ -120,7 +120,7 @@ fn check(rows_before: usize, steps_meanwhile: usize) {
     *store.tree().meanwhile.lock().unwrap() = Some(Box::new(meanwhile));
     let snapshot = store.snapshot().unwrap();
     let scanned =
-        troupe_test_kit::model::items(&snapshot, "p", &troupe_store::range::KeyRange::all());
+        troupe_test_fakes::model::items(&snapshot, "p", &troupe_store::range::KeyRange::all());
     let values: Vec<_> = scanned
         .iter()
         .map(|(_, item)| item.values()[0].bytes().unwrap())
@@ -180,7 +180,7 @@ fn a_relaxed_journal_syncs_the_note_of_a_backup_before_the_commit_returns() {
         let Write::PutItem { partition, .. } = &mut note else {
             panic!("it is an item")
         };
-        *partition = Partition::new(BACKUP_NOTES, partition.key.clone());
+        *partition = Partition::new(BACKUP_SEQUENCE_NUMBERS, partition.key.clone());
         commit(&store, &[note]);
         assert!(file.state().1.is_empty());
     }

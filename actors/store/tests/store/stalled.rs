@@ -8,8 +8,8 @@ use troupe_store::journalled::{Durability, JournalledStore};
 use troupe_store::rows::RowChange;
 use troupe_store::tree::{SpaceNeed, Tree};
 use troupe_store::{CommitError, Epoch, FailureCause, Snapshot, Store, StoreError, Write};
-use troupe_test_kit::model::{Model, commit, key};
-use troupe_test_kit::store::{MemorySnapshot, MemoryTree};
+use troupe_test_fakes::model::{Model, commit, key};
+use troupe_test_fakes::store::{MemorySnapshot, MemoryTree};
 
 const HEADER: JournalHeader = JournalHeader {
     environment: 7,
@@ -68,7 +68,7 @@ fn open(tree: MemoryTree, file: RecordedFile) -> JournalledStore<TroubledTree, R
         is_full: AtomicBool::new(false),
         fails_late: AtomicBool::new(false),
     };
-    JournalledStore::recover(tree, file, HEADER, Durability::Commit).unwrap()
+    JournalledStore::recover(tree, file, HEADER, Durability::Strict).unwrap()
 }
 
 /// Deletes items, one group each, until a group is refused.

@@ -6,7 +6,7 @@ use troupe_store::Store;
 use troupe_store::journalled::NodeStore;
 use troupe_store::rows::{Keyspace, RowChange, RowView};
 use troupe_store::tree::Tree;
-use troupe_test_kit::model::{Model, commit, open_journalled};
+use troupe_test_fakes::model::{Model, commit, open_journalled};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 

@@ -9,7 +9,7 @@ mod profile;
 use crate::failure::Failure;
 use clap::Args;
 use clap_complete::engine::{ArgValueCandidates, CompletionCandidate};
-use k2v_client::{ConnectionUrl, InvalidArgument, K2vClient, RepeatWrites, RetryPolicy, limits};
+use k2v_client::{ConnectionUrl, InvalidArgument, K2vClient, RetryPolicy, RetryWrites, limits};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
@@ -348,7 +348,7 @@ impl Connection {
     pub(crate) fn persistent_client(&self) -> Result<K2vClient, Failure> {
         self.client_with(
             RetryPolicy::default()
-                .repeat_writes(RepeatWrites::Always)
+                .retry_writes(RetryWrites::Always)
                 .attempts_max(PERSISTENT_ATTEMPTS_MAX)
                 .deadline(limits::DEADLINE_MAX),
         )
@@ -377,7 +377,7 @@ impl Connection {
 
         // `AWS_REGION` may be meant for another service.
         if self.region.origin == Origin::Environment {
-            builder = builder.adopt_region();
+            builder = builder.auto_region();
         }
         if let Some(token) = &self.session_token {
             builder = builder.session_token(token.reveal());

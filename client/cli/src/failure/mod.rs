@@ -228,10 +228,10 @@ impl From<&Error> for Exit {
     fn from(error: &Error) -> Self {
         match error {
             Error::NoSuchKey(_) | Error::NoSuchBucket(_) => Self::NotFound,
-            Error::Conflict(_)
-            | Error::StillConflicting { .. }
+            Error::TooManyConcurrentValues(_)
+            | Error::Contended { .. }
             | Error::StillWritten { .. }
-            | Error::Siblings { .. } => Self::Conflict,
+            | Error::Conflict { .. } => Self::Conflict,
             Error::PreconditionFailed(_) => Self::PreconditionFailed,
             // No other code may stand for a write that was perhaps applied.
             Error::OutcomeUnknown(cause) if matches!(**cause, Error::Timeout { .. }) => {
@@ -325,12 +325,10 @@ fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
         (Error::WrongRegion(_), _) => {
             "Give the region of the server's configuration (`s3_region`, by default `garage`) with --region."
         }
-        (Error::Conflict(_), _) => {
+        (Error::TooManyConcurrentValues(_), _) => {
             "`k2v-cli conflicts ls PK` shows such items, `k2v-cli resolve PK SK` merges the values of one."
         }
-        (Error::StillConflicting { .. }, _) => {
-            "Other writers are faster: try again, or stop them first."
-        }
+        (Error::Contended { .. }, _) => "Other writers are faster: try again, or stop them first.",
         (Error::PreconditionFailed(remote), _) => {
             refusal_hint(remote.failed.first().map(|item| item.reason))
         }
@@ -351,7 +349,7 @@ fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
         (Error::TooLarge(_), CallKind::Write) => {
             "Split the value, or ask the operator to raise the server's limit."
         }
-        (Error::Unavailable(remote), _) if remote.is_foreign() => FOREIGN,
+        (Error::Unavailable(remote), _) if remote.is_from_proxy() => FOREIGN,
         (Error::Unavailable(_) | Error::Disconnected(..), CallKind::Read) => {
             "Try again; if it persists, check the server's log."
         }

@@ -19,8 +19,8 @@ fn check(error: Error, exit: u8) {
 fn every_kind_of_error_has_the_code_that_scripts_rely_on() {
     check(Error::NoSuchKey(remote()), 3);
     check(Error::NoSuchBucket(remote()), 3);
-    check(Error::Conflict(remote()), 4);
-    check(Error::StillConflicting { rounds: 1 }, 4);
+    check(Error::TooManyConcurrentValues(remote()), 4);
+    check(Error::Contended { rounds: 1 }, 4);
     check(Error::AccessDenied(remote()), 5);
     check(Error::ClockSkew(remote()), 5);
     check(Error::WrongRegion(remote()), 5);

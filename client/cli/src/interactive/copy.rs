@@ -116,7 +116,7 @@ impl Copy {
 
         let report = report?;
         let printed = printed.and_then(|()| self.print(session, &report));
-        self.verdict(&report).and(printed)
+        self.result(&report).and(printed)
     }
 
     fn target(&self, session: &Session, source: &Connection) -> Result<Connection, Failure> {
@@ -212,7 +212,7 @@ impl Copy {
         report.advice().try_for_each(|line| session.out.line(&line))
     }
 
-    fn verdict(&self, report: &Report) -> Result<(), Failure> {
+    fn result(&self, report: &Report) -> Result<(), Failure> {
         if report.rest > 0 && !self.dry_run {
             let rest = count(report.rest, "item");
             return Err(Failure::other(format!(

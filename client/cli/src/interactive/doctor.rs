@@ -42,7 +42,7 @@ const INDENT: usize = 18;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Verdict {
+enum CheckResult {
     Good,
     Odd,
     Bad,
@@ -50,9 +50,9 @@ enum Verdict {
 
 /// One check and its result.
 #[derive(Debug, Serialize)]
-struct Finding {
+struct Check {
     check: &'static str,
-    verdict: Verdict,
+    result: CheckResult,
     message: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     advice: Option<String>,
@@ -60,11 +60,11 @@ struct Finding {
     exit: Option<Exit>,
 }
 
-impl Finding {
+impl Check {
     fn good(check: &'static str, message: impl Into<String>) -> Self {
         Self {
             check,
-            verdict: Verdict::Good,
+            result: CheckResult::Good,
             message: message.into(),
             advice: None,
             exit: None,
@@ -75,7 +75,7 @@ impl Finding {
         let advice = Some(advice.into());
         Self {
             check,
-            verdict: Verdict::Odd,
+            result: CheckResult::Odd,
             message: message.into(),
             advice,
             exit: None,
@@ -93,7 +93,7 @@ impl Finding {
         };
         Self {
             check,
-            verdict: Verdict::Bad,
+            result: CheckResult::Bad,
             message: failure.to_string(),
             advice,
             exit: Some(failure.exit()),
@@ -103,14 +103,14 @@ impl Finding {
 
 impl Doctor {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
-        let mut findings = Vec::new();
-        if let Err((check, failure)) = self.examine(session, &mut findings).await {
-            findings.push(Finding::bad(check, &failure));
+        let mut checks = Vec::new();
+        if let Err((check, failure)) = self.examine(session, &mut checks).await {
+            checks.push(Check::bad(check, &failure));
         }
-        print(session, &findings)?;
-        match findings
+        print(session, &checks)?;
+        match checks
             .into_iter()
-            .find(|finding| finding.verdict == Verdict::Bad)
+            .find(|finding| finding.result == CheckResult::Bad)
         {
             None => Ok(()),
             Some(bad) => {
@@ -126,7 +126,7 @@ impl Doctor {
     async fn examine(
         &self,
         session: &Session,
-        findings: &mut Vec<Finding>,
+        checks: &mut Vec<Check>,
     ) -> Result<(), (&'static str, Failure)> {
         let connection = session
             .connection()
@@ -135,17 +135,17 @@ impl Doctor {
             .bucket_name()
             .map_err(|failure| ("settings", failure))?
             .to_owned();
-        findings.push(Finding::good("settings", describe(&connection, &name)));
+        checks.push(Check::good("settings", describe(&connection, &name)));
 
         let mut answering = Vec::new();
         for node in connection.nodes() {
             match reach(&node, &name).await {
                 Ok((endpoint, clock)) => {
-                    findings.push(endpoint);
-                    findings.extend(clock);
+                    checks.push(endpoint);
+                    checks.extend(clock);
                     answering.push(node.endpoint.value);
                 }
-                Err(failure) => findings.push(Finding::bad("endpoint", &failure)),
+                Err(failure) => checks.push(Check::bad("endpoint", &failure)),
             }
         }
         if answering.is_empty() {
@@ -159,13 +159,13 @@ impl Doctor {
             .client_with(RetryPolicy::none())
             .map_err(|failure| ("endpoint", failure))?;
         let bucket = client.bucket(name);
-        findings.push(check_reading(&bucket).await?);
+        checks.push(check_reading(&bucket).await?);
         if self.read_only {
             return Ok(());
         }
 
         let partition = delegated_prefix(&connection).unwrap_or_default() + PARTITION;
-        findings.push(check_round_trip(&bucket, &partition).await?);
+        checks.push(check_round_trip(&bucket, &partition).await?);
         Ok(())
     }
 }
@@ -192,10 +192,7 @@ fn describe(connection: &Connection, bucket: &str) -> String {
 }
 
 /// Checks that the endpoint responds, and returns its time.
-async fn reach(
-    connection: &Connection,
-    bucket: &str,
-) -> Result<(Finding, Option<Finding>), Failure> {
+async fn reach(connection: &Connection, bucket: &str) -> Result<(Check, Option<Check>), Failure> {
     let client = connection.client_with(RetryPolicy::none())?;
     let call = Call::read_index(bucket, &KeyRange::all().limit(1)).map_err(Error::from)?;
     let request = client.signed_request(&call)?;
@@ -217,7 +214,7 @@ async fn reach(
             .read_index(&KeyRange::all().limit(1))
             .await?;
         return Ok((
-            Finding::good("endpoint", "it answers, at the second attempt"),
+            Check::good("endpoint", "it answers, at the second attempt"),
             None,
         ));
     };
@@ -230,7 +227,7 @@ async fn reach(
     let name = server
         .map(|name| format!(" ({})", printable(name)))
         .unwrap_or_default();
-    let endpoint = Finding::good(
+    let endpoint = Check::good(
         "endpoint",
         format!(
             "{} answers{name} after {took:.1?}",
@@ -255,33 +252,33 @@ fn http_date(text: &str) -> Option<SystemTime> {
         .and_then(|date| date.timestamp().try_into().ok())
 }
 
-fn check_clock(here: SystemTime, there: SystemTime) -> Finding {
+fn check_clock(here: SystemTime, there: SystemTime) -> Check {
     let (skew, word) = match here.duration_since(there) {
         Ok(ahead) => (ahead, "ahead of"),
         Err(behind) => (behind.duration(), "behind"),
     };
     // The server's date has whole seconds.
     if skew < Duration::from_secs(2) {
-        return Finding::good("clock", "this machine's clock and the server's agree");
+        return Check::good("clock", "this machine's clock and the server's agree");
     }
     let message = format!(
         "this machine's clock is {} s {word} the server's",
         skew.as_secs()
     );
     if skew < SKEW_ODD {
-        return Finding::good("clock", message);
+        return Check::good("clock", message);
     }
-    Finding::odd(
+    Check::odd(
         "clock",
         message,
         "Signatures carry the time: servers refuse them when the clocks are a quarter of an hour apart, and not every client corrects for that. Run a time service such as NTP on both machines.",
     )
 }
 
-async fn check_reading(bucket: &Bucket) -> Result<Finding, (&'static str, Failure)> {
+async fn check_reading(bucket: &Bucket) -> Result<Check, (&'static str, Failure)> {
     let listed = bucket.partitions().limit(1).try_collect::<Vec<_>>().await;
     match listed {
-        Ok(_) => Ok(Finding::good(
+        Ok(_) => Ok(Check::good(
             "reading",
             "the key is known, the bucket exists, and the key may read it",
         )),
@@ -297,7 +294,7 @@ async fn check_reading(bucket: &Bucket) -> Result<Finding, (&'static str, Failur
 }
 
 /// Writes an item, reads it, deletes it, and verifies the deletion.
-async fn check_round_trip(bucket: &Bucket, pk: &str) -> Result<Finding, (&'static str, Failure)> {
+async fn check_round_trip(bucket: &Bucket, pk: &str) -> Result<Check, (&'static str, Failure)> {
     let sk = format!("{:032x}", rand::random::<u128>());
     let value = format!("written by k2v-cli doctor {sk}");
     let started = SystemTime::now();
@@ -308,7 +305,7 @@ async fn check_round_trip(bucket: &Bucket, pk: &str) -> Result<Finding, (&'stati
     let result = read_and_delete(bucket, pk, &sk, &value).await;
     result.map_err(|failure| ("round trip", failure))?;
     let took = started.elapsed().unwrap_or_default();
-    Ok(Finding::good(
+    Ok(Check::good(
         "round trip",
         format!("an item was written, read and deleted in {took:.1?}"),
     ))
@@ -336,26 +333,24 @@ async fn read_and_delete(bucket: &Bucket, pk: &str, sk: &str, value: &str) -> Re
     }
 }
 
-fn print(session: &mut Session, findings: &[Finding]) -> Result<(), Failure> {
+fn print(session: &mut Session, checks: &[Check]) -> Result<(), Failure> {
     let out = &mut session.out;
     match out.format_or(Format::Table) {
-        Format::Json => return out.json_document(&findings),
+        Format::Json => return out.json_document(&checks),
         Format::Jsonl => {
-            return findings
-                .iter()
-                .try_for_each(|finding| out.json_line(finding));
+            return checks.iter().try_for_each(|check| out.json_line(check));
         }
         Format::Table | Format::Raw => {}
     }
 
-    for finding in findings {
-        let mark = match finding.verdict {
-            Verdict::Good => out.styled(style::GOOD, "ok  "),
-            Verdict::Odd => out.styled(style::ODD, "odd "),
-            Verdict::Bad => out.styled(style::BAD, "BAD "),
+    for check in checks {
+        let mark = match check.result {
+            CheckResult::Good => out.styled(style::GOOD, "ok  "),
+            CheckResult::Odd => out.styled(style::ODD, "odd "),
+            CheckResult::Bad => out.styled(style::BAD, "BAD "),
         };
-        let mut head = format!("{mark} {:<12} ", finding.check);
-        let texts = [Some(&finding.message), finding.advice.as_ref()];
+        let mut head = format!("{mark} {:<12} ", check.check);
+        let texts = [Some(&check.message), check.advice.as_ref()];
         let lines: Vec<_> = texts
             .into_iter()
             .flatten()
@@ -380,17 +375,17 @@ mod tests {
         assert_eq!(http_date("yesterday"), None);
     }
 
-    fn check(here: u64, there: u64, verdict: Verdict, words: &str) {
+    fn check(here: u64, there: u64, result: CheckResult, words: &str) {
         let time = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
-        let finding = check_clock(time(here), time(there));
-        assert_eq!(finding.verdict, verdict);
-        assert!(finding.message.contains(words), "{}", finding.message);
+        let check = check_clock(time(here), time(there));
+        assert_eq!(check.result, result);
+        assert!(check.message.contains(words), "{}", check.message);
     }
 
     #[test]
     fn clocks_that_are_apart_are_noticed() {
-        check(1_000, 1_001, Verdict::Good, "agree");
-        check(1_000, 1_030, Verdict::Good, "30 s behind");
-        check(2_000, 1_000, Verdict::Odd, "1000 s ahead of");
+        check(1_000, 1_001, CheckResult::Good, "agree");
+        check(1_000, 1_030, CheckResult::Good, "30 s behind");
+        check(2_000, 1_000, CheckResult::Odd, "1000 s ahead of");
     }
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 /// command's. If the lock is lost, they are killed, and the exit code is 1. Outside Linux, only its
 /// process group counts, or at a terminal only itself.
 ///
-/// If k2v-cli is paused or gets SIGKILL, the command outlasts the lease. K2V_FENCE holds a number
+/// If k2v-cli is paused or gets SIGKILL, the command outlasts the lease. K2V_FENCING_TOKEN holds a number
 /// that grows with each holder, by which others can refuse it then.
 #[derive(Debug, Args)]
 pub(crate) struct Lock {
@@ -50,9 +50,13 @@ impl Lock {
         let held = held
             .ok_or_else(|| Failure::Refused(format!("another client holds {}", key(&self.name))))?;
         // Signals are caught only from here on, so they end a waiting program at once.
-        let work = async |fence: u64| {
+        let work = async |fencing_token: u64| {
             Supervisor::new()?
-                .run(&self.command, &[("K2V_FENCE", fence.to_string())], None)
+                .run(
+                    &self.command,
+                    &[("K2V_FENCING_TOKEN", fencing_token.to_string())],
+                    None,
+                )
                 .await
         };
         match held.run(work).await?? {

@@ -49,8 +49,8 @@ impl RateLimit {
             .map_err(Failure::write)?;
         let retry_after = Seconds::from(hit.retry_after);
         if session.out.format().is_some_and(Format::is_json) {
-            let verdict = json!({"allowed": hit.allowed, "remaining": hit.remaining, "retry_after": retry_after});
-            session.out.json_line(&verdict)?;
+            let result = json!({"allowed": hit.allowed, "remaining": hit.remaining, "retry_after": retry_after});
+            session.out.json_line(&result)?;
         }
 
         if hit.allowed {

@@ -221,7 +221,7 @@ async fn delete(bucket: &Bucket, pk: &str, sk: &str) -> Result<bool, Error> {
             Some(token) => bucket.delete_item(pk, sk, &token).await.map(|()| true),
             None => Ok(false),
         },
-        outcome => outcome,
+        result => result,
     }
 }
 

@@ -132,7 +132,7 @@ impl Supervisor {
         };
 
         loop {
-            if let Some(code) = running.outcome() {
+            if let Some(code) = running.result() {
                 return Ok(code);
             }
             tokio::select! {
@@ -180,7 +180,7 @@ struct Running {
 impl Running {
     /// Reaps the children that have ended. Returns the command's exit code if none of its processes
     /// is left.
-    fn outcome(&mut self) -> Option<u8> {
+    fn result(&mut self) -> Option<u8> {
         while let Ok(Some((pid, status))) = process::wait(WaitOptions::NOHANG) {
             if pid == self.pid && self.code.is_none() {
                 let code = status.exit_status().and_then(|code| code.try_into().ok());
@@ -228,7 +228,7 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         // A process may fork between the listing and the signal.
-        while self.outcome().is_none() && self.signal(Signal::KILL, None) {
+        while self.result().is_none() && self.signal(Signal::KILL, None) {
             std::thread::sleep(CHECK_INTERVAL);
         }
     }

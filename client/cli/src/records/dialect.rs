@@ -68,16 +68,16 @@ impl Dialect {
             return dialect(best.delimiter, Quotes::Unknown);
         }
 
-        let rivals = fits.iter().filter(|fit| fit.rank() == best.rank());
-        let rivals: Vec<_> = rivals.map(|fit| char::from(fit.delimiter)).collect();
-        if best.columns > 1 && rivals.contains(&'\t') {
+        let competitors = fits.iter().filter(|fit| fit.rank() == best.rank());
+        let competitors: Vec<_> = competitors.map(|fit| char::from(fit.delimiter)).collect();
+        if best.columns > 1 && competitors.contains(&'\t') {
             return dialect(b'\t', Quotes::Unknown);
         }
 
         // If no delimiter gives the header the key fields, that is the fault to report.
         let has_keys = best.names_keys || options.key_fields.is_empty();
-        if best.columns > 1 && rivals.len() > 1 && has_keys {
-            return Err(Fault::UnclearDelimiter(rivals));
+        if best.columns > 1 && competitors.len() > 1 && has_keys {
+            return Err(Fault::UnclearDelimiter(competitors));
         }
         dialect(best.delimiter, Quotes::Enclose)
     }

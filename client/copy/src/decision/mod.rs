@@ -26,7 +26,7 @@ pub enum Difference {
     /// The same at the source.
     GoneFromSource,
     /// This side has a version that it had replaced already. It was restored from an older state.
-    SetBack(Side),
+    RolledBack(Side),
     /// A server does not read or write it.
     Refused(Side),
 }
@@ -133,7 +133,7 @@ pub(crate) fn decide(
             && record.replaced.contains(&seen.version)
             && !record.is_base(seen)
         {
-            return Decision::Keep(Difference::SetBack(side));
+            return Decision::Keep(Difference::RolledBack(side));
         }
     }
 

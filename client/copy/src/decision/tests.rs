@@ -184,7 +184,7 @@ fn no_write_of_the_target_is_undone_and_every_other_change_arrives() {
 }
 
 #[test]
-fn a_bucket_that_was_set_back_is_not_taken_for_the_newer_one() {
+fn a_bucket_that_was_rolled_back_is_not_taken_for_the_newer_one() {
     let seen = |bucket, value| Observation {
         bucket: Digest(bucket),
         content: Some(Digest(value)),
@@ -200,10 +200,10 @@ fn a_bucket_that_was_set_back_is_not_taken_for_the_newer_one() {
     let options = &Options::default();
     assert_eq!(
         decide(current, restored, record, options, 0),
-        Decision::Keep(Difference::SetBack(Side::Target))
+        Decision::Keep(Difference::RolledBack(Side::Target))
     );
     assert_eq!(
         decide(restored, current, record, options, 0),
-        Decision::Keep(Difference::SetBack(Side::Source))
+        Decision::Keep(Difference::RolledBack(Side::Source))
     );
 }

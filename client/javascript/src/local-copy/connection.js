@@ -49,8 +49,8 @@ export class Connection {
       try {
         return await this.#interruptibly(work(handle))
       } catch (error) {
-        const mayRepeat = this.#isExpected && attempt < TRANSACTION_ATTEMPTS_MAX
-        if (!mayRepeat || !isConnectionFailure(error)) throw error
+        const mayRetry = this.#isExpected && attempt < TRANSACTION_ATTEMPTS_MAX
+        if (!mayRetry || !isConnectionFailure(error)) throw error
         this.#drop(handle)
       }
     }

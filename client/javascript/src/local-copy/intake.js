@@ -95,14 +95,14 @@ export class Intake {
   async #becomeReady({ cursor }) {
     // An expiry fails a condition at once, but may be reported late.
     const soon = (this.#session.caller.now().getTime() + CLOCK_SKEW_MAX_MS) / 1000
-    const records = await this.#disk.database.records([...this.#disk.state.overtaken])
+    const records = await this.#disk.database.records([...this.#disk.state.contended])
     const expired = records.filter(({ baseExpires }) => baseExpires.some((at) => at && at < soon))
     await this.#receive(deletions(keysOf(expired)), cursor)
     if (this.#merge && !this.#session.hasMergedBacklog) await this.#mergeBacklog()
 
     await this.#write(({ state }) => {
       advance(state.position, cursor, { isReady: true })
-      state.overtaken.clear()
+      state.contended.clear()
       state.clockOffsetMs = this.#session.caller.now() - Date.now()
       state.progress = state.predecessor = undefined
     })
@@ -153,7 +153,7 @@ export class Intake {
   }
 
   #store(step, old, item, merges) {
-    const { batch, predecessor, overtaken, progress } = step.state
+    const { batch, predecessor, contended, progress } = step.state
     if (old.isSent) {
       batch.hasSkipped = true
       return
@@ -165,7 +165,7 @@ export class Intake {
     if (merges.missing.has(old.key)) return
 
     step.store(old, record)
-    overtaken.delete(old.key)
+    contended.delete(old.key)
     const hasArrived = record.base.length && !old.base.length
     if (progress && hasArrived) progress.received++
   }

@@ -2,7 +2,7 @@
 // The others wait in line for a Web Lock. A frozen tab keeps its locks, so they also ping the
 // leader, and take over if it is silent.
 
-import { ACCESS_CHECK_PAUSE_MS, LEADER_PING_MS } from './limits.js'
+import { ACCESS_CHECK_INTERVAL_MS, LEADER_PING_MS } from './limits.js'
 
 /** How much of the leader's work a tab can do with its credentials and its `merge`. */
 export const RANK = { cannotRead: 0, cannotWrite: 1, cannotMerge: 2, full: 3 }
@@ -48,7 +48,7 @@ export class Leadership {
     on(globalThis.document, 'freeze', () => this.#term.abort())
 
     const pings = setInterval(() => this.#ping(), LEADER_PING_MS)
-    const checks = setInterval(() => this.#checkAccess(), ACCESS_CHECK_PAUSE_MS)
+    const checks = setInterval(() => this.#checkAccess(), ACCESS_CHECK_INTERVAL_MS)
     closed.addEventListener('abort', () => {
       clearInterval(checks)
       clearInterval(pings)

@@ -27,7 +27,7 @@ export const WRITERS_MAX = 16
 /** How often tabs ping the one that syncs. They take over if a ping is unanswered at the next. */
 export const LEADER_PING_MS = 1_500
 /** How often a tab that has lost the lead because of its credentials tries them again. */
-export const ACCESS_CHECK_PAUSE_MS = 15_000
+export const ACCESS_CHECK_INTERVAL_MS = 15_000
 
 // --- Receiving
 
@@ -49,9 +49,9 @@ export const IDLE_MAX_MS = 3_600_000
 /** The most that a node accepts. Further copies share a second stream. */
 export const WATCH_PARTITIONS_MAX = 64
 /** The pause before a shared stream connects, in which more copies can join it. */
-export const REGROUP_PAUSE_MS = 250
+export const REGROUP_DELAY_MS = 250
 /** How often a shared stream without a slot asks for changes. */
-export const POLL_PAUSE_MS = 2_000
+export const POLL_DELAY_MS = 2_000
 /**
  * If a watch has had no answer for this long, `status` says `offline`. The watch goes on waiting.
  */
@@ -77,13 +77,13 @@ export const LARGE_ITEM_BYTES = 64 << 10
 /** If its request breaks off so often while the next small one passes, it is `Undeliverable`. */
 export const BROKEN_UPLOADS_MAX = 2
 /** The pause after a batch, in which keystrokes gather for the next. */
-export const BATCH_PAUSE_MS = 200
+export const BATCH_DELAY_MS = 200
 /**
  * No batch is applied later than this: a call lasts at most ten minutes, and its id twenty more.
  */
 export const BATCH_LIFE_MS = 1_800_000
 /** The pauses before refused items are sent again double from `first` up to `longest`. */
-export const REFUSAL_PAUSE_MS = {
+export const REFUSAL_BACKOFF_MS = {
   passing: { first: 5_000, longest: 60_000 },
   lasting: { first: 600_000, longest: 600_000 },
 }

@@ -4,7 +4,7 @@ import { PreconditionFailed } from '../errors.js'
 import { pause } from '../time.js'
 import * as batches from './batches.js'
 import { keysOf } from './batches.js'
-import { BATCH_MAX, BATCH_PAUSE_MS, BROKEN_UPLOADS_MAX } from './limits.js'
+import { BATCH_MAX, BATCH_DELAY_MS, BROKEN_UPLOADS_MAX } from './limits.js'
 import { Planner } from './planner.js'
 import { rewind } from './position.js'
 import { encodeReceipt } from './receipt.js'
@@ -92,7 +92,7 @@ export class Sender {
     const session = this.#session
     const prepared = await session.write((step) => this.#prepare(step), 'strict')
     // It may be another device's turn.
-    if (!prepared) return pause(BATCH_PAUSE_MS, session.signal)
+    if (!prepared) return pause(BATCH_DELAY_MS, session.signal)
 
     const { batch, writes } = prepared
     await remote.writeBatch(session.partition, writes, session.signal).then(
@@ -132,13 +132,13 @@ export class Sender {
     for (const key of keys) this.#brokenUploads.delete(key)
 
     // Keystrokes gather for the next batch.
-    const pauseMs = BATCH_PAUSE_MS * (0.5 + Math.random())
-    if (keys.length < BATCH_MAX.items) await this.#session.until(isSyncWaiting, pauseMs)
+    const delayMs = BATCH_DELAY_MS * (0.5 + Math.random())
+    if (keys.length < BATCH_MAX.items) await this.#session.until(isSyncWaiting, delayMs)
   }
 
   #failed(batch, error) {
     if (error instanceof PreconditionFailed) {
-      return this.#overtaken(batch, error.failed.map(({ sortKey }) => sortKey))
+      return this.#recordContention(batch, error.failed.map(({ sortKey }) => sortKey))
     }
     const refusal = refusalIn(error)
     if (refusal) return this.#refused(batch, refusal)
@@ -147,10 +147,10 @@ export class Sender {
     throw error
   }
 
-  async #overtaken(batch, changed) {
+  async #recordContention(batch, changed) {
     await this.#session.write((step) => {
       this.#rewind(step)
-      step.state.overtaken = new Set(changed)
+      step.state.contended = new Set(changed)
       return batches.abandon(step, batch)
     })
     this.#turns.lose(without(changed, [this.#session.disk.state.receipt]))

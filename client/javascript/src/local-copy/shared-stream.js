@@ -7,8 +7,8 @@ import { Condition } from './condition.js'
 import {
   BACKOFF_MS,
   IDLE_SILENCE_MAX_MS,
-  POLL_PAUSE_MS,
-  REGROUP_PAUSE_MS,
+  POLL_DELAY_MS,
+  REGROUP_DELAY_MS,
   WATCH_PARTITIONS_MAX,
 } from './limits.js'
 
@@ -54,17 +54,17 @@ class Group {
       const end = (error) => {
         if (this.#waits.get(partitionKey)?.end !== end) return
         this.#waits.delete(partitionKey)
-        this.#noteChange()
+        this.#recordChange()
         error ? reject(error) : resolve()
       }
       signal.addEventListener('abort', () => end())
       this.#waits.set(partitionKey, { cursor, end })
-      this.#noteChange()
+      this.#recordChange()
       if (!this.#isRunning) this.#run()
     })
   }
 
-  #noteChange() {
+  #recordChange() {
     this.#isOutdated = true
     this.#condition.notify()
   }
@@ -73,7 +73,7 @@ class Group {
     this.#isRunning = true
     for (let failures = 0; this.#waits.size;) {
       try {
-        await pause(REGROUP_PAUSE_MS)
+        await pause(REGROUP_DELAY_MS)
         if (this.#waits.size) await this.#watch()
         failures = 0
       } catch (error) {
@@ -103,16 +103,16 @@ class Group {
     // If each change ended the watch at once, one on a slow link might never get its answer.
     const isReplaced = () => this.#isOutdated && (watch.hasServed || !this.#waits.size)
     const isOver = () => isReplaced() || watch.failure || !watch.hasSlot
-    const patienceMs = () => watch.heardAt + IDLE_SILENCE_MAX_MS - performance.now()
-    while (!isOver() && patienceMs() > 0) {
-      await this.#condition.until(isOver, undefined, patienceMs())
+    const timeoutMs = () => watch.heardAt + IDLE_SILENCE_MAX_MS - performance.now()
+    while (!isOver() && timeoutMs() > 0) {
+      await this.#condition.until(isOver, undefined, timeoutMs())
     }
     over.abort()
     if (!isOver()) throw new Unavailable('the watch has fallen silent')
 
     // A watch that has worked ends with its credentials or its node. The next one tells more.
     if (watch.failure && !watch.hasServed) throw watch.failure
-    if (!watch.hasSlot) await pause(POLL_PAUSE_MS)
+    if (!watch.hasSlot) await pause(POLL_DELAY_MS)
   }
 
   async #listen(waits, watch, signal) {

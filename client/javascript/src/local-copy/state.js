@@ -19,7 +19,7 @@ export function newState(revision) {
     position: newPosition(),
     progress: { received: 0, total: undefined },
     /** The items whose condition failed in the last batch, until a watch reports them. */
-    overtaken: new Set(),
+    contended: new Set(),
     /** After a reset: the items beyond this key have yet to forget their bases. */
     forgettingAfter: undefined,
     /** How far the store's clock was last ahead of this device's. */

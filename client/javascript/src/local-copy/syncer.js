@@ -5,7 +5,7 @@ import { Denied } from '../errors.js'
 import { Partition } from '../partition.js'
 import { pause } from '../time.js'
 import { RANK } from './leadership.js'
-import { BACKOFF_MS, REFUSAL_PAUSE_MS } from './limits.js'
+import { BACKOFF_MS, REFUSAL_BACKOFF_MS } from './limits.js'
 import { Receiver } from './receiver.js'
 import { readReceipt } from './remote.js'
 import { LASTING_REFUSALS, PASSING_REFUSALS, Sender } from './sender.js'
@@ -73,21 +73,21 @@ export class Syncer {
     await Promise.all([
       receiver.run(),
       new Sender(session, receiver).run(),
-      retryRefused(session, PASSING_REFUSALS, REFUSAL_PAUSE_MS.passing),
-      retryRefused(session, LASTING_REFUSALS, REFUSAL_PAUSE_MS.lasting),
+      retryRefused(session, PASSING_REFUSALS, REFUSAL_BACKOFF_MS.passing),
+      retryRefused(session, LASTING_REFUSALS, REFUSAL_BACKOFF_MS.lasting),
     ])
   }
 }
 
 /** Makes the items with these refusals due again, after pauses that double while any is refused. */
 async function retryRefused(session, codes, { first, longest }) {
-  for (let pauseMs = first;; pauseMs = Math.min(pauseMs * 2, longest)) {
+  for (let delayMs = first;; delayMs = Math.min(delayMs * 2, longest)) {
     await session.until(({ blocked, unsent }) => blocked.size || !unsent)
-    if (!session.disk.state.unsent) pauseMs = first
+    if (!session.disk.state.unsent) delayMs = first
 
     // The pause begins after a whole pass, or the oldest refused items would take every batch.
     await session.until(({ blocked, unsent }) => unsent && blocked.size === unsent)
-    await pause(pauseMs, session.signal)
+    await pause(delayMs, session.signal)
     await retry(session, codes)
   }
 }

@@ -1,8 +1,8 @@
 """A client for the K2V API of Troupe. Start with `Bucket.from_env()`, or `AsyncBucket.from_env()` for asyncio."""
 
 from ._arguments import DELETE, NEVER, Delete
-from ._asyncio import AsyncBucket, AsyncJob, AsyncLease, AsyncLock, AsyncPartition, AsyncQueue, AsyncRateLimit
-from ._blocking import Bucket, Job, Lease, Lock, Partition, Queue, RateLimit
+from ._asyncio import AsyncBucket, AsyncJob, AsyncHeldLock, AsyncLock, AsyncPartition, AsyncQueue, AsyncRateLimit
+from ._blocking import Bucket, Job, HeldLock, Lock, Partition, Queue, RateLimit
 from ._copy.local_copy import LocalCopy, LocalItem
 from ._copy.receiver import MergeBase
 from ._copy.status import SyncError, SyncProgress, SyncStatus
@@ -36,16 +36,16 @@ from ._items import (
     Write,
 )
 from ._queue import QueueStats
-from ._rate_limit import Verdict
+from ._rate_limit import RateLimitResult
 from ._signing import Credentials
-from ._transaction import Op, Result
+from ._transaction import Op, OpResult
 
 __all__ = [
     "DELETE",
     "NEVER",
     "AsyncBucket",
     "AsyncJob",
-    "AsyncLease",
+    "AsyncHeldLock",
     "AsyncLock",
     "AsyncPartition",
     "AsyncQueue",
@@ -64,7 +64,7 @@ __all__ = [
     "ItemChanged",
     "Job",
     "K2VError",
-    "Lease",
+    "HeldLock",
     "LeaseLost",
     "LocalCopy",
     "LocalItem",
@@ -83,7 +83,7 @@ __all__ = [
     "RateLimit",
     "Ready",
     "Reset",
-    "Result",
+    "OpResult",
     "SlowDown",
     "StoredCopy",
     "SyncError",
@@ -91,7 +91,7 @@ __all__ = [
     "SyncStatus",
     "Unavailable",
     "Value",
-    "Verdict",
+    "RateLimitResult",
     "Version",
     "Write",
 ]

@@ -23,7 +23,7 @@ from ._effects import (
     Effect,
     Emit,
     Join,
-    Line,
+    CallQueue,
     Pause,
     Receive,
     Send,
@@ -46,7 +46,7 @@ class LoopState:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
-        self.lines = {line: asyncio.Semaphore(limits.CALLS_MAX) for line in Line}
+        self.lines = {line: asyncio.Semaphore(limits.CALLS_MAX) for line in CallQueue}
         self.gatherer = Gatherer(loop, _run)
 
 
@@ -72,7 +72,7 @@ async def _run(caller: Caller, operation: Generator[Any, Any, Any]) -> Any:
     """Performs effects until the operation emits or ends. Returns the `Emit`, or the operation's result."""
     state = _state(caller)
     lines = state.lines
-    admitted: Line | None = None
+    admitted: CallQueue | None = None
     try:
         effect = next(operation)
         while not isinstance(effect, Emit):
@@ -322,25 +322,25 @@ class AsyncBucket(_bucket.BaseBucket):
         await self.aclose()
 
 
-class AsyncLease(_lock.BaseLease):
+class AsyncHeldLock(_lock.BaseHeldLock):
     """One holder's time with a lock."""
 
     renew = as_method(_lock.renew)
     release = as_method(_lock.release)
 
 
-class AsyncLock(_lock.BaseLock[AsyncLease]):
+class AsyncLock(_lock.BaseLock[AsyncHeldLock]):
     """A lock that passes on when its holder's lease ends. It is not reentrant, and waiters are not served in order.
 
     The object keeps no state of a holder, so tasks may share it.
     """
 
-    _partition_class, _lease_class = AsyncPartition, AsyncLease
+    _partition_class, _held_lock_class = AsyncPartition, AsyncHeldLock
 
-    acquire = as_method(_lock.BaseLock[AsyncLease]._acquire)
+    acquire = as_method(_lock.BaseLock[AsyncHeldLock]._acquire)
 
     @asynccontextmanager
-    async def hold(self, *, wait: Duration | Omitted = OMITTED) -> AsyncIterator[AsyncLease]:
+    async def hold(self, *, wait: Duration | Omitted = OMITTED) -> AsyncIterator[AsyncHeldLock]:
         """Holds the lock for a block, and renews it in a task. The block must not call `renew` or `release`.
 
         Raises `LockTimeout` if it cannot begin within `wait`, and `LockLost` at its end if the lease ended before.

@@ -174,25 +174,25 @@ class Bucket(_bucket.BaseBucket):
         self.close()
 
 
-class Lease(_lock.BaseLease):
+class HeldLock(_lock.BaseHeldLock):
     """One holder's time with a lock."""
 
     renew = as_method(_lock.renew)
     release = as_method(_lock.release)
 
 
-class Lock(_lock.BaseLock[Lease]):
+class Lock(_lock.BaseLock[HeldLock]):
     """A lock that passes on when its holder's lease ends. It is not reentrant, and waiters are not served in order.
 
     The object keeps no state of a holder, so threads may share it.
     """
 
-    _partition_class, _lease_class = Partition, Lease
+    _partition_class, _held_lock_class = Partition, HeldLock
 
-    acquire = as_method(_lock.BaseLock[Lease]._acquire)
+    acquire = as_method(_lock.BaseLock[HeldLock]._acquire)
 
     @contextmanager
-    def hold(self, *, wait: Duration | Omitted = OMITTED) -> Iterator[Lease]:
+    def hold(self, *, wait: Duration | Omitted = OMITTED) -> Iterator[HeldLock]:
         """Holds the lock for a block, and renews it in a thread. The block must not call `renew` or `release`.
 
         Raises `LockTimeout` if it cannot begin within `wait`, and `LockLost` at its end if the lease ended before.

@@ -188,7 +188,7 @@ def revoke(self: BaseBucket, prefix: str | Omitted = OMITTED, *, subject: str | 
             raise ValueError(f"its status is {answer.status}")
 
     body = wire.body({**user, "now": self._caller.now_ms()})
-    return self._caller.call(Call("POST", Safety.REPEATABLE_WRITE, query={"revoke": ""}, body=body), parse)
+    return self._caller.call(Call("POST", Safety.RETRYABLE_WRITE, query={"revoke": ""}, body=body), parse)
 
 
 def partitions(
@@ -223,7 +223,7 @@ def delete_partitions(self: BaseBucket, prefix: str) -> Steps[int]:
     deleted = 0
     for number in range(limits.DELETION_PASSES_MAX):
         if number:
-            yield Pause(limits.DELETION_PAUSE)
+            yield Pause(limits.DELETION_DELAY)
 
         has_found = False
         index = _index(self, {"prefix": prefix}, None, limits.DELETION_PARTITIONS_MAX)
@@ -231,7 +231,7 @@ def delete_partitions(self: BaseBucket, prefix: str) -> Steps[int]:
             has_found = True
             body = wire.body([{"partitionKey": partition.partition_key} for partition in page])
             # Unlike in `delete_range`, what a repetition finds besides is to be deleted too.
-            call = Call("POST", Safety.REPEATABLE_WRITE, query={"delete": ""}, body=body)
+            call = Call("POST", Safety.RETRYABLE_WRITE, query={"delete": ""}, body=body)
             deleted += yield from self._caller.call(call, lambda answer: sum(r["deletedItems"] for r in answer.json()))
 
         if number and not has_found:

@@ -24,7 +24,7 @@ from urllib.parse import urlsplit
 from . import _arguments as arguments
 from . import _limits as limits
 from ._credentials import CredentialSource, Provider
-from ._effects import Admit, Line, Pause, Progress, Share, Steps, Watchdog, bounded
+from ._effects import Admit, CallQueue, Pause, Progress, Share, Steps, Watchdog, bounded
 from ._errors import (
     Denied,
     FailedCondition,
@@ -38,7 +38,7 @@ from ._errors import (
 from ._http import Connection, Pool, TlsExpected
 from ._signals import reraise_if_from_handler
 from ._signing import Credentials, Signer, canonical_query, percent_encode
-from ._uploads import Upload, UploadLine
+from ._uploads import Upload, UploadQueue
 
 T = TypeVar("T")
 
@@ -57,7 +57,7 @@ class Safety(enum.Enum):
     """What repeating a call that may have been received can do."""
 
     READ = enum.auto()
-    REPEATABLE_WRITE = enum.auto()
+    RETRYABLE_WRITE = enum.auto()
     """At worst, it stores the same value twice."""
     SINGLE_WRITE = enum.auto()
     """It may add a sibling, or delete more items."""
@@ -66,14 +66,14 @@ class Safety(enum.Enum):
 
 
 @dataclass(slots=True)
-class Unsettled:
+class InDoubt:
     """Tells an operation that breaks off its calls whether one of its writes may have been applied.
 
     `Caller` enters each copy that it sends, and withdraws one that is refused. The operation clears the id once it has
     dealt with the outcome.
     """
 
-    request_id: str | None = None
+    idempotency_key: str | None = None
 
 
 @dataclass(slots=True)
@@ -94,10 +94,10 @@ class Call:
     """For how many seconds the call may go on without progress, in place of the bucket's setting."""
     is_repeated: bool = True
     """If not, the first failure is final."""
-    line: Line = Line.USUAL
-    request_id: str | None = None
+    line: CallQueue = CallQueue.USUAL
+    idempotency_key: str | None = None
     """`Caller` gives an identified write a new one, unless it has that of an earlier call, which it repeats."""
-    unsettled: Unsettled | None = None
+    in_doubt: InDoubt | None = None
     may_share: bool = False
     """Whether it is a ReadItem or a Transact that may travel in a pipeline."""
     traceparent: str | None = None
@@ -114,16 +114,16 @@ class Call:
     @property
     def is_upload(self) -> bool:
         """Whether the call waits in the line of uploads."""
-        return self.upload_time > 0 and self.line is Line.USUAL and not self.waits
+        return self.upload_time > 0 and self.line is CallQueue.USUAL and not self.waits
 
     def with_id(self) -> tuple[Mapping[str, str], bytes]:
         """The query and the body as they are sent."""
-        if not self.request_id:
+        if not self.idempotency_key:
             return self.query, self.body
         if self.body.startswith(b"{"):
-            return self.query, b'{"id":"%b",%b' % (self.request_id.encode(), self.body[1:])
+            return self.query, b'{"id":"%b",%b' % (self.idempotency_key.encode(), self.body[1:])
         # The body of a batch is a list, which has no place for it.
-        return {**self.query, "id": self.request_id}, self.body
+        return {**self.query, "id": self.idempotency_key}, self.body
 
 
 MOVABLE = (Safety.READ, Safety.IDENTIFIED_WRITE)
@@ -218,11 +218,11 @@ class Reporter:
         self.report = callback or partial(logging.getLogger("troupe_k2v").warning, "going on after an error: %s")
         arguments.function("on_interruption", self.report)
 
-    def outlast(self, until: float, unsettled: Unsettled, attempt: Callable[[], Steps[T]]) -> Steps[T]:
+    def outlast(self, until: float, in_doubt: InDoubt, attempt: Callable[[], Steps[T]]) -> Steps[T]:
         """Repeats `attempt` after each error that may pass before the monotonic clock shows `until`."""
 
         def overdue(why: str) -> K2VError:
-            kind = OutcomeUnknown if unsettled.request_id else Unavailable
+            kind = OutcomeUnknown if in_doubt.idempotency_key else Unavailable
             return kind(f"no node served the call within its wait: {why}")
 
         failures = 0
@@ -246,11 +246,11 @@ class LineProgress:
         self._served_at = -math.inf
         self._uploads_until = -math.inf
 
-    def note_service(self) -> None:
+    def record_service(self) -> None:
         """A node has sent the outcome of a call, or a part of it. A 5xx or a probe's answer is none."""
         self._served_at = time.monotonic()
 
-    def note_upload(self, call_began_at: float, seconds: float) -> None:
+    def record_upload(self, call_began_at: float, seconds: float) -> None:
         """Buffers on the way hide the progress of an upload, so it is assumed for `seconds`."""
         # Not from now, or else each upload to a silent store would excuse the next one.
         self._uploads_until = max(self._uploads_until, max(call_began_at, self._served_at) + seconds)
@@ -264,7 +264,7 @@ class Attempts:
 
     def __init__(self, call: Call, timeout: float, deadline: float) -> None:
         self.failures = 0
-        self.was_received = call.request_id is not None
+        self.was_received = call.idempotency_key is not None
         """Whether a copy of a write may have reached a node. From then on its id must stay."""
         self.unknown: OutcomeUnknown | None = None
         """The error of the last attempt that may have been applied."""
@@ -287,11 +287,11 @@ class Attempts:
         self.has_started = False
         """Whether `start` has been called."""
         self._last: K2VError | None = None
-        self._unsettled_before = call.unsettled.request_id if call.unsettled else None
+        self._in_doubt_before = call.in_doubt.idempotency_key if call.in_doubt else None
         # The last attempt needs its share too: a write that is cut short has an unknown outcome.
         self.throttle = Throttle(time.monotonic() + deadline - self._share)
 
-    def admit(self, line: Line | Upload | None, progress: LineProgress, since: float | None = None) -> Steps[None]:
+    def admit(self, line: CallQueue | Upload | None, progress: LineProgress, since: float | None = None) -> Steps[None]:
         """Waits for a place in the line, and raises if the deadline passes there.
 
         The time in line counts from `since`, if that is given.
@@ -322,7 +322,7 @@ class Attempts:
         self.has_started = True
         self._reserved = 0
         if self._call.upload_time:
-            progress.note_upload(self.ready_at, self._call.upload_time)
+            progress.record_upload(self.ready_at, self._call.upload_time)
 
     def timeout(self) -> float:
         """How long the node of the next attempt may be silent."""
@@ -333,11 +333,11 @@ class Attempts:
         longest = min(limits.BACKOFF_MAX, self.remaining())
         return replace(backoff(self.failures, limits.BACKOFF_BASE, longest), cause=self._last)
 
-    def withdraw_if_refused(self, error: K2VError) -> None:
-        """Updates the call's `unsettled` after an attempt has failed."""
+    def cancel_if_refused(self, error: K2VError) -> None:
+        """Updates the call's `in_doubt` after an attempt has failed."""
         may_be_applied = self.unknown or isinstance(error, OutcomeUnknown)
-        if self._call.unsettled and not may_be_applied:
-            self._call.unsettled.request_id = self._unsettled_before
+        if self._call.in_doubt and not may_be_applied:
+            self._call.in_doubt.idempotency_key = self._in_doubt_before
 
     def raise_if_final(self, error: K2VError, knows_cluster: bool) -> None:
         """Counts a failure, and raises the call's error unless another attempt is to follow."""
@@ -348,14 +348,14 @@ class Attempts:
             self._call.is_bound_to_key = self._has_id
         was_turned_away = error.code == FOREIGN and (error.status or 0) < 500
         self.was_received |= bool(self.unknown or (error.status and not was_turned_away))
-        if is_transient(error) and self._call.is_repeated and self._may_repeat(knows_cluster):
+        if is_transient(error) and self._call.is_repeated and self._may_retry(knows_cluster):
             return
         # A later refusal does not undo a copy that may have been applied, unless it is that copy's own outcome.
         if self.unknown and self.unknown is not error and not (self._has_id and _is_recorded(error)):
             raise self.unknown from error
         raise error
 
-    def _may_repeat(self, knows_cluster: bool) -> bool:
+    def _may_retry(self, knows_cluster: bool) -> bool:
         if not self.remaining():
             return False
         has_attempts = self.failures < limits.ATTEMPTS_MAX
@@ -404,7 +404,7 @@ class Caller:
             raise InvalidRequest("a bucket needs at least one endpoint")
         self._current = self._endpoints[0]
         self._surveyed_at = math.inf
-        self._survey_pause = limits.SILENCE_MAX
+        self._survey_backoff = limits.SILENCE_MAX
         self._region = arguments.key("region", region)
         self._timeout = arguments.seconds("timeout", timeout)
         self.credentials = CredentialSource(credentials, self._timeout)
@@ -414,7 +414,7 @@ class Caller:
         # Once a node has answered, a refused connection is an outage, and not a wrong address.
         self._knows_cluster = False
         self._progress = LineProgress()
-        self._uploads = UploadLine()
+        self._uploads = UploadQueue()
         self._clock_offset = 0.0
         # Kept apart, so that the `Date` of a proxy with a wrong clock spoils no signature.
         self._date_offset = 0.0
@@ -460,7 +460,7 @@ class Caller:
             connection = yield from self._send(endpoint, call, call.waits)
             response = connection.response
             if response.status < 300 and response.headers.get("content-type", "").startswith("text/event-stream"):
-                self._note_node(response.headers, response.head_at)
+                self._record_node(response.headers, response.head_at)
                 return endpoint, connection
             with connection:
                 if response.status < 300:
@@ -476,7 +476,7 @@ class Caller:
     def avoid(self, endpoint: Endpoint) -> None:
         """Moves on from an endpoint that failed, unless another call has done so."""
         endpoint.answered_at = float("-inf")
-        self._survey_pause = limits.SILENCE_MAX
+        self._survey_backoff = limits.SILENCE_MAX
         if self._current is endpoint:
             self._current = self._endpoints[(self._endpoints.index(endpoint) + 1) % len(self._endpoints)]
 
@@ -509,7 +509,7 @@ class Caller:
     def _upload(self, call: Call, attempt: Callable[[Endpoint, Attempts], Steps[T]]) -> Steps[T]:
         """Makes a call that waits in the line of uploads."""
         if self._uploads.is_inherited:
-            self._uploads = UploadLine()
+            self._uploads = UploadQueue()
         upload = Upload(self._uploads, len(call.body))
         try:
             result = yield from self._repeat(call, attempt, upload)
@@ -559,7 +559,7 @@ class Caller:
                     try:
                         return (yield from attempt(endpoint, attempts))
                     except (Denied, InvalidRequest) as refusal:
-                        attempts.withdraw_if_refused(refusal)
+                        attempts.cancel_if_refused(refusal)
                         has_waited = call.waits and time.monotonic() - sent_at >= limits.WAITED_MIN
                         if has_waited and call.cut_short and self._renews(refusal, credentials):
                             if not attempts.unknown:
@@ -584,7 +584,7 @@ class Caller:
                             credentials = yield from self.credentials.get(attempts.timeout(), was_refused=True)
                     self._identify(call, attempts)
             except K2VError as error:
-                attempts.withdraw_if_refused(error)
+                attempts.cancel_if_refused(error)
                 if upload:
                     upload.leave(is_delivered=isinstance(error, PreconditionFailed))
                 may_have_paused = True
@@ -630,7 +630,7 @@ class Caller:
             return True
         if isinstance(refusal, Denied):
             return self._renews(refusal, credentials)
-        return not attempts.was_received and refusal.code in ("RequestIdTooNew", "RequestIdExpired")
+        return not attempts.was_received and refusal.code in ("IdempotencyKeyTooNew", "IdempotencyKeyExpired")
 
     def _renews(self, refusal: K2VError, credentials: Credentials) -> bool:
         """Has the next request ask for new credentials, if these may have ended and there is a function for that."""
@@ -642,7 +642,7 @@ class Caller:
     def _identify(self, call: Call, attempts: Attempts) -> None:
         if call.safety is Safety.IDENTIFIED_WRITE and not attempts.was_received:
             # Not `random`, which an application may seed alike in all its processes.
-            call.request_id = f"{int(self.node_time() * 1000)}-{os.urandom(16).hex()}"
+            call.idempotency_key = f"{int(self.node_time() * 1000)}-{os.urandom(16).hex()}"
 
     def _endpoint_for(self, call: Call, attempts: Attempts) -> Steps[Endpoint]:
         """Probes first if the endpoint is untried, or if the call could not leave it while it is sent or afterwards."""
@@ -681,13 +681,13 @@ class Caller:
             return False
         now = time.monotonic()
         self._surveyed_at = min(self._surveyed_at, now)
-        return now >= self._surveyed_at + self._survey_pause
+        return now >= self._surveyed_at + self._survey_backoff
 
     def _survey(self) -> Steps[None]:
         """Moves to an endpoint that is nearer, or as near and earlier in the list."""
         current, now = self._current, time.monotonic()
         self._surveyed_at = now
-        self._survey_pause = min(self._survey_pause * 2, limits.SURVEY_PAUSE_MAX)
+        self._survey_backoff = min(self._survey_backoff * 2, limits.SURVEY_BACKOFF_MAX)
         if (yield from self._find_answering(current, limits.SILENCE_MAX / 2)) is not current:
             return
         round_trip = time.monotonic() - now
@@ -718,17 +718,17 @@ class Caller:
             result = parse(answer)
         except PARSE_ERRORS as error:
             raise garbled(call, answer.headers, error) from error
-        self._note_node(answer.headers, answer.head_at)
+        self._record_node(answer.headers, answer.head_at)
         if call is not PROBE:
-            self._progress.note_service()
+            self._progress.record_service()
         return result
 
     def _refusal(self, call: Call, answer: Answer) -> K2VError:
         error = _classify(call, answer)
         if error.code != FOREIGN:
-            self._note_node(answer.headers, answer.head_at)
+            self._record_node(answer.headers, answer.head_at)
             if call is not PROBE and not is_transient(error):
-                self._progress.note_service()
+                self._progress.record_service()
         return in_answer(answer.headers, error)
 
     def _send(
@@ -757,8 +757,8 @@ class Caller:
 
         timeout = min(timeout, max(cutoff - time.monotonic(), limits.ATTEMPT_TIMEOUT_MIN))
         connection.is_frozen = self.watchdog(endpoint, call, stays)
-        if call.unsettled:
-            call.unsettled.request_id = call.request_id
+        if call.in_doubt:
+            call.in_doubt.idempotency_key = call.idempotency_key
         try:
             yield from connection.request(call.method, target, headers, body, timeout)
         except BaseException as error:
@@ -774,7 +774,7 @@ class Caller:
         is_valid = isinstance(parent, str) and parent.isascii() and parent.isprintable()
         return arguments.check("traceparent", parent, str) if is_valid else None
 
-    def _note_node(self, headers: Mapping[str, str], head_at: float) -> None:
+    def _record_node(self, headers: Mapping[str, str], head_at: float) -> None:
         """Learns from an answer that is known to be a node's.
 
         `Date` is compared with the time at which the head arrived, because the body may have taken minutes.
@@ -838,7 +838,7 @@ def read_answer(call: Call, connection: Connection, progress: LineProgress | Non
         while chunk := (yield from connection.read()):
             if is_outcome and not connection.response.is_complete:
                 if progress:
-                    progress.note_service()
+                    progress.record_service()
                 if call.safety is not Safety.READ:
                     yield Progress()
             body += chunk

@@ -21,10 +21,10 @@ Provider: TypeAlias = Callable[[], Credentials | Awaitable[Credentials]]
 class CredentialSource:
     """Threads share it without a lock: a race can only make the function run once more."""
 
-    def __init__(self, given: Credentials | Provider, patience: float) -> None:
-        """If a call of the function has not ended after `patience`, it is abandoned and the function is asked again."""
+    def __init__(self, given: Credentials | Provider, time_limit: float) -> None:
+        """If a call of the function has not ended after `time_limit`, it is abandoned and the function is asked again."""
         self._function = given if callable(given) else None
-        self._patience = patience
+        self._time_limit = time_limit
         self.held = None if callable(given) else arguments.check("credentials", given, Credentials)
         """The credentials, unless the function must be asked first."""
         self._asking: BackgroundCall[object] | None = None
@@ -86,15 +86,15 @@ class CredentialSource:
         """Renews credentials that are marked for renewal. If the function fails, the next refused call reports that."""
         if self.held:
             with suppress(Denied, Unavailable):
-                yield from self.get(self._patience, was_refused=True)
+                yield from self.get(self._time_limit, was_refused=True)
 
     def _ask(self, timeout: float) -> Steps[Credentials]:
         assert self._function
         asking = self._asking
         if not asking or not asking.is_usable():
-            asking = self._asking = BackgroundCall(self._patience)
+            asking = self._asking = BackgroundCall(self._time_limit)
             try:
-                yield Ask(self._function, asking.future, self._patience)
+                yield Ask(self._function, asking.future, self._time_limit)
             except BaseException:
                 # The function may not have been started.
                 self._asking = None

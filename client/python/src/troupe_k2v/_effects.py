@@ -102,7 +102,7 @@ class Share:
     """The driver sets it once a node may have the attempt."""
 
 
-class Line(enum.IntEnum):
+class CallQueue(enum.IntEnum):
     """The calls that share one `CALLS_MAX`. As an integer, it is cheap to hash."""
 
     USUAL = enum.auto()
@@ -118,7 +118,7 @@ class Admit:
     The result is true if it has given up instead.
     """
 
-    line: Line | None
+    line: CallQueue | None
     time_left: Callable[[], float]
     """For how many seconds it still waits. That may grow, so the driver asks again when they have passed."""
     timeout: float = math.inf

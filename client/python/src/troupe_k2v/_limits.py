@@ -84,7 +84,7 @@ PIPELINE_LINE_BYTES_MAX = 1 << 20
 PIPELINE_END_MAX = 0.05
 """How long the answer may go on after its last line. Then the connection is closed. Both leave the node together."""
 
-PIPELINE_REFUSAL_PAUSE = 10.0
+PIPELINE_REFUSAL_BACKOFF = 10.0
 """How long calls travel alone to an endpoint that has refused a pipeline. It may be upgraded, or a limit raised."""
 
 IDLE_MAX = 4.0
@@ -123,7 +123,7 @@ POLL_SILENCE_MAX = 10.0
 NEARER_BY = 0.01
 """A later endpoint is preferred only if it answers this much sooner. A smaller difference is noise."""
 
-SURVEY_PAUSE_MAX = 30.0
+SURVEY_BACKOFF_MAX = 30.0
 """The pause between two searches for the nearest endpoint doubles from `SILENCE_MAX` up to this."""
 
 WATCH_SILENCE_MAX = 45.0
@@ -144,7 +144,7 @@ WAITED_MIN = 2.0
 DELETION_PARTITIONS_MAX = 20
 """The partitions in one request of `delete_partitions`: few enough to finish before the timeout."""
 
-DELETION_PAUSE = 1.0
+DELETION_DELAY = 1.0
 """Between its passes. It outlasts the writes that are under way at other nodes, whose delay a client cannot measure."""
 
 DELETION_PASSES_MAX = 10
@@ -198,7 +198,7 @@ COPY_LARGE_ITEM_BYTES = 64 << 10
 COPY_BROKEN_UPLOADS_MAX = 2
 """If its request breaks off so often in a row while the next small one passes, it is refused as `Undeliverable`."""
 
-COPY_BATCH_PAUSE = 0.2
+COPY_BATCH_DELAY = 0.2
 """The pause after a batch, in which keystrokes gather for the next."""
 
 COPY_BATCH_LIFE = 1800.0
@@ -210,13 +210,13 @@ COPY_BACKOFF_BASE = 0.25
 COPY_BACKOFF_MAX = 15.0
 """None of these pauses is longer."""
 
-COPY_REFUSAL_PAUSE = 600.0
+COPY_REFUSAL_BACKOFF = 600.0
 """How often items that are too large are sent again, in case a limit was raised."""
 
-COPY_PASSING_PAUSE_MIN = 5.0
+COPY_PASSING_BACKOFF_MIN = 5.0
 """The first pause before items are sent again that lack a permission or room. It doubles each time."""
 
-COPY_PASSING_PAUSE_MAX = 60.0
+COPY_PASSING_BACKOFF_MAX = 60.0
 """The longest such pause, and so the longest that newly granted access stays unused."""
 
 COPY_LOSSES_TO_ASK = 2
@@ -258,7 +258,7 @@ COPY_STEP_ITEMS = 200
 COPY_STEP_BYTES = 1 << 20
 """A step that reads from the file ends after this many bytes."""
 
-COPY_STEP_PAUSE = 0.005
+COPY_STEP_DELAY = 0.005
 """The pause between steps that follow at once, in which another process can take the file."""
 
 COPY_LISTING_SHORT = 500
@@ -279,19 +279,19 @@ COPY_IDLE_SILENCE_MAX = 20.0
 COPY_IDLE_MAX = 3600.0
 """How often an idle copy renews its cursor, so that it does not expire."""
 
-COPY_POLL_PAUSE = 0.25
+COPY_POLL_DELAY = 0.25
 """How often a `LocalCopy` looks for what other processes have written to its file."""
 
 COPY_HANDOVER_MAX = 2.0
 """How long the lead is left to a waiting process of a higher rank, which may have died. It needs one such pause."""
 
-COPY_ACCESS_CHECK_PAUSE = 15.0
+COPY_ACCESS_CHECK_INTERVAL = 15.0
 """How often a process that has lost the lead because of its credentials tries them again."""
 
 COPY_BUSY_MAX = 60.0
 """How long it waits for their transactions. Then the caller sees `sqlite3.OperationalError`."""
 
-COPY_BUSY_PAUSE = 0.002
+COPY_BUSY_BACKOFF = 0.002
 """How often it tries meanwhile."""
 
 COPY_REMOVAL_MAX = 5.0

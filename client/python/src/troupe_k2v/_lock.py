@@ -10,11 +10,11 @@ from typing import Generic, TypeVar
 from . import _arguments as arguments
 from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
-from ._calls import Reporter, Unsettled, backoff
-from ._effects import Line, Steps
+from ._calls import Reporter, InDoubt, backoff
+from ._effects import CallQueue, Steps
 from ._errors import K2VError, LockLost, LockTimeout, PreconditionFailed, Unavailable
 from ._partition import BasePartition, poll
-from ._transaction import Op, Result, write_on_lease
+from ._transaction import Op, OpResult, write_on_lease
 
 
 def _clocks() -> tuple[float, float]:
@@ -22,11 +22,11 @@ def _clocks() -> tuple[float, float]:
     return time.monotonic(), time.time()
 
 
-class BaseLease:
+class BaseHeldLock:
     """What the blocking and the asynchronous lease share."""
 
-    def __init__(self, partition: BasePartition, claim: Result, seconds: float, asked_at: tuple[float, float]) -> None:
-        self.fence = claim.revision
+    def __init__(self, partition: BasePartition, claim: OpResult, seconds: float, asked_at: tuple[float, float]) -> None:
+        self.fencing_token = claim.revision
         """Higher than that of every earlier holder. A resource that refuses lower numbers is safe from a paused one."""
         self._caller = partition._caller
         self._partition_key = partition.key
@@ -48,14 +48,14 @@ class BaseLease:
         return self._seconds - max(time.monotonic() - since[0], time.time() - since[1])
 
 
-L = TypeVar("L", bound=BaseLease)
+L = TypeVar("L", bound=BaseHeldLock)
 
 
 class BaseLock(Generic[L]):
     """What the blocking and the asynchronous lock share."""
 
     _partition_class: type[BasePartition]
-    _lease_class: type[L]
+    _held_lock_class: type[L]
 
     def __init__(
         self,
@@ -78,18 +78,18 @@ class BaseLock(Generic[L]):
         The result is `None` after `wait`, and 0 tries once. If no node answers, it fails 10 s later.
         """
         until = math.inf if wait is OMITTED else time.monotonic() + arguments.seconds_or_zero("wait", wait)
-        unsettled = Unsettled()
-        return self._reporter.outlast(until, unsettled, lambda: self._claim(until, unsettled))
+        in_doubt = InDoubt()
+        return self._reporter.outlast(until, in_doubt, lambda: self._claim(until, in_doubt))
 
-    def _claim(self, until: float, unsettled: Unsettled) -> Steps[L | None]:
+    def _claim(self, until: float, in_doubt: InDoubt) -> Steps[L | None]:
         op = Op.set(self.name, os.urandom(16).hex(), condition="absent", expires_in=self._seconds)
         while True:
             asked_at, token = _clocks(), None
             try:
                 claim = yield from write_on_lease(
-                    self._caller, self._partition.key, op, line=Line.USUAL, unsettled=unsettled
+                    self._caller, self._partition.key, op, line=CallQueue.USUAL, in_doubt=in_doubt
                 )
-                lease = self._lease_class(self._partition, claim, self._seconds, asked_at)
+                lease = self._held_lock_class(self._partition, claim, self._seconds, asked_at)
                 # A failover may have taken longer than the lease.
                 if lease.is_held or (yield from renew(lease)):
                     return lease
@@ -97,7 +97,7 @@ class BaseLock(Generic[L]):
                 if not refusal.failed:
                     raise
                 token = refusal.failed[0].token
-            unsettled.request_id = None
+            in_doubt.idempotency_key = None
 
             if (remaining := until - time.monotonic()) <= 0:
                 return None
@@ -114,7 +114,7 @@ class BaseLock(Generic[L]):
         return lease
 
 
-def renew(self: BaseLease) -> Steps[bool]:
+def renew(self: BaseHeldLock) -> Steps[bool]:
     """Starts the lease again. Returns false if it had ended."""
     asked_at = _clocks()
     try:
@@ -128,23 +128,23 @@ def renew(self: BaseLease) -> Steps[bool]:
     return bool(result)
 
 
-def release(self: BaseLease) -> Steps[bool]:
+def release(self: BaseHeldLock) -> Steps[bool]:
     """Frees the lock. Returns false if the lease had ended, and then leaves the next holder's alone."""
     self._since = None
     return bool((yield from _if_holder(self, Op.delete(self._name, condition=self._etag))))
 
 
-def until_renewal(self: BaseLease) -> float:
+def until_renewal(self: BaseHeldLock) -> float:
     """A renewal is due when a third of the lease has passed, which leaves time to fail over."""
     return max(self._left() - self._seconds * 2 / 3, self._seconds / 30)
 
 
-def held_until(self: BaseLease) -> float | None:
+def held_until(self: BaseHeldLock) -> float | None:
     """When the lease ends by the monotonic clock, or `None` if it has ended."""
     return time.monotonic() + left if (left := self._left()) > 0 else None
 
 
-def leave(self: BaseLease, until: float | None) -> Steps[LockLost | None]:
+def leave(self: BaseHeldLock, until: float | None) -> Steps[LockLost | None]:
     """Follows the block of `hold`, with `held_until` from its end. If the release fails, the lease ends by itself."""
     was_held = until is not None
     with suppress(K2VError):
@@ -158,7 +158,7 @@ def leave(self: BaseLease, until: float | None) -> Steps[LockLost | None]:
     return loss
 
 
-def _if_holder(self: BaseLease, op: Op) -> Steps[Result | None]:
+def _if_holder(self: BaseHeldLock, op: Op) -> Steps[OpResult | None]:
     """The lease is the deadline: a silent node must not use it up, and an answer after it is of no use."""
     deadline = min(self._seconds, limits.DEADLINE)
     try:

@@ -10,12 +10,12 @@ from . import _arguments as arguments
 from . import _limits as limits
 from . import _wire as wire
 from ._arguments import DELETE, NEVER, OMITTED, Delete, Duration, ExpiresAt, ExpiresIn, Omitted
-from ._calls import TOKEN, Answer, Call, Caller, Safety, Throttle, Unsettled, backoff
-from ._effects import Emit, Line, Steps, Stream
+from ._calls import TOKEN, Answer, Call, Caller, Safety, Throttle, InDoubt, backoff
+from ._effects import Emit, CallQueue, Steps, Stream
 from ._errors import Conflict, InvalidRequest, K2VError, PreconditionFailed, SlowDown
 from ._items import Change, Content, Item, Value, Version, Write, encode_value
 from ._paging import Pager
-from ._transaction import Op, Result, send, write
+from ._transaction import Op, OpResult, send, write
 from ._watch import follow
 
 T = TypeVar("T")
@@ -83,7 +83,7 @@ def poll(
         yield backoff(1, limits.BACKOFF_BASE, limits.BACKOFF_MAX)
 
 
-def transact(self: BasePartition, ops: Iterable[Op]) -> Steps[list[Result]]:
+def transact(self: BasePartition, ops: Iterable[Op]) -> Steps[list[OpResult]]:
     """Applies all operations in one step, and returns a result for each. After `PreconditionFailed` none was applied.
 
     They may name up to 1,000 items of 16 MiB together, and each only once. More is an `InvalidRequest`.
@@ -308,34 +308,34 @@ def take(
         "limit": arguments.count("limit", limit, least=1),
     }
     until = time.monotonic() + arguments.seconds_or_zero("wait", wait)
-    return take_until(self, query, until, lambda entry: wire.content(self.key, entry), Unsettled())
+    return take_until(self, query, until, lambda entry: wire.content(self.key, entry), InDoubt())
 
 
 def take_until(
-    self: BasePartition, query: Mapping[str, object], until: float, parse: Callable[[Any], T], unsettled: Unsettled
+    self: BasePartition, query: Mapping[str, object], until: float, parse: Callable[[Any], T], in_doubt: InDoubt
 ) -> Steps[list[T]]:
     """Sends Takes until one has items, or the monotonic clock shows `until`. It sends at least one."""
     while True:
         seconds = max(0, min(until - time.monotonic(), limits.POLL_REQUEST_MAX))
         fields = {**query, "wait": arguments.rounded(seconds)} if seconds else query
         try:
-            taken = yield from _take(self, fields, parse, waits=seconds, cut_short=list, unsettled=unsettled)
+            taken = yield from _take(self, fields, parse, waits=seconds, cut_short=list, in_doubt=in_doubt)
         except SlowDown as refusal:
             if not (yield from Throttle(until).wait_out(refusal)):
                 raise
             continue
         if taken or time.monotonic() >= until:
             return taken
-        unsettled.request_id = None
+        in_doubt.idempotency_key = None
         # A node that stops answers early.
         yield backoff(1, limits.BACKOFF_BASE, limits.BACKOFF_MAX)
 
 
 def close_take(
-    self: BasePartition, query: Mapping[str, object], request_id: str, parse: Callable[[Any], T]
+    self: BasePartition, query: Mapping[str, object], idempotency_key: str, parse: Callable[[Any], T]
 ) -> Steps[list[T]]:
     """Repeats a Take without its wait. That gives what an earlier copy has taken, and none takes anything later."""
-    return _take(self, query, parse, request_id=request_id, line=Line.LEASES)
+    return _take(self, query, parse, idempotency_key=idempotency_key, line=CallQueue.LEASES)
 
 
 def delete_range(
@@ -451,9 +451,9 @@ def _write_with_token(
     """A write that the client and a proxy may repeat."""
     query, headers = {"sort_key": arguments.key("the sort key", sort_key)}, {TOKEN: arguments.key("token", token)}
     if data is DELETE:
-        return self._caller.call(Call("DELETE", Safety.REPEATABLE_WRITE, self.key, query, headers), wire.version)
+        return self._caller.call(Call("DELETE", Safety.RETRYABLE_WRITE, self.key, query, headers), wire.version)
     query |= {name: str(seconds) for name, seconds in expiry.items()}
-    return self._caller.call(Call("PUT", Safety.REPEATABLE_WRITE, self.key, query, headers, data), wire.version)
+    return self._caller.call(Call("PUT", Safety.RETRYABLE_WRITE, self.key, query, headers, data), wire.version)
 
 
 def _pager(

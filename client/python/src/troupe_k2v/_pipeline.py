@@ -53,7 +53,7 @@ class Entry:
     encoded: bytes = b""
     pipeline: "Pipeline | None" = None
 
-    def settle(self, outcome: Outcome) -> None:
+    def complete(self, outcome: Outcome) -> None:
         if not self.outcome.done():
             self.outcome.set_result(outcome)
 
@@ -91,7 +91,7 @@ class Gatherer:
 
         for entry in entries:
             if not entry.pipeline:
-                entry.settle(None)
+                entry.complete(None)
 
 
 class Pipeline:
@@ -141,7 +141,7 @@ class Pipeline:
             # Writes may have a shorter timeout, and that is no failure of a read.
             has_time = entry.attempt.silence_max > self._silence_max and entry.attempt.call.safety is Safety.READ
             is_spared = isinstance(outcome, TimeoutError) and entry.attempt.was_sent and has_time
-            entry.settle(None if is_spared else outcome)
+            entry.complete(None if is_spared else outcome)
 
     def _exchange(self) -> Steps[Outcome]:
         """Returns the outcome of the entries that get no line."""
@@ -182,7 +182,7 @@ class Pipeline:
         if answer.status not in REFUSALS or is_correctable(call, answer):
             return answer
 
-        self._endpoint.pipelines_from = time.monotonic() + limits.PIPELINE_REFUSAL_PAUSE
+        self._endpoint.pipelines_from = time.monotonic() + limits.PIPELINE_REFUSAL_BACKOFF
         return None
 
     def _read_lines(self, connection: Connection) -> Steps[None]:
@@ -205,7 +205,7 @@ class Pipeline:
 
     def _deliver(self) -> None:
         for entry, outcome in self._answered:
-            entry.settle(outcome)
+            entry.complete(outcome)
         self._answered.clear()
 
 

@@ -15,12 +15,12 @@ from typing import Any, Generic, TypeVar
 from . import _arguments as arguments
 from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
-from ._calls import Reporter, Unsettled
+from ._calls import Reporter, InDoubt
 from ._effects import Pause, Steps, bounded
 from ._errors import InvalidRequest, K2VError, LeaseLost, OutcomeUnknown, PreconditionFailed, Unavailable
 from ._items import Value
 from ._partition import BasePartition, close_take, delete, key_pager, take_until, transact
-from ._transaction import Op, Result, _op, write_on_lease
+from ._transaction import Op, OpResult, _op, write_on_lease
 
 HEX_U64 = r"\+?0*[0-9a-fA-F]{1,16}"
 JOB_KEY = re.compile(rf"~job/([+0-9][0-9]{{12}})/{HEX_U64}(?:-{HEX_U64})?/\+?([0-9]+)(L?)/(.+)", re.DOTALL)
@@ -133,12 +133,12 @@ class Take(Generic[J]):
         self._caller = queue._caller
         self._query = {"lease": queue._lease, "limit": limit}
         self._parse = partial(queue._job_class, queue)
-        self._unsettled = Unsettled()
+        self._in_doubt = InDoubt()
         self._is_moving = False
         self._is_stopped = False
 
     def until(self, until: float) -> Steps[list[J]]:
-        return self._queue._reporter.outlast(until, self._unsettled, lambda: self._take_live(until))
+        return self._queue._reporter.outlast(until, self._in_doubt, lambda: self._take_live(until))
 
     def next(self) -> Steps[J | None]:
         """The next job of an iteration. There is none only after `stop`."""
@@ -156,9 +156,9 @@ class Take(Generic[J]):
                 f"the worker stops without the answer to its take, so a job may lose an attempt: {why}"
             )
 
-        if not (request_id := self._unsettled.request_id):
+        if not (idempotency_key := self._in_doubt.idempotency_key):
             return None
-        steps = close_take(self._queue._partition, self._query, request_id, self._parse)
+        steps = close_take(self._queue._partition, self._query, idempotency_key, self._parse)
         try:
             jobs = yield from bounded(steps, time.monotonic() + limits.STOP_GRACE, overdue, grace=limits.STOP_GRACE)
             if jobs and not (yield from self._move_if_dead(jobs[0])):
@@ -172,7 +172,7 @@ class Take(Generic[J]):
         stuck: str | None = None
         failure: K2VError | None = None
         while not self._is_stopped:
-            jobs = yield from take_until(self._queue._partition, self._query, until, self._parse, self._unsettled)
+            jobs = yield from take_until(self._queue._partition, self._query, until, self._parse, self._in_doubt)
             if not jobs or jobs[0].name == stuck:
                 break
             try:
@@ -191,7 +191,7 @@ class Take(Generic[J]):
         self._is_moving = True
         try:
             yield from _move(job, self._queue._dead_letter)
-            self._unsettled.request_id = None
+            self._in_doubt.idempotency_key = None
         finally:
             self._is_moving = False
         return True
@@ -215,7 +215,7 @@ def ack(self: BaseJob) -> Steps[bool]:
     def remove() -> Steps[bool | None]:
         return (yield from _apply(self, Op.delete(self.sort_key))).existed
 
-    return _settle(self, remove)
+    return _finish(self, remove)
 
 
 def retry(self: BaseJob, delay: Duration = 0) -> Steps[bool]:
@@ -232,8 +232,8 @@ def retry(self: BaseJob, delay: Duration = 0) -> Steps[bool]:
 
     arguments.seconds_or_zero("delay", delay)
     if (dead_letter := self._queue._dead_letter) and self.attempts >= self._queue._max_attempts:
-        return _settle(self, lambda: give_up(dead_letter))
-    return _settle(self, lambda: _requeue(self, Op.requeue(self.sort_key, delay=delay)))
+        return _finish(self, lambda: give_up(dead_letter))
+    return _finish(self, lambda: _requeue(self, Op.requeue(self.sort_key, delay=delay)))
 
 
 def extend(self: BaseJob, lease: Duration | Omitted = OMITTED) -> Steps[bool]:
@@ -270,7 +270,7 @@ def _iterated(jobs: list[J]) -> J | None:
     return jobs[0]
 
 
-def _settle(self: BaseJob, steps: Callable[[], Steps[object]]) -> Steps[bool]:
+def _finish(self: BaseJob, steps: Callable[[], Steps[object]]) -> Steps[bool]:
     def attempt() -> Steps[object]:
         try:
             return (yield from _reporting_loss(self, steps()))
@@ -338,7 +338,7 @@ def _requeue(self: BaseJob, op: Op) -> Steps[str | None]:
         return None
 
 
-def _apply(self: BaseJob, op: Op) -> Steps[Result]:
+def _apply(self: BaseJob, op: Op) -> Steps[OpResult]:
     return write_on_lease(self._caller, self._partition.key, op)
 
 

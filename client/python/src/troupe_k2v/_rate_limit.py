@@ -10,7 +10,7 @@ from ._partition import BasePartition, delete, incr
 
 
 @dataclass(frozen=True)
-class Verdict:
+class RateLimitResult:
     """The result of a hit. It is true if the hit is allowed."""
 
     allowed: bool
@@ -36,7 +36,7 @@ class BaseRateLimit:
         self._window = arguments.span("window", window)
 
 
-def hit(self: BaseRateLimit, key: str, cost: int = 1) -> Steps[Verdict]:
+def hit(self: BaseRateLimit, key: str, cost: int = 1) -> Steps[RateLimitResult]:
     """Counts `cost` against `key` if it fits into the window. A refused hit is not counted."""
     if arguments.count("cost", cost, least=1) > self._limit:
         raise InvalidRequest(f"a cost of {cost} never fits into the limit of {self._limit}")
@@ -46,8 +46,8 @@ def hit(self: BaseRateLimit, key: str, cost: int = 1) -> Steps[Verdict]:
         # Any other item is not a counter of this class.
         if [f.reason for f in refusal.failed] != ["aboveMax"] or (ends_at := refusal.failed[0].expires) is None:
             raise
-        return Verdict(False, 0, max(0, min(ends_at - self._caller.node_time(), self._window)))
-    return Verdict(True, self._limit - used, 0)
+        return RateLimitResult(False, 0, max(0, min(ends_at - self._caller.node_time(), self._window)))
+    return RateLimitResult(True, self._limit - used, 0)
 
 
 def reset(self: BaseRateLimit, key: str) -> Steps[None]:

@@ -13,8 +13,8 @@ from . import _arguments as arguments
 from . import _limits as limits
 from . import _wire as wire
 from ._arguments import OMITTED, Duration, ExpiresAt, ExpiresIn, Omitted
-from ._calls import Answer, Call, Caller, Safety, Unsettled
-from ._effects import Line, Steps
+from ._calls import Answer, Call, Caller, Safety, InDoubt
+from ._effects import CallQueue, Steps
 from ._errors import InvalidRequest
 from ._items import Content, Value, Version, encode_value
 
@@ -108,7 +108,7 @@ class Op:
 
 
 @dataclass(frozen=True)
-class Result(Version):
+class OpResult(Version):
     """What one operation did. Credentials that do not allow reading learn only `sort_key`."""
 
     sort_key: str
@@ -143,8 +143,8 @@ class Result(Version):
         return self._before
 
 
-def send(caller: Caller, partition_key: str, ops: Iterable[Op]) -> Steps[list[Result]]:
-    def parse(answer: Answer) -> list[Result]:
+def send(caller: Caller, partition_key: str, ops: Iterable[Op]) -> Steps[list[OpResult]]:
+    def parse(answer: Answer) -> list[OpResult]:
         entries = answer.json()["results"]
         return [_result(partition_key, op, entry) for op, entry in zip(fields, entries, strict=True)]
 
@@ -158,7 +158,7 @@ def send(caller: Caller, partition_key: str, ops: Iterable[Op]) -> Steps[list[Re
 
 
 def write(caller: Caller, partition_key: str, op: Op) -> Steps[Version]:
-    """One `Op.set`. It is the most frequent write, and its caller needs no whole `Result`."""
+    """One `Op.set`. It is the most frequent write, and its caller needs no whole `OpResult`."""
     return caller.call(_call(partition_key, [op._fields], Safety.IDENTIFIED_WRITE), _version)
 
 
@@ -167,12 +167,12 @@ def write_on_lease(
     partition_key: str,
     op: Op,
     deadline: float | None = None,
-    line: Line = Line.LEASES,
-    unsettled: Unsettled | None = None,
-) -> Steps[Result]:
+    line: CallQueue = CallQueue.LEASES,
+    in_doubt: InDoubt | None = None,
+) -> Steps[OpResult]:
     """Begins, renews or ends a lease. It travels alone, because the lease would run while others are transferred."""
     call = _call(partition_key, [op._fields], Safety.IDENTIFIED_WRITE)
-    call = replace(call, deadline=deadline, line=line, unsettled=unsettled, may_share=False)
+    call = replace(call, deadline=deadline, line=line, in_doubt=in_doubt, may_share=False)
     return caller.call(call, lambda answer: _result(partition_key, op._fields, *answer.json()["results"]))
 
 
@@ -204,8 +204,8 @@ def _delay(delay: Duration) -> dict[str, float]:
     return {"delay": arguments.delay("delay", delay)} if arguments.seconds_or_zero("delay", delay) else {}
 
 
-def _result(partition_key: str, op: Mapping[str, object], entry: Mapping[str, Any]) -> Result:
-    return Result(
+def _result(partition_key: str, op: Mapping[str, object], entry: Mapping[str, Any]) -> OpResult:
+    return OpResult(
         entry.get("ct", ""),
         entry.get("etag", ""),
         entry["sk"],

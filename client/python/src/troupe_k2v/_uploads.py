@@ -19,9 +19,9 @@ from ._signals import reraise_if_from_handler
 
 
 class Upload:
-    """The ticket of one call in an `UploadLine`."""
+    """The ticket of one call in an `UploadQueue`."""
 
-    def __init__(self, line: "UploadLine", size: int) -> None:
+    def __init__(self, line: "UploadQueue", size: int) -> None:
         self.line = line
         self.size = size
         self.is_frozen: Watchdog | None = None
@@ -57,7 +57,7 @@ class Upload:
         self.line.remove(self, is_delivered)
 
 
-class UploadLine:
+class UploadQueue:
     """The line in which uploads wait until the window has room. All threads and event loops of a process share it."""
 
     def __init__(self) -> None:

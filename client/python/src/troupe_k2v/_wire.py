@@ -47,8 +47,8 @@ def batch_entry(write: Write) -> dict[str, object]:
 def batch_call(writes: Iterable[Write]) -> Call:
     """A POST, which no proxy repeats by itself."""
     entries = [batch_entry(write) for write in writes]
-    is_repeatable = all("ct" in entry for entry in entries)
-    safety = Safety.REPEATABLE_WRITE if is_repeatable else Safety.SINGLE_WRITE
+    is_safe_to_retry = all("ct" in entry for entry in entries)
+    safety = Safety.RETRYABLE_WRITE if is_safe_to_retry else Safety.SINGLE_WRITE
     if any("if" in entry for entry in entries):
         safety = Safety.IDENTIFIED_WRITE
     return Call("POST", safety, query={"tokens": ""}, body=body(entries))

@@ -50,7 +50,7 @@ pub struct ClientBuilder {
 
 impl K2vClient {
     /// A client for the server at `endpoint`, such as `http://localhost:3902`. For several nodes of
-    /// one cluster, separate their URLs with commas: see [`ClientBuilder::also_at`]. Nothing is
+    /// one cluster, separate their URLs with commas: see [`ClientBuilder::add_endpoint`]. Nothing is
     /// sent yet.
     ///
     /// The region is part of every signature and must match the server's configuration (by default
@@ -154,8 +154,8 @@ impl ClientBuilder {
     /// # use k2v_client::K2vClient;
     /// # fn main() -> Result<(), k2v_client::Error> {
     /// let client = K2vClient::builder("garage", "http://node-1:3904", "GK1", "secret")
-    ///     .also_at("http://node-2:3904")
-    ///     .also_at("http://node-3:3904")
+    ///     .add_endpoint("http://node-2:3904")
+    ///     .add_endpoint("http://node-3:3904")
     ///     .build()?;
     /// # drop(client);
     /// # Ok(())
@@ -175,7 +175,7 @@ impl ClientBuilder {
     /// endpoint that has responded within the last second. If necessary, the client first probes it
     /// with a ReadBatch that has no queries.
     #[must_use]
-    pub fn also_at(mut self, endpoint: &str) -> Self {
+    pub fn add_endpoint(mut self, endpoint: &str) -> Self {
         self.endpoint = format!("{},{endpoint}", self.endpoint);
         self
     }
@@ -191,7 +191,7 @@ impl ClientBuilder {
     /// If a server refuses the region and names its own, the client signs for that one from then
     /// on.
     #[must_use]
-    pub fn adopt_region(mut self) -> Self {
+    pub fn auto_region(mut self) -> Self {
         self.signer.adopted_region = Some(Arc::default());
         self
     }
@@ -227,7 +227,7 @@ impl ClientBuilder {
     ///
     /// Turn it off behind a proxy that holds answers back, where each call would wait for the
     /// slowest of its request. A server without pipelines, such as Garage, needs no setting: it
-    /// refuses one, and calls then travel alone for [a while](limits::PIPELINE_PAUSE).
+    /// refuses one, and calls then travel alone for [a while](limits::PIPELINE_BACKOFF).
     #[must_use]
     pub fn pipelining(mut self, is_on: bool) -> Self {
         self.pipelining = if is_on {
@@ -342,7 +342,7 @@ impl ClientBuilder {
                 request_timeout: self.request_timeout,
                 response_bytes_max: self.response_bytes_max,
                 retry: self.retry,
-                lines: super::line::Lines::new(),
+                lines: super::call_queue::Lines::new(),
                 progress: super::deadline::LineProgress::new(),
                 pipelines: Pipelines::new(self.pipelining),
                 was_answered: AtomicBool::new(false),

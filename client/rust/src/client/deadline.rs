@@ -64,7 +64,7 @@ impl Deadline {
     }
 
     /// The deadline of a call that has stood in line since `queued_at`.
-    pub(super) fn in_line(self, queued_at: Instant, progress: &LineProgress) -> Self {
+    pub(super) fn in_queue(self, queued_at: Instant, progress: &LineProgress) -> Self {
         let excused = progress.latest().saturating_duration_since(queued_at);
         Self {
             excused: self.excused + excused,

@@ -1,8 +1,8 @@
 //! The client: an access key and a server.
 
 mod builder;
+mod call_queue;
 mod deadline;
-mod line;
 mod once;
 mod pipeline;
 mod probe;
@@ -48,7 +48,7 @@ struct Inner {
     user_agent: HeaderValue,
     trace: Option<TraceSource>,
     http: HttpClient,
-    lines: line::Lines,
+    lines: call_queue::Lines,
     progress: deadline::LineProgress,
     pipelines: pipeline::Pipelines,
     request_timeout: Duration,

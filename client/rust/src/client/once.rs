@@ -35,14 +35,14 @@ impl K2vClient {
             + wait;
 
         let mut deadline = Deadline::after(allowed).reserving_for(call, policy.deadline);
-        let mut throttle = Throttle::of_call(policy).at_most(call.patience);
+        let mut throttle = Throttle::of_call(policy).at_most(call.time_limit);
 
-        let is_repetition = call.repeated_id.is_some();
-        let id = call.repeated_id.clone().map(OnceLock::from);
+        let is_retry = call.retried_id.is_some();
+        let id = call.retried_id.clone().map(OnceLock::from);
         let mut id = Arc::new(id.unwrap_or_default());
         let mut copies = Copies {
-            was_any_sent: is_repetition,
-            may_be_applied: is_repetition,
+            was_any_sent: is_retry,
+            may_be_applied: is_retry,
             ..Copies::default()
         };
         let mut bound_key_id = None;
@@ -59,14 +59,14 @@ impl K2vClient {
             };
             outage::copy_waits();
             let (chosen, signer, answer) =
-                match self.attempt_in_line(&copy, rules, &mut deadline).await {
+                match self.attempt_in_queue(&copy, rules, &mut deadline).await {
                     Ok(sent) => (Some(sent.chosen), sent.signer, sent.answer.and_then(&parse)),
                     Err(unsent) => (None, None, Err(unsent)),
                 };
 
             outage::copy_ended(answer.as_ref().err());
             let error = match answer {
-                Ok(outcome) => return Ok(outcome),
+                Ok(result) => return Ok(result),
                 Err(error) => error,
             };
             if let Some(signer) = signer.filter(|_| error.leaves_outcome_open()) {
@@ -93,13 +93,13 @@ impl K2vClient {
                 deadline.time_left(),
                 rand::random(),
             ) {
-                Next::RepeatAfter(pause) => {
-                    trace::repetition(&error, pause);
+                Next::RetryAfter(pause) => {
+                    trace::retry(&error, pause);
                     outage::blame(error);
                     tokio::time::sleep(pause).await;
                 }
                 Next::NewId => {
-                    trace::repetition(&error, Duration::ZERO);
+                    trace::retry(&error, Duration::ZERO);
                     id = Arc::default();
                 }
                 Next::Fail => return Err(error),
@@ -127,7 +127,7 @@ struct Copies {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Next {
-    RepeatAfter(Duration),
+    RetryAfter(Duration),
     /// The node refused the id's time, and its answer has corrected the clock. Only if no copy can
     /// have been applied.
     NewId,
@@ -154,7 +154,7 @@ impl Copies {
             Some("PreconditionFailed" | "QuotaExceeded" | "TooManyConcurrentValues") => {
                 return Next::Fail;
             }
-            Some("RequestIdTooNew" | "RequestIdExpired")
+            Some("IdempotencyKeyTooNew" | "IdempotencyKeyExpired")
                 if !self.was_any_sent && !self.has_new_id =>
             {
                 self.has_new_id = true;
@@ -163,7 +163,7 @@ impl Copies {
             _ => {}
         }
 
-        let is_repeatable = match error {
+        let is_safe_to_retry = match error {
             // The deadline has passed in the line, so the call ends as after its last pause.
             Error::Busy if self.was_any_sent => return Next::Unknown,
             Error::Server(remote) => remote.status.is_server_error(),
@@ -178,7 +178,7 @@ impl Copies {
             Error::SlowDown(_) => false,
             error => error.is_transient(),
         };
-        if !is_repeatable {
+        if !is_safe_to_retry {
             return if self.may_be_applied {
                 Next::Unknown
             } else {
@@ -189,7 +189,7 @@ impl Copies {
         // The copy may have reached a node, unless the connection failed or a proxy refused it.
         self.was_any_sent |= match error {
             Error::Connect { .. } | Error::Tls { .. } | Error::NoCredentials(_) => false,
-            Error::Unavailable(remote) if remote.is_foreign() => {
+            Error::Unavailable(remote) if remote.is_from_proxy() => {
                 !(300..500).contains(&remote.status.as_u16())
             }
             _ => true,
@@ -203,7 +203,7 @@ impl Copies {
         };
         let persists = (self.was_any_sent || self.knows_cluster) && policy.attempts_max > 1;
         if pause < time_left && (has_attempts || persists) {
-            Next::RepeatAfter(pause)
+            Next::RetryAfter(pause)
         } else if self.was_any_sent {
             Next::Unknown
         } else {
@@ -249,10 +249,10 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_was_sent_is_repeated_with_pauses_until_the_deadline() {
+    fn a_request_that_was_sent_is_retried_with_pauses_until_the_deadline() {
         let failures = [&[(500, "InternalError")][..], &[NOT_SENT; 20]].concat();
-        assert_eq!(after(&failures[..1], 60), Next::RepeatAfter(Duration::ZERO));
-        assert_eq!(after(&failures, 60), Next::RepeatAfter(limits::BACKOFF_MAX));
+        assert_eq!(after(&failures[..1], 60), Next::RetryAfter(Duration::ZERO));
+        assert_eq!(after(&failures, 60), Next::RetryAfter(limits::BACKOFF_MAX));
         assert_eq!(after(&failures, 0), Next::Unknown);
         assert_eq!(after(&[NOT_SENT; 5], 60), Next::Fail);
     }
@@ -276,12 +276,12 @@ mod tests {
         for error in [refused, portal] {
             let next = [limits::DEADLINE, Duration::ZERO]
                 .map(|left| copies.failed(&error, &RetryPolicy::default(), false, left, 1.0));
-            assert_eq!(next, [Next::RepeatAfter(limits::BACKOFF_MAX), Next::Fail]);
+            assert_eq!(next, [Next::RetryAfter(limits::BACKOFF_MAX), Next::Fail]);
         }
     }
 
     #[test]
-    fn only_a_recorded_outcome_settles_a_lost_answer() {
+    fn only_a_recorded_outcome_resolves_a_lost_answer() {
         for recorded in [
             (412, "PreconditionFailed"),
             (403, "QuotaExceeded"),
@@ -306,7 +306,10 @@ mod tests {
 
     #[test]
     fn only_the_first_copy_that_is_sent_gets_a_new_id() {
-        for refusal in [(400, "RequestIdTooNew"), (409, "RequestIdExpired")] {
+        for refusal in [
+            (400, "IdempotencyKeyTooNew"),
+            (409, "IdempotencyKeyExpired"),
+        ] {
             let next = [NOT_SENT, refusal, LOST].map(|first| after(&[first, refusal], 60));
             assert_eq!(next, [Next::NewId, Next::Fail, Next::Unknown]);
         }

@@ -64,7 +64,7 @@ impl K2vClient {
         let mut since = chosen.since;
         loop {
             let head_start = match (call.held, endpoints.last_answer(chosen.index)) {
-                (_, None) => limits::TRIAL_HEAD_START,
+                (_, None) => limits::PROBE_HEAD_START,
                 (held, Some(_)) => limits::SILENCE_MAX
                     .saturating_add(held.unwrap_or_default())
                     .min(limits::POLL_SILENCE_MAX),
@@ -108,7 +108,7 @@ impl K2vClient {
         let (_, silent) = self
             .race(
                 endpoints.probing_order(first),
-                limits::TRIAL_HEAD_START,
+                limits::PROBE_HEAD_START,
                 &call.probe(),
             )
             .await?;
@@ -140,19 +140,19 @@ impl K2vClient {
                 silent.push(chosen);
                 asked.push(self.probe_endpoint(chosen, request));
             }
-            let patience = if others.len() > 0 {
+            let time_limit = if others.len() > 0 {
                 head_start
             } else {
                 Duration::MAX
             };
-            let Ok(Some((index, outcome))) = timeout(patience, asked.next()).await else {
+            let Ok(Some((index, result))) = timeout(time_limit, asked.next()).await else {
                 continue;
             };
 
             silent.retain(|other| other.index != index);
             let is_last = silent.is_empty() && others.len() == 0;
-            if outcome.is_ok() || is_last {
-                return outcome.map(|()| (index, silent));
+            if result.is_ok() || is_last {
+                return result.map(|()| (index, silent));
             }
         }
     }
@@ -166,7 +166,7 @@ impl K2vClient {
         let request = call.probe();
         tokio::spawn(async move {
             let race = client.race(order, limits::NEARER_BY, &request);
-            if let Ok(Ok((nearest, _))) = timeout(limits::TRIAL_TIMEOUT, race).await {
+            if let Ok(Ok((nearest, _))) = timeout(limits::PROBE_TIMEOUT, race).await {
                 client.inner.endpoints.set_nearest(nearest);
             }
         });

@@ -10,8 +10,8 @@ use http::Response;
 use hyper::body::Incoming;
 
 use crate::call::Call;
+use crate::client::call_queue::Place;
 use crate::client::deadline::Deadline;
-use crate::client::line::Place;
 use crate::client::{CallResponse, K2vClient};
 use crate::credentials::Need;
 use crate::endpoint_pool::ChosenEndpoint;
@@ -48,7 +48,7 @@ impl K2vClient {
         deadline: &mut Deadline,
         may_share: bool,
     ) -> Result<Attempted<'_>, Error> {
-        let mut signer = self.signer_in_line(Need::Any, place, deadline).await?;
+        let mut signer = self.signer_in_queue(Need::Any, place, deadline).await?;
         let id = call.id.take();
         let id = id.map(|id| id.get_or_init(|| self.request_id()).clone());
         if let Some(id) = &id {
@@ -102,9 +102,9 @@ impl K2vClient {
                     // time. Not so a take in doubt: only a copy tells what an earlier one has taken.
                     answer = Ok(CallResponse::of_empty_wait(&call));
                 } else if has_waited || !has_renewed {
-                    trace::repetition(error, Duration::ZERO);
+                    trace::retry(error, Duration::ZERO);
                     has_renewed = true;
-                    signer = self.signer_in_line(Need::Renewed, place, deadline).await?;
+                    signer = self.signer_in_queue(Need::Renewed, place, deadline).await?;
                     continue;
                 }
             }
@@ -130,7 +130,7 @@ impl K2vClient {
                 Err(error)
                     if self.inner.credentials.renew_after(&error, &signer) && !has_renewed =>
                 {
-                    trace::repetition(&error, Duration::ZERO);
+                    trace::retry(&error, Duration::ZERO);
                     has_renewed = true;
                     signer = self.await_new_signer().await?;
                 }

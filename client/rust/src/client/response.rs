@@ -149,7 +149,7 @@ struct WireError {
     region: String,
 }
 
-/// Parses an error response. A [foreign](RemoteError::is_foreign) one yields only a status.
+/// Parses an error response. A [foreign](RemoteError::is_from_proxy) one yields only a status.
 pub(super) fn remote_error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> RemoteError {
     let WireError {
         code,

@@ -10,7 +10,7 @@ use crate::client::response::{
 use crate::endpoint_pool::{ChosenEndpoint, Endpoint};
 use crate::error::{Error, InvalidResponse, TlsFailure};
 use crate::http_client::HttpClient;
-use crate::retry::{Attempts, Safety, Verdict};
+use crate::retry::{Attempts, RetryDecision, Safety};
 use crate::throttle::Throttle;
 use crate::trace::request_id;
 use crate::{limits, outage, trace};
@@ -77,7 +77,7 @@ impl K2vClient {
                 may_fail_over: attempts.made + 1 < policy.attempts_max,
                 failures: attempts.made,
             };
-            let (error, failure) = match self.attempt_in_line(call, rules, &mut deadline).await {
+            let (error, failure) = match self.attempt_in_queue(call, rules, &mut deadline).await {
                 Ok(Attempted {
                     answer: Ok(answer), ..
                 }) => return Ok(answer),
@@ -103,9 +103,9 @@ impl K2vClient {
                 continue;
             };
             attempts.made += 1;
-            match policy.verdict(attempts, call.safety, failure, rand::random()) {
-                Verdict::RepeatAfter(pause) if pause < deadline.time_left() => {
-                    trace::repetition(&error, pause);
+            match policy.decision(attempts, call.safety, failure, rand::random()) {
+                RetryDecision::RetryAfter(pause) if pause < deadline.time_left() => {
+                    trace::retry(&error, pause);
                     tokio::time::sleep(pause).await;
                 }
                 _ if may_be_applied => return Err(Error::OutcomeUnknown(Box::new(error))),
@@ -266,7 +266,7 @@ impl K2vClient {
                         return Err(Error::ClockSkew(remote));
                     };
                     self.adopt_server_time(server_time);
-                    trace::repetition(&remote, Duration::ZERO);
+                    trace::retry(&remote, Duration::ZERO);
                     has_corrected_time = true;
                 }
                 Err(Error::WrongRegion(remote))
@@ -275,7 +275,7 @@ impl K2vClient {
                     let Some(adopted) = &self.signer_of(call)?.adopted_region else {
                         return Err(Error::WrongRegion(remote));
                     };
-                    trace::repetition(&remote, Duration::ZERO);
+                    trace::retry(&remote, Duration::ZERO);
                     adopted.get_or_init(|| remote.region);
                     has_corrected_region = true;
                 }
@@ -324,7 +324,7 @@ impl K2vClient {
         };
 
         let remote = remote_error(head.status, &head.headers, &body);
-        if !remote.is_foreign() {
+        if !remote.is_from_proxy() {
             // After a slow download, the date no longer shows the node's present time.
             if head_received.elapsed() > limits::CLOCK_DIFFERENCE_MAX / 2 {
                 head.headers.remove(DATE);

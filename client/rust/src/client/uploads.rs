@@ -13,9 +13,9 @@ use crate::limits;
 
 /// The line in which uploads wait until the window has room.
 #[derive(Debug)]
-pub(super) struct UploadLine(Mutex<State>);
+pub(super) struct UploadQueue(Mutex<State>);
 
-impl UploadLine {
+impl UploadQueue {
     pub(super) fn new() -> Self {
         Self(Mutex::new(State {
             window_bytes: limits::UPLOAD_WINDOW_BYTES_MIN,
@@ -45,7 +45,7 @@ impl UploadLine {
 
 /// The place of one attempt in the line. Dropping the place frees it and resizes the window.
 pub(super) struct UploadPlace<'a> {
-    line: &'a UploadLine,
+    line: &'a UploadQueue,
     ticket: u64,
     bytes: usize,
     is_delivered: bool,

@@ -7,7 +7,7 @@
 //! A node that stops accepts no new requests, but still answers those that it has. Such an answer
 //! does not make it healthy again, or else a call could spend all its attempts at a closed port.
 
-use crate::limits::{SURVEY_PAUSE_BASE, SURVEY_PAUSE_MAX};
+use crate::limits::{SURVEY_BACKOFF_BASE, SURVEY_BACKOFF_MAX};
 use tokio::time::Instant;
 
 /// The health of each endpoint, in list order.
@@ -71,7 +71,7 @@ impl Health {
 
     /// The first survey is due a pause after the first call, so a short-lived client makes none.
     pub(super) fn is_survey_due(&mut self, now: Instant) -> bool {
-        let pause = (SURVEY_PAUSE_BASE * (1 << self.surveys.min(20))).min(SURVEY_PAUSE_MAX);
+        let pause = (SURVEY_BACKOFF_BASE * (1 << self.surveys.min(20))).min(SURVEY_BACKOFF_MAX);
         let is_due = *self.surveyed_at.get_or_insert(now) + pause <= now;
         if is_due {
             self.surveys = self.surveys.saturating_add(1);
@@ -173,7 +173,7 @@ mod tests {
         let start = Instant::now();
         let is_due = |second: &u32| {
             health.failed(usize::from(*second != 100));
-            health.is_survey_due(start + SURVEY_PAUSE_BASE * *second)
+            health.is_survey_due(start + SURVEY_BACKOFF_BASE * *second)
         };
         assert_eq!(
             Vec::from_iter((0..105).filter(is_due)),
@@ -185,7 +185,7 @@ mod tests {
     fn one_slow_call_does_not_mark_a_responsive_endpoint_as_down() {
         let mut health = Health::new(2);
         let [sent, answered, later] =
-            [0, 1, 2].map(|seconds| Instant::now() + SURVEY_PAUSE_BASE * seconds);
+            [0, 1, 2].map(|seconds| Instant::now() + SURVEY_BACKOFF_BASE * seconds);
         health.answered(0, sent, answered);
         health.timed_out(0, sent);
         assert_eq!(health.choose(), 0);
@@ -197,7 +197,7 @@ mod tests {
     fn a_closed_endpoint_is_down_until_it_answers_a_later_call() {
         let mut health = Health::new(2);
         let [before, closed, after] =
-            [0, 1, 2].map(|seconds| Instant::now() + SURVEY_PAUSE_BASE * seconds);
+            [0, 1, 2].map(|seconds| Instant::now() + SURVEY_BACKOFF_BASE * seconds);
         health.closed(0, closed);
         health.answered(0, before, after);
         assert_eq!(health.choose(), 1);

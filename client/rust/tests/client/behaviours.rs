@@ -24,7 +24,7 @@ use crate::steps::{
     value,
 };
 
-const STORIES: &str = concat!(
+const SCENARIOS: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/../../tests/clients/python_js/behaviours"
 );
@@ -35,14 +35,14 @@ const LEASE: Duration = Duration::from_secs(30);
 #[test]
 #[ignore = "needs cluster.py"]
 fn the_behaviours_hold_at_real_nodes() {
-    let mut stories = Command::new("python3")
-        .args(["-B", STORIES, "Rust"])
+    let mut scenarios = Command::new("python3")
+        .args(["-B", SCENARIOS, "Rust"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
     let driver = Arc::new(Driver {
-        input: Mutex::new(stories.stdin.take().unwrap()),
+        input: Mutex::new(scenarios.stdin.take().unwrap()),
         questions: Mutex::default(),
         objects: Objects::default(),
     });
@@ -53,7 +53,7 @@ fn the_behaviours_hold_at_real_nodes() {
     let one_thread = runtime.handle().clone();
     std::thread::spawn(move || runtime.block_on(std::future::pending::<()>()));
 
-    for line in BufReader::new(stories.stdout.take().unwrap()).lines() {
+    for line in BufReader::new(scenarios.stdout.take().unwrap()).lines() {
         let message: Json = serde_json::from_str(&line.unwrap()).unwrap();
         let Some(steps) = message["steps"].as_array() else {
             driver.pass_on(message);
@@ -67,9 +67,9 @@ fn the_behaviours_hold_at_real_nodes() {
         runtime.spawn(join_all(steps.iter().map(perform)));
     }
 
-    // A story that has failed may leave a function that waits for its answer.
+    // A scenario that has failed may leave a function that waits for its answer.
     many_threads.shutdown_background();
-    assert!(stories.wait().unwrap().success());
+    assert!(scenarios.wait().unwrap().success());
 }
 
 struct Driver {
@@ -95,12 +95,12 @@ impl From<Error> for Failure {
 
 impl Driver {
     fn send(&self, message: &Json) {
-        // The stories may have ended, and their exit status then says how.
+        // The scenarios may have ended, and their exit status then says how.
         let line = format!("{message}\n");
         let _ = self.input.lock().unwrap().write_all(line.as_bytes());
     }
 
-    /// Calls a function of a story.
+    /// Calls a function of a scenario.
     async fn ask(&self, function: &Json, argument: Json) -> Result<Json, Failure> {
         let (sender, answer) = oneshot::channel();
         let question = {
@@ -145,13 +145,13 @@ impl Driver {
     async fn perform(self: Arc<Self>, request: Json) {
         let step = Step::deserialize(&request).unwrap();
         let call = std::panic::AssertUnwindSafe(self.call(&request["on"], &step)).catch_unwind();
-        let patience = seconds(&request["patience"]).unwrap_or(Duration::MAX);
-        let outcome = match tokio::time::timeout(patience, call).await {
-            Ok(Ok(outcome)) => outcome,
+        let cutoff = seconds(&request["cutoff"]).unwrap_or(Duration::MAX);
+        let result = match tokio::time::timeout(cutoff, call).await {
+            Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(Failure::named("Panic", "see the output of the test")),
             Err(_) => Err(Failure::named("Cancelled", "")),
         };
-        self.send(&match outcome {
+        self.send(&match result {
             Ok(value) => json!({"step": request["step"], "value": value}),
             Err(Failure(error)) => json!({"step": request["step"], "error": error}),
         });
@@ -309,8 +309,11 @@ impl Driver {
         };
         // The work gets only the fence, because `run` consumes the lease.
         let consumed = || Object::Lease(Slot::default());
-        let shown = |fence| self.objects.keep(consumed(), json!({"fence": fence}));
-        let work = |fence: u64| self.ask(&step.args[0], shown(fence));
+        let shown = |fencing_token| {
+            self.objects
+                .keep(consumed(), json!({"fencing_token": fencing_token}))
+        };
+        let work = |fencing_token: u64| self.ask(&step.args[0], shown(fencing_token));
         lease.run(work).await?
     }
 

@@ -292,7 +292,7 @@ async fn each_refusal_keeps_the_message_of_the_server() {
     let bucket = server.bucket();
     server.inject(&[Fault::Refuse(409, "TooManyConcurrentValues")]);
     let error = bucket.insert_item("p", "s", "v", None).await.unwrap_err();
-    assert!(matches!(error, Error::Conflict(_)));
+    assert!(matches!(error, Error::TooManyConcurrentValues(_)));
     assert_eq!(error.class(), ErrorClass::InvalidRequest);
     let remote = error.remote().unwrap();
     assert_eq!(

@@ -80,8 +80,8 @@ async fn concurrent_calls_share_the_function_s_failure_and_a_denial_is_final() {
         Err(CredentialsError::denied("logged out"))
     });
     let items = builder.build().unwrap().bucket(BUCKET).partition("p");
-    for outcome in join_all((0..10).map(|_| items.incr("n", 1))).await {
-        assert_eq!(outcome.unwrap_err().class(), ErrorClass::Denied);
+    for result in join_all((0..10).map(|_| items.incr("n", 1))).await {
+        assert_eq!(result.unwrap_err().class(), ErrorClass::Denied);
     }
     assert_eq!(count.load(Ordering::Relaxed), 1);
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use k2v_client::{Bucket, CausalityToken, ClientBuilder, Error, RepeatWrites, RetryPolicy};
+use k2v_client::{Bucket, CausalityToken, ClientBuilder, Error, RetryPolicy, RetryWrites};
 
 use crate::server::{BUCKET, Fault, Server, Store, hold_clock};
 
@@ -21,7 +21,7 @@ async fn cluster(count: usize) -> (Arc<Store>, Vec<Server>) {
 fn builder(servers: &[Server]) -> ClientBuilder {
     let (first, others) = servers.split_first().unwrap();
     others.iter().fold(first.builder(), |builder, server| {
-        builder.also_at(&server.endpoint())
+        builder.add_endpoint(&server.endpoint())
     })
 }
 
@@ -74,10 +74,10 @@ async fn a_failed_one_is_tried_again_and_preferred_once_it_answers() {
 const NEVER: Duration = Duration::from_secs(3_600);
 
 /// The time limit of a test.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIME_LIMIT: Duration = Duration::from_secs(60);
 
-async fn soon<T>(story: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, story)
+async fn soon<T>(scenario: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TIME_LIMIT, scenario)
         .await
         .expect("a call waits for a server that does not answer")
 }
@@ -148,7 +148,7 @@ async fn a_poll_leaves_a_server_that_hangs_and_not_one_that_waits() {
             .poll_item("p", "s", &token, Some(Duration::from_secs(100_000)))
             .await
     };
-    let story = async {
+    let scenario = async {
         // The third call is the poll.
         while arrived(&frozen) != [3, 0] || arrived(&healthy) != [3, 0] {
             tokio::task::yield_now().await;
@@ -167,7 +167,7 @@ async fn a_poll_leaves_a_server_that_hangs_and_not_one_that_waits() {
     };
     tokio::select! {
         polled = poll(&healthy) => panic!("nothing has changed there: {polled:?}"),
-        (polled, ()) = async { tokio::join!(poll(&frozen), story) } => {
+        (polled, ()) = async { tokio::join!(poll(&frozen), scenario) } => {
             assert_eq!(polled.unwrap().unwrap().values, ["two".into()]);
         }
     }
@@ -203,10 +203,10 @@ async fn a_silent_server_costs_one_call_its_timeout() {
 #[tokio::test]
 async fn a_write_that_was_not_sent_goes_elsewhere_and_one_of_unknown_outcome_as_the_policy_says() {
     let token = CausalityToken::from("t0");
-    for (repeat_writes, blind, covered) in [
-        (RepeatWrites::Never, 1, 1),
-        (RepeatWrites::WithToken, 1, 2),
-        (RepeatWrites::Always, 2, 2),
+    for (retry_writes, blind, covered) in [
+        (RetryWrites::Never, 1, 1),
+        (RetryWrites::WithToken, 1, 2),
+        (RetryWrites::Always, 2, 2),
     ] {
         for fault in [
             Fault::HangUpAfterwards,
@@ -214,7 +214,7 @@ async fn a_write_that_was_not_sent_goes_elsewhere_and_one_of_unknown_outcome_as_
         ] {
             for (token, expected) in [(None, blind), (Some(&token), covered)] {
                 let (_, servers) = cluster(2).await;
-                let policy = RetryPolicy::default().repeat_writes(repeat_writes);
+                let policy = RetryPolicy::default().retry_writes(retry_writes);
                 let bucket = builder(&servers)
                     .retry(policy)
                     .build()
@@ -225,7 +225,7 @@ async fn a_write_that_was_not_sent_goes_elsewhere_and_one_of_unknown_outcome_as_
                 assert_eq!(
                     arrived(&servers).iter().sum::<usize>(),
                     expected,
-                    "{repeat_writes:?} {fault:?}"
+                    "{retry_writes:?} {fault:?}"
                 );
                 match inserted {
                     Ok(()) => assert_eq!(expected, 2),

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use futures_util::{FutureExt, TryStreamExt};
 use k2v_client::{
     BatchDelete, Bucket, CausalityToken, Error, K2vClient, KeyRange, Lock, PollRange, Queue,
-    RepeatWrites, RetryPolicy, limits,
+    RetryPolicy, RetryWrites, limits,
 };
 
 use crate::server::{BUCKET, Fault, KEY, REGION, SECRET, Server, hold_clock};
@@ -15,9 +15,9 @@ use crate::server::{BUCKET, Fault, KEY, REGION, SECRET, Server, hold_clock};
 const ALL: usize = limits::ATTEMPTS_MAX as usize;
 
 /// The bucket of a client with this policy for writes.
-fn bucket(server: &Server, repeat_writes: RepeatWrites) -> Bucket {
+fn bucket(server: &Server, retry_writes: RetryWrites) -> Bucket {
     let policy = RetryPolicy::default()
-        .repeat_writes(repeat_writes)
+        .retry_writes(retry_writes)
         .backoff_base(Duration::ZERO);
     server
         .builder()
@@ -46,7 +46,7 @@ async fn check_attempts<T>(
 }
 
 #[tokio::test]
-async fn reads_are_repeated_until_the_server_is_back() {
+async fn reads_are_retried_until_the_server_is_back() {
     let server = Server::start().await;
     let bucket = server.bucket();
     bucket.insert_item("p", "s", "v", None).await.unwrap();
@@ -102,7 +102,7 @@ async fn a_frozen_server_ends_a_finite_wait_after_the_grace() {
 #[tokio::test]
 async fn a_watch_goes_on_if_its_first_events_are_errors() {
     let server = Server::start().await;
-    let bucket = bucket(&server, RepeatWrites::Never);
+    let bucket = bucket(&server, RetryWrites::Never);
     bucket.insert_item("p", "s", "v", None).await.unwrap();
     server.inject(&[Fault::ErrorEvent; 3 * ALL]);
     // After the faults, it learns that this server has no events.
@@ -138,14 +138,14 @@ async fn permanent_failures_are_not_retried() {
 }
 
 #[tokio::test]
-async fn writes_of_unknown_outcome_are_repeated_as_the_policy_says() {
+async fn writes_of_unknown_outcome_are_retried_as_the_policy_says() {
     let server = Server::start().await;
     let token = CausalityToken::from("t0");
     let range = [BatchDelete::all("p")];
     for (policy, covered, blind) in [
-        (RepeatWrites::Never, 1, 1),
-        (RepeatWrites::WithToken, ALL, 1),
-        (RepeatWrites::Always, ALL, ALL),
+        (RetryWrites::Never, 1, 1),
+        (RetryWrites::WithToken, ALL, 1),
+        (RetryWrites::Always, ALL, ALL),
     ] {
         let bucket = bucket(&server, policy);
         for fault in [Fault::Refuse(503, "ServiceUnavailable"), Fault::HangUp] {
@@ -172,7 +172,7 @@ async fn writes_of_unknown_outcome_are_repeated_as_the_policy_says() {
 }
 
 #[tokio::test]
-async fn a_refused_repeat_does_not_hide_that_the_first_attempt_may_have_been_applied() {
+async fn a_refused_retry_does_not_hide_that_the_first_attempt_may_have_been_applied() {
     let server = Server::start().await;
     server.inject(&[Fault::HangUpAfterwards, Fault::Refuse(403, "AccessDenied")]);
     let error = server
@@ -184,7 +184,7 @@ async fn a_refused_repeat_does_not_hide_that_the_first_attempt_may_have_been_app
 }
 
 #[tokio::test]
-async fn a_repeated_insert_is_shown_once_and_cleared_by_the_next_write() {
+async fn a_retried_insert_is_shown_once_and_cleared_by_the_next_write() {
     let server = Server::start().await;
     let bucket = server.bucket();
     bucket.insert_item("p", "s", "old", None).await.unwrap();
@@ -247,7 +247,7 @@ async fn a_closed_port_is_a_connect_error_and_nothing_was_applied() {
 #[tokio::test]
 async fn an_answer_that_comes_from_no_node_counts_as_an_outage() {
     let server = Server::start().await;
-    let bucket = bucket(&server, RepeatWrites::WithToken);
+    let bucket = bucket(&server, RetryWrites::WithToken);
     for fault in [
         Fault::Nonsense,
         Fault::Proxy(302),
@@ -257,7 +257,7 @@ async fn an_answer_that_comes_from_no_node_counts_as_an_outage() {
     ] {
         let error = check_attempts(&server, fault, bucket.read_item("p", "s"), ALL).await;
         assert!(
-            matches!(&error, Error::Unavailable(remote) if remote.is_foreign()),
+            matches!(&error, Error::Unavailable(remote) if remote.is_from_proxy()),
             "{error:?}"
         );
     }
@@ -356,9 +356,9 @@ async fn polls_that_are_not_read_stop_no_other_on_their_http_2_connection() {
         .bucket(BUCKET);
     server.store().write("p", "s", 0, Some(vec![7; 3_000_000]));
     let token = CausalityToken::from("t0");
-    let patience = Some(limits::WATCH_POLL_TIMEOUT);
+    let time_limit = Some(limits::WATCH_POLL_TIMEOUT);
     server.freeze(true);
-    let mut unread = join_all((0..4).map(|_| bucket.poll_item("p", "s", &token, patience)));
+    let mut unread = join_all((0..4).map(|_| bucket.poll_item("p", "s", &token, time_limit)));
     tokio::select! {
         _ = &mut unread => panic!("the server is frozen"),
         () = server.until_in_flight(4) => {}
@@ -367,7 +367,7 @@ async fn polls_that_are_not_read_stop_no_other_on_their_http_2_connection() {
     server.until_in_flight(0).await;
     assert!(
         bucket
-            .poll_item("p", "s", &token, patience)
+            .poll_item("p", "s", &token, time_limit)
             .await
             .unwrap()
             .is_some()

@@ -124,13 +124,13 @@ fn get(bucket: &Bucket, sk: &'static str) -> JoinHandle<Result<String, Error>> {
 async fn values_after(node: &Node, bucket: &Bucket, answer: &str) -> String {
     let calls = ["a", "b", "c"].map(|sk| get(bucket, sk));
     node.accept().await.answer(answer).await;
-    let value = |outcome| match outcome {
+    let value = |result| match result {
         Ok(value) => value,
         Err(Error::Disconnected(_, Some(id))) if id == "R1" => "-".to_owned(),
         Err(other) => panic!("{other:?}"),
     };
-    let outcomes = join_all(calls).await.into_iter().map(Result::unwrap);
-    outcomes.map(value).collect()
+    let results = join_all(calls).await.into_iter().map(Result::unwrap);
+    results.map(value).collect()
 }
 
 #[tokio::test(start_paused = true)]
@@ -287,8 +287,8 @@ async fn each_call_learns_why_the_request_was_not_sent() {
     server.kill().await;
     let client = server.builder().retry(RetryPolicy::none()).build().unwrap();
     let bucket = client.bucket("b");
-    for outcome in join_all(["a", "b"].map(|sk| get(&bucket, sk))).await {
-        let error = outcome.unwrap().unwrap_err();
+    for result in join_all(["a", "b"].map(|sk| get(&bucket, sk))).await {
+        let error = result.unwrap().unwrap_err();
         assert!(matches!(error, Error::Connect { .. }), "{error:?}");
 
         let first: &dyn std::error::Error = &error;

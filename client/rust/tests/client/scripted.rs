@@ -53,7 +53,7 @@ fn the_scripted_behaviours_hold() {
             .start_paused(true)
             .build();
         let plan = serde_json::from_value(plan).unwrap();
-        runtime.unwrap().block_on(run_trial(&nodes, plan));
+        runtime.unwrap().block_on(run_probe(&nodes, plan));
     }
     assert!(process.wait().unwrap().success());
 }
@@ -236,11 +236,11 @@ fn builder(nodes: &Nodes, endpoints: &str, options: &Options) -> ClientBuilder {
             nodes.note("asked");
         }
         async move {
-            let Some((seconds, outcome)) = answer else {
+            let Some((seconds, result)) = answer else {
                 return Ok(credentials);
             };
             sleep(Duration::from_secs_f64(seconds)).await;
-            match outcome.as_str() {
+            match result.as_str() {
                 "fails" => Err("the backend is down".into()),
                 "denies" => Err(CredentialsError::denied("signed out")),
                 _ => Ok(credentials),
@@ -249,14 +249,14 @@ fn builder(nodes: &Nodes, endpoints: &str, options: &Options) -> ClientBuilder {
     })
 }
 
-async fn run_trial(nodes: &Nodes, Plan { tasks, options }: Plan) {
+async fn run_probe(nodes: &Nodes, Plan { tasks, options }: Plan) {
     nodes.0.lock().unwrap().began_at = Instant::now();
     let endpoints: Vec<_> = (0..options.endpoints)
         .map(|index| format!("http://node{index}"))
         .collect();
     let http = Client::builder(TokioExecutor::new()).build(nodes.clone());
     let client = builder(nodes, &endpoints.join(","), &options)
-        .adopt_region()
+        .auto_region()
         .pipelining(options.pipelining.unwrap_or(true))
         .http_client(HttpClient::from_hyper(http))
         .retry(RetryPolicy::default().deadline(Duration::from_secs_f64(options.deadline)));
@@ -302,7 +302,7 @@ struct Task {
 impl Task {
     async fn run(mut self, task: usize, steps: &[Step]) {
         for step in steps {
-            let outcome = match Box::pin(self.call(step)).await {
+            let result = match Box::pin(self.call(step)).await {
                 Ok(value) => json!({"event": "outcome", "task": task, "value": value}),
                 Err(error) => json!({
                     "event": "outcome",
@@ -312,7 +312,7 @@ impl Task {
                     "id": error.request_id(),
                 }),
             };
-            self.nodes.tell(outcome);
+            self.nodes.tell(result);
         }
     }
 
@@ -475,7 +475,7 @@ fn plain(result: Json) -> Json {
     if let Some(allowed) = result.get("allowed") {
         return json!([allowed, result["remaining"]]);
     }
-    let mut fields = ["etag", "partition_key", "fence"].into_iter();
+    let mut fields = ["etag", "partition_key", "fencing_token"].into_iter();
     let field = fields.find_map(|name| result.get(name));
     field.unwrap_or(&result).clone()
 }

@@ -61,7 +61,7 @@ impl Subscriber for Recorder {
 }
 
 #[tokio::test]
-async fn a_call_has_a_span_and_each_repetition_an_event() {
+async fn a_call_has_a_span_and_each_retry_an_event() {
     // While only one subscriber exists, `tracing` would let another test's thread, which has none,
     // switch the client's spans off for all.
     let _second = Dispatch::new(NoSubscriber::new());

@@ -1,4 +1,4 @@
-//! Calls of the library that a story in Python asks for. `scripted.rs` and `behaviours.rs` share
+//! Calls of the library that a scenario in Python asks for. `scripted.rs` and `behaviours.rs` share
 //! them. `tests/clients/python_js/behaviours/remote.py` describes their form.
 
 use std::num::NonZeroU64;
@@ -82,7 +82,7 @@ pub(crate) fn slot<T>(content: T) -> Slot<T> {
 }
 
 /// What a step can be made on. The durations are the lease of the queue.
-#[expect(clippy::large_enum_variant, reason = "a story makes only a few")]
+#[expect(clippy::large_enum_variant, reason = "a scenario makes only a few")]
 pub(crate) enum Object {
     Bucket(Bucket),
     Partition(Bucket, Partition),
@@ -376,7 +376,7 @@ impl Objects {
     }
 
     fn lease(&self, lease: HeldLock) -> Json {
-        let fields = json!({"fence": lease.fence()});
+        let fields = json!({"fencing_token": lease.fencing_token()});
         self.keep(Object::Lease(slot(lease)), fields)
     }
 
@@ -564,7 +564,7 @@ pub(crate) fn class_of(error: &Error) -> &'static str {
         (Error::SlowDown(_), _) => "SlowDown",
         (Error::LockLost(_), _) => "LockLost",
         (Error::LeaseLost { .. }, _) => "LeaseLost",
-        (Error::Siblings { .. }, _) => "Conflict",
+        (Error::Conflict { .. }, _) => "Conflict",
         (_, ErrorClass::InvalidRequest) => "InvalidRequest",
         (_, ErrorClass::InvalidData) => "InvalidData",
         (_, ErrorClass::Denied) => "Denied",

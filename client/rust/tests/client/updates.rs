@@ -71,7 +71,7 @@ fn one_sibling_decides_what_an_item_holds() {
         })
     };
     for item in among("other".into(), "same".into()) {
-        assert!(matches!(item.value(), Err(Error::Siblings { .. })));
+        assert!(matches!(item.value(), Err(Error::Conflict { .. })));
     }
     for item in among("live".into(), Value::Tombstone) {
         assert!(item.is_conflict() && !item.is_tombstone());

@@ -51,7 +51,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     };
 
     let refused = list(
-        |node| &node.refused,
+        |node| &node.errors,
         empty(
             "No refused requests",
             "Each 403 and each other error appears here with its cause.",
@@ -120,7 +120,7 @@ fn matches(request: &RecentRequest, search: &str) -> bool {
 }
 
 fn row(visit: &Visit<'_>, node: &str, request: &RecentRequest) -> Markup {
-    let outcome = match request.milliseconds {
+    let result = match request.milliseconds {
         Some(ms) => badge(Tone::Warning, &latency(ms as f64 * 1000.0)),
         None => badge(
             if request.status >= 500 {
@@ -135,7 +135,7 @@ fn row(visit: &Visit<'_>, node: &str, request: &RecentRequest) -> Markup {
     html! {
         tr {
             td {
-                (outcome) " " code { (cell(&request.reason)) }
+                (result) " " code { (cell(&request.reason)) }
                 @if request.count > 1 { " " span.faint { "× " (count(request.count)) } }
                 small { (sentence(&request.detail)) }
             }

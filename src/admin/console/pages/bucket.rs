@@ -48,7 +48,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         dl.stats {
             (stat("Stored bytes", &size(bucket.stored_bytes), &quota(bucket.stored_bytes, bucket.quotas.max_size, size)))
             (stat("Value bytes", &size(bucket.bytes), &html! { "without keys and overhead" }))
-            (stat("Tombstone bytes", &size(bucket.tombstone_bytes), &html! { "beside the quota, as are " (size(bucket.outcome_bytes)) " of outcomes" }))
+            (stat("Tombstone bytes", &size(bucket.tombstone_bytes), &html! { "beside the quota, as are " (size(bucket.idempotency_bytes)) " of outcomes" }))
             (stat("Items", &count(bucket.objects), &quota(bucket.objects, bucket.quotas.max_objects, count)))
             (stat("Partitions", &count(bucket.partitions), &html! { "that hold an item" }))
             (stat("Conflicts", &conflicts, &html! { "items with siblings" }))
@@ -212,7 +212,7 @@ async fn busiest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ma
             (bounded_table(&user_columns, users.iter().take(PARTITION_ROWS), (SIDE_LIST_BYTES_MAX, "troupe top"), |user| html! {
                 tr {
                     td { (stored_text::user(user.prefix.as_deref(), user.subject.as_deref())) small { (cell(&user.access_key_id)) } }
-                    td.num { (rate(user.reads.saturating_add(user.writes))) } td.num { (rate(user.refused)) }
+                    td.num { (rate(user.reads.saturating_add(user.writes))) } td.num { (rate(user.errors)) }
                 }
             }))
         }

@@ -12,11 +12,11 @@ use crate::console::widgets::{
     or_reason, paged_table, popup, post_form, sentence, short_id, size, stat, with_short_ids,
 };
 use crate::model::{
-    ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutVersionStatus,
-    GetClusterLayoutHistoryResponse, GetClusterLayoutResponse, GetClusterStatusResponse,
-    LayoutParameterChanges, LocalListWorkersRequest, NodeAssignedRole, NodeResp, NodeRoleAction,
-    NodeRoleChange, PreviewClusterLayoutChangesResponse as Preview, UpdateClusterLayoutRequest,
-    WithdrawClusterLayoutRequest, are_weaker, in_words,
+    ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, CancelClusterLayoutRequest,
+    ClusterLayoutVersionStatus, GetClusterLayoutHistoryResponse, GetClusterLayoutResponse,
+    GetClusterStatusResponse, LayoutParameterChanges, LocalListWorkersRequest, NodeAssignedRole,
+    NodeResp, NodeRoleAction, NodeRoleChange, PreviewClusterLayoutChangesResponse as Preview,
+    UpdateClusterLayoutRequest, are_weaker, in_words,
 };
 use actix_web::http::StatusCode;
 use maud::{Markup, html};
@@ -258,30 +258,30 @@ async fn history(visit: &Visit<'_>) -> Result<Markup, CallFailure> {
     let history: GetClusterLayoutHistoryResponse =
         visit.api.get("GetClusterLayoutHistory", &[]).await?;
 
-    let mut under_way = html! {};
+    let mut in_progress = html! {};
     if history.update_trackers.is_some() {
         let busy = LocalListWorkersRequest {
             busy_only: true,
             error_only: false,
         };
         let workers = visit.api.post("ListWorkers", ALL_NODES, &busy).await;
-        let dry_run = WithdrawClusterLayoutRequest {
+        let dry_run = CancelClusterLayoutRequest {
             version: history.current_version,
             dry_run: true,
         };
-        let withdrawal = visit
+        let cancellation = visit
             .api
-            .post::<ApplyClusterLayoutResponse>("WithdrawClusterLayout", &[], &dry_run)
+            .post::<ApplyClusterLayoutResponse>("CancelClusterLayout", &[], &dry_run)
             .await;
 
         let version = history.current_version.to_string();
-        under_way = html! {
+        in_progress = html! {
             section.card.staged {
                 h2 { "Version " (version) " is under way" }
                 p { "Shards are moving to their new nodes. Until reads use the new version, it can be taken back." }
-                @if let Ok(withdrawal) = withdrawal {
+                @if let Ok(cancellation) = cancellation {
                     div.buttons {
-                        (confirmed(visit, ("Take it back", "Withdraw this version"), &url("/layout/withdraw", &[("version", &version)]), &lines(&withdrawal.message)))
+                        (confirmed(visit, ("Take it back", "Withdraw this version"), &url("/layout/withdraw", &[("version", &version)]), &lines(&cancellation.message)))
                     }
                 }
             }
@@ -308,7 +308,7 @@ async fn history(visit: &Visit<'_>) -> Result<Markup, CallFailure> {
             html! { tr { td { (version.version) } td { (state) } td.num { (version.storage_nodes) } td.num.wide { (version.gateway_nodes) } } }
         },
     );
-    Ok(html! { (under_way) (card("Versions", &versions)) })
+    Ok(html! { (in_progress) (card("Versions", &versions)) })
 }
 
 pub(super) async fn assign(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
@@ -420,14 +420,14 @@ pub(super) async fn revert(visit: &Visit<'_>) -> Result<Done, CallFailure> {
     ))
 }
 
-pub(super) async fn withdraw(visit: &Visit<'_>) -> Result<Done, CallFailure> {
-    let request = WithdrawClusterLayoutRequest {
+pub(super) async fn cancel(visit: &Visit<'_>) -> Result<Done, CallFailure> {
+    let request = CancelClusterLayoutRequest {
         version: version(visit)?,
         dry_run: false,
     };
     visit
         .api
-        .post::<IgnoredAny>("WithdrawClusterLayout", &[], &request)
+        .post::<IgnoredAny>("CancelClusterLayout", &[], &request)
         .await?;
     Ok(Done::new(
         url("/layout", &[]),

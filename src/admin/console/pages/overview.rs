@@ -11,7 +11,7 @@ use crate::console::widgets::{
     short_id, size, usage_bar, with_short_ids,
 };
 use crate::model::{
-    FindingResp, GetClusterHealthResponse, GetClusterStatusResponse, LocalListWorkersRequest,
+    AlarmResp, GetClusterHealthResponse, GetClusterStatusResponse, LocalListWorkersRequest,
     MultiResponse, NodeResp, TrafficMinute, TrafficResp, WorkerInfoResp,
 };
 use maud::{Markup, html};
@@ -29,14 +29,14 @@ pub(super) async fn page(visit: &Visit<'_>) -> Page {
     let (health, status, findings, traffic, workers) = tokio::join!(
         api.get("GetClusterHealth", &[]),
         api.get("GetClusterStatus", &[]),
-        api.get("ListFindings", ALL_NODES),
+        api.get("ListAlarms", ALL_NODES),
         api.get("GetTraffic", ALL_NODES),
         api.post("ListWorkers", ALL_NODES, &busy),
     );
 
     let body = html! {
         div.sections id="overview" data-live {
-            (or_reason("Health", health.map(|health| verdict(&health))))
+            (or_reason("Health", health.map(|health| decision(&health))))
             (or_reason("Alarms", alarms(findings, status.as_ref().ok())))
             (or_reason("Traffic", traffic.map(|answers| traffic_plot(&answers))))
             (or_reason("Nodes", status.map(|status| nodes(&status))))
@@ -70,7 +70,7 @@ fn backup(workers: &MultiResponse<Vec<WorkerInfoResp>>) -> Markup {
     }
 }
 
-fn verdict(health: &GetClusterHealthResponse) -> Markup {
+fn decision(health: &GetClusterHealthResponse) -> Markup {
     let (tone, title) = match health.status.as_str() {
         "healthy" if health.not_ready.is_none() => (Tone::Good, "Everything is served"),
         "degraded" if health.not_ready.is_none() => {
@@ -100,24 +100,22 @@ fn verdict(health: &GetClusterHealthResponse) -> Markup {
     }
 }
 
-/// The findings of all nodes, or else those of this one. Each ends with the next step.
+/// The alarms of all nodes, or else those of this one. Each ends with the next step.
 fn alarms(
-    all: Result<MultiResponse<Vec<FindingResp>>, CallFailure>,
+    all: Result<MultiResponse<Vec<AlarmResp>>, CallFailure>,
     status: Option<&GetClusterStatusResponse>,
 ) -> Result<Markup, CallFailure> {
     let by_node = match (all, status) {
         (Ok(all), _) => all.success,
-        (Err(_), Some(status)) => {
-            BTreeMap::from([("this node".to_owned(), status.findings.clone())])
-        }
+        (Err(_), Some(status)) => BTreeMap::from([("this node".to_owned(), status.alarms.clone())]),
         (Err(failure), None) => return Err(failure),
     };
 
-    // Equal findings of several nodes share a row. The key sorts them by urgency: critical,
+    // Equal alarms of several nodes share a row. The key sorts them by urgency: critical,
     // warning, notice.
     let mut reporters: BTreeMap<_, Vec<&str>> = BTreeMap::new();
-    for (node, findings) in &by_node {
-        for FindingResp { severity, text, .. } in findings {
+    for (node, alarms) in &by_node {
+        for AlarmResp { severity, text, .. } in alarms {
             reporters
                 .entry((severity == "notice", severity.as_str(), text))
                 .or_default()
@@ -295,7 +293,7 @@ fn traffic_plot(nodes: &MultiResponse<TrafficResp>) -> Markup {
     };
     let share = format!(
         "{:.1} % of all",
-        100.0 * hour.refused as f64 / hour.requests.max(1) as f64
+        100.0 * hour.errors as f64 / hour.requests.max(1) as f64
     );
     let slowest = series(&|minute| minute.latency_us(0.99, bounds).unwrap_or(0.0));
 
@@ -303,7 +301,7 @@ fn traffic_plot(nodes: &MultiResponse<TrafficResp>) -> Markup {
         div.plots {
             (plot(("Requests", "neutral"), (&count(hour.requests), "in the last hour"), &series(&|m| m.requests as f64), &per_minute))
             (plot(("Latency, 99th percentile", "violet"), (&quantile(0.99), &format!("median {}", quantile(0.5))), &slowest, &latency))
-            (plot(("Refused", "bad"), (&count(hour.refused), &share), &series(&|m| m.refused as f64), &per_minute))
+            (plot(("Refused", "bad"), (&count(hour.errors), &share), &series(&|m| m.errors as f64), &per_minute))
         }
     }
 }

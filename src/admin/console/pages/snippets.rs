@@ -75,7 +75,7 @@ pub(super) fn of_range(visit: &Visit<'_>, listing: &Listing) -> Markup {
         arguments.push("reverse=True".to_owned());
     }
 
-    let program = format!(
+    let snippet = format!(
         "{}for item in kv[{}].items({}):\n    print(item)",
         python_start(bucket),
         python(pk),
@@ -84,7 +84,7 @@ pub(super) fn of_range(visit: &Visit<'_>, listing: &Listing) -> Markup {
     card(
         &read_batch(bucket, &query),
         &format!("k2v-cli --bucket {bucket} ls{options} -- {}", shell(pk)),
-        &program,
+        &snippet,
     )
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use troupe_base::knob::Knob;
 use troupe_base::limits::{PAGE_ITEMS_MAX, PARTITION_KEY_BYTES_MAX};
-use troupe_test_kit::effort::tried;
+use troupe_test_fakes::effort::tried;
 
 #[derive(Debug)]
 pub(super) struct Circumstances {

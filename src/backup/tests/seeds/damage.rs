@@ -1,7 +1,7 @@
 //! Damages random objects of a backup, and restores it with `--skip-damaged`.
 
 use super::state::{Items, Point, unexpired};
-use super::{MODES, Story};
+use super::{MODES, Scenario};
 use crate::repository::names::{Baseline, Name};
 use crate::tests::damage::{Fault, contains};
 use crate::{
@@ -13,7 +13,7 @@ use std::collections::btree_map::Entry;
 use std::rc::Rc;
 use troupe_base::ids::{BucketId, PartitionKey};
 
-impl Story {
+impl Scenario {
     /// Restores a bucket from a damaged backup, and then repairs the repository. The continuous
     /// backup must have stopped.
     pub(super) async fn restore_from_damage(&mut self) {
@@ -82,7 +82,7 @@ impl Story {
         for object in report.missing.iter().flat_map(|missing| &missing.objects) {
             assert!(intact.contains_key(&Name::parse(object).unwrap()));
         }
-        self.note_if(!report.missing.is_empty(), "a damaged object is skipped");
+        self.record_if(!report.missing.is_empty(), "a damaged object is skipped");
 
         let mut state = site.state(BackupTime::now()).await;
         let target = in_place.map_or_else(|| state.named(&copy).unwrap(), |_| id);

@@ -25,8 +25,8 @@ mod state;
 
 use super::world::private_keys;
 use crate::catalog::Catalog;
+use crate::clone_detection;
 use crate::cluster::request::Request;
-use crate::history;
 use crate::repository::names::{Manifest, Name, RunId};
 use crate::{
     BackupError, BackupOptions, BackupRequest, BackupTime, Cluster, ClusterAccess, Meter,
@@ -40,7 +40,7 @@ use futures_util::future::LocalBoxFuture;
 use place::Place;
 use shipper::Shipper;
 use site::{HOUR_MS, NAMES, Pause, Site};
-use state::{Outcome, Point, Restoration, choose};
+use state::{Point, Restoration, RunResult, choose};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -50,8 +50,8 @@ use tokio::time::sleep;
 use troupe_base::clock::{WallMs, simulate_clocks};
 use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_base::{knob, process};
-use troupe_test_engines::with_paused_time;
-use troupe_test_kit::effort::tried;
+use troupe_in_memory_cluster::with_paused_time;
+use troupe_test_fakes::effort::tried;
 
 const DAY_MS: u64 = 24 * HOUR_MS;
 
@@ -105,7 +105,7 @@ const RARE_EFFECTS: [&str; 13] = [
     "a restore is refused",
 ];
 
-struct Story {
+struct Scenario {
     circumstances: Rc<Circumstances>,
     /// The cluster that is backed up, and another one.
     sites: [Rc<Site>; 2],
@@ -128,7 +128,7 @@ struct Story {
 struct Settings {
     /// None for all.
     buckets: BTreeSet<BucketId>,
-    has_plain_secrets: bool,
+    has_plaintext_secrets: bool,
     /// The number of its key.
     key: Option<usize>,
 }
@@ -144,8 +144,8 @@ fn each_point_restores_what_the_model_had_and_nothing_else_changes() {
         // A failure names its thread, and so its seed.
         let start = |&seed: &u64| {
             let thread = std::thread::Builder::new().name(format!("seed {seed}"));
-            let story = move || with_paused_time(Box::pin(run(seed)));
-            thread.stack_size(16 << 20).spawn(story).unwrap()
+            let scenario = move || with_paused_time(Box::pin(run(seed)));
+            thread.stack_size(16 << 20).spawn(scenario).unwrap()
         };
         let threads: Vec<_> = batch.iter().map(start).collect();
         let ends: Vec<_> = threads.into_iter().map(JoinHandle::join).collect();
@@ -169,7 +169,7 @@ async fn run(seed: u64) -> BTreeSet<&'static str> {
     simulate_clocks(WallMs(300_000 * HOUR_MS));
     knob::lower(circumstances.knobs.clone());
 
-    let mut story = Story {
+    let mut scenario = Scenario {
         sites: [
             Site::start(seed, circumstances.nodes[0], &circumstances).await,
             Site::start(!seed, circumstances.nodes[1], &circumstances).await,
@@ -184,43 +184,43 @@ async fn run(seed: u64) -> BTreeSet<&'static str> {
         is_forked: false,
         effects: BTreeSet::new(),
     };
-    story.sites[0].populate().await;
+    scenario.sites[0].populate().await;
 
     // Chance alone seldom changes the key at the moment that matters most.
-    let steps = story.circumstances.steps;
-    let key_step = 1 + story.sites[0].below(steps - 1);
+    let steps = scenario.circumstances.steps;
+    let key_step = 1 + scenario.sites[0].below(steps - 1);
     for step in 0..steps {
         if step == key_step {
-            story.change_key_beside_a_shipper().await;
+            scenario.change_key_beside_a_shipper().await;
         } else {
-            story.step().await;
+            scenario.step().await;
         }
         sleep(Duration::from_millis(400)).await;
-        if story.sites[0].one_in(2) {
-            story.sites[0].change().await;
+        if scenario.sites[0].one_in(2) {
+            scenario.sites[0].change().await;
         }
     }
 
     // Its few steps may not have compared the bulk with a backup.
-    if story.circumstances.bulk.is_some() {
-        story.sites[0].change().await;
-        story.restore(true).await;
+    if scenario.circumstances.bulk.is_some() {
+        scenario.sites[0].change().await;
+        scenario.restore(true).await;
     }
 
-    story.check_shipped().await;
-    story.stop_shipper().await;
-    let stride = story.points.len().div_ceil(tried(30, 3));
-    for point in story.points.iter().step_by(stride) {
-        story.check_point(point).await;
+    scenario.check_shipped().await;
+    scenario.stop_shipper().await;
+    let stride = scenario.points.len().div_ceil(tried(30, 3));
+    for point in scenario.points.iter().step_by(stride) {
+        scenario.check_point(point).await;
     }
 
     for _ in 0..tried(4, 2) {
-        story.restore_from_damage().await;
+        scenario.restore_from_damage().await;
     }
-    story.effects
+    scenario.effects
 }
 
-impl Story {
+impl Scenario {
     async fn step(&mut self) {
         let site = Rc::clone(&self.sites[0]);
         match site.below(24) {
@@ -283,7 +283,7 @@ impl Story {
                 sleep(Duration::from_secs(3)).await;
             }
             let is_shipped = self.shipper.is_some();
-            self.note_if(is_shipped, "a continuous backup passes midnight");
+            self.record_if(is_shipped, "a continuous backup passes midnight");
         }
         self.check_shipped().await;
     }
@@ -305,11 +305,11 @@ impl Story {
         let dice = Rc::clone(&self.sites[0]);
         let pause = self.settle().await;
         let newest = self.points.last().map(|point| point.manifest);
-        let is_stranger = newest.is_some() && !must_change_key && dice.one_in(10);
+        let is_unknown = newest.is_some() && !must_change_key && dice.one_in(10);
         let is_stale =
             newest.is_some_and(|it| self.copy.get(&it.run) != dice.notes.borrow().get(&it.run));
-        let is_copy = is_stale && !is_stranger && !must_change_key && dice.one_in(7);
-        let site = Rc::clone(&self.sites[usize::from(is_stranger)]);
+        let is_copy = is_stale && !is_unknown && !must_change_key && dice.one_in(7);
+        let site = Rc::clone(&self.sites[usize::from(is_unknown)]);
         let is_continuous =
             !must_change_key && dice.one_in(if self.shipper.is_some() { 5 } else { 2 });
 
@@ -336,11 +336,11 @@ impl Story {
         };
         let options = BackupOptions {
             buckets: chosen.iter().map(some_name).collect(),
-            has_plain_secrets: dice.one_in(2),
+            has_plaintext_secrets: dice.one_in(2),
             is_repository_new: dice.one_in(4),
             is_key_new: must_change_key || (!is_continuous && !dice.one_in(4)),
         };
-        let refusal = if is_stranger {
+        let refusal = if is_unknown {
             Some("holds the backups of another cluster")
         } else if is_copy {
             Some("a copy of this cluster writes")
@@ -381,14 +381,14 @@ impl Story {
         site.busy_steps.take();
 
         let has_new_key = new_key.is_some();
-        self.note_if(has_new_key && !self.keys.is_empty(), "the key changes");
-        self.note_if(!chosen.is_empty(), "a backup of some buckets");
-        self.note_if(!is_continuous, "a single backup");
-        self.note_if(is_continuous, "a continuous backup");
+        self.record_if(has_new_key && !self.keys.is_empty(), "the key changes");
+        self.record_if(!chosen.is_empty(), "a backup of some buckets");
+        self.record_if(!is_continuous, "a single backup");
+        self.record_if(is_continuous, "a continuous backup");
         self.keys.extend(new_key);
         let settings = Settings {
             buckets: chosen,
-            has_plain_secrets: options.has_plain_secrets,
+            has_plaintext_secrets: options.has_plaintext_secrets,
             key: self.keys.len().checked_sub(1),
         };
         if !is_continuous {
@@ -472,7 +472,7 @@ impl Story {
             (point.manifest.time, Some(point.held.len()))
         );
         assert_eq!(
-            [span.whole, span.encrypted, span.secrets],
+            [span.all_buckets, span.encrypted, span.secrets],
             [point.is_whole, point.key.is_some(), point.has_secrets]
         );
         // `check_shipped` has compared a continuous one.
@@ -486,7 +486,7 @@ impl Story {
         let recipient = settings.key.map(|key| self.keys[key].0.clone());
         let repository = self.place.open(None, recipient);
         let options = BackupOptions {
-            has_plain_secrets: settings.has_plain_secrets,
+            has_plaintext_secrets: settings.has_plaintext_secrets,
             ..BackupOptions::default()
         };
         claim(site, &repository, &options).await.unwrap();
@@ -564,7 +564,7 @@ impl Story {
             assert!(is_whole || held == settings.buckets || is_continuous);
             assert_eq!(contents.is_whole, is_whole);
 
-            let has_secrets = settings.key.is_some() || settings.has_plain_secrets;
+            let has_secrets = settings.key.is_some() || settings.has_plaintext_secrets;
             let point = Point {
                 manifest,
                 state,
@@ -581,7 +581,7 @@ impl Story {
         self.points.sort_by_key(|point| point.manifest);
     }
 
-    fn note_if(&mut self, has_happened: bool, effect: &'static str) {
+    fn record_if(&mut self, has_happened: bool, effect: &'static str) {
         self.effects.extend(has_happened.then_some(effect));
     }
 
@@ -598,13 +598,16 @@ impl Story {
             assert_eq!(key.secret.is_some(), point.has_secrets && is_needed);
         }
 
-        let stranger = self.reader(None);
-        let backup = stranger.backup(manifest).await.unwrap();
+        let unknown_peer = self.reader(None);
+        let backup = unknown_peer.backup(manifest).await.unwrap();
         let changes = backup
             .buckets()
             .filter_map(|bucket| bucket.changes().last());
         for name in changes.chain([name]) {
-            let is_hidden = matches!(stranger.content(name).await, Err(BackupError::NoIdentity));
+            let is_hidden = matches!(
+                unknown_peer.content(name).await,
+                Err(BackupError::NoIdentity)
+            );
             assert_eq!(is_hidden, point.key.is_some(), "{name}");
         }
     }
@@ -708,7 +711,7 @@ impl Story {
             });
         }
         let running = self.shipper.as_ref().map(|shipper| shipper.run);
-        self.note_if(running.is_some(), "a prune beside the continuous backup");
+        self.record_if(running.is_some(), "a prune beside the continuous backup");
 
         let mut needed = BTreeSet::from([Name::Repository]);
         for manifest in listed {
@@ -736,7 +739,7 @@ impl Story {
         assert_eq!(left, needed);
 
         let found = crate::verify(&repository, None, &meter).await.unwrap();
-        assert!(found.faults.is_empty(), "{found:?}");
+        assert!(found.errors.is_empty(), "{found:?}");
         assert_eq!(
             (found.forked, found.backups),
             (self.is_forked, pruned.kept_backups)
@@ -880,7 +883,7 @@ impl Story {
                 present: &present,
                 is_same_cluster,
             };
-            Ok((self.points[place].manifest.time, restoration.outcome()?))
+            Ok((self.points[place].manifest.time, restoration.result()?))
         };
 
         let meter = Meter::default();
@@ -981,7 +984,7 @@ impl Story {
         self.effects.extend(effects);
     }
 
-    fn check_report(&self, report: &RestoreReport, expected: &Outcome) {
+    fn check_report(&self, report: &RestoreReport, expected: &RunResult) {
         let buckets = report.buckets.iter().map(|bucket| {
             let listed = bucket.listed.iter().cloned();
             let listed: Vec<_> = listed
@@ -1033,12 +1036,13 @@ async fn claim(
     options: &BackupOptions,
 ) -> Result<(), BackupError> {
     let node = Some(site.service.node);
-    let claimed = history::claim(Cluster(site), site.id, repository, node, options.rights());
+    let claimed =
+        clone_detection::claim(Cluster(site), site.id, repository, node, options.rights());
     claimed.await.map(drop)
 }
 
-fn effects_on_items(outcome: &Outcome) -> impl Iterator<Item = &'static str> {
-    let happened = outcome.buckets.iter().flat_map(|(_, counts, _)| {
+fn effects_on_items(result: &RunResult) -> impl Iterator<Item = &'static str> {
+    let happened = result.buckets.iter().flat_map(|(_, counts, _)| {
         [
             (counts.added, "an item is added"),
             (counts.changed, "an item is changed"),

@@ -18,7 +18,7 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 
 /// Only a run that hangs takes so long for a backup, in virtual time.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIME_LIMIT: Duration = Duration::from_secs(600);
 
 pub(super) struct Shipper {
     pub(super) run: RunId,
@@ -99,7 +99,7 @@ impl Shipper {
     async fn next_backup(&mut self) -> Option<BackupError> {
         let now = BackupTime::now();
         let backup = self.backed_up.wait_for(|time| *time > now);
-        let has_ended = timeout(PATIENCE, backup).await.unwrap().is_err();
+        let has_ended = timeout(TIME_LIMIT, backup).await.unwrap().is_err();
         if has_ended {
             Some((&mut self.task).await.unwrap())
         } else {

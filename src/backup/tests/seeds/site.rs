@@ -26,13 +26,13 @@ use troupe_control::{
     Command, CorsRule, ImportChange, Imported, KeyId, LimitChanges, Limits, Permissions, Prefixes,
     Quotas,
 };
+use troupe_data_plane::Replicas;
+use troupe_in_memory_cluster::{Cluster, Node, until};
 use troupe_quorum::index::IndexEntry;
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_quorum::page::{PageLimits, Selection};
-use troupe_replication::Replicas;
 use troupe_shard::ItemWrite;
 use troupe_store::range::KeyRange;
-use troupe_test_engines::{Cluster, Node, until};
 
 /// The first one gets the bulk.
 pub(super) const NAMES: [&str; 6] = ["jobs", "mail", "notes", "post", "queue", "rooms"];
@@ -589,16 +589,19 @@ impl Site {
                 }
                 encode(&pages)
             }
-            Request::Note { run, number } => {
+            Request::RecordSequenceNumber { run, number } => {
                 self.notes.borrow_mut().insert(*run, *number);
                 answer
             }
-            Request::Noted(run) => {
-                let noted = |notes: &BTreeMap<RunId, u64>| {
+            Request::RecordedSequenceNumber(run) => {
+                let recorded = |notes: &BTreeMap<RunId, u64>| {
                     encode(&Some(notes.get(run).copied().unwrap_or(0)))
                 };
-                assert_eq!(answer, noted(&self.notes.borrow()));
-                self.notes_of_copy.borrow().as_ref().map_or(answer, noted)
+                assert_eq!(answer, recorded(&self.notes.borrow()));
+                self.notes_of_copy
+                    .borrow()
+                    .as_ref()
+                    .map_or(answer, recorded)
             }
             Request::Now => {
                 let time = BackupTime(decode::<u64>(&answer).unwrap() + 1);
@@ -624,12 +627,13 @@ impl ClusterAccess for Site {
     ) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>> {
         Box::pin(async move {
             // A backup describes the cluster before it reads, and takes a note after.
-            let is_note = matches!(request.0, Request::Note { .. });
-            let is_between_steps = is_note || matches!(request.0, Request::Describe { .. });
+            let is_sequence_number = matches!(request.0, Request::RecordSequenceNumber { .. });
+            let is_between_steps =
+                is_sequence_number || matches!(request.0, Request::Describe { .. });
             if is_between_steps && self.busy_steps.get() > 0 {
                 self.busy_steps.set(self.busy_steps.get() - 1);
                 self.change().await;
-                if is_note {
+                if is_sequence_number {
                     // The continuous backup may overtake this one.
                     sleep(Duration::from_secs(self.pick(&[0, 3, 7, 7]))).await;
                 }

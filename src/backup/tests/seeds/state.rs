@@ -72,7 +72,7 @@ pub(super) struct Point {
 
 /// What a restore does, and announces.
 #[derive(Default)]
-pub(super) struct Outcome {
+pub(super) struct RunResult {
     pub(super) state: State,
     /// For each bucket: whether it is new, and what happens to its items.
     pub(super) buckets: Vec<(bool, RestoreCounts, Vec<[String; 3]>)>,
@@ -181,7 +181,7 @@ struct Part {
 
 impl Restoration<'_> {
     /// The error is a part of the refusal's text.
-    pub(super) fn outcome(&self) -> Result<Outcome, &'static str> {
+    pub(super) fn result(&self) -> Result<RunResult, &'static str> {
         let sources = self.points[0].held.iter().copied();
         let sources = sources.filter(|id| self.bucket.is_none_or(|chosen| chosen == *id));
         let mut parts: Vec<Part> = sources.map(|id| self.part(id)).collect::<Result<_, _>>()?;
@@ -189,12 +189,12 @@ impl Restoration<'_> {
             self.check_empty(&parts)?;
         }
 
-        let mut outcome = Outcome {
+        let mut result = RunResult {
             state: self.present.clone(),
             creates_a_nameless_bucket: self.bucket.is_some()
                 && parts[0].is_new
                 && parts[0].settings.is_nameless(),
-            ..Outcome::default()
+            ..RunResult::default()
         };
         let is_recreated = |part: &Part| part.is_new && self.options.into.is_none();
         if self.bucket.is_none() || parts.iter().any(is_recreated) {
@@ -204,15 +204,15 @@ impl Restoration<'_> {
                 for (id, key) in &keys {
                     let own_ms = self.present.keys.get(id).and_then(|own| own.expires_ms);
                     if earlier(own_ms, key.expires_ms) != key.expires_ms {
-                        outcome.warnings.push(format!("{id} keeps its expiration"));
+                        result.warnings.push(format!("{id} keeps its expiration"));
                     }
                 }
             } else {
-                self.keep_revoked(&mut keys, &mut parts, &mut outcome)?;
+                self.keep_revoked(&mut keys, &mut parts, &mut result)?;
             }
-            self.restore_keys(keys, &mut outcome);
+            self.restore_keys(keys, &mut result);
         } else if self.options.revives_access {
-            outcome.warnings.push("has no effect".to_owned());
+            result.warnings.push("has no effect".to_owned());
         }
 
         let is_foreign = !self.is_same_cluster;
@@ -226,14 +226,14 @@ impl Restoration<'_> {
             ),
         ];
         let due = warnings.iter().filter(|(is_due, _)| *is_due);
-        outcome
+        result
             .warnings
             .extend(due.map(|(_, text)| (*text).to_owned()));
 
         for part in parts {
-            self.restore_bucket(part, &mut outcome);
+            self.restore_bucket(part, &mut result);
         }
-        Ok(outcome)
+        Ok(result)
     }
 
     fn part(&self, source: BucketId) -> Result<Part, &'static str> {
@@ -316,7 +316,7 @@ impl Restoration<'_> {
         &self,
         keys: &mut BTreeMap<String, Key>,
         parts: &mut [Part],
-        outcome: &mut Outcome,
+        result: &mut RunResult,
     ) -> Result<(), &'static str> {
         let later = &self.points[1..];
         if let Some(newest) = later.last() {
@@ -336,8 +336,8 @@ impl Restoration<'_> {
                 });
                 if limits != key.limits && !self.is_same_cluster {
                     key.limits = limits;
-                    outcome.warnings.push(format!("{id} got lower limits"));
-                    outcome.effects.push("a key stays throttled");
+                    result.warnings.push(format!("{id} got lower limits"));
+                    result.effects.push("a key stays throttled");
                 }
             }
         }
@@ -361,44 +361,42 @@ impl Restoration<'_> {
             let related = related.filter_map(|id| self.present.buckets.get(id));
             for right in related.flat_map(|bucket| &bucket.denied) {
                 if rights.remove(right).is_some() {
-                    outcome.effects.push("a right stays denied");
+                    result.effects.push("a right stays denied");
                 }
             }
             for (right, _) in before
                 .iter()
                 .filter(|(it, at)| rights.get(*it) != Some(*at))
             {
-                outcome
-                    .warnings
-                    .push(format!("{} has lost access", right.0));
-                outcome.effects.push("a right stays revoked");
+                result.warnings.push(format!("{} has lost access", right.0));
+                result.effects.push("a right stays revoked");
             }
         }
         Ok(())
     }
 
-    fn restore_keys(&self, keys: BTreeMap<String, Key>, outcome: &mut Outcome) {
+    fn restore_keys(&self, keys: BTreeMap<String, Key>, result: &mut RunResult) {
         for (id, key) in keys {
-            if !outcome.state.keys.contains_key(&id) {
+            if !result.state.keys.contains_key(&id) {
                 if self.is_same_cluster || self.present.deleted_keys.contains(&id) {
-                    outcome.warnings.push("stays deleted".to_owned());
-                    outcome.effects.push("a key stays deleted");
+                    result.warnings.push("stays deleted".to_owned());
+                    result.effects.push("a key stays deleted");
                 } else if self.points[0].has_secrets {
-                    outcome.created_keys.push(id.clone());
-                    outcome.state.keys.insert(id.clone(), key.clone());
-                    outcome.effects.push("a key is created");
+                    result.created_keys.push(id.clone());
+                    result.state.keys.insert(id.clone(), key.clone());
+                    result.effects.push("a key is created");
                 } else {
-                    outcome.warnings.push(format!("key import {id}"));
+                    result.warnings.push(format!("key import {id}"));
                 }
             }
 
-            let present = outcome.state.keys.get_mut(&id);
+            let present = result.state.keys.get_mut(&id);
             if let Some(present) = present.filter(|_| !self.is_same_cluster) {
                 present.limits = each_limit(present.limits, key.limits, Option::or);
                 if earlier(present.expires_ms, key.expires_ms) != present.expires_ms {
                     present.expires_ms = key.expires_ms;
-                    outcome.warnings.push(format!("{id} gets its expiration"));
-                    outcome.effects.push("a key gets an earlier expiry");
+                    result.warnings.push(format!("{id} gets its expiration"));
+                    result.effects.push("a key gets an earlier expiry");
                 }
                 present.is_imported |= key.is_imported;
                 present.is_signed_out = true;
@@ -406,13 +404,13 @@ impl Restoration<'_> {
         }
     }
 
-    fn restore_bucket(&self, part: Part, outcome: &mut Outcome) {
+    fn restore_bucket(&self, part: Part, result: &mut RunResult) {
         let unused = || {
             let mut ids = part.ids(self.options.into.is_some());
             ids.find(|id| !self.is_used(*id)).unwrap()
         };
         let id = part.existing.unwrap_or_else(unused);
-        let mut bucket = outcome.state.buckets.remove(&id).unwrap_or_default();
+        let mut bucket = result.state.buckets.remove(&id).unwrap_or_default();
 
         let wanted = unexpired(part.settings.items.clone());
         let differs_in_a_sibling = |(key, values): (_, &Vec<_>)| {
@@ -420,9 +418,7 @@ impl Restoration<'_> {
             present.is_some_and(|it| it != values && it.iter().any(|it| values.contains(it)))
         };
         if wanted.iter().any(differs_in_a_sibling) {
-            outcome
-                .effects
-                .push("an item differs only in some siblings");
+            result.effects.push("an item differs only in some siblings");
         }
 
         let (counts, listed) = self.restore_items(part.mode, &wanted, &mut bucket.items);
@@ -430,15 +426,15 @@ impl Restoration<'_> {
         let is_complete = self.options.partitions == PartitionFilter::All && counts.kept == 0;
         if self.points[0].has_history && is_complete && !is_in_place {
             bucket.origin = Some(part.source);
-            outcome.effects.push("a history is adopted");
+            result.effects.push("a history is adopted");
         }
-        outcome.buckets.push((part.is_new, counts, listed));
+        result.buckets.push((part.is_new, counts, listed));
 
         if part.is_new || self.bucket.is_none() {
             bucket.is_imported |= part.settings.is_imported && id == part.source;
-            add_settings(&mut bucket, part.settings, &outcome.state);
+            add_settings(&mut bucket, part.settings, &result.state);
         }
-        outcome.state.buckets.insert(id, bucket);
+        result.state.buckets.insert(id, bucket);
     }
 
     fn restore_items(

@@ -3,9 +3,9 @@ use crate::edge::Purpose;
 use crate::edge::limits::{ANSWER_GRACE_S, CONNECTIONS_MAX_DEFAULT};
 use futures_util::future::AbortHandle;
 use std::time::Duration;
-use troupe_base::account::Account;
+use troupe_base::tenant::Tenant;
 
-const KEY: Account = Account::of_key([1; 12]);
+const KEY: Tenant = Tenant::of_key([1; 12]);
 
 struct Fixture {
     registry: Arc<Registry>,
@@ -35,8 +35,8 @@ async fn a_full_listener_sheds_the_stalest_connection() {
     let fixture = begin(2);
     let oldest = fixture.admit(0).unwrap();
     let second = fixture.admit(1000).unwrap();
-    let newcomer = fixture.admit(2000).unwrap();
-    assert!(is_cut(&oldest) && !is_cut(&second) && !is_cut(&newcomer));
+    let new_connection = fixture.admit(2000).unwrap();
+    assert!(is_cut(&oldest) && !is_cut(&second) && !is_cut(&new_connection));
 }
 
 #[actix_rt::test]
@@ -120,20 +120,20 @@ async fn a_worker_without_connections_sheds_those_of_another() {
     std::thread::scope(|workers| {
         let all = workers.spawn(|| (fixture.admit(0).unwrap(), fixture.admit(1000).unwrap()));
         let (oldest, second) = all.join().unwrap();
-        let newcomer = workers
+        let new_connection = workers
             .spawn(|| fixture.admit(2000))
             .join()
             .unwrap()
             .unwrap();
-        assert!(is_cut(&oldest) && !is_cut(&second) && !is_cut(&newcomer));
+        assert!(is_cut(&oldest) && !is_cut(&second) && !is_cut(&new_connection));
     });
 }
 
 #[actix_rt::test]
-async fn workers_that_are_full_at_once_shed_one_connection_for_each_newcomer() {
+async fn workers_that_are_full_at_once_shed_one_connection_for_each_new_connection() {
     let fixture = begin(40);
     let old: Vec<_> = (0..40).map(|i| fixture.admit(i).unwrap()).collect();
-    let newcomers: Vec<_> = std::thread::scope(|workers| {
+    let new_connections: Vec<_> = std::thread::scope(|workers| {
         let workers: Vec<_> = (0..4)
             .map(|_| {
                 workers.spawn(|| {
@@ -152,7 +152,7 @@ async fn workers_that_are_full_at_once_shed_one_connection_for_each_newcomer() {
         old.iter().map(|link| is_cut(link)).collect::<Vec<_>>(),
         [[true; 20], [false; 20]].concat()
     );
-    assert!(!newcomers.iter().any(|link| is_cut(link)));
+    assert!(!new_connections.iter().any(|link| is_cut(link)));
 }
 
 #[actix_rt::test]

@@ -7,7 +7,7 @@ use super::limits::{
     INLINE_BODY_BYTES_MAX, SHORT_BODY_BYTES_MAX,
 };
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
-use crate::budget::{Budget, BudgetExhausted, Payer, STRANGERS, Share};
+use crate::budget::{Budget, BudgetExhausted, BudgetOwner, Share, UNAUTHENTICATED_CLIENTS};
 use actix_web::dev::Payload;
 use actix_web::http::header::{CONTENT_LENGTH, HeaderMap};
 use bytes::{Bytes, BytesMut};
@@ -20,10 +20,10 @@ use std::sync::LazyLock;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
-use troupe_base::account::FairSemaphore;
-use troupe_base::account::processor::time_sliced;
 use troupe_base::blocking;
-use troupe_base::request_context::current_account;
+use troupe_base::request_context::current_tenant;
+use troupe_base::tenant::FairSemaphore;
+use troupe_base::tenant::cpu::time_sliced;
 
 /// A body that has not been read yet.
 pub(crate) struct UnreadBody<'b> {
@@ -75,7 +75,7 @@ pub(crate) async fn process<T: Send + 'static>(
         }
 
         let permit = THREADS
-            .acquire(current_account(), 1, body.len() as u64)
+            .acquire(current_tenant(), 1, body.len() as u64)
             .await;
         blocking::run(move || {
             // The thread holds the permit, because it goes on if the client disconnects.
@@ -131,11 +131,11 @@ impl<'b> UnreadBody<'b> {
     pub(crate) async fn read(
         &mut self,
         bytes_max: usize,
-        payer: Payer,
+        budget_owner: BudgetOwner,
         too_large: ApiError,
     ) -> Result<Body, ApiError> {
-        let is_proven = payer.account != STRANGERS;
-        let mut share = self.budget.empty_share(payer);
+        let is_proven = budget_owner.tenant != UNAUTHENTICATED_CLIENTS;
+        let mut share = self.budget.empty_share(budget_owner);
         if let Payload::None = self.payload {
             return Ok(Body {
                 bytes: Bytes::new(),

@@ -1,7 +1,7 @@
 use super::*;
 use actix_web::error::PayloadError;
 use futures_util::stream;
-use troupe_base::account::Account;
+use troupe_base::tenant::Tenant;
 
 fn chunks(chunks: &'static [&'static str], announced: Option<u64>) -> UnreadBody<'static> {
     let pieces = stream::iter(
@@ -22,8 +22,8 @@ fn chunks(chunks: &'static [&'static str], announced: Option<u64>) -> UnreadBody
 /// For bodies that are too small to be counted.
 static BUDGET: LazyLock<Arc<Budget>> = LazyLock::new(budget);
 
-const PAYER: Payer = Payer {
-    account: Account::of_key([1; 12]),
+const BUDGET_OWNER: BudgetOwner = BudgetOwner {
+    tenant: Tenant::of_key([1; 12]),
     request: None,
 };
 
@@ -39,17 +39,17 @@ fn too_large() -> ApiError {
 async fn a_body_is_read_up_to_its_cap_however_it_is_cut() {
     let mut body = chunks(&["ab", "", "cd"], None);
     assert_eq!(
-        body.read(4, PAYER, too_large()).await.unwrap().bytes,
+        body.read(4, BUDGET_OWNER, too_large()).await.unwrap().bytes,
         "abcd"
     );
     let mut body = chunks(&["abcd"], Some(4));
     assert_eq!(
-        body.read(4, PAYER, too_large()).await.unwrap().bytes,
+        body.read(4, BUDGET_OWNER, too_large()).await.unwrap().bytes,
         "abcd"
     );
     let mut body = chunks(&["ab", "cde"], None);
     assert!(matches!(
-        body.read(4, PAYER, too_large()).await,
+        body.read(4, BUDGET_OWNER, too_large()).await,
         Err(ApiError::BodyTooLarge { .. })
     ));
 }
@@ -66,7 +66,7 @@ async fn an_announced_length_over_the_cap_is_refused_before_a_byte_is_read() {
         budget: &BUDGET,
     };
     assert!(matches!(
-        body.read(4, PAYER, too_large()).await,
+        body.read(4, BUDGET_OWNER, too_large()).await,
         Err(ApiError::BodyTooLarge { .. })
     ));
 }
@@ -85,7 +85,7 @@ async fn a_body_that_stops_coming_is_given_up() {
         budget: &BUDGET,
     };
     assert!(matches!(
-        body.read(4, PAYER, too_large()).await,
+        body.read(4, BUDGET_OWNER, too_large()).await,
         Err(ApiError::BodyTimeout)
     ));
 }
@@ -105,7 +105,7 @@ async fn a_large_body_arrives_over_a_link_of_256_kbit_a_second() {
         received: 0,
         budget: &Budget::new(8 << 20, 0),
     };
-    assert!(body.read(2 << 20, PAYER, too_large()).await.is_ok());
+    assert!(body.read(2 << 20, BUDGET_OWNER, too_large()).await.is_ok());
 }
 
 #[actix_rt::test]
@@ -123,7 +123,7 @@ async fn a_body_that_breaks_off_is_no_body() {
         budget: &BUDGET,
     };
     assert!(matches!(
-        body.read(4, PAYER, too_large()).await,
+        body.read(4, BUDGET_OWNER, too_large()).await,
         Err(ApiError::BodyIncomplete)
     ));
 }
@@ -145,12 +145,14 @@ fn large(budget: &Arc<Budget>) -> UnreadBody<'_> {
 async fn large_bodies_share_one_budget_and_give_it_back() {
     let budget = Budget::new(7 << 20, 2 << 20);
     let held = large(&budget)
-        .read(4 << 20, PAYER, too_large())
+        .read(4 << 20, BUDGET_OWNER, too_large())
         .await
         .unwrap();
     assert_eq!(budget.taken(), 2 << 20);
     assert!(matches!(
-        large(&budget).read(4 << 20, PAYER, too_large()).await,
+        large(&budget)
+            .read(4 << 20, BUDGET_OWNER, too_large())
+            .await,
         Err(ApiError::BodiesBusy)
     ));
     drop(held);
@@ -161,16 +163,16 @@ async fn large_bodies_share_one_budget_and_give_it_back() {
 async fn bodies_that_prove_nothing_yet_fill_only_their_part_of_the_budget() {
     let budget = Budget::new(16 << 20, 3 << 20);
     let mut first = large(&budget)
-        .read(4 << 20, Payer::STRANGER, too_large())
+        .read(4 << 20, BudgetOwner::UNAUTHENTICATED_CLIENT, too_large())
         .await
         .unwrap();
     let refused = large(&budget)
-        .read(4 << 20, Payer::STRANGER, too_large())
+        .read(4 << 20, BudgetOwner::UNAUTHENTICATED_CLIENT, too_large())
         .await;
     assert!(matches!(refused, Err(ApiError::UnprovenBodiesBusy)));
-    first.share.transfer_to(PAYER).unwrap();
+    first.share.transfer_to(BUDGET_OWNER).unwrap();
     let second = large(&budget)
-        .read(4 << 20, Payer::STRANGER, too_large())
+        .read(4 << 20, BudgetOwner::UNAUTHENTICATED_CLIENT, too_large())
         .await
         .unwrap();
     assert_eq!(budget.taken(), 4 << 20);

@@ -7,14 +7,14 @@
 //! suspend its calls midway, and those would hold up layout changes and backups. A client that
 //! hangs up ends the tasks, as it ends a lone call.
 
-use super::{BodyLength, Gateway, Routed, Trail, slow_down};
+use super::{BodyLength, Gateway, RequestState, Routed, slow_down};
 use crate::budget::Share;
 use crate::call::{Access, Call};
 use crate::edge::{self, Purpose};
 use crate::http::error::ApiError;
 use crate::http::grant::{Grant, Requester};
 use crate::http::k2v::pipeline::{PipelineEntry, alone_line, answer_line};
-use crate::http::k2v::{self, Admitted, Outcome, unbuffered_ok};
+use crate::http::k2v::{self, Admitted, CallResult, unbuffered_ok};
 use crate::http::limits::{PIPELINE_ENTRIES_MAX, PIPELINE_ENTRY_FRAME_BYTES};
 use crate::http::rewrites::RewriteMeter;
 use crate::http::sigv4::RequestHead;
@@ -29,10 +29,10 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::rc::Rc;
 use tokio::task::JoinSet;
-use troupe_base::account::processor::time_sliced;
 use troupe_base::clock::monotonic_now;
 use troupe_base::process::PauseGuard;
 use troupe_base::request_context::{RequestContext, RequestOrigin};
+use troupe_base::tenant::cpu::time_sliced;
 
 const JSON_LINES: &str = "application/x-ndjson";
 
@@ -124,7 +124,11 @@ impl Gateway {
         }
 
         let bytes = entries.iter().map(PipelineEntry::bytes_to_reserve).sum();
-        let memory = self.service.requests.take(grant.payer(), bytes).ok()?;
+        let memory = self
+            .service
+            .requests
+            .take(grant.budget_owner(), bytes)
+            .ok()?;
         let slots = grant.weigh(Purpose::Call, entries.len() - 1).ok()?;
         Some([memory].into_iter().chain(slots).collect())
     }
@@ -145,39 +149,44 @@ impl Gateway {
             raw_query: &entry.raw_query,
             headers: &HeaderMap::new(),
         };
-        let mut trail = Trail::default();
+        let mut request_state = RequestState::default();
 
         let begun = self
-            .begin_entry(&head, &entry.body, pipeline.requester().clone(), &mut trail)
+            .begin_entry(
+                &head,
+                &entry.body,
+                pipeline.requester().clone(),
+                &mut request_state,
+            )
             .await;
-        if trail.grant.is_none() && matches!(begun, Err(ApiError::SlowDown(_))) {
+        if request_state.grant.is_none() && matches!(begun, Err(ApiError::SlowDown(_))) {
             // Alone, the call would have been refused before its body was read.
-            let bytes = trail.body_bytes;
+            let bytes = request_state.body_bytes;
             let usage = Usage::Refused { requests: 0, bytes };
             self.rates.charge(&pipeline.allowance(), usage);
         }
         slow_down(&begun).await;
-        let response = match self.finish(begun, &trail, pause_guard).await {
+        let response = match self.finish(begun, &request_state, pause_guard).await {
             Ok(response) => response,
             // An entry gets no share of the budget for responses.
             Err(ApiError::AnswersBusy) => return Some(Line::alone(index)),
-            Err(error) => self.refuse(&head, trail.requester.as_ref(), &error),
+            Err(error) => self.refuse(&head, request_state.requester.as_ref(), &error),
         };
 
-        let overdraft = self.overdraft(&trail, &response, entry.bytes_to_reserve());
+        let overdraft = self.overdraft(&request_state, &response, entry.bytes_to_reserve());
 
         // Beyond its rate, a lone response trickles, which keeps its client waiting. A line can
         // only be late, and that is reserved for the outcome of a write.
-        let (response, body) = self.throttle(&trail, response).into_parts();
+        let (response, body) = self.throttle(&request_state, response).into_parts();
         // A line may wait long, and further entries must not pass meanwhile as if nothing were owed.
-        drop(trail.rewrites.take());
+        drop(request_state.rewrites.take());
         let body = body.try_into_bytes();
-        let is_read = trail.grant.as_ref().map(Grant::access) == Some(Access::Read);
+        let is_read = request_state.grant.as_ref().map(Grant::access) == Some(Access::Read);
         if body.is_err() && is_read {
             return Some(Line::alone(index));
         }
 
-        let asked = trail.info(entry.method);
+        let asked = request_state.info(entry.method);
         self.log
             .answered(&asked, response.status().as_u16(), started.elapsed());
         let body = match body {
@@ -197,26 +206,26 @@ impl Gateway {
         head: &RequestHead<'_, HeaderMap>,
         body: &Bytes,
         requester: Requester,
-        trail: &mut Trail,
-    ) -> Result<Outcome, ApiError> {
+        request_state: &mut RequestState,
+    ) -> Result<CallResult, ApiError> {
         let routed = Routed::parse(head);
-        trail.call = routed.as_ref().ok().map(|routed| routed.call);
-        trail.body_bytes = body.len() as u64;
-        let requester = trail.requester.insert(requester);
+        request_state.call = routed.as_ref().ok().map(|routed| routed.call);
+        request_state.body_bytes = body.len() as u64;
+        let requester = request_state.requester.insert(requester);
 
         self.service.control.until_awake().await;
         let control = self.serving_snapshot()?;
-        let length = BodyLength::Read(trail.body_bytes);
+        let length = BodyLength::Read(request_state.body_bytes);
         let (routed, grant) = self.authorise(routed, length, requester, &control)?;
-        trail.rewrites = RewriteMeter::of(&self.rates, &grant, routed.call, length.bytes());
+        request_state.rewrites = RewriteMeter::of(&self.rates, &grant, routed.call, length.bytes());
         throttle::admit(&self.rates, &grant, routed.call, length.bytes())?;
-        trail.grant = Some(grant.clone());
+        request_state.grant = Some(grant.clone());
 
         let admitted = Admitted {
             is_entry: true,
-            ..self.admitted(routed, grant, head, body, &control, trail)
+            ..self.admitted(routed, grant, head, body, &control, request_state)
         };
         let begun = k2v::serve(&self.service, &admitted).await;
-        trail.revise(begun?)
+        request_state.revise(begun?)
     }
 }

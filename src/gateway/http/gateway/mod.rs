@@ -23,9 +23,9 @@ use super::body::{Body, UnreadBody, announced_length, process};
 use super::error::ApiError;
 use super::grant::{Grant, Requester, live_key};
 use super::k2v::rules::check_serving;
-use super::k2v::{self, Admitted, Outcome, Service, bytes_to_reserve, parse_pipeline};
+use super::k2v::{self, Admitted, CallResult, Service, bytes_to_reserve, parse_pipeline};
 use super::limits::{
-    ECHO_BYTES_MAX, PIPELINE_BODY_BYTES_MAX, THROTTLE_PAUSE_MIN, UNUSED_BODY_BYTES_MAX,
+    ECHO_BYTES_MAX, PIPELINE_BODY_BYTES_MAX, THROTTLE_BACKOFF_MIN, UNUSED_BODY_BYTES_MAX,
     WATCH_BODY_BYTES_MAX,
 };
 use super::query::Query;
@@ -40,7 +40,7 @@ use super::sigv4::{
 use super::throttle::{self, MeteredBody, UnpaidPipeline};
 use super::{cors, item_limits, preconditions, words};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
-use crate::budget::{BudgetExhausted, Payer, Share};
+use crate::budget::{BudgetExhausted, BudgetOwner, Share};
 use crate::call::{Access, BodyKind, Call, Effect};
 use crate::edge::{self, Purpose};
 use crate::metrics::CallKind;
@@ -58,13 +58,13 @@ use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
-use troupe_base::account::processor::time_sliced;
 use troupe_base::clock::{monotonic_now, wall_now};
 use troupe_base::ids::Partition;
 use troupe_base::job::Stop;
 use troupe_base::limits::CLOCK_OFF_MS;
 use troupe_base::process::{PauseGuard, cluster_now, cluster_time};
-use troupe_base::request_context::set_current_account;
+use troupe_base::request_context::set_current_tenant;
+use troupe_base::tenant::cpu::time_sliced;
 use troupe_control::{AccessKey, ControlSnapshot, KeyId};
 
 /// A request's value comes back in the response, so that a client can tell whether the response is
@@ -102,7 +102,7 @@ impl sigv4::SignerKey for AccessKey {
 
 /// What is known of a request once its head was read.
 #[derive(Default)]
-struct Trail {
+struct RequestState {
     call: Option<Call>,
     grant: Option<Grant>,
     /// Set once the signature is verified.
@@ -116,10 +116,10 @@ struct Trail {
     rewrites: Option<Rc<RewriteMeter>>,
 }
 
-impl Trail {
+impl RequestState {
     /// Adopts the permission and the purpose that a call has found in its body.
-    fn revise(&mut self, outcome: Outcome) -> Result<Outcome, ApiError> {
-        if let Outcome::Revised { grant, is_poll, .. } = &outcome {
+    fn revise(&mut self, result: CallResult) -> Result<CallResult, ApiError> {
+        if let CallResult::Revised { grant, is_poll, .. } = &result {
             self.grant = Some(grant.clone());
             if *is_poll {
                 grant.claim(Purpose::Poll)?;
@@ -127,7 +127,7 @@ impl Trail {
                 self.share = None;
             }
         }
-        Ok(outcome)
+        Ok(result)
     }
 
     /// What the log and the metrics record of the request.
@@ -153,12 +153,14 @@ impl Gateway {
         let started = monotonic_now();
         let pause_guard = PauseGuard::begin();
         let _in_flight = self.log.metrics.begin();
-        let mut trail = Trail::default();
+        let mut request_state = RequestState::default();
 
         let begun = {
             let payload = std::mem::replace(request.parts_mut().1, Payload::None);
             let mut body = UnreadBody::new(payload, request.headers(), &self.service.requests);
-            let begun = self.begin(request.request(), &mut body, &mut trail).await;
+            let begun = self
+                .begin(request.request(), &mut body, &mut request_state)
+                .await;
             slow_down(&begun).await;
             body.drain().await;
             begun
@@ -167,20 +169,20 @@ impl Gateway {
         // Taken now, because the headers are dropped before the call waits.
         let origin = request.headers().get(ORIGIN).cloned();
         let echo = echo_of(request.headers());
-        if let Ok(Outcome::Later(_) | Outcome::Revised { .. }) = begun {
+        if let Ok(CallResult::Later(_) | CallResult::Revised { .. }) = begun {
             // The headers share the connection's read buffer, which can be used again once they are
             // gone.
             request.headers_mut().clear();
-            if trail.is_poll {
+            if request_state.is_poll {
                 // Polls wait in their thousands, and the headers are the largest part of what one
                 // would hold.
                 *request.headers_mut() = HeaderMap::new();
             }
         }
 
-        let outcome = self.finish(begun, &trail, pause_guard).await;
-        let requester = trail.requester.as_ref();
-        let mut response = outcome.unwrap_or_else(|error| {
+        let result = self.finish(begun, &request_state, pause_guard).await;
+        let requester = request_state.requester.as_ref();
+        let mut response = result.unwrap_or_else(|error| {
             self.refuse(&RequestHead::of(request.request()), requester, &error)
         });
 
@@ -194,16 +196,16 @@ impl Gateway {
             response.headers_mut().insert(ECHO_HEADER, echo);
         }
 
-        let reserved = trail.share.as_ref().map_or(0, Share::amount);
-        let overdraft = self.overdraft(&trail, &response, reserved);
+        let reserved = request_state.share.as_ref().map_or(0, Share::amount);
+        let overdraft = self.overdraft(&request_state, &response, reserved);
         if request.method() != Method::HEAD {
-            response = self.throttle(&trail, response);
+            response = self.throttle(&request_state, response);
         }
-        for share in trail.share.take().into_iter().chain(overdraft) {
+        for share in request_state.share.take().into_iter().chain(overdraft) {
             response = hold(response, share);
         }
 
-        let asked = trail.info(request.method().as_str());
+        let asked = request_state.info(request.method().as_str());
         self.log
             .answered(&asked, response.status().as_u16(), started.elapsed());
 
@@ -221,10 +223,10 @@ impl Gateway {
         self: &Rc<Self>,
         request: &HttpRequest,
         body: &mut UnreadBody<'_>,
-        trail: &mut Trail,
-    ) -> Result<Outcome, ApiError> {
+        request_state: &mut RequestState,
+    ) -> Result<CallResult, ApiError> {
         if let Some(answer) = self.serve_unsigned(request) {
-            return answer.map(Outcome::Now);
+            return answer.map(CallResult::Now);
         }
 
         self.service.control.until_awake().await;
@@ -233,8 +235,8 @@ impl Gateway {
         // Parsed at once, reported later: an unsigned request learns nothing of what is wrong with
         // it.
         let routed = Routed::parse(&head);
-        trail.call = routed.as_ref().ok().map(|routed| routed.call);
-        self.check_probe(trail.call, body.announced())?;
+        request_state.call = routed.as_ref().ok().map(|routed| routed.call);
+        self.check_probe(request_state.call, body.announced())?;
 
         let (signed, early_body) = match self.authenticate(&head, &control)? {
             Authentication::Proven(signed) => (signed, None),
@@ -242,14 +244,14 @@ impl Gateway {
                 drop(control);
                 // Boxed, so that the future of other requests stays small.
                 let (signed, body) =
-                    Box::pin(self.prove(unproven, &head, body, trail.call)).await?;
+                    Box::pin(self.prove(unproven, &head, body, request_state.call)).await?;
                 self.service.control.until_awake().await;
                 control = self.serving_snapshot()?;
                 (signed, Some(body))
             }
         };
 
-        let requester = trail
+        let requester = request_state
             .requester
             .insert(identify(&signed, &control)?.of_request(edge::handle(request)));
         if requester.policy.is_some() {
@@ -265,7 +267,7 @@ impl Gateway {
         };
         let (routed, mut grant) = self.authorise(routed, length, requester, &control)?;
         let call = routed.call;
-        trail.rewrites = RewriteMeter::of(&self.rates, &grant, call, length.bytes());
+        request_state.rewrites = RewriteMeter::of(&self.rates, &grant, call, length.bytes());
         throttle::admit(&self.rates, &grant, call, length.bytes())?;
         let mut unpaid = (call == Call::Pipeline)
             .then(|| Box::new(UnpaidPipeline::new(&self.rates, &grant, length.bytes())));
@@ -274,7 +276,7 @@ impl Gateway {
         let (body, mut share) = match early_body {
             Some(Body { bytes, mut share }) => {
                 share
-                    .transfer_to(requester.payer())
+                    .transfer_to(requester.budget_owner())
                     .map_err(|BudgetExhausted| ApiError::BodiesBusy)?;
                 (bytes, Some(share))
             }
@@ -315,26 +317,26 @@ impl Gateway {
             let entries = parse_pipeline(&body, &routed.target.bucket)?;
             self.charge_excess(&body, &entries, &grant)?;
             unpaid.leave_to_entries();
-            trail.share = share;
-            return Ok(Outcome::Now(
+            request_state.share = share;
+            return Ok(CallResult::Now(
                 Box::pin(self.serve_entries(entries, &grant)).await,
             ));
         }
 
         words::check_body(call, head.method, &body)?;
-        trail.is_poll = call.is_poll();
-        trail.grant = Some(grant.clone());
-        trail.body_bytes = body.len() as u64;
+        request_state.is_poll = call.is_poll();
+        request_state.grant = Some(grant.clone());
+        request_state.body_bytes = body.len() as u64;
 
         let admitted = Admitted {
             is_body_open: signed.url_expires_s.is_some() && !is_body_signed,
-            ..self.admitted(routed, grant, &head, &body, &control, trail)
+            ..self.admitted(routed, grant, &head, &body, &control, request_state)
         };
         let begun = k2v::serve(&self.service, &admitted).await;
         // A poll keeps only a short range and a marker of its body, and a watch counts what it
         // keeps.
-        trail.share = share.filter(|_| !call.is_poll());
-        trail.revise(begun?)
+        request_state.share = share.filter(|_| !call.is_poll());
+        request_state.revise(begun?)
     }
 
     /// What a call is given, if it has a request of its own whose sender has chosen the body.
@@ -345,7 +347,7 @@ impl Gateway {
         head: &'r RequestHead<'r, HeaderMap>,
         body: &'r Bytes,
         control: &'r ControlSnapshot,
-        trail: &'r Trail,
+        request_state: &'r RequestState,
     ) -> Admitted<'r> {
         Admitted {
             call: routed.call,
@@ -359,27 +361,27 @@ impl Gateway {
             control,
             top: &self.log.top,
             rates: &self.rates,
-            rewrites: trail.rewrites.as_ref(),
+            rewrites: request_state.rewrites.as_ref(),
             region: &self.verifier.region,
-            first_partition: &trail.first_partition,
+            first_partition: &request_state.first_partition,
         }
     }
 
     /// Waits for the answer of a call that has begun, and checks that it may still be given.
     async fn finish(
         &self,
-        begun: Result<Outcome, ApiError>,
-        trail: &Trail,
+        begun: Result<CallResult, ApiError>,
+        request_state: &RequestState,
         pause_guard: PauseGuard,
     ) -> Result<HttpResponse, ApiError> {
         let later = match begun? {
-            Outcome::Now(response) => return Ok(response),
-            Outcome::Later(later) | Outcome::Revised { answer: later, .. } => later,
+            CallResult::Now(response) => return Ok(response),
+            CallResult::Later(later) | CallResult::Revised { answer: later, .. } => later,
         };
 
         // Longer calls share the worker's time fairly with other accounts.
         let is_short = matches!(
-            trail.call,
+            request_state.call,
             Some(Call::ReadItem | Call::InsertItem | Call::DeleteItem)
         );
         let answer = if is_short {
@@ -389,8 +391,8 @@ impl Gateway {
         };
         self.service.control.until_awake().await;
 
-        match (pause_guard.check(&answer), &trail.grant) {
-            (Err(paused), _) if !trail.is_poll => Err(paused.into()),
+        match (pause_guard.check(&answer), &request_state.grant) {
+            (Err(paused), _) if !request_state.is_poll => Err(paused.into()),
             (_, Some(grant)) => grant.release(&self.service.control, answer),
             (_, None) => answer,
         }
@@ -398,27 +400,36 @@ impl Gateway {
 
     /// Counts what a response holds beyond the `reserved` bytes of its request. No reservation can
     /// foresee stored data, such as causality tokens, which grow with the writers of an item.
-    fn overdraft(&self, trail: &Trail, response: &HttpResponse, reserved: usize) -> Option<Share> {
+    fn overdraft(
+        &self,
+        request_state: &RequestState,
+        response: &HttpResponse,
+        reserved: usize,
+    ) -> Option<Share> {
         let excess = uncounted_bytes(response).saturating_sub(reserved);
         (excess > 0).then(|| {
-            let payer = trail.requester.as_ref();
-            let payer = payer.map_or(Payer::STRANGER, Requester::payer);
-            self.service.requests.overdraw(payer, excess)
+            let budget_owner = request_state.requester.as_ref();
+            let budget_owner =
+                budget_owner.map_or(BudgetOwner::UNAUTHENTICATED_CLIENT, Requester::budget_owner);
+            self.service.requests.overdraw(budget_owner, excess)
         })
     }
 
     /// Charges a response to its rates, which may slow down that of an admitted call.
-    fn throttle(&self, trail: &Trail, response: HttpResponse) -> HttpResponse {
+    fn throttle(&self, request_state: &RequestState, response: HttpResponse) -> HttpResponse {
         let control = &self.service.control;
-        let (Some(grant), Some(call)) = (&trail.grant, trail.call) else {
-            if let Some(requester) = &trail.requester {
+        let (Some(grant), Some(call)) = (&request_state.grant, request_state.call) else {
+            if let Some(requester) = &request_state.requester {
                 throttle::send_refusal(&self.rates, requester, control, &response);
             }
             return response;
         };
 
-        let rewritten = trail.rewrites.as_deref().map_or(0, RewriteMeter::bytes);
-        let written = trail.body_bytes.saturating_add(rewritten);
+        let rewritten = request_state
+            .rewrites
+            .as_deref()
+            .map_or(0, RewriteMeter::bytes);
+        let written = request_state.body_bytes.saturating_add(rewritten);
         throttle::send(&self.rates, grant, call, control, written, response)
     }
 
@@ -443,7 +454,7 @@ impl Gateway {
     fn check_probe(&self, call: Option<Call>, body_bytes: Option<u64>) -> Result<(), ApiError> {
         let is_probe = call == Some(Call::ReadBatch) && body_bytes == Some(PROBE_BODY.len() as u64);
         if is_probe && (self.is_disk_stuck)() {
-            return Err(ApiError::DiskStuck);
+            return Err(ApiError::DiskStalled);
         }
         Ok(())
     }
@@ -462,7 +473,9 @@ impl Gateway {
         call: Option<Call>,
     ) -> Result<(Authenticated<KeyId>, Body), ApiError> {
         let (bytes_max, too_large) = self.body_cap(call);
-        let body = body.read(bytes_max, Payer::STRANGER, too_large).await?;
+        let body = body
+            .read(bytes_max, BudgetOwner::UNAUTHENTICATED_CLIENT, too_large)
+            .await?;
         let hash = process(&body.bytes, |body| Ok(BodyHash::of(body))).await?;
         let explain = |error| self.explain(error, head, hash, &self.service.control.snapshot());
         Ok((unproven.prove(hash).map_err(explain)?, body))
@@ -553,7 +566,7 @@ impl Gateway {
         if time.latest.is_err() {
             // The cluster's time is unknown, so any later date may be right. A date near this
             // machine's clock passes too, because a client on this machine shares that clock.
-            let window_s = self.verifier.clock_window.as_secs();
+            let window_s = self.verifier.clock_skew_max.as_secs();
             let is_own =
                 |date_s: i64| date_s.abs_diff((wall_now().0 / 1000).cast_signed()) <= window_s;
             now_s = claimed_date_s(head)
@@ -612,7 +625,7 @@ impl Gateway {
         };
         let body = metered
             .body
-            .read(bytes_max, grant.payer(), too_large)
+            .read(bytes_max, grant.budget_owner(), too_large)
             .await?;
 
         if call == Call::Pipeline {
@@ -689,9 +702,9 @@ impl Gateway {
 }
 
 /// Holds a 429 back, which slows a client that ignores `Retry-After`.
-async fn slow_down(begun: &Result<Outcome, ApiError>) {
+async fn slow_down(begun: &Result<CallResult, ApiError>) {
     if let Err(ApiError::SlowDown(_)) = begun {
-        Box::pin(tokio::time::sleep(THROTTLE_PAUSE_MIN)).await;
+        Box::pin(tokio::time::sleep(THROTTLE_BACKOFF_MIN)).await;
     }
 }
 
@@ -700,7 +713,7 @@ fn identify(
     signed: &Authenticated<KeyId>,
     control: &ControlSnapshot,
 ) -> Result<Requester, ApiError> {
-    Requester::new(signed, control).inspect(|requester| set_current_account(requester.account()))
+    Requester::new(signed, control).inspect(|requester| set_current_tenant(requester.tenant()))
 }
 
 /// A copy, because a clone would keep the connection's read buffer.

@@ -44,7 +44,7 @@ pub(crate) fn gateway_of(scene: &Scene) -> Rc<Gateway> {
         },
         verifier: VerifierConfig {
             region: "garage".to_owned(),
-            clock_window: MINUTE,
+            clock_skew_max: MINUTE,
         },
         body_bytes_max: PIPELINE_BODY_BYTES_MAX,
         item_limits: Bytes::new(),

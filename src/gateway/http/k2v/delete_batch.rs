@@ -3,7 +3,7 @@
 
 use super::listing::{Listing, push_bounds, single_item};
 use super::request::{null_is_false, parse_list, range_query};
-use super::service::{Admitted, Outcome, Service, despite_hang_up, json_ok};
+use super::service::{Admitted, CallResult, Service, despite_hang_up, json_ok};
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::json::{push_bool, push_list, push_number, push_string};
@@ -15,21 +15,24 @@ use std::sync::Arc;
 use troupe_base::ids::Partition;
 use troupe_base::limits::PAGE_BYTES_MAX;
 use troupe_causality::Item;
+use troupe_data_plane::Replicas;
 use troupe_quorum::page::items::{ItemsReader, ReadProgress};
 use troupe_quorum::page::{PageBudget, PageLimits};
 use troupe_quorum::range_read::{deletion, tombstone};
-use troupe_replication::Replicas;
 use troupe_shard::{BatchPart, ItemWrite, WriteError};
 use troupe_store::range::KeyRange;
 use troupe_transactions::batch_gate::RunningBatch;
 
-pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(super) async fn serve(
+    service: &Service,
+    request: &Admitted<'_>,
+) -> Result<CallResult, ApiError> {
     let queries = request.parse(parse_delete_batch).await?;
     request.count_queries(queries.iter().map(|query| &query.partition))?;
     let memory = service.response_budget(request);
     let service = service.clone();
     let grant = request.grant.clone();
-    Outcome::later(async move {
+    CallResult::later(async move {
         let answer = delete_batch(&service, &grant, &memory, &queries).await?;
         Ok(json_ok(answer))
     })
@@ -270,16 +273,16 @@ impl DeleteCall<'_> {
             let _guards = guards;
             replicas.write_all(&replicas.layout(), parts, false).await
         };
-        let outcomes = despite_hang_up(write)
+        let results = despite_hang_up(write)
             .await
             .ok_or(ApiError::PartlyDeleted)?;
 
-        let is_unchanged = outcomes.iter().all(|outcome| {
-            outcome
+        let is_unchanged = results.iter().all(|result| {
+            result
                 .as_ref()
                 .is_err_and(WriteError::is_certainly_not_stored)
         });
-        match outcomes.into_iter().find_map(Result::err) {
+        match results.into_iter().find_map(Result::err) {
             None => Ok(()),
             Some(error) if is_unchanged => Err(partly(error.into())),
             Some(_) => Err(ApiError::PartlyDeleted),

@@ -4,13 +4,13 @@
 
 use super::expiry::requested_expiry;
 use super::garage_tokens::write_context;
+use super::idempotency_key::idempotency;
 use super::item_version::ItemVersion;
 use super::quotas::{self, LimitedCaller};
 use super::request::{Nullable, Text, parse_list};
-use super::request_id::idempotency;
 use super::rules::decoded_value;
 use super::seconds::Seconds;
-use super::service::{Admitted, Outcome, Service, despite_hang_up, json_ok};
+use super::service::{Admitted, CallResult, Service, despite_hang_up, json_ok};
 use super::transactor::{set_if, transaction_of, with_failed_items};
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
@@ -25,11 +25,14 @@ use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::{Partition, ShardIndex, SortKey};
 use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, PAGE_ITEMS_MAX};
 use troupe_causality::{Context, Expiry, TokenKey, Value};
+use troupe_data_plane::quota::WriteDemand;
 use troupe_quorum::message::transaction::{ItemAction, ItemOperation, Transaction};
-use troupe_replication::quota::WriteDemand;
 use troupe_shard::{BatchPart, Condition, ItemWrite, WriteError, WrittenVersion};
 
-pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(super) async fn serve(
+    service: &Service,
+    request: &Admitted<'_>,
+) -> Result<CallResult, ApiError> {
     let tokens = request.control.token_key.clone();
     let now = service.replicas.time().now();
     let key = tokens.clone();
@@ -66,7 +69,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     let wants_tokens = request.query.has_tokens;
     let rewrites = request.admit_rewrites()?;
     let is_metered = rewrites.is_some();
-    Outcome::later(async move {
+    CallResult::later(async move {
         let admitted = replicas.admit(&parts).await?;
         let demand = || WriteDemand::of_writes(parts.iter().flat_map(|part| part.writes.iter()));
         let room = quotas::reserve(LimitedCaller::of(&grant, &control), &replicas, demand).await?;
@@ -97,15 +100,15 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
             let is_batch = running.is_some();
             let write = async move {
                 let _admitted = admitted;
-                let outcomes = replicas
+                let results = replicas
                     .write_all(&layout, parts, wants_tokens || is_metered)
                     .await;
                 if let Some(rewrites) = rewrites {
                     // A part that was stored counts also if another one has failed.
-                    rewrites.count(outcomes.iter().flatten().flatten());
+                    rewrites.count(results.iter().flatten().flatten());
                 }
 
-                let item_versions = outcome_of_parts(outcomes)?;
+                let item_versions = result_of_parts(results)?;
                 if running.is_some_and(|batch| replicas.was_cut_off(&batch)) {
                     return Err(ApiError::BatchCutOff);
                 }
@@ -136,7 +139,7 @@ fn serve_conditional(
     service: &Service,
     request: &Admitted<'_>,
     mut transaction: Arc<Transaction>,
-) -> Result<Outcome, ApiError> {
+) -> Result<CallResult, ApiError> {
     request.grant.require_read()?;
     // The holder of the URL could otherwise replace values that it has not seen.
     if request.is_body_open {
@@ -152,7 +155,7 @@ fn serve_conditional(
     let transactor = service.transactor(request, &request.grant);
     let tokens = request.control.token_key.clone();
     let wants_tokens = request.query.has_tokens;
-    Outcome::later(async move {
+    CallResult::later(async move {
         let outcome = transactor.run(&mut transaction).await;
         let (results, _) =
             outcome.map_err(|error| with_failed_items(error, &transaction.partition, &tokens))?;
@@ -380,7 +383,7 @@ async fn versions(
 }
 
 /// One answer for all parts: an error that says "nothing was stored" is only true if no part was.
-fn outcome_of_parts(
+fn result_of_parts(
     parts: Vec<Result<Vec<WrittenVersion>, WriteError>>,
 ) -> Result<Vec<Vec<WrittenVersion>>, ApiError> {
     let is_stored_nowhere = parts.iter().all(|part| {
@@ -543,17 +546,17 @@ mod tests {
         let refused = || Err(WriteError::TooManyConcurrentValues { max: 1 });
         let full = || Err(PersistError::Fenced.into());
         let unknown = || Err(WriteError::Unknown(UnknownCause::Timeout));
-        assert!(outcome_of_parts(vec![Ok(vec![]), Ok(vec![])]).is_ok());
+        assert!(result_of_parts(vec![Ok(vec![]), Ok(vec![])]).is_ok());
         assert!(matches!(
-            outcome_of_parts(vec![refused(), full()]),
+            result_of_parts(vec![refused(), full()]),
             Err(ApiError::Write(WriteError::TooManyConcurrentValues { .. }))
         ));
         assert!(matches!(
-            outcome_of_parts(vec![Ok(vec![]), refused()]),
+            result_of_parts(vec![Ok(vec![]), refused()]),
             Err(ApiError::PartlyWritten)
         ));
         assert!(matches!(
-            outcome_of_parts(vec![full(), unknown()]),
+            result_of_parts(vec![full(), unknown()]),
             Err(ApiError::PartlyWritten)
         ));
     }

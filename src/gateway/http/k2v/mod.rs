@@ -7,6 +7,7 @@ pub(crate) mod accept;
 mod delete_batch;
 pub(super) mod expiry;
 mod garage_tokens;
+mod idempotency_key;
 mod insert_batch;
 mod item_json;
 pub(super) mod item_version;
@@ -20,7 +21,6 @@ mod read_batch;
 mod read_index;
 mod read_item;
 mod request;
-mod request_id;
 mod reservation;
 mod revoke;
 pub mod rules;
@@ -46,7 +46,7 @@ pub use read_index::parse_read_index;
 pub use reservation::bytes_to_reserve;
 pub use revoke::parse_revoke;
 pub use seconds::Seconds;
-pub(crate) use service::{Admitted, Outcome, Service, unbuffered_ok};
+pub(crate) use service::{Admitted, CallResult, Service, unbuffered_ok};
 pub use take::parse_take;
 pub use transact::{parse_transact, transact_answer};
 pub use transactor::{set_if, transaction_of, with_failed_items};
@@ -61,7 +61,10 @@ use troupe_causality::Value;
 
 /// Serves a request, or begins to. The futures of calls that parse a body are boxed, so that those
 /// of the others stay small.
-pub(crate) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(crate) async fn serve(
+    service: &Service,
+    request: &Admitted<'_>,
+) -> Result<CallResult, ApiError> {
     rules::check_layout(request.control)?;
     match request.call {
         Call::ReadItem => read_item::serve(service, request),
@@ -89,7 +92,7 @@ pub(crate) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
 
 /// InsertItem: the body becomes a new value, which overwrites what the causality token covers, or
 /// all that a condition was checked against.
-pub(super) fn insert(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(super) fn insert(service: &Service, request: &Admitted<'_>) -> Result<CallResult, ApiError> {
     let condition = Preconditions::of(request.head.headers)?.into_condition()?;
     let expiry = expiry_of_query(&request.query, || service.replicas.time().now())?;
     service.write_item(
@@ -101,7 +104,7 @@ pub(super) fn insert(service: &Service, request: &Admitted<'_>) -> Result<Outcom
 
 /// DeleteItem: a tombstone, which overwrites what the causality token covers, or all that a
 /// condition was checked against.
-pub(super) fn delete(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(super) fn delete(service: &Service, request: &Admitted<'_>) -> Result<CallResult, ApiError> {
     let condition = Preconditions::of(request.head.headers)?.into_condition()?;
     if condition.is_none() && request.token()?.is_none() {
         return Err(ApiError::Header {

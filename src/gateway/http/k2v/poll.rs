@@ -10,10 +10,10 @@ use troupe_base::ids::NodeId;
 use troupe_base::job::Stop;
 use troupe_causality::Expiry;
 use troupe_control::Control;
+use troupe_data_plane::Replicas;
 use troupe_polls::poll::ReadSetSubscription;
 use troupe_polls::poll::core::{Effect, Event, PollCore};
 use troupe_quorum::subscription::QuorumSubscription;
-use troupe_replication::Replicas;
 use troupe_shard::Watched;
 
 /// How long a poll waits.

@@ -13,7 +13,7 @@ use super::listing::Listing;
 use super::pages::{PageEnd, Pages, json_response_from, next_page};
 use super::poll::{PollRead, PollTerms, poll_timeout, wait_for_changes};
 use super::request::{null_is_false, parse, range_query};
-use super::service::{Admitted, Outcome, Service};
+use super::service::{Admitted, CallResult, Service};
 use crate::http::error::ApiError;
 use crate::http::json::push_string;
 use crate::http::response_budget::ResponseBudget;
@@ -22,14 +22,17 @@ use std::time::Duration;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{Partition, PartitionHash};
 use troupe_causality::{Expiry, MarkerError, SeenMarker, TokenKey};
-use troupe_polls::range_poll::{PollVerdict, RangeChange, RangeChanges, renewal_of};
+use troupe_data_plane::BucketOrigin;
+use troupe_polls::range_poll::{PollDecision, RangeChange, RangeChanges, renewal_of};
 use troupe_quorum::ReadError;
 use troupe_quorum::subscription::QuorumSubscription;
-use troupe_replication::BucketOrigin;
 use troupe_shard::Watched;
 use troupe_store::range::KeyRange;
 
-pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(super) async fn serve(
+    service: &Service,
+    request: &Admitted<'_>,
+) -> Result<CallResult, ApiError> {
     let partition = request.partition()?;
     let tokens = request.control.token_key.clone();
     let polled = partition.clone();
@@ -62,7 +65,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         timeout,
     );
 
-    Outcome::later(async move {
+    CallResult::later(async move {
         // A read that finds nothing new moves it on, so that the next read need not compare the
         // same items again.
         let mut reached = seen.clone().unwrap_or_default();
@@ -166,8 +169,8 @@ async fn respond_if_changed(
         // One commit may wake thousands of polls. The memory budget lets only a few of them read at
         // a time.
         let (end, share) = next_page(&mut pages, &mut first, memory).await?;
-        match PollVerdict::of(pages.has_items, end == PageEnd::Last, renewal.is_none()) {
-            PollVerdict::Respond => {
+        match PollDecision::of(pages.has_items, end == PageEnd::Last, renewal.is_none()) {
+            PollDecision::Respond => {
                 return Ok(PollRead::Changed(json_response_from(
                     first,
                     end,
@@ -176,8 +179,8 @@ async fn respond_if_changed(
                     memory.clone(),
                 )));
             }
-            PollVerdict::ReadMore => drop(share),
-            PollVerdict::Unchanged => {
+            PollDecision::ReadMore => drop(share),
+            PollDecision::Unchanged => {
                 *reached = pages.marker;
                 return Ok(PollRead::Unchanged {
                     readers: pages.changes.readers(),

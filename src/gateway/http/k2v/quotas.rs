@@ -3,8 +3,8 @@
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use troupe_control::Control;
-use troupe_replication::Replicas;
-use troupe_replication::quota::{CallerQuotas, QuotaReservation, WriteDemand};
+use troupe_data_plane::Replicas;
+use troupe_data_plane::quota::{CallerQuotas, QuotaReservation, WriteDemand};
 use troupe_shard::WriteError;
 
 /// A caller whose key or prefix is under a quota.
@@ -51,21 +51,21 @@ pub(super) async fn reserve(
 /// others store.
 pub(super) fn end_reservation<T>(
     reservation: Option<QuotaReservation>,
-    mut outcome: Result<T, ApiError>,
+    mut result: Result<T, ApiError>,
 ) -> Result<T, ApiError> {
     let Some(reservation) = reservation else {
-        return outcome;
+        return result;
     };
-    if let Err(ApiError::Write(WriteError::QuotaExceeded(refusal))) = &mut outcome
+    if let Err(ApiError::Write(WriteError::QuotaExceeded(refusal))) = &mut result
         && reservation.is_of_user()
     {
         *refusal = refusal.for_user();
     }
-    match &outcome {
+    match &result {
         Ok(_) => reservation.end(true),
         Err(ApiError::Write(error)) if error.is_certainly_not_stored() => reservation.end(false),
         Err(error) if error.status().is_client_error() => reservation.end(false),
         Err(_) => drop(reservation),
     }
-    outcome
+    result
 }

@@ -4,7 +4,7 @@ use super::item_json::{ItemFields, push_item};
 use super::listing::{Listing, push_bounds, push_tail, single_item};
 use super::pages::{PageEnd, Pages, json_response};
 use super::request::{null_is_false, parse_list, range_query};
-use super::service::{Admitted, Outcome, Service};
+use super::service::{Admitted, CallResult, Service};
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::json::{push_bool, push_optional_number, push_string};
@@ -15,18 +15,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::Partition;
 use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_causality::{Item, TokenKey};
+use troupe_data_plane::Replicas;
 use troupe_quorum::ReadError;
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_quorum::page::{PageBudget, PageLimits, Selection};
-use troupe_replication::Replicas;
 use troupe_store::range::KeyRange;
 
-pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(super) async fn serve(
+    service: &Service,
+    request: &Admitted<'_>,
+) -> Result<CallResult, ApiError> {
     let queries = request.parse(parse_read_batch).await?;
     request.count_queries(queries.iter().map(|query| &query.partition))?;
     let tokens = request.control.token_key.clone();
     let pages = ReadBatchPages::new(service.readers(request)?, tokens, queries);
-    Outcome::later(json_response(pages, service.response_budget(request)))
+    CallResult::later(json_response(pages, service.response_budget(request)))
 }
 
 range_query! {

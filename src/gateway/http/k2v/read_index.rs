@@ -3,7 +3,7 @@
 
 use super::listing::{Listing, push_bounds, push_tail};
 use super::pages::{PageEnd, Pages, json_response};
-use super::service::{Admitted, Outcome, Service};
+use super::service::{Admitted, CallResult, Service};
 use crate::http::error::ApiError;
 use crate::http::json::{push_bool, push_number, push_optional_number, push_string};
 use crate::http::query::Query;
@@ -12,7 +12,7 @@ use troupe_quorum::index::{IndexEntry, IndexPages};
 use troupe_quorum::page::{PageBudget, PageLimits};
 use troupe_store::partition::PartitionCounters;
 
-pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<CallResult, ApiError> {
     request.count(None);
     let listing = parse_read_index(&request.query)?;
     let index = service.replicas.index(
@@ -25,7 +25,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
         index,
         has_rows: false,
     };
-    Outcome::later(json_response(pages, service.response_budget(request)))
+    CallResult::later(json_response(pages, service.response_budget(request)))
 }
 
 /// Reads the parameters of the listing from the query string.

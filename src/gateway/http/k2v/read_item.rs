@@ -6,10 +6,10 @@ use super::garage_tokens::seen_item;
 use super::item_json::push_values;
 use super::item_version::ItemVersion;
 use super::poll::{PollRead, PollTerms, poll_timeout, wait_for_changes};
-use super::service::{Admitted, JSON, Outcome, Service};
+use super::service::{Admitted, CallResult, JSON, Service};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::http::error::ApiError;
-use crate::http::preconditions::{Preconditions, ReadVerdict};
+use crate::http::preconditions::{Preconditions, ReadDecision};
 use crate::http::query::Query;
 use crate::http::response_budget::{ResponseBudget, attach_share_if_any};
 use actix_web::http::StatusCode;
@@ -17,17 +17,17 @@ use actix_web::http::header::{CONTENT_TYPE, HeaderValue};
 use actix_web::{HttpResponse, HttpResponseBuilder};
 use troupe_base::ids::{ItemKey, Partition};
 use troupe_causality::{Item, TokenKey, Value};
+use troupe_data_plane::Replicas;
 use troupe_quorum::subscription::QuorumSubscription;
-use troupe_replication::Replicas;
 use troupe_shard::Watched;
 
 const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
 /// Responds with the item's current state.
-pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<CallResult, ApiError> {
     let item = RequestedItem::new(service, request)?;
     let preconditions = Preconditions::of(request.head.headers)?;
-    Outcome::later(async move {
+    CallResult::later(async move {
         let respond = |state: &Item<'_>| item.respond_on(&preconditions, state);
         let ((response, _), share) = item
             .memory
@@ -113,11 +113,11 @@ impl RequestedItem {
         }
         let is_success = || !matches!(self.accept, Accept::Octets) || item.values().len() == 1;
         match preconditions.judge_read(item.etag()) {
-            ReadVerdict::NotModified if is_success() => {
+            ReadDecision::NotModified if is_success() => {
                 Ok(version().response(StatusCode::NOT_MODIFIED).finish())
             }
-            ReadVerdict::Failed if is_success() => Err(ApiError::PreconditionFailed(version())),
-            ReadVerdict::Respond | ReadVerdict::NotModified | ReadVerdict::Failed => {
+            ReadDecision::Failed if is_success() => Err(ApiError::PreconditionFailed(version())),
+            ReadDecision::Respond | ReadDecision::NotModified | ReadDecision::Failed => {
                 Ok(answer(&self.key, item, self.accept, &self.tokens))
             }
         }
@@ -179,7 +179,7 @@ fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> 
 }
 
 /// The item need not exist: the token may be newer than a restored backup.
-pub(super) fn poll_item(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(super) fn poll_item(service: &Service, request: &Admitted<'_>) -> Result<CallResult, ApiError> {
     let item = RequestedItem::new(service, request)?;
     let token = request.query.causality_token.as_deref().unwrap_or_default();
     let seen = seen_item(
@@ -190,7 +190,7 @@ pub(super) fn poll_item(service: &Service, request: &Admitted<'_>) -> Result<Out
     )?;
     let timeout = poll_timeout(timeout_s(&request.query)?);
     let terms = PollTerms::new(service, request, Watched::Item(item.key.clone()), timeout);
-    Outcome::later(async move {
+    CallResult::later(async move {
         let is_unseen = |item: &Item<'_>| seen.as_ref().is_none_or(|seen| seen.has_missed(item));
         wait_for_changes(terms, async |signals| {
             item.read_if(signals, is_unseen).await

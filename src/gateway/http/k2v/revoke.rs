@@ -2,7 +2,7 @@
 //! subject.
 
 use super::request::{null_is_false, parse};
-use super::service::{Admitted, Outcome, Service, despite_hang_up};
+use super::service::{Admitted, CallResult, Service, despite_hang_up};
 use crate::http::error::ApiError;
 use actix_web::HttpResponse;
 use serde::Deserialize;
@@ -55,9 +55,9 @@ pub fn parse_revoke(body: &[u8], now: WallMs) -> Result<(User, u64), ApiError> {
     Ok((user, up_to_ms))
 }
 
-pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<CallResult, ApiError> {
     let allowance = request.grant.allowance();
-    if allowance.account.is_user() || request.is_body_open {
+    if allowance.tenant.is_user() || request.is_body_open {
         return Err(ApiError::MayNotRevoke);
     }
 
@@ -77,7 +77,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
         from: request.grant.requester().address(),
     };
     let line = initiator.begin("RevokeCredentials");
-    line.note_fields(json!({
+    line.record_fields(json!({
         "accessKeyId": key.as_str(),
         "bucketId": bucket.id.to_string(),
         "prefix": user.prefix().filter(|prefix| !prefix.is_empty()),
@@ -100,7 +100,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
         line.finish(if written.is_ok() { "ok" } else { "failed" });
         written
     };
-    Outcome::later(async move {
+    CallResult::later(async move {
         despite_hang_up(write)
             .await
             .unwrap_or(Err(WriteError::Unknown(UnknownCause::Remote)))

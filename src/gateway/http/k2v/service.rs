@@ -1,9 +1,9 @@
 //! What every K2V call receives: the node's services and the admitted request.
 
 use super::garage_tokens::write_context;
+use super::idempotency_key::idempotency;
 use super::item_version::{ItemVersion, TOKEN_HEADER};
 use super::quotas::{self, LimitedCaller};
-use super::request_id::idempotency;
 use super::transactor::{Transactor, set_if, transaction_of};
 use crate::budget::Budget;
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
@@ -34,9 +34,9 @@ use troupe_base::job::Stop;
 use troupe_base::request_context::RequestContext;
 use troupe_causality::{Context, Value};
 use troupe_control::{Control, ControlSnapshot};
+use troupe_data_plane::quota::WriteDemand;
+use troupe_data_plane::{BucketOrigin, Replicas};
 use troupe_quorum::ReadError;
-use troupe_replication::quota::WriteDemand;
-use troupe_replication::{BucketOrigin, Replicas};
 use troupe_shard::{Condition, ItemWrite, UnknownCause, WriteError, WrittenVersion};
 
 /// The type of every answer that is not raw bytes. Clients compare it by equality.
@@ -105,13 +105,13 @@ pub(crate) struct Admitted<'r> {
 }
 
 /// What became of a request whose body was read.
-pub(crate) enum Outcome {
+pub(crate) enum CallResult {
     /// Its head needs no replica.
     Now(HttpResponse),
     /// It waits for replicas. It holds nothing of the request that it does not need: polls wait
     /// long.
     Later(LocalBoxFuture<'static, Result<HttpResponse, ApiError>>),
-    /// As [`Outcome::Later`], for a call whose body decides which permission it needs, or whether
+    /// As [`CallResult::Later`], for a call whose body decides which permission it needs, or whether
     /// it is a poll.
     Revised {
         grant: Grant,
@@ -120,12 +120,12 @@ pub(crate) enum Outcome {
     },
 }
 
-impl Outcome {
+impl CallResult {
     /// For an answer that has to wait.
     pub(super) fn later(
         answer: impl Future<Output = Result<HttpResponse, ApiError>> + 'static,
-    ) -> Result<Outcome, ApiError> {
-        Ok(Outcome::Later(Box::pin(answer)))
+    ) -> Result<CallResult, ApiError> {
+        Ok(CallResult::Later(Box::pin(answer)))
     }
 }
 
@@ -241,7 +241,7 @@ impl Admitted<'_> {
 impl Service {
     pub(super) fn response_budget(&self, request: &Admitted<'_>) -> ResponseBudget {
         let answers = (!request.is_entry).then_some(&self.answers);
-        ResponseBudget::new(answers, request.grant.payer())
+        ResponseBudget::new(answers, request.grant.budget_owner())
     }
 
     /// The origin of the request's bucket, for a cursor that was not issued here. It is not counted
@@ -294,7 +294,7 @@ impl Service {
         request: &Admitted<'_>,
         condition: Option<Condition>,
         value: Value<'static>,
-    ) -> Result<Outcome, ApiError> {
+    ) -> Result<CallResult, ApiError> {
         if let Some(condition) = condition {
             return self.write_item_if(request, condition, value);
         }
@@ -321,7 +321,7 @@ impl Service {
         let caller = LimitedCaller::of(&request.grant, &self.control);
         let rewrites = request.admit_rewrites()?;
 
-        Outcome::later(async move {
+        CallResult::later(async move {
             let room =
                 quotas::reserve(caller, &replicas, || WriteDemand::of_writes(&*writes)).await?;
             let replicas = replicas.within(room.as_ref());
@@ -360,7 +360,7 @@ impl Service {
         request: &Admitted<'_>,
         condition: Condition,
         value: Value<'static>,
-    ) -> Result<Outcome, ApiError> {
+    ) -> Result<CallResult, ApiError> {
         let (partition, sort_key) = request.item()?;
         // The outcome of a condition tells what the item is.
         request.grant.require_read()?;
@@ -397,7 +397,7 @@ impl Service {
         let transactor = self.transactor(request, &request.grant);
         let tokens = request.control.token_key.clone();
 
-        Outcome::later(async move {
+        CallResult::later(async move {
             let version = |context: &Context, etag| {
                 ItemVersion::seal(hash, &sort_key, context, etag, &tokens)
             };

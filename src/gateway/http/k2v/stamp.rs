@@ -1,14 +1,14 @@
 //! The parameter `stamp`. A subscriber's own write lies beyond its last event id, so the answer
 //! brings a stamp that it appends to that id. See `docs/design/history.md`.
 
-use super::service::{Admitted, Outcome, Service};
+use super::service::{Admitted, CallResult, Service};
 use super::watch::ListEventIds;
 use crate::http::error::ApiError;
 use actix_web::HttpResponse;
 use actix_web::http::header::{HeaderName, HeaderValue};
 use futures_util::future::LocalBoxFuture;
 use troupe_base::ids::Partition;
-use troupe_replication::Replicas;
+use troupe_data_plane::Replicas;
 
 const STAMP_HEADER: HeaderName = HeaderName::from_static("x-troupe-stamp");
 
@@ -24,8 +24,8 @@ struct Stamper {
 pub(super) async fn serve(
     service: &Service,
     request: &Admitted<'_>,
-    call: impl Future<Output = Result<Outcome, ApiError>>,
-) -> Result<Outcome, ApiError> {
+    call: impl Future<Output = Result<CallResult, ApiError>>,
+) -> Result<CallResult, ApiError> {
     let Some(key) = &request.query.stamp else {
         return call.await;
     };
@@ -36,13 +36,15 @@ pub(super) async fn serve(
     };
 
     Ok(match call.await? {
-        Outcome::Now(response) => Outcome::Later(stamper.after(Box::pin(async { Ok(response) }))),
-        Outcome::Later(answer) => Outcome::Later(stamper.after(answer)),
-        Outcome::Revised {
+        CallResult::Now(response) => {
+            CallResult::Later(stamper.after(Box::pin(async { Ok(response) })))
+        }
+        CallResult::Later(answer) => CallResult::Later(stamper.after(answer)),
+        CallResult::Revised {
             grant,
             is_poll,
             answer,
-        } => Outcome::Revised {
+        } => CallResult::Revised {
             grant,
             is_poll,
             answer: stamper.after(answer),

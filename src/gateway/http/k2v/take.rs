@@ -1,12 +1,12 @@
 //! Take: returns the first items of a range and deletes them, or leases the jobs that are due, in
 //! one step. It can wait until there are any.
 
+use super::idempotency_key::{idempotency, wait_ms_max};
 use super::item_json::push_live_values;
 use super::listing::{Listing, single_item};
 use super::request::{null_is_false, parse};
-use super::request_id::{idempotency, wait_ms_max};
 use super::seconds::Seconds;
-use super::service::{Admitted, Outcome, Service, json_ok};
+use super::service::{Admitted, CallResult, Service, json_ok};
 use super::transactor::Transactor;
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
@@ -27,7 +27,7 @@ use troupe_quorum::message::transaction::{
 };
 use troupe_shard::PollError;
 
-pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<CallResult, ApiError> {
     request.grant.require_read()?;
     // The holder of the URL could otherwise empty the whole partition.
     if request.is_body_open {
@@ -44,7 +44,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
         service.transactor(request, &request.grant),
         service.stopping.clone(),
     ));
-    Ok(Outcome::Revised {
+    Ok(CallResult::Revised {
         grant: request.grant.clone(),
         is_poll,
         answer,

@@ -5,7 +5,7 @@ use super::item_version::TOKEN_HEADER;
 use super::quotas::{LimitedCaller, end_reservation, reserve};
 use super::request::parse;
 use super::{
-    Admitted, Outcome, Service, delete_batch, insert_batch, pipeline, poll_range, read_batch,
+    Admitted, CallResult, Service, delete_batch, insert_batch, pipeline, poll_range, read_batch,
     revoke, serve, take, transact, watch,
 };
 use crate::budget::Budgets;
@@ -42,20 +42,20 @@ use troupe_base::limits::{PAGE_ITEMS_MAX, VALUE_BYTES_MAX_DEFAULT, *};
 use troupe_causality::Context;
 use troupe_control::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
 use troupe_control::{Command, Control, ControlOptions, KeyId};
+use troupe_data_plane::Replicas;
+use troupe_data_plane::quota::WriteDemand;
 use troupe_quorum::message::encode;
-use troupe_quorum::message::transaction::{OperationResult, RequestOutcome};
-use troupe_replication::Replicas;
-use troupe_replication::quota::WriteDemand;
+use troupe_quorum::message::transaction::{OperationResult, RequestResult};
 use troupe_shard::{
     BatchPart, ItemWrite, MergeServer, ShardLimits, ShardParts, Shards, UnknownCause, WriteError,
 };
 use troupe_store::Epoch;
 use troupe_store::committer::CommitterHandle;
 use troupe_store::committer::actor::CommitterActor;
-use troupe_test_kit::layouts::held_by;
-use troupe_test_kit::network::MemoryNetwork;
-use troupe_test_kit::no_peers::NoPeers;
-use troupe_test_kit::store::memory_store;
+use troupe_test_fakes::layouts::held_by;
+use troupe_test_fakes::network::MemoryNetwork;
+use troupe_test_fakes::no_peers::NoPeers;
+use troupe_test_fakes::store::memory_store;
 use troupe_transport::{PeerService, Peers, Refusal, Services, Subsystem};
 
 pub(crate) const NODE: NodeId = NodeId([1; 32]);
@@ -158,7 +158,7 @@ impl Scene {
         let service = Scene::with_items(0).await.service;
         let network = MemoryNetwork::new();
         let leader = NodeId([2; 32]);
-        let answer = FixedAnswer(encode(&RequestOutcome::Ok(results)).into());
+        let answer = FixedAnswer(encode(&RequestResult::Ok(results)).into());
         let services = Services::default().with(Subsystem::Replication, Arc::new(answer));
         network.start(leader, 1, services);
         network.start(NODE, 1, Services::default());
@@ -238,8 +238,8 @@ impl Scene {
             first_partition: &OnceCell::new(),
         };
         match serve(&self.service, &admitted).await.unwrap() {
-            Outcome::Now(response) => Box::pin(std::future::ready(Ok(response))),
-            Outcome::Later(answer) | Outcome::Revised { answer, .. } => answer,
+            CallResult::Now(response) => Box::pin(std::future::ready(Ok(response))),
+            CallResult::Later(answer) | CallResult::Revised { answer, .. } => answer,
         }
     }
 
@@ -743,7 +743,7 @@ async fn whenever_a_node_loses_its_peers_only_an_unchanged_partition_is_reported
         seen.insert(format!("{name}: {variant}"));
     }
 
-    for outcome in [
+    for result in [
         "queries: Read",
         "queries: PartlyDeleted",
         "queries: BatchCutOff",
@@ -751,10 +751,7 @@ async fn whenever_a_node_loses_its_peers_only_an_unchanged_partition_is_reported
         "range: PartlyDeleted",
         "transaction: TransactionUnknown",
     ] {
-        assert!(
-            seen.contains(outcome),
-            "no fault led to {outcome}: {seen:?}"
-        );
+        assert!(seen.contains(result), "no fault led to {result}: {seen:?}");
     }
 }
 
@@ -1377,7 +1374,7 @@ fn request_bodies_are_described_with_the_fields_that_are_parsed() {
 }
 
 #[test]
-fn the_described_version_and_limits_are_those_of_the_program() {
+fn the_described_version_and_limits_are_those_of_the_build() {
     let document = document();
     assert_eq!(document["info"]["version"], env!("CARGO_PKG_VERSION"));
     let limits = json!({

@@ -2,13 +2,13 @@
 //! decide which permissions it needs.
 
 use super::expiry::{push_expiry, requested_expiry};
+use super::idempotency_key::idempotency;
 use super::item_json::push_live_values;
 use super::item_version::ItemVersion;
 use super::request::{List, Nullable, Text, null_is_false, parse};
-use super::request_id::idempotency;
 use super::rules::decoded_value;
 use super::seconds::{Seconds, SecondsOrNever};
-use super::service::{Admitted, Outcome, Service, json_ok};
+use super::service::{Admitted, CallResult, Service, json_ok};
 use super::transactor::{transaction_of, with_failed_items};
 use crate::call::Access;
 use crate::http::error::ApiError;
@@ -28,7 +28,10 @@ use troupe_quorum::message::transaction::{
 };
 use troupe_shard::WrittenVersion;
 
-pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(super) async fn serve(
+    service: &Service,
+    request: &Admitted<'_>,
+) -> Result<CallResult, ApiError> {
     // The holder of the URL could otherwise read and replace the whole partition.
     if request.is_body_open {
         return Err(ApiError::Transaction {
@@ -65,13 +68,13 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     let transactor = service.transactor(request, &grant);
     let tokens = request.control.token_key.clone();
     let answer = async move {
-        let outcome = transactor.run(&mut transaction).await;
+        let result = transactor.run(&mut transaction).await;
         let (results, share) =
-            outcome.map_err(|error| with_failed_items(error, &transaction.partition, &tokens))?;
+            result.map_err(|error| with_failed_items(error, &transaction.partition, &tokens))?;
         let body = transact_answer(&transaction, &results, shows_items, &tokens);
         Ok(attach_share_if_any(json_ok(body), share))
     };
-    Ok(Outcome::Revised {
+    Ok(CallResult::Revised {
         grant,
         is_poll: false,
         answer: Box::pin(answer),

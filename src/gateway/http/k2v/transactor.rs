@@ -19,12 +19,12 @@ use std::sync::Arc;
 use troupe_base::ids::{Partition, SortKey};
 use troupe_causality::{TokenKey, Value};
 use troupe_control::Control;
+use troupe_data_plane::Replicas;
+use troupe_data_plane::quota::WriteDemand;
 use troupe_quorum::message::transaction::{
-    Idempotency, ItemAction, ItemOperation, OperationResult, RequestOutcome, TakeKind, Transaction,
+    Idempotency, ItemAction, ItemOperation, OperationResult, RequestResult, TakeKind, Transaction,
     TransactionBody,
 };
-use troupe_replication::Replicas;
-use troupe_replication::quota::WriteDemand;
 use troupe_shard::{Condition, FailureReason, UnknownCause, WriteError};
 
 /// Runs the transactions of one request.
@@ -68,8 +68,8 @@ impl Transactor {
                 Arc::make_mut(transaction).quota = Some(room.quota());
             }
 
-            let outcome = self.attempt(transaction).await;
-            match quotas::end_reservation(room, outcome) {
+            let result = self.attempt(transaction).await;
+            match quotas::end_reservation(room, result) {
                 // With some room to spare, so that an item which keeps growing does not outrun the
                 // request.
                 Err(ApiError::Write(WriteError::AnswerTooLarge { bytes })) if bytes > reserved => {
@@ -99,13 +99,13 @@ impl Transactor {
         check_serving(&self.control)?;
         self.grant.check(&self.control)?;
 
-        let outcome = self.transact(transaction);
-        let outcome = match &mut batch {
-            Some(batch) => batch.decide(transaction, pin!(outcome)).await,
-            None => outcome.await,
+        let result = self.transact(transaction);
+        let result = match &mut batch {
+            Some(batch) => batch.decide(transaction, pin!(result)).await,
+            None => result.await,
         };
 
-        match outcome {
+        match result {
             // Only a faulty peer sends too few.
             Ok(results) if results.len() < transaction.operations().len() => Err(
                 ApiError::TransactionUnknown(WriteError::Unknown(UnknownCause::Remote)),
@@ -117,7 +117,7 @@ impl Transactor {
     }
 
     /// Asks the leader, and counts what it has rewritten.
-    async fn transact(&self, transaction: &Arc<Transaction>) -> RequestOutcome {
+    async fn transact(&self, transaction: &Arc<Transaction>) -> RequestResult {
         let transaction = Arc::clone(transaction);
         let rewrites = match &self.rewrites {
             Some(rewrites) if may_rewrite(&transaction) => Rc::clone(rewrites),

@@ -17,7 +17,7 @@ pub struct VerifierConfig {
     /// The region that requests must be signed for (`s3_region`).
     pub region: String,
     /// How far a request's date may be from the server's clock, either way; whole seconds count.
-    pub clock_window: Duration,
+    pub clock_skew_max: Duration,
 }
 
 /// An access key, as far as verification needs it.
@@ -53,9 +53,9 @@ pub fn authenticate<'a, H: HeaderSource + ?Sized, K: SignerKey>(
     lookup: impl FnOnce(&str) -> Option<K>,
 ) -> Result<Authentication<'a, K>, SigV4Error> {
     let mut scratch = SCRATCH.take();
-    let outcome = verify(head, now_unix_s, config, lookup, &mut scratch);
+    let result = verify(head, now_unix_s, config, lookup, &mut scratch);
     scratch.keep();
-    outcome
+    result
 }
 
 fn verify<'a, H: HeaderSource + ?Sized, K: SignerKey>(
@@ -69,7 +69,7 @@ fn verify<'a, H: HeaderSource + ?Sized, K: SignerKey>(
     scratch.query.read(head.raw_query)?;
     let claim = Claim::read(&headers, &scratch.query)?;
     let key_id = claim.key_id_in_scope(&config.region)?;
-    claim.check_clock(now_unix_s, config.clock_window)?;
+    claim.check_clock(now_unix_s, config.clock_skew_max)?;
     let session_token = session_token(&headers, &scratch.query)?;
     let stated = headers.payload_hash.map(PayloadCheck::parse).transpose()?;
 

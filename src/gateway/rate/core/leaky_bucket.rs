@@ -8,7 +8,7 @@ use super::{BURST, DEBT_S_MAX, DEBTORS_MAX};
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::time::Duration;
-use troupe_base::account::Account;
+use troupe_base::tenant::Tenant;
 
 /// Debts count billionths of a request or byte, so that a rate times nanoseconds is a debt.
 const UNIT: u128 = 1_000_000_000;
@@ -28,8 +28,8 @@ pub(super) struct LeakyBucket {
     /// What would have been paid off for a user who was always in debt.
     virtual_time: u128,
     /// The virtual time at which the debt of each user ends.
-    ends: BTreeMap<Account, u128>,
-    by_end: BTreeSet<(u128, Account)>,
+    ends: BTreeMap<Tenant, u128>,
+    by_end: BTreeSet<(u128, Tenant)>,
 }
 
 impl LeakyBucket {
@@ -68,13 +68,13 @@ impl LeakyBucket {
         self.assert_invariants();
     }
 
-    /// How long `account` has to wait until its debt is `headroom` below the allowed one, or paid.
-    pub(super) fn wait(&self, account: Account, headroom: u64) -> Duration {
+    /// How long `tenant` has to wait until its debt is `headroom` below the allowed one, or paid.
+    pub(super) fn wait(&self, tenant: Tenant, headroom: u64) -> Duration {
         let users = self.ends.len() as u128;
-        let (debt, sharers) = match self.ends.get(&account) {
+        let (debt, sharers) = match self.ends.get(&tenant) {
             Some(end) => (end - self.virtual_time, self.sharers_of_user()),
             // Otherwise ever new users would exceed the rate together, with one request each.
-            None if account.is_user() => {
+            None if tenant.is_user() => {
                 return if users < self.rate() {
                     Duration::ZERO
                 } else {
@@ -89,17 +89,17 @@ impl LeakyBucket {
         self.time_to_pay(debt.saturating_sub(allowed), sharers)
     }
 
-    /// How long `account` has to wait until few enough users owe about `amount`. This bounds what
+    /// How long `tenant` has to wait until few enough users owe about `amount`. This bounds what
     /// new users can take together, and with it the number of large debts. Much larger debts do not
     /// count, so they lock nobody out.
-    pub(super) fn wait_for_similar(&self, account: Account, amount: u64) -> Duration {
+    pub(super) fn wait_for_similar(&self, tenant: Tenant, amount: u64) -> Duration {
         let fitting = self
             .per_second
             .get()
             .checked_div(amount)
             .and_then(|count| usize::try_from(count).ok());
         let places = fitting.unwrap_or(usize::MAX).max(SIMILAR_DEBTORS_MAX);
-        if !account.is_user() || self.ends.len() < places {
+        if !tenant.is_user() || self.ends.len() < places {
             return Duration::ZERO;
         }
 
@@ -108,7 +108,7 @@ impl LeakyBucket {
         let high = self.virtual_time + debt * SIMILAR_FACTOR;
         let last = self
             .by_end
-            .range((low, account)..(high, account))
+            .range((low, tenant)..(high, tenant))
             .nth_back(places - 1);
         last.map_or(Duration::ZERO, |(end, _)| {
             self.time_to_pay(end - low, self.sharers_of_user())
@@ -116,20 +116,20 @@ impl LeakyBucket {
     }
 
     /// Forgives what would take the debt beyond `debt_s_max` seconds of the rate.
-    pub(super) fn charge(&mut self, account: Account, amount: u64, debt_s_max: u64) {
+    pub(super) fn charge(&mut self, tenant: Tenant, amount: u64, debt_s_max: u64) {
         // A debt from a higher rate may exceed the maximum. It stays, or credentials with a low
         // rate could erase it.
         let debt_max = self.debt_of(debt_s_max);
         let added = |owed: u128| debt_max.saturating_sub(owed).min(u128::from(amount) * UNIT);
-        if !account.is_user() {
+        if !tenant.is_user() {
             self.own_debt += added(self.own_debt);
             return;
         }
 
-        let end = self.ends.entry(account).or_insert(self.virtual_time);
-        self.by_end.remove(&(*end, account));
+        let end = self.ends.entry(tenant).or_insert(self.virtual_time);
+        self.by_end.remove(&(*end, tenant));
         *end += added(*end - self.virtual_time);
-        self.by_end.insert((*end, account));
+        self.by_end.insert((*end, tenant));
         if self.ends.len() > DEBTORS_MAX {
             self.remove_smallest();
         }
@@ -179,8 +179,8 @@ impl LeakyBucket {
     }
 
     fn remove_smallest(&mut self) {
-        if let Some((_, account)) = self.by_end.pop_first() {
-            self.ends.remove(&account);
+        if let Some((_, tenant)) = self.by_end.pop_first() {
+            self.ends.remove(&tenant);
         }
     }
 
@@ -194,7 +194,7 @@ impl LeakyBucket {
         debug_assert!(
             self.by_end
                 .first()
-                .is_none_or(|(end, account)| self.ends.get(account) == Some(end)),
+                .is_none_or(|(end, tenant)| self.ends.get(tenant) == Some(end)),
             "both orders agree on the debt that ends next"
         );
     }

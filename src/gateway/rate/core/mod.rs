@@ -6,7 +6,7 @@ use leaky_bucket::LeakyBucket;
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::time::Duration;
-use troupe_base::account::Account;
+use troupe_base::tenant::Tenant;
 use troupe_control::Limits;
 
 /// What a rate counts.
@@ -57,7 +57,7 @@ type Costs = [(Measure, u64); 3];
 /// An account, and the limits that apply to it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Allowance {
-    pub(crate) account: Account,
+    pub(crate) tenant: Tenant,
     pub(crate) key: Limits,
     /// Those of its temporary credentials.
     pub(crate) user: Limits,
@@ -80,7 +80,7 @@ pub struct RateExceeded {
 
 #[derive(Debug, Default)]
 pub(super) struct RateCore {
-    buckets: BTreeMap<(Account, Traffic, Measure), LeakyBucket>,
+    buckets: BTreeMap<(Tenant, Traffic, Measure), LeakyBucket>,
     /// The number of buckets that starts the next sweep.
     sweep_at: usize,
 }
@@ -90,7 +90,7 @@ impl Allowance {
     pub(crate) fn rates(
         &self,
         measure: Measure,
-    ) -> impl Iterator<Item = (Account, NonZeroU64)> + use<> {
+    ) -> impl Iterator<Item = (Tenant, NonZeroU64)> + use<> {
         let reserve = |limits: Limits| {
             NonZeroU64::new(limits.bytes_per_second?.get().div_ceil(RESERVE_DIVISOR))
         };
@@ -103,7 +103,7 @@ impl Allowance {
             Traffic::Calls => NonZeroU64::MIN,
             Traffic::Polls => POLLS_FACTOR,
         };
-        [(self.account.key(), key), (self.account, user)]
+        [(self.tenant.key(), key), (self.tenant, user)]
             .into_iter()
             .filter_map(move |(owner, rate)| Some((owner, rate?.saturating_mul(factor))))
     }
@@ -151,11 +151,11 @@ impl Allowance {
 
     /// Its place in the bucket of `owner`. A user is alone in its own bucket, and so takes the
     /// place of the key.
-    fn debtor(&self, owner: Account) -> Account {
+    fn debtor(&self, owner: Tenant) -> Tenant {
         if owner.is_user() {
             owner.key()
         } else {
-            self.account
+            self.tenant
         }
     }
 }
@@ -202,7 +202,7 @@ impl RateCore {
         for (measure, amount) in self.check(now, allowance, usage)? {
             for (owner, per_second) in allowance.rates(measure).filter(|_| amount > 0) {
                 let debt_s_max = match usage {
-                    Usage::Rewritten(_) if owner == allowance.account => REWRITE_DEBT_S_MAX,
+                    Usage::Rewritten(_) if owner == allowance.tenant => REWRITE_DEBT_S_MAX,
                     _ => DEBT_S_MAX,
                 };
                 self.bucket(now, (owner, allowance.traffic, measure), per_second)
@@ -341,7 +341,7 @@ impl RateCore {
     fn bucket(
         &mut self,
         now: Duration,
-        name: (Account, Traffic, Measure),
+        name: (Tenant, Traffic, Measure),
         per_second: NonZeroU64,
     ) -> &mut LeakyBucket {
         if self.buckets.len() >= self.sweep_at && !self.buckets.contains_key(&name) {

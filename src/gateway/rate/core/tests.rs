@@ -1,6 +1,6 @@
 use super::*;
 
-const KEY: Account = Account::of_key([1; 12]);
+const KEY: Tenant = Tenant::of_key([1; 12]);
 
 /// Requests and bytes a second; 0 for no limit.
 type Rates = (u64, u64);
@@ -12,13 +12,13 @@ fn caller(user: u64, of_key: Rates, of_user: Rates) -> Allowance {
         bytes_per_second: NonZeroU64::new(bytes),
         stored_bytes: None,
     };
-    let account = if user == 0 {
+    let tenant = if user == 0 {
         KEY
     } else {
         KEY.user("app", &user.to_string())
     };
     Allowance {
-        account,
+        tenant,
         key: limits(of_key),
         user: limits(of_user),
         traffic: Traffic::Calls,
@@ -199,11 +199,11 @@ fn of_long_batches_that_were_admitted_together_one_runs_and_only_its_sender_wait
         let core = &mut RateCore::default();
         let [ann, bob] = [1, 2].map(|user| caller(user, (2000, 0), (rate, 0)));
         (0..rate).for_each(|_| send(core, 0, &ann, 0).unwrap());
-        let outcomes = [(); 3].map(|()| {
+        let results = [(); 3].map(|()| {
             core.admit(Duration::ZERO, &ann, Usage::Queries(20 * rate))
                 .is_ok()
         });
-        assert_eq!(outcomes, [true, false, false]);
+        assert_eq!(results, [true, false, false]);
         assert_eq!(
             [ann, bob].map(|caller| send(core, 1000, &caller, 0)),
             [Err(20), Ok(())]
@@ -347,7 +347,7 @@ fn small_requests_pass_a_large_debt_at_a_quarter_of_the_rate_and_add_to_it() {
 }
 
 #[test]
-fn a_stream_takes_the_rate_that_the_requests_of_its_account_leave() {
+fn a_stream_takes_the_rate_that_the_requests_of_its_tenant_leave() {
     let core = &mut RateCore::default();
     let ann = caller(1, (0, 0), (0, 10_000));
     let mut chunks = 0;

@@ -10,7 +10,7 @@ This program and the driver exchange lines of JSON on the standard streams.
                       the same with "question": N              and answer with its result
 
 A step has its number `step`, the object that it is `on` (null for a constructor), the name of the `call`, `args` and
-`options`. After its `patience` in seconds, if it has one, the driver cancels it. An object in a result is a map of its
+`options`. After its `cutoff` in seconds, if it has one, the driver cancels it. An object in a result is a map of its
 fields, with a `handle` by which later steps name it. What JSON lacks is a map whose `$` gives its kind: see `encode`.
 """
 
@@ -27,7 +27,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 CALL_SECONDS_MAX = 180
-"""It only ends a story that hangs."""
+"""It only ends a scenario that hangs."""
 
 DELETE = {"$": "delete"}
 NEVER = {"$": "never"}
@@ -80,9 +80,9 @@ class Method:
     def __bool__(self) -> bool:
         raise AssertionError(f"{self.on} has no field {self.name}")
 
-    def start(self, *args: object, patience: float | None = None, **options: object) -> "Call":
+    def start(self, *args: object, cutoff: float | None = None, **options: object) -> "Call":
         """Begins the call, and does not wait for it."""
-        step = {"on": self.on, "call": self.name, "args": args, "options": options, "patience": patience}
+        step = {"on": self.on, "call": self.name, "args": args, "options": options, "cutoff": cutoff}
         return DRIVER.start(encode(step))
 
 
@@ -189,7 +189,7 @@ def decode(value: object) -> object:
             return [*map(decode, value)]
         case dict():
             reference = {"$": "object", "handle": value.pop("handle", None)}
-            # That changes with the time, so a story calls it as a method.
+            # That changes with the time, so a scenario calls it as a method.
             value.pop("is_held", None)
             return Remote(reference, {name: decode(field) for name, field in value.items()})
     return value

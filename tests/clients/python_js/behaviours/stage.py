@@ -1,4 +1,4 @@
-"""What a story starts with, and the words that all stories use."""
+"""What a scenario starts with, and the words that all scenarios use."""
 
 import json
 import os
@@ -37,16 +37,16 @@ SLOW: set[Callable] = set()
 DURING_THE_KILL: set[Callable] = set()
 
 
-def slow(story: Callable) -> Callable:
-    """Marks a story that takes seconds. It runs only before the kill, and beside other such stories."""
-    SLOW.add(story)
-    return story
+def slow(scenario: Callable) -> Callable:
+    """Marks a scenario that takes seconds. It runs only before the kill, and beside other such scenarios."""
+    SLOW.add(scenario)
+    return scenario
 
 
-def during_the_kill(story: Callable) -> Callable:
-    """Marks a story that uses `rounds_across_the_kill`."""
-    DURING_THE_KILL.add(story)
-    return story
+def during_the_kill(scenario: Callable) -> Callable:
+    """Marks a scenario that uses `rounds_across_the_kill`."""
+    DURING_THE_KILL.add(scenario)
+    return scenario
 
 
 class Proxy:
@@ -70,7 +70,7 @@ class Proxy:
 
 
 class Stage(ExitStack):
-    """A new client `kv`, and the partition `items` with a `key` that no other story has."""
+    """A new client `kv`, and the partition `items` with a `key` that no other scenario has."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -86,7 +86,7 @@ class Stage(ExitStack):
         return self.closing(Method(None, "Bucket")(BUCKET, endpoints, credentials, **options))
 
     def behind(self, *faults: str | Proxy, **options: object) -> Remote:
-        """The story's partition, for a client whose endpoints have these faults."""
+        """The scenario's partition, for a client whose endpoints have these faults."""
         proxies = [Proxy(fault) if isinstance(fault, str) else fault for fault in faults]
         return self.open([proxy.url for proxy in proxies], **options)[self.key]
 
@@ -95,7 +95,7 @@ class Stage(ExitStack):
         return self.open(credentials=self.kv.delegate(expires_in=600, prefix=prefix, **policy), deadline=30)
 
     def closing(self, remote: Remote) -> Remote:
-        """Closes a client or a stream at the end of the story."""
+        """Closes a client or a stream at the end of the scenario."""
         self.callback(remote.close)
         return remote
 
@@ -113,13 +113,13 @@ def vectors(path: str):
     return json.loads((Path(__file__).parents[3] / path).read_bytes())
 
 
-def plain_http(method: str, url: str, body: bytes | None = None) -> str:
+def plaintext_http(method: str, url: str, body: bytes | None = None) -> str:
     with HTTP.open(request.Request(url, body, {"accept": "*/*"}, method=method)) as response:
         return response.read().decode()
 
 
 def control(path: str) -> str:
-    return plain_http("POST", os.environ["TROUPE_TEST_CONTROL"] + path)
+    return plaintext_http("POST", os.environ["TROUPE_TEST_CONTROL"] + path)
 
 
 def equal(actual: object, expected: object) -> None:

@@ -2,8 +2,8 @@
 
     python -m local_copy TROUPE PACKAGE NODES TRIAL...
 
-PACKAGE is the folder of the JavaScript client. A trial is SEED or SEED:STEPS for game.py, the name of a story in
-*stories.py, `stories` for all, or `sample` for the gate's. A seed fixes the steps. Which request meets a fault also
+PACKAGE is the folder of the JavaScript client. A trial is SEED or SEED:STEPS for random_run.py, the name of a scenario in
+*scenarios.py, `scenarios` for all, or `sample` for the gate's. A seed fixes the steps. Which request meets a fault also
 depends on the timing. The trial `benchmark` or `benchmark:ITEMS` runs benchmark.py.
 """
 
@@ -18,7 +18,7 @@ from pathlib import Path
 
 from playwright.sync_api import sync_playwright
 
-from . import benchmark, catalogue, game
+from . import benchmark, catalogue, random_run
 from .devices import BrowserDevice, PythonDevice, serve_page
 from .store import ProxyLink, Store, User
 
@@ -47,15 +47,15 @@ def main(troupe: str, package: str, nodes: str, *trials: str) -> None:
 
         for trial in trials:
             if trial[0].isdigit():
-                run("game", game.play, "python", "javascript", *map(int, trial.split(":")))
+                run("random_run", random_run.play, "python", "javascript", *map(int, trial.split(":")))
                 continue
             if trial.startswith("benchmark"):
                 measure = partial(benchmark.measure, playwright.chromium, page_url)
                 run("benchmark", measure, *map(int, trial.split(":")[1:]))
                 continue
-            for story in catalogue.select(trial, catalogue.REAL):
-                for kinds in story.casts:
-                    run(story.function.__name__, story.function, *kinds)
+            for scenario in catalogue.select(trial, catalogue.REAL):
+                for kinds in scenario.casts:
+                    run(scenario.function.__name__, scenario.function, *kinds)
 
 
 main(*sys.argv[1:])

@@ -4,7 +4,7 @@ import { LocalCopy } from './local-copy.js'
 import { Bucket } from './troupe-k2v.js'
 
 const KEYSTROKES = 40
-const TYPING_PAUSE_MS = 150
+const TYPING_DELAY_MS = 150
 
 export async function measure(options, partitionKeys) {
   const bucket = new Bucket(options)
@@ -62,5 +62,5 @@ async function timed(call) {
 }
 
 function pause() {
-  return new Promise((resolve) => setTimeout(resolve, TYPING_PAUSE_MS))
+  return new Promise((resolve) => setTimeout(resolve, TYPING_DELAY_MS))
 }

@@ -21,7 +21,7 @@ BASELINE_ITEMS = 1000
 BATCH_ITEMS = 1000
 VALUE_BYTES = 200
 KEYSTROKES = 40
-TYPING_PAUSE_SECONDS = 0.15
+TYPING_DELAY_SECONDS = 0.15
 
 
 def measure(chromium: BrowserType, page_url: str, user: User, items: int = 100_000) -> None:
@@ -87,7 +87,7 @@ def type_into(copy: LocalCopy) -> None:
 
 
 def timed(call, copy: LocalCopy) -> float:
-    time.sleep(TYPING_PAUSE_SECONDS)
+    time.sleep(TYPING_DELAY_SECONDS)
     began = time.monotonic()
     call(copy)
     return time.monotonic() - began

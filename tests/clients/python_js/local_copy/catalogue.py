@@ -1,4 +1,4 @@
-"""Which stories there are, for which languages, and in which world. tests/vectors/behaviours.md must say the same."""
+"""Which scenarios there are, for which languages, and in which world. tests/vectors/behaviours.md must say the same."""
 
 import importlib
 import re
@@ -23,14 +23,14 @@ SAMPLE = [
 """What the gate also runs with a real node, real processes and Chromium."""
 
 
-class Story(NamedTuple):
+class Scenario(NamedTuple):
     function: Callable
     casts: list[list[str]]
-    """For each run, the languages of the functions that the story gets to make its devices."""
+    """For each run, the languages of the functions that the scenario gets to make its devices."""
     worlds: set[str]
 
 
-_STORIES: dict[str, Story] = {}
+_SCENARIOS: dict[str, Scenario] = {}
 
 
 def for_each_kind(function):
@@ -49,45 +49,45 @@ def in_python(function):
     return _add(function, [["python"]])
 
 
-def select(trial: str, world: str) -> list[Story]:
-    """`trial` is `stories`, `sample`, or a name."""
-    stories = _load()
-    if trial == "stories":
-        return [story for story in stories.values() if world in story.worlds]
-    return [stories[name] for name in (SAMPLE if trial == "sample" else [trial])]
+def select(trial: str, world: str) -> list[Scenario]:
+    """`trial` is `scenarios`, `sample`, or a name."""
+    scenarios = _load()
+    if trial == "scenarios":
+        return [scenario for scenario in scenarios.values() if world in scenario.worlds]
+    return [scenarios[name] for name in (SAMPLE if trial == "sample" else [trial])]
 
 
 def check() -> None:
-    """Fails unless the page lists exactly the stories, with a reason for each that the gate runs only in part."""
+    """Fails unless the page lists exactly the scenarios, with a reason for each that the gate runs only in part."""
     section = PAGE.read_text().partition(HEADING)[2].partition("\n## ")[0]
     listed = dict(re.findall(r"^\* `(\w+)`(.*)", section, re.MULTILINE))
-    stories = _load()
-    assert not listed.keys() - stories.keys(), f"{PAGE} lists what no story tries: {listed.keys() - stories.keys()}"
-    assert not stories.keys() - listed.keys(), f"{PAGE} lacks these stories: {stories.keys() - listed.keys()}"
+    scenarios = _load()
+    assert not listed.keys() - scenarios.keys(), f"{PAGE} lists what no scenario tries: {listed.keys() - scenarios.keys()}"
+    assert not scenarios.keys() - listed.keys(), f"{PAGE} lacks these scenarios: {scenarios.keys() - listed.keys()}"
 
-    for name, story in stories.items():
-        languages = {language for cast in story.casts for language in cast}
+    for name, scenario in scenarios.items():
+        languages = {language for cast in scenario.casts for language in cast}
         gaps = [f"Only {LANGUAGES[language]}" for language in languages if languages != {*LANGUAGES}]
-        if SIMULATED not in story.worlds and name not in SAMPLE:
+        if SIMULATED not in scenario.worlds and name not in SAMPLE:
             gaps.append("Only in the long tier")
         for gap in gaps:
             assert re.search(rf"{gap}: \S", listed[name]), f"{PAGE} must give `{name}` a reason, after `{gap}:`"
 
 
-def _load() -> dict[str, Story]:
-    for file in sorted(HERE.rglob("*stories.py")):
+def _load() -> dict[str, Scenario]:
+    for file in sorted(HERE.rglob("*scenarios.py")):
         importlib.import_module(".".join([__package__, *file.relative_to(HERE).with_suffix("").parts]))
-    return _STORIES
+    return _SCENARIOS
 
 
 def _add(function, casts: list[list[str]]):
-    """A story's file tells where it can run."""
+    """A scenario's file tells where it can run."""
     worlds = {REAL, SIMULATED}
     if ".simulation." in function.__module__:
         worlds = {SIMULATED}
-    elif function.__module__.endswith(".chromium_stories"):
+    elif function.__module__.endswith(".chromium_scenarios"):
         worlds = {REAL}
 
-    assert function.__name__ not in _STORIES, f"two stories have the name {function.__name__}"
-    _STORIES[function.__name__] = Story(function, casts, worlds)
+    assert function.__name__ not in _SCENARIOS, f"two scenarios have the name {function.__name__}"
+    _SCENARIOS[function.__name__] = Scenario(function, casts, worlds)
     return function

@@ -25,7 +25,7 @@ const wordsOf = (item) => [...new Set(item.texts().flatMap((text) => text.split(
 
 async function merge(base, local, remote) {
   merges.push([base, local, remote].map((side) => side.text() ?? null))
-  // Long enough for an IndexedDB transaction to end, or as long as a story wants.
+  // Long enough for an IndexedDB transaction to end, or as long as a scenario wants.
   await mergeGate
   await new Promise((resolve) => setTimeout(resolve, mergeSeconds * 1000))
 

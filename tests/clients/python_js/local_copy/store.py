@@ -53,7 +53,7 @@ class Store(Cluster):
             shutil.copytree(snapshot, self.folder / f"{index}/store")
         self.nodes = [self.start_node(index) for index in range(len(self.nodes))]
         for index in range(len(self.nodes)) if len(self.nodes) > 1 else ():
-            self.await_success(lambda index=index: self.command(index, "repair", "lost-data", "--yes") or self.serves())
+            self.await_success(lambda index=index: self.command(index, "repair", "accept-data-loss", "--yes") or self.serves())
         self.await_success(self.serves)
 
     def take_images(self) -> None:

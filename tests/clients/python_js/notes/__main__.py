@@ -15,7 +15,7 @@ from pathlib import Path
 
 from playwright.sync_api import sync_playwright
 
-from . import attacks, picture, sign_in, stories, typists
+from . import attacks, picture, sign_in, scenarios, typists
 from .sites import Compose, Processes
 
 
@@ -27,17 +27,17 @@ def main(kind: str, folder: str, picture_file: str | None = None) -> None:
         browser = playwright.chromium.launch(
             executable_path=shutil.which("chromium"), args=["--ignore-certificate-errors"]
         )
-        devices = stories.Devices(browser, site)
+        devices = scenarios.Devices(browser, site)
         ann = devices.open("ann", viewport={"width": 1200, "height": 620})
         bob = devices.open("bob", viewport={"width": 360, "height": 720}, color_scheme="dark")
 
-        stories.a_notebook_is_shared(site, ann, bob)
+        scenarios.a_notebook_is_shared(site, ann, bob)
         typists.edit_together(ann, bob)
-        stories.offline_edits_are_merged(ann, bob)
-        stories.the_trash_keeps_a_note_with_its_late_edit(ann, bob)
+        scenarios.offline_edits_are_merged(ann, bob)
+        scenarios.the_trash_keeps_a_note_with_its_late_edit(ann, bob)
         if picture_file:
             picture.take(devices, picture_file)
-        stories.a_tab_opens_on_a_silent_network(site, ann, bob)
+        scenarios.a_tab_opens_on_a_silent_network(site, ann, bob)
         attacks.an_identity_cannot_be_forged(site)
         attacks.another_site_cannot_call(site)
         attacks.a_share_opens_nothing_else(site, bob)
@@ -47,20 +47,20 @@ def main(kind: str, folder: str, picture_file: str | None = None) -> None:
             attacks.text_that_is_typed_into_a_damaged_note_is_saved(ann, bob)
             attacks.a_costly_value_is_given_up(ann, bob)
         else:
-            stories.a_developer_sees_edited_files(site, ann)
-        stories.a_share_is_withdrawn(site, ann, bob)
-        stories.a_reader_cannot_write(site, ann, bob)
+            scenarios.a_developer_sees_edited_files(site, ann)
+        scenarios.a_share_is_revoked(site, ann, bob)
+        scenarios.a_reader_cannot_write(site, ann, bob)
         if kind == "compose":
-            stories.notes_are_removed_from_a_device(site, ann)
-            stories.a_notebook_is_declined_left_and_deleted(site, ann, bob)
-            stories.edits_arrive_once_a_share_returns(site, ann, bob)
-            stories.the_page_follows_a_change_of_user(bob)
+            scenarios.notes_are_removed_from_a_device(site, ann)
+            scenarios.a_notebook_is_declined_left_and_deleted(site, ann, bob)
+            scenarios.edits_arrive_once_a_share_returns(site, ann, bob)
+            scenarios.the_page_follows_a_change_of_user(bob)
         # Bob is slowed down from here on.
-        stories.limits_are_shown(bob)
+        scenarios.limits_are_shown(bob)
         if kind == "compose":
-            stories.notes_and_accounts_outlast_their_containers(site, devices)
-            stories.a_removed_account_is_signed_out(site, bob)
-            stories.the_guide_restores_accounts_and_opens_the_console(site, devices)
+            scenarios.notes_and_accounts_outlast_their_containers(site, devices)
+            scenarios.a_removed_account_is_signed_out(site, bob)
+            scenarios.the_guide_restores_accounts_and_opens_the_console(site, devices)
         else:
             ann.context.close()
             bob.context.close()

@@ -4,7 +4,7 @@ import base64
 
 from playwright.sync_api import Page, expect
 
-from .stories import Devices, cards, notebooks, status, text
+from .scenarios import Devices, cards, notebooks, status, text
 
 STYLE = """<style>
   body { display: flex; gap: 24px; width: max-content; margin: 0 }

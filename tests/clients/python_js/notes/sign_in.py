@@ -7,7 +7,7 @@ from threading import Thread
 from playwright.sync_api import Page, expect
 
 from .sites import GUIDE, Processes
-from .stories import Devices, status, submit, text, write
+from .scenarios import Devices, status, submit, text, write
 
 USER = "ann.lee"
 GUEST = "Bob_Ray+notes@example.org"

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 from playwright.sync_api import Page, expect
 
-from .stories import card, confirm, delete, status, text, toggle_trash, write
+from .scenarios import card, confirm, delete, status, text, toggle_trash, write
 
 
 def edit_together(ann: Page, bob: Page) -> None:

@@ -1,4 +1,4 @@
-"""Leads one client through `sweeps.py` and `stories.py`, under virtual time and without a network.
+"""Leads one client through `sweeps.py` and `scenarios.py`, under virtual time and without a network.
 
     python3 scripted CLIENT    blocking, asyncio, JavaScript or Rust
 
@@ -13,7 +13,7 @@ import sys
 import traceback
 from pathlib import Path
 
-import stories
+import scenarios
 import sweeps
 from trial import Client
 
@@ -28,7 +28,7 @@ def listed() -> list[tuple[str, str]]:
 
 def main() -> None:
     client = Client(sys.argv[1])
-    behaviours = vars(sweeps) | vars(stories)
+    behaviours = vars(sweeps) | vars(scenarios)
     selected = [
         name
         for name, lacking in listed()

@@ -66,7 +66,7 @@ class Late:
 
 @dataclass(frozen=True)
 class Raw:
-    """An answer that the story has written: a body, or the pieces of a stream with the pauses between them."""
+    """An answer that the scenario has written: a body, or the pieces of a stream with the pauses between them."""
 
     body: str | tuple[str | float, ...]
     status: int = 200

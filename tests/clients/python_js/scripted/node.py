@@ -327,7 +327,7 @@ class Node:
 
         age = request_id and self.wall + self.clock_offset - int(request_id.split("-")[0]) / 1000
         if age and not -300 < age < 660:
-            raise Refusal(400, "RequestIdTooNew" if age < 0 else "RequestIdExpired")
+            raise Refusal(400, "IdempotencyKeyTooNew" if age < 0 else "IdempotencyKeyExpired")
         try:
             outcome = carry_out()
         except Refusal as refusal:

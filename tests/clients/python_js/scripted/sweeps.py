@@ -61,8 +61,8 @@ def is_final(client: Client, safety: str, fault: str) -> bool:
     if client.name != "Rust":
         return FAULTS[fault].is_final
     # The page states which other faults end a call without an id.
-    is_not_repeated = safety != IDENTIFIED and fault in ("silent", "internal", "garbled")
-    return FAULTS[fault].is_final or is_not_repeated
+    is_not_retried = safety != IDENTIFIED and fault in ("silent", "internal", "garbled")
+    return FAULTS[fault].is_final or is_not_retried
 
 
 def is_throttled_late(attempt: Attempt, first: Attempt) -> bool:
@@ -90,10 +90,10 @@ def verdict(client: Client, trial: Trial, attempts: list[Attempt], safety: str) 
             is_corrected_in_vain = attempt.fault in ("skewed", "expired") and attempt.fault in earlier
             assert is_late or is_corrected_in_vain, f"it gives up after {attempt.fault}"
             return error
-        check_repetition(attempts[: index + 2], safety, is_in_doubt)
+        check_retry(attempts[: index + 2], safety, is_in_doubt)
 
 
-def check_repetition(attempts: list[Attempt], safety: str, is_in_doubt: bool) -> None:
+def check_retry(attempts: list[Attempt], safety: str, is_in_doubt: bool) -> None:
     """The last of `attempts` repeats the others."""
     failed, repetition = attempts[-2:]
     if failed.fault == "slow":
@@ -204,11 +204,11 @@ def passes(client: Client, attempts: list[Attempt]) -> bool:
 
 
 def check_passing(attempts: list[Attempt]) -> None:
-    """The attempts of an identified write within a longer story, which `passes`."""
+    """The attempts of an identified write within a longer scenario, which `passes`."""
     assert not attempts[-1].fault, "the call has given up"
     for count in range(2, len(attempts) + 1):
         is_in_doubt = any(FAULTS[attempt.fault].leaves_doubt for attempt in attempts[: count - 1])
-        check_repetition(attempts[:count], IDENTIFIED, is_in_doubt)
+        check_retry(attempts[:count], IDENTIFIED, is_in_doubt)
 
 
 def check_endless_wait(client: Client, trial: Trial, attempts: list[Attempt]) -> None:

@@ -26,19 +26,19 @@ impl Cluster {
                     );
                 }
             }
-            Requester::Round {
+            Requester::Repair {
                 other,
                 began,
                 writer,
                 committed,
-                is_complete,
-                under_way,
+                is_in_sync,
+                in_progress,
             } => {
                 let side = PeerSide {
                     peer: node(other),
                     writer,
                     committed,
-                    is_complete,
+                    is_in_sync,
                     finished: 0,
                 };
                 let others = (0..self.copies())
@@ -47,12 +47,12 @@ impl Cluster {
                     .collect();
                 self.learns(
                     at,
-                    Event::RoundStored(RoundEnd {
+                    Event::RepairStored(RepairEnd {
                         register: Default::default(),
                         began: Moment(began),
                         side,
                         others,
-                        under_way,
+                        in_progress,
                         // Both sides were read at the same moment.
                         is_answer: true,
                         clock: Context::empty(),
@@ -61,7 +61,7 @@ impl Cluster {
                 // Anti-entropy decides the same way while the layout does not change.
                 let others = self.copies() - 1;
                 let replica = &mut self.replicas[at];
-                if replica.core.status().is_recovering() && is_complete {
+                if replica.core.status().is_recovering() && is_in_sync {
                     replica.compared.insert(other);
                     if replica.compared.len() == others {
                         let caught_up = Transition::CaughtUp(replica.core.status().losses);

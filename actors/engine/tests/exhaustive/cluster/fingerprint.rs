@@ -1,6 +1,6 @@
 //! The fingerprint that identifies a state.
 
-use super::{Cluster, Disk, Message, Replica, RoundHalf};
+use super::{Cluster, Disk, Message, RepairHalf, Replica};
 use std::cell::OnceCell;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::{Deref, DerefMut};
@@ -36,7 +36,7 @@ impl Cluster {
             )
                 .hash(&mut hasher);
         }
-        for RoundHalf {
+        for RepairHalf {
             to,
             incarnation,
             asked,
@@ -126,7 +126,7 @@ impl Replica {
                     }
                     Write::RemoveItem { .. }
                     | Write::PutRegister { .. }
-                    | Write::Outcomes { .. }
+                    | Write::IdempotencyRecords { .. }
                     | Write::PutControl { .. }
                     | Write::EmptyChange
                     | Write::PutAdoptedHistory(_)

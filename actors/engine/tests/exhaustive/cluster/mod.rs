@@ -3,7 +3,7 @@
 mod answers;
 mod fingerprint;
 mod reads;
-mod rounds;
+mod repairs;
 
 use crate::step::Step;
 use fingerprint::SharedReplica;
@@ -15,12 +15,12 @@ use troupe_base::ids::{BucketId, NodeId, Partition, PartitionKey, SortKey, Write
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_control::layout::Consistency;
 use troupe_shard::{
-    Effect, Event, ItemWrite, Moment, PeerSide, RequestId, RoundEnd, ShardCore, ShardLimits,
+    Effect, Event, ItemWrite, Moment, PeerSide, RepairEnd, RequestId, ShardCore, ShardLimits,
     States, Transition, WritePlan,
 };
 use troupe_store::committer::{BatchId, Fence};
-use troupe_store::{Epoch, SerialNumber, ShardMeta, StoredItem, Write};
-use troupe_test_kit::layouts::held_by;
+use troupe_store::{Epoch, SequenceNumber, ShardMeta, StoredItem, Write};
+use troupe_test_fakes::layouts::held_by;
 
 /// The plans for one to five copies. Computed once, because a plan holds a whole layout.
 static PLANS: LazyLock<Vec<WritePlan>> = LazyLock::new(|| {
@@ -68,13 +68,13 @@ enum Requester {
         batch: u64,
     },
     /// A round.
-    Round {
+    Repair {
         other: usize,
         began: u64,
         writer: WriterId,
         committed: u64,
-        is_complete: bool,
-        under_way: BTreeSet<WriterId>,
+        is_in_sync: bool,
+        in_progress: BTreeSet<WriterId>,
     },
 }
 
@@ -103,7 +103,7 @@ struct Message {
 
 /// The states that one side of a round will receive.
 #[derive(Clone)]
-struct RoundHalf {
+struct RepairHalf {
     to: usize,
     incarnation: u64,
     asked: Requester,
@@ -137,7 +137,7 @@ impl View {
 pub(crate) struct StepCounts {
     pub(crate) writes: usize,
     pub(crate) deletions: usize,
-    pub(crate) rounds: usize,
+    pub(crate) repairs: usize,
     pub(crate) crashes: usize,
     pub(crate) wipes: usize,
     pub(crate) images: usize,
@@ -148,7 +148,7 @@ pub(crate) struct StepCounts {
 pub(crate) struct Cluster {
     replicas: Vec<SharedReplica>,
     messages: Vec<Message>,
-    halves: Vec<RoundHalf>,
+    halves: Vec<RepairHalf>,
     writes: Vec<Promise>,
     /// The replica at which a read began, its state then, and the writes that were acknowledged
     /// then.
@@ -306,9 +306,9 @@ impl Cluster {
                     },
                 );
             }
-            Step::RoundBegins { a, b } => self.round_begins(a, b),
-            Step::RoundArrives { half } => {
-                let RoundHalf {
+            Step::RepairBegins { a, b } => self.repair_begins(a, b),
+            Step::RepairArrives { half } => {
+                let RepairHalf {
                     to,
                     incarnation,
                     asked,
@@ -411,7 +411,7 @@ impl Cluster {
         let row = self.replicas[at].disk.row.clone();
         // No subscriber reads the position.
         let row = row.map(|item| StoredItem {
-            changed: SerialNumber(0),
+            changed: SequenceNumber(0),
             item,
         });
         let staged = self.replicas[at]
@@ -442,7 +442,7 @@ impl Cluster {
                 Write::RemoveItem { .. } => disk.row = None,
                 Write::PutShardMeta { meta, .. } => disk.meta = Some(meta),
                 Write::PutRegister { .. }
-                | Write::Outcomes { .. }
+                | Write::IdempotencyRecords { .. }
                 | Write::PutControl { .. }
                 | Write::EmptyChange
                 | Write::PutAdoptedHistory(_)
@@ -454,7 +454,7 @@ impl Cluster {
             at,
             Event::Persisted {
                 batch,
-                outcome: Ok(()),
+                result: Ok(()),
             },
         );
     }
@@ -491,9 +491,9 @@ impl Cluster {
                         });
                     }
                 }
-                Effect::Answer { request, outcome } => {
+                Effect::Answer { request, result } => {
                     let asked = self.replicas[at].asked.remove(&request.0);
-                    if let (Some(asked), Ok(())) = (asked, outcome) {
+                    if let (Some(asked), Ok(())) = (asked, result) {
                         self.answered(at, asked);
                     }
                 }
@@ -516,7 +516,7 @@ fn newest_dot(writes: &[Write], writer: WriterId) -> Option<Dot> {
         Write::RemoveItem { .. }
         | Write::PutShardMeta { .. }
         | Write::PutRegister { .. }
-        | Write::Outcomes { .. }
+        | Write::IdempotencyRecords { .. }
         | Write::PutControl { .. }
         | Write::EmptyChange
         | Write::PutAdoptedHistory(_)

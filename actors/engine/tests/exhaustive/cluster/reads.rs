@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use troupe_causality::{Dot, Item};
 
 impl Cluster {
-    pub(crate) fn read_under_way(&self) -> Option<(usize, &View, &[bool])> {
+    pub(crate) fn read_in_progress(&self) -> Option<(usize, &View, &[bool])> {
         self.read
             .as_ref()
             .map(|(at, view, acknowledged)| (*at, view, acknowledged.as_slice()))

@@ -11,7 +11,7 @@ use crate::selected;
 use cluster::{Bounds, Cluster, Racer, Step, Wish};
 use std::collections::HashSet;
 use troupe_shard::Condition;
-use troupe_test_kit::effort::tried;
+use troupe_test_fakes::effort::tried;
 
 /// The start and bounds of a search.
 struct Scenario {
@@ -54,7 +54,7 @@ const fn alone(wish: Wish, node: usize, peers: &'static [usize]) -> Racer {
 }
 
 /// Leaves node 0 with a ballot that it may keep.
-const SETTLE: Racer = alone(Wish::Read, 0, &[1, 2]);
+const RESOLVE: Racer = alone(Wish::Read, 0, &[1, 2]);
 
 /// A copy of the one request that has an id.
 const fn copy_at(node: usize, peers: &'static [usize]) -> Racer {
@@ -416,7 +416,7 @@ const SCENARIOS: &[Scenario] = &[
         name: "an offer of a leader that lacks an acknowledged write, and whatever it leaves open",
         versions: THREE,
         racers: &[
-            SETTLE,
+            RESOLVE,
             alone(Wish::Plain, 1, &[2]),
             offer(&[1, 2]),
             Racer {
@@ -435,7 +435,7 @@ const SCENARIOS: &[Scenario] = &[
         name: "an offer that one replica accepts and the other one declines",
         versions: THREE,
         racers: &[
-            SETTLE,
+            RESOLVE,
             alone(Wish::Plain, 2, &[]),
             offer(&[1, 2]),
             Racer {
@@ -453,7 +453,7 @@ const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "an offer beside another leader",
         versions: THREE,
-        racers: &[SETTLE, offer(&[1]), at(2, &[0])],
+        racers: &[RESOLVE, offer(&[1]), at(2, &[0])],
         bounds: Bounds { steps: 22, ..NONE },
     },
     Scenario {
@@ -462,7 +462,7 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[
             alone(COUNT_IF_CREATED, 1, &[2]),
             alone(Wish::Nothing, 1, &[2]),
-            SETTLE,
+            RESOLVE,
             alone(Wish::Plain, 0, &[1, 2]),
             Racer {
                 wish: COUNT_IF_CREATED,
@@ -479,7 +479,7 @@ const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "a leader of five replicas that lacks an acknowledged write",
         versions: &[&[0, 1, 2, 3, 4]],
-        racers: &[SETTLE, alone(Wish::Plain, 4, &[2, 3]), offer(&[1, 2, 3])],
+        racers: &[RESOLVE, alone(Wish::Plain, 4, &[2, 3]), offer(&[1, 2, 3])],
         bounds: Bounds {
             hedges: 1,
             steps: 12,
@@ -490,7 +490,7 @@ const SCENARIOS: &[Scenario] = &[
         name: "a take beside a plain write",
         versions: THREE,
         racers: &[
-            SETTLE,
+            RESOLVE,
             Racer {
                 wish: Wish::Plain,
                 ..at(1, &[])
@@ -510,7 +510,7 @@ const SCENARIOS: &[Scenario] = &[
         name: "an offer beside a plain write and another leader, a lost reply and a crash",
         versions: THREE,
         racers: &[
-            SETTLE,
+            RESOLVE,
             Racer {
                 wish: Wish::Plain,
                 ..at(1, &[])
@@ -529,7 +529,7 @@ const SCENARIOS: &[Scenario] = &[
         name: "an offer of a leader whose disk stalls, with a value at one replica",
         versions: THREE,
         racers: &[
-            SETTLE,
+            RESOLVE,
             alone(Wish::Plain, 2, &[]),
             offer(&[1, 2]),
             offer(&[2, 1]),
@@ -544,7 +544,7 @@ const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "an offer beside another leader, and the replica between them loses its disk",
         versions: THREE,
-        racers: &[SETTLE, offer(&[2]), at(1, &[2])],
+        racers: &[RESOLVE, offer(&[2]), at(1, &[2])],
         bounds: Bounds {
             wipes: 1,
             steps: 18,
@@ -557,7 +557,7 @@ const SCENARIOS: &[Scenario] = &[
         racers: &[
             Racer {
                 versions: 1,
-                ..SETTLE
+                ..RESOLVE
             },
             Racer {
                 versions: 1,
@@ -571,7 +571,7 @@ const SCENARIOS: &[Scenario] = &[
         name: "an offer and its copy at another leader, with a lost reply",
         versions: THREE,
         racers: &[
-            SETTLE,
+            RESOLVE,
             Racer {
                 offers: true,
                 ..copy_at(0, &[1, 2])

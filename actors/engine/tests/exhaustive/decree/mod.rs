@@ -13,7 +13,7 @@ use crate::selected;
 use cluster::{Bounds, Cluster, NODES, Step, tell};
 use std::collections::{HashMap, VecDeque};
 use troupe_control::decree::ProposerPhase;
-use troupe_test_kit::effort::tried;
+use troupe_test_fakes::effort::tried;
 
 fn beginning() -> Vec<Step> {
     Vec::new()

@@ -100,7 +100,7 @@ impl Run {
             while !self.cluster.nodes[*node]
                 .shards
                 .change_logs()
-                .drop_if_unused(troupe_test_engines::BUCKET)
+                .drop_if_unused(troupe_in_memory_cluster::BUCKET)
             {
                 sleep(Duration::from_millis(10)).await;
             }

@@ -19,10 +19,10 @@ use std::time::Duration;
 use subscriber::{Scope, Subscriber};
 use tokio::time::{Instant, sleep, timeout};
 use troupe_causality::{Context, Value};
+use troupe_in_memory_cluster::{BUCKET, Cluster, texts};
 use troupe_polls::feed::{BucketPosition, Feed, FeedEvent};
-use troupe_test_engines::{BUCKET, Cluster, texts};
-use troupe_test_kit::effort::seeds;
-use troupe_test_kit::effort::tried;
+use troupe_test_fakes::effort::seeds;
+use troupe_test_fakes::effort::tried;
 
 /// The seeds of each trouble, unless `TROUPE_SIM_SHELL_SEEDS` names another number.
 const SEEDS: u64 = 2;
@@ -44,7 +44,7 @@ const SUBSCRIBERS: usize = 4;
 const TROUBLED: Duration = Duration::from_secs(10);
 
 /// The virtual time in which subscribers catch up after the last fault.
-const SETTLING: Duration = Duration::from_secs(10);
+const CONVERGING: Duration = Duration::from_secs(10);
 
 const COMPLETE: &str = "no acknowledged write is skipped";
 const EQUAL: &str = "a subscriber ends with what the store holds";
@@ -139,7 +139,7 @@ impl Run {
             self.keep_following(subscriber, scope, number >= SUBSCRIBERS / 2)
         };
         let subscribers = join_all(self.subscribers.iter().enumerate().map(follow));
-        let story = async {
+        let scenario = async {
             tokio::select! {
                 biased;
                 () = self.cause_all(trouble, victim, other) => {}
@@ -149,7 +149,7 @@ impl Run {
         };
         tokio::select! {
             biased;
-            () = story => {}
+            () = scenario => {}
             _ = join3(subscribers, self.keep_delaying(trouble, victim), self.keep_measuring()) => {}
         }
     }
@@ -254,7 +254,7 @@ impl Run {
     /// and so changes the logs.
     async fn end(&self) {
         self.is_ending.set(true);
-        sleep(SETTLING).await;
+        sleep(CONVERGING).await;
         let count = |counts: &dyn Fn(&Subscriber) -> usize| {
             self.subscribers
                 .iter()
@@ -280,7 +280,7 @@ impl Run {
                 );
             }
         }
-        sleep(SETTLING).await;
+        sleep(CONVERGING).await;
         let mut observed = self.observed.borrow_mut();
         observed.incomplete = incomplete;
         observed.different = count(&|one| usize::from(one.copy != stored));
@@ -369,7 +369,7 @@ fn a_write_that_only_a_lost_replica_has_logged_is_delivered_later_without_a_rese
                 sleep(Duration::from_secs(1)).await;
                 cluster.network.reconnect(replica.id, gateway.id);
             }
-            sleep(SETTLING).await;
+            sleep(CONVERGING).await;
         };
         tokio::select! {
             biased;

@@ -13,10 +13,10 @@ use troupe_base::clock::wall_now;
 use troupe_base::ids::{SortKey, WriterId};
 use troupe_causality::{SeenMarker, Value};
 use troupe_control::layout::ShardSet;
+use troupe_in_memory_cluster::{BUCKET, Cluster, partition, texts};
 use troupe_polls::feed::{BucketPosition, Feed, FeedEvent, PartitionPositions, ResetReason};
 use troupe_shard::{Removal, ShardLimits};
-use troupe_store::SerialNumber;
-use troupe_test_engines::{BUCKET, Cluster, partition, texts};
+use troupe_store::SequenceNumber;
 
 const DELAY: Duration = Duration::from_secs(8);
 const ITEMS: usize = 24;
@@ -28,7 +28,7 @@ const PAGES_MAX: usize = 1000;
 
 fn simulate<T: Send + 'static>(
     replicas: u8,
-    story: impl AsyncFnOnce(Store) -> T + Send + 'static,
+    scenario: impl AsyncFnOnce(Store) -> T + Send + 'static,
 ) -> T {
     let limits = ShardLimits {
         tombstone_delay_ms: DELAY.as_secs() * 1000,
@@ -43,7 +43,7 @@ fn simulate<T: Send + 'static>(
         for key in 0..ITEMS {
             store.write(key, Some(0)).await;
         }
-        story(store).await
+        scenario(store).await
     })
 }
 
@@ -80,7 +80,7 @@ impl Store {
     /// Lets the delay pass, and collects every tombstone.
     async fn expire(&self) {
         sleep(Duration::from_secs(1)).await;
-        let upto = SerialNumber(wall_now().0);
+        let upto = SequenceNumber(wall_now().0);
         sleep(DELAY).await;
         for at in 0..self.replicas {
             let shards = &self.cluster.nodes[at].shards;
@@ -105,7 +105,7 @@ impl Store {
         let shard = partition("pk").shard();
         let round = round_with(self.cluster.nodes[self.replicas].id, held.token_context());
         shards
-            .round_is_stored(shard, round)
+            .repair_is_stored(shard, round)
             .await
             .expect("the shard runs");
         let rows = vec![(partition("pk"), SortKey::new(key).expect("it is short"))];
@@ -210,7 +210,7 @@ impl Device<PartitionPositions> {
         let foreign = |marker: &mut SeenMarker| {
             let issued = marker.issued().expect("a feed dates its markers");
             let seen = marker
-                .serial_numbers()
+                .sequence_numbers()
                 .map(|(writer, time)| (WriterId(!writer.0), time))
                 .collect();
             *marker = SeenMarker { seen }.issued_at(issued);
@@ -381,7 +381,7 @@ fn lost_outranks_expired_at_every_point_of_a_listing_unless_one_replica_of_three
 
 /// Regression: a node that got a shard back, without a restart in between, hid that it was lost.
 #[test]
-fn a_node_that_receives_a_shard_again_vouches_only_for_what_its_sources_had() {
+fn a_node_that_receives_a_shard_again_confirms_only_what_its_sources_had() {
     simulate(1, async |store| {
         let mut device = Device::<PartitionPositions>::default();
         device.connect(&store, 0, true, usize::MAX).await;
@@ -432,7 +432,7 @@ fn is_whole_at_every_ready(seed: u64) -> bool {
 #[test]
 #[ignore = "slow: run `.ci/run`"]
 fn a_device_that_is_cut_off_at_random_is_whole_at_every_ready() {
-    for seed in 0..troupe_test_kit::effort::seeds(8) {
+    for seed in 0..troupe_test_fakes::effort::seeds(8) {
         assert!(is_whole_at_every_ready(seed), "seed {seed}");
     }
 }

@@ -7,12 +7,12 @@ use std::cell::RefCell;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use troupe_base::change_signal::ChangeListener;
+use troupe_data_plane::Replicas;
+use troupe_in_memory_cluster::{BUCKET, partition, texts};
 use troupe_polls::feed::{Feed, FeedEvent, PartitionPositions, PartitionsFeed};
-use troupe_replication::Replicas;
-use troupe_test_engines::{BUCKET, partition, texts};
 
 /// What the gateway waits after a page that found too few replicas.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
 /// The two kinds of watch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -177,7 +177,7 @@ impl Run {
     ) {
         loop {
             let mut page = Vec::new();
-            let outcome = feed
+            let result = feed
                 .next_page(usize::MAX, &mut |event| page.push(Received::of(&event)))
                 .await;
             for event in page.into_iter().take(events_max) {
@@ -186,13 +186,13 @@ impl Run {
                     .borrow_mut()
                     .apply(event, position, &self.oracle.borrow());
             }
-            match outcome {
+            match result {
                 _ if events_max == 0 => return,
                 Ok(true) => feed.changed().await,
                 Ok(false) => sleep(Duration::from_millis(1)).await,
                 Err(_) => {
                     subscriber.borrow_mut().errors += 1;
-                    sleep(RETRY_PAUSE).await;
+                    sleep(RETRY_BACKOFF).await;
                 }
             }
         }

@@ -84,18 +84,18 @@ class Disk:
     def without_journal(self) -> Iterator[None]:
         """A step that only deletes then needs no room. But a crash within its commit may damage the file."""
         with self._turn():
-            self._patiently("PRAGMA journal_mode = MEMORY")
+            self._with_retries("PRAGMA journal_mode = MEMORY")
         try:
             yield
         finally:
             with suppress(K2VError), self._turn():
-                self._patiently("PRAGMA journal_mode = DELETE")
+                self._with_retries("PRAGMA journal_mode = DELETE")
 
     def notice_other_processes(self) -> None:
         """Announces what they have written. Every idle copy asks several times a second, so it is cheap."""
         with suppress(K2VError, sqlite3.Error):
             with self._turn():
-                [(version,)] = self._patiently("PRAGMA data_version")
+                [(version,)] = self._with_retries("PRAGMA data_version")
             if version != self._data_version:
                 with self.step(writes=False):
                     self._data_version = version
@@ -104,7 +104,7 @@ class Disk:
         with self._condition:
             state = self.state
             if not self.is_closed and self._refused_as_of != state.refusal_changes:
-                rows = self._patiently("SELECT key, name, code, message FROM refusals ORDER BY rowid")
+                rows = self._with_retries("SELECT key, name, code, message FROM refusals ORDER BY rowid")
                 self._refused = {key: SyncError(*error) for key, *error in rows}
                 self._refused_as_of = state.refusal_changes
 
@@ -171,14 +171,14 @@ class Disk:
 
     def _open(self, partition_key: str) -> State:
         marks = "SELECT application_id, (SELECT count(*) FROM sqlite_master) FROM pragma_application_id"
-        [(owner, tables)] = self._patiently(marks)
+        [(owner, tables)] = self._with_retries(marks)
         if owner != APPLICATION_ID and (owner or tables):
             raise InvalidRequest(f"{self.path} is another database: give the copy a file of its own")
         # On macOS, a plain fsync leaves the data in the disk's own cache. Other systems ignore this.
-        self._patiently("PRAGMA fullfsync = ON")
-        self._patiently("PRAGMA synchronous = EXTRA")
+        self._with_retries("PRAGMA fullfsync = ON")
+        self._with_retries("PRAGMA synchronous = EXTRA")
         # With FAST, a long value would stay readable in the free pages of a file that outlasts its erasure.
-        self._patiently("PRAGMA secure_delete = ON")
+        self._with_retries("PRAGMA secure_delete = ON")
 
         if not (tables and self._saved_state()):
             # The application may have made the empty file.
@@ -225,9 +225,9 @@ class Disk:
     @contextmanager
     def _transaction(self, writes: bool) -> Iterator[None]:
         try:
-            self._patiently("BEGIN IMMEDIATE" if writes else "BEGIN")
+            self._with_retries("BEGIN IMMEDIATE" if writes else "BEGIN")
             yield
-            self._patiently("COMMIT")
+            self._with_retries("COMMIT")
         except sqlite3.OperationalError as error:
             if getattr(error, "sqlite_errorcode", None) not in NO_ROOM:
                 raise
@@ -236,7 +236,7 @@ class Disk:
         finally:
             self._database.rollback()
 
-    def _patiently(self, statement: str) -> list[Any]:
+    def _with_retries(self, statement: str) -> list[Any]:
         """Waits for other processes. SQLite's own pauses grow to 0.1 s, and miss the gaps of a first sync."""
         deadline = time.monotonic() + limits.COPY_BUSY_MAX
         while True:
@@ -245,10 +245,10 @@ class Disk:
             except sqlite3.OperationalError as error:
                 if error.sqlite_errorcode != sqlite3.SQLITE_BUSY or time.monotonic() > deadline:
                     raise
-            time.sleep(limits.COPY_BUSY_PAUSE)
+            time.sleep(limits.COPY_BUSY_BACKOFF)
 
     def _saved_state(self) -> str | None:
-        rows = self._patiently("SELECT json FROM state")
+        rows = self._with_retries("SELECT json FROM state")
         return rows[0][0] if rows else None
 
     def _add_waiters(self, count: int) -> None:

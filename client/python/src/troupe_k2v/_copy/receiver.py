@@ -231,7 +231,7 @@ class Receiver:
                     if record.base or record.maybe_sent or record.deferred:
                         step.store(record, record.without_base())
                 step.state.forgetting_after = records[-1].key if records else None
-            await asyncio.sleep(limits.COPY_STEP_PAUSE)
+            await asyncio.sleep(limits.COPY_STEP_DELAY)
 
     async def _prune(self, prune: Prune) -> None:
         self.is_ready = False
@@ -245,7 +245,7 @@ class Receiver:
             if not page:
                 break
             await self._receive(dict.fromkeys(filter(prune.is_deleted, page)), prune)
-            await asyncio.sleep(limits.COPY_STEP_PAUSE)
+            await asyncio.sleep(limits.COPY_STEP_DELAY)
             keys = keys.above(page[-1])
 
         await self._receive(dict.fromkeys(filter(prune.is_deleted, [step.state.receipt])), prune, is_all=True)
@@ -254,8 +254,8 @@ class Receiver:
         # An expiry fails a condition at once, but may be reported late.
         soon = self._partition._caller.node_time() + limits.CLOCK_ERROR_MAX
         with self._disk.step(writes=False) as step:
-            overtaken = [step.record(key) for key in step.state.overtaken]
-        if expired := [record.key for record in overtaken if any(at and at < soon for at in record.base_expires)]:
+            contended = [step.record(key) for key in step.state.contended]
+        if expired := [record.key for record in contended if any(at and at < soon for at in record.base_expires)]:
             await self._receive(dict.fromkeys(expired), ready)
         if self._merge and not self._has_merged_backlog:
             await self._merge_backlog()
@@ -263,7 +263,7 @@ class Receiver:
         with self._disk.step() as step:
             state = step.state
             state.position.advance(ready.cursor, is_ready=True)
-            state.overtaken = []
+            state.contended = []
             state.clock_offset = round(self._partition._caller.node_time() - time.time())
             state.progress = state.predecessor = None
         self.is_ready = self._session.is_following = True
@@ -277,7 +277,7 @@ class Receiver:
             with self._disk.step(writes=False) as step:
                 records = [step.record(key) for key in keys[first : first + limits.COPY_STEP_ITEMS]]
             await self._merge_and_store({record.key: record.unmerged for record in records if record.unmerged})
-            await asyncio.sleep(limits.COPY_STEP_PAUSE)
+            await asyncio.sleep(limits.COPY_STEP_DELAY)
         self._has_merged_backlog = True
 
     async def _receive(self, items: dict[str, Item | None], last: Change, *, is_all: bool = False) -> None:
@@ -332,7 +332,7 @@ class Receiver:
                 arrivals += bool(new.base) and not old.base
 
         state = step.state
-        state.overtaken = [key for key in state.overtaken if key not in stored]
+        state.contended = [key for key in state.contended if key not in stored]
         if progress := state.progress:
             received = progress.received + arrivals
             state.progress = SyncProgress(received, progress.total and max(progress.total, received))

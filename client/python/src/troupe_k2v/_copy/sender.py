@@ -95,7 +95,7 @@ class Sender:
             prepared = self._prepare(step)
         if not prepared:
             # It is another device's turn.
-            await asyncio.sleep(limits.COPY_BATCH_PAUSE)
+            await asyncio.sleep(limits.COPY_BATCH_DELAY)
             return
 
         batch, writes = prepared
@@ -103,7 +103,7 @@ class Sender:
         try:
             stamp = await remote.write_batch(self._partition, writes)
         except PreconditionFailed as error:
-            self._overtaken(batch, [failed.sort_key for failed in error.failed])
+            self._record_contention(batch, [failed.sort_key for failed in error.failed])
         except K2VError as error:
             if not (refusal := _refusal_in(error)):
                 self._has_just_broken_off = error.status is None
@@ -139,7 +139,7 @@ class Sender:
         def is_sync_waiting() -> bool:
             return self._disk.state.asked > self._disk.state.answered
 
-        await self._session.signal.until(is_sync_waiting, limits.COPY_BATCH_PAUSE * (0.5 + random.random()))
+        await self._session.signal.until(is_sync_waiting, limits.COPY_BATCH_DELAY * (0.5 + random.random()))
 
     def _confirmed(self, batch: Batch, stamp: str) -> None:
         self._session.is_write_denied = False
@@ -149,10 +149,10 @@ class Sender:
         for key in keys:
             del self._broken_uploads[key]
 
-    def _overtaken(self, batch: Batch, changed: list[str]) -> None:
+    def _record_contention(self, batch: Batch, changed: list[str]) -> None:
         with self._ending() as step:
             batches.abandon(step, batch)
-            step.state.overtaken = changed
+            step.state.contended = changed
         self._turns.lose([key for key in changed if key != step.state.receipt])
 
     def _refused(self, batch: Batch, refusal: SyncError) -> None:

@@ -53,7 +53,7 @@ class SharedStream:
             while present := self._present():
                 if present != waiters and all(group in caught_up for group in groups):
                     break
-                await asyncio.sleep(limits.COPY_POLL_PAUSE)
+                await asyncio.sleep(limits.COPY_POLL_DELAY)
             for watch in watches:
                 watch.cancel()
 

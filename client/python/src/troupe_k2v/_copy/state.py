@@ -49,7 +49,7 @@ class State:
 
     position: Position = field(default_factory=Position)
     progress: SyncProgress | None = SyncProgress(0, None)
-    overtaken: list[str] = field(default_factory=list)
+    contended: list[str] = field(default_factory=list)
     """The items whose condition failed in the last batch, until a watch reports them."""
     forgetting_after: str | None = None
     """After a reset: the items beyond this key have yet to forget their bases."""

@@ -119,7 +119,7 @@ def _remove_emptied(path: Path) -> None:
 
         if time.monotonic() > deadline:
             return
-        time.sleep(limits.COPY_POLL_PAUSE)
+        time.sleep(limits.COPY_POLL_DELAY)
 
 
 def _check_sent(copies: list[StoredCopy]) -> None:

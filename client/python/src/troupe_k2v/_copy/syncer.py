@@ -69,15 +69,15 @@ class Syncer:
 
     async def _serve(self) -> None:
         work = [
-            self._retry(PASSING_REFUSALS, limits.COPY_PASSING_PAUSE_MIN, limits.COPY_PASSING_PAUSE_MAX),
-            self._retry(LASTING_REFUSALS, limits.COPY_REFUSAL_PAUSE, limits.COPY_REFUSAL_PAUSE),
+            self._retry(PASSING_REFUSALS, limits.COPY_PASSING_BACKOFF_MIN, limits.COPY_PASSING_BACKOFF_MAX),
+            self._retry(LASTING_REFUSALS, limits.COPY_REFUSAL_BACKOFF, limits.COPY_REFUSAL_BACKOFF),
             self._lead(),
             self._check_access(),
         ]
         tasks = [asyncio.create_task(each) for each in work]
         while not self._is_closed:
             self._disk.notice_other_processes()
-            await self._signal.until(lambda: self._is_closed, limits.COPY_POLL_PAUSE)
+            await self._signal.until(lambda: self._is_closed, limits.COPY_POLL_DELAY)
         for task in tasks:
             task.cancel()
 
@@ -99,9 +99,9 @@ class Syncer:
             except Exception:
                 LOG.exception("`on_change` has failed")
 
-    async def _retry(self, codes: tuple[str, ...], first_pause: float, longest_pause: float) -> None:
+    async def _retry(self, codes: tuple[str, ...], first_backoff: float, longest_backoff: float) -> None:
         """Makes the items with these refusals due at once, and then after pauses that double while any is refused."""
-        pause = first_pause
+        pause = first_backoff
         while True:
             await self._signal.until(self._is_wanted)
             with suppress(K2VError, sqlite3.Error), self._disk.step() as step:
@@ -109,11 +109,11 @@ class Syncer:
 
             await self._signal.until(lambda: self._disk.state.blocked or not self._disk.state.unsent)
             if not self._disk.state.blocked:
-                pause = first_pause
+                pause = first_backoff
             # The pause begins after a whole pass, or the oldest of many refused items would take every batch.
             await self._signal.until(lambda: 0 < self._disk.state.blocked == self._disk.state.unsent)
             await asyncio.sleep(pause)
-            pause = min(pause * 2, longest_pause)
+            pause = min(pause * 2, longest_backoff)
 
     def _is_wanted(self) -> bool:
         return self._background or self._disk.waiters > 0
@@ -124,7 +124,7 @@ class Syncer:
     async def _check_access(self) -> None:
         """It asks without leading, so a process whose sign-in has ended interrupts no other."""
         while True:
-            await asyncio.sleep(limits.COPY_ACCESS_CHECK_PAUSE)
+            await asyncio.sleep(limits.COPY_ACCESS_CHECK_INTERVAL)
             is_waiting = self._is_wanted() and not self._session
             if not is_waiting or self.rank == self._best_rank:
                 continue
@@ -149,7 +149,7 @@ class Syncer:
                 self._leadership.release()
             else:
                 self._publish_rank()
-                await asyncio.sleep(limits.COPY_POLL_PAUSE)
+                await asyncio.sleep(limits.COPY_POLL_DELAY)
 
     def _publish_rank(self) -> None:
         if self.rank > self._disk.state.waiting_rank:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
 from urllib.parse import quote
 
-from .. import Item, K2VError, Op, Result, _bucket, _partition
+from .. import Item, K2VError, Op, OpResult, _bucket, _partition
 from .._arguments import check
 from .._effects import Steps
 from .._limits import OPERATIONS_MAX
@@ -77,12 +77,12 @@ def read(partition: BasePartition, sort_keys: Iterable[str]) -> Steps[list[Item 
     return _in_halves(lambda some: _bucket.read(partition, some), pairs)  # type: ignore[arg-type]  # It has a caller.
 
 
-def apply(partition: BasePartition, ops: Sequence[Op]) -> Steps[list[Result]]:
+def apply(partition: BasePartition, ops: Sequence[Op]) -> Steps[list[OpResult]]:
     """Applies the operations in their order: in one transaction, if they fit."""
     return _in_halves(lambda some: _partition.transact(partition, some), ops)
 
 
-def _existed(results: list[Result]) -> int:
+def _existed(results: list[OpResult]) -> int:
     return sum(bool(result.existed) for result in results)
 
 

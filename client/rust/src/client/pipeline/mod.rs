@@ -28,7 +28,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use self::request::Pipeline;
-use crate::call::{Call, Line};
+use crate::call::{Call, CallQueue};
 use crate::client::{CallResponse, K2vClient};
 use crate::endpoint_pool::ChosenEndpoint;
 use crate::error::Error;
@@ -101,12 +101,12 @@ struct Entry {
     /// For how long the endpoint may be silent.
     timeout: Duration,
     /// It is closed when the call is cancelled.
-    caller: oneshot::Sender<Outcome>,
+    caller: oneshot::Sender<CallResult>,
 }
 
 /// The answer that an attempt would have had alone. `None` if it has had no effect, and is to be
 /// sent alone.
-type Outcome = Option<Result<CallResponse, Error>>;
+type CallResult = Option<Result<CallResponse, Error>>;
 
 /// Counts an attempt that may share a request, until it is dropped.
 pub(super) struct Candidate<'a>(&'a Pipelines);
@@ -128,7 +128,7 @@ impl Pipelines {
         }
         call.shareable.as_ref()?;
         // A lease must not depend on other calls, and a wait must know whether its write has left.
-        if matches!(call.line, Line::Leases) || outage::is_in_wait() {
+        if matches!(call.line, CallQueue::Leases) || outage::is_in_wait() {
             return None;
         }
 
@@ -151,7 +151,7 @@ impl Pipelines {
 
     fn is_paused(&self, endpoint: usize) -> bool {
         let refused_at = self.state().refused_at.get(&endpoint).copied();
-        refused_at.is_some_and(|at| at.elapsed() < limits::PIPELINE_PAUSE)
+        refused_at.is_some_and(|at| at.elapsed() < limits::PIPELINE_BACKOFF)
     }
 
     /// Adds an entry to its open queue. If there is none, it opens one and returns the other end.
@@ -192,9 +192,9 @@ impl Drop for Candidate<'_> {
 }
 
 impl Entry {
-    fn settle(self, outcome: Outcome) {
+    fn complete(self, result: CallResult) {
         // The call may have been cancelled.
-        _ = self.caller.send(outcome);
+        _ = self.caller.send(result);
     }
 }
 
@@ -206,7 +206,7 @@ impl K2vClient {
         chosen: ChosenEndpoint<'_>,
         call: &Call,
         timeout: Duration,
-    ) -> Outcome {
+    ) -> CallResult {
         let pipelines = &self.inner.pipelines;
         let candidates = pipelines.candidates.load(Ordering::Relaxed);
         if !pipelines.are_enough(candidates) || pipelines.is_paused(chosen.index) {
@@ -214,7 +214,7 @@ impl K2vClient {
         }
 
         let traceparent = self.inner.trace.as_ref().and_then(TraceSource::current);
-        let (caller, outcome) = oneshot::channel();
+        let (caller, result) = oneshot::channel();
         let entry = Entry {
             json: wire::entry(call, traceparent.as_ref())?,
             is_read: call.safety == Safety::Read,
@@ -230,7 +230,7 @@ impl K2vClient {
         if let Some(queue) = pipelines.enqueue(&route, entry) {
             tokio::spawn(self.clone().gather(route, queue));
         }
-        outcome.await.unwrap_or_else(|_| {
+        result.await.unwrap_or_else(|_| {
             let cause = "the runtime has ended the pipeline's task";
             Some(Err(Error::Disconnected(cause.into(), None)))
         })
@@ -260,7 +260,7 @@ impl K2vClient {
                     pipeline.run(self.clone(), route.endpoint),
                 ));
             } else {
-                group.into_iter().for_each(|entry| entry.settle(None));
+                group.into_iter().for_each(|entry| entry.complete(None));
             }
         }
     }

@@ -13,7 +13,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Entry, Outcome, Route, wire};
+use super::{CallResult, Entry, Route, wire};
 use crate::call::Call;
 use crate::client::response::{JSON_LINES, content_type, remote_error};
 use crate::client::{CallResponse, K2vClient};
@@ -63,7 +63,7 @@ impl Pipeline {
             Some(Ok(response)) => response.into_parts(),
             Some(Err(error)) if may_pass_alone(&error) => {
                 client.inner.pipelines.pause(endpoint);
-                return self.settle_rest(|| None);
+                return self.complete_rest(|| None);
             }
             Some(Err(error)) => return self.fail_rest(error),
         };
@@ -101,7 +101,7 @@ impl Pipeline {
                     return Err("a line of the pipeline's answer has no end".into());
                 }
                 if line.ends_with(b"\n") {
-                    self.settle_line(answer, &line)?;
+                    self.complete_line(answer, &line)?;
                     line.clear();
                 }
             }
@@ -112,13 +112,13 @@ impl Pipeline {
         Ok(())
     }
 
-    fn settle_line(&mut self, answer: &Answer<'_>, line: &[u8]) -> Result<(), Source> {
+    fn complete_line(&mut self, answer: &Answer<'_>, line: &[u8]) -> Result<(), Source> {
         let (index, response) = wire::parse_line(line)?;
         let slot = self.slots.get_mut(index);
         match slot.map(|slot| std::mem::replace(slot, Slot::Answered)) {
             Some(Slot::Waiting(entry)) => {
-                let outcome = response.and_then(|response| answer.outcome(&entry, response));
-                entry.settle(outcome);
+                let result = response.and_then(|response| answer.result(&entry, response));
+                entry.complete(result);
                 Ok(())
             }
             Some(Slot::TimedOut) => Ok(()),
@@ -148,7 +148,7 @@ impl Pipeline {
 
             for slot in &mut self.slots {
                 if let Some(entry) = slot.take_if(|entry| entry.timeout == shortest) {
-                    entry.settle(Some(Err(Error::Timeout { after })));
+                    entry.complete(Some(Err(Error::Timeout { after })));
                 }
             }
         }
@@ -174,13 +174,13 @@ impl Pipeline {
     /// A failure of the whole request is that of each entry without a line.
     fn fail_rest(self, error: Error) {
         let error = Arc::new(error);
-        self.settle_rest(|| copy_of(&error).map(Err));
+        self.complete_rest(|| copy_of(&error).map(Err));
     }
 
-    fn settle_rest(self, outcome: impl Fn() -> Outcome) {
+    fn complete_rest(self, result: impl Fn() -> CallResult) {
         for slot in self.slots {
             if let Slot::Waiting(entry) = slot {
-                entry.settle(outcome());
+                entry.complete(result());
             }
         }
     }
@@ -208,7 +208,7 @@ struct Answer<'a> {
 
 impl Answer<'_> {
     /// Treats the response in a line like that of a lone call.
-    fn outcome(&self, entry: &Entry, mut response: CallResponse) -> Outcome {
+    fn result(&self, entry: &Entry, mut response: CallResponse) -> CallResult {
         self.client.observe_etag(&response.headers);
         if let Some(id) = self.request_id {
             _ = response.headers.try_insert(REQUEST_ID, id.clone());

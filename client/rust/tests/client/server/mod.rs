@@ -191,9 +191,9 @@ impl Server {
 
     /// A client that retries without pauses.
     pub(crate) fn builder(&self) -> ClientBuilder {
-        let no_pause = std::time::Duration::ZERO;
+        let no_backoff = std::time::Duration::ZERO;
         K2vClient::builder(REGION, self.endpoint(), KEY, SECRET)
-            .retry(RetryPolicy::default().backoff_base(no_pause))
+            .retry(RetryPolicy::default().backoff_base(no_backoff))
     }
 
     pub(crate) fn bucket(&self) -> Bucket {

@@ -212,13 +212,13 @@ fn an_end_before_the_start_selects_nothing() {
         end: Some("c".to_owned()),
         ..Listing::default()
     };
-    assert!(listing.range().unwrap().is_void());
+    assert!(listing.range().unwrap().is_empty());
     let listing = Listing {
         reverse: true,
         ..listing
     };
     assert!(
-        !listing.range().unwrap().is_void(),
+        !listing.range().unwrap().is_empty(),
         "in reverse it is a range like any other"
     );
 }

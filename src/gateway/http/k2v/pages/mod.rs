@@ -14,8 +14,8 @@ use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, poll_immediate};
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use troupe_base::account::processor::time_sliced;
 use troupe_base::limits::PAGE_BYTES_MAX;
+use troupe_base::tenant::cpu::time_sliced;
 use troupe_quorum::ReadError;
 
 /// Whether there is more to write.

@@ -23,8 +23,8 @@ use troupe_base::ids::{BucketId, PartitionHash, WriterId};
 use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
 use troupe_causality::{SeenMarker, TokenKey};
 use troupe_control::layout::ShardSet;
+use troupe_data_plane::BucketOrigin;
 use troupe_polls::feed::{BucketFeed, BucketPosition, FeedEvent};
-use troupe_replication::BucketOrigin;
 use troupe_shard::{LogId, LogPosition};
 
 const PURPOSE: &str = "event id";

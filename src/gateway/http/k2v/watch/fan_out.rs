@@ -10,7 +10,7 @@ use std::cell::Cell;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
-use troupe_base::account::{Account, FairSemaphore};
+use troupe_base::tenant::{FairSemaphore, Tenant};
 
 thread_local! {
     /// Held by the watch whose page is next.
@@ -19,10 +19,10 @@ thread_local! {
     static PAID_AT: Cell<Instant> = Cell::new(Instant::now());
 }
 
-/// Waits until a watch of `account` may read a page. It pays for its previous one, which took
+/// Waits until a watch of `tenant` may read a page. It pays for its previous one, which took
 /// `last_page` of this thread.
-pub(super) async fn pace(account: Account, last_page: Duration) {
-    if !account.is_user() {
+pub(super) async fn pace(tenant: Tenant, last_page: Duration) {
+    if !tenant.is_user() {
         return;
     }
 
@@ -31,7 +31,7 @@ pub(super) async fn pace(account: Account, last_page: Duration) {
     let mut paced = Box::pin(async move {
         let _permit = next
             .acquire(
-                Some(account),
+                Some(tenant),
                 1,
                 u64::try_from(cost.as_micros()).unwrap_or(u64::MAX),
             )
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
     use tokio::time::timeout;
 
-    const KEY: Account = Account::of_key([1; 12]);
+    const KEY: Tenant = Tenant::of_key([1; 12]);
 
     /// Wakes a watch of each user, and counts those that read at once.
     fn unpaced(users: impl IntoIterator<Item = usize>, last_page: Duration) -> usize {

@@ -18,8 +18,8 @@ use crate::http::error::ApiError;
 use crate::http::k2v::service::{Admitted, Service};
 use troupe_base::ids::{BucketId, Partition, PartitionHash};
 use troupe_causality::{HistoryStamp, MarkerKeys, SeenMarker, TokenKey};
+use troupe_data_plane::BucketOrigin;
 use troupe_polls::feed::{FeedEvent, PartitionPosition, PartitionPositions, PartitionsFeed, Stage};
-use troupe_replication::BucketOrigin;
 
 const PURPOSE: &str = "stamp of";
 

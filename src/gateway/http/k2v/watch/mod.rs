@@ -15,7 +15,7 @@ pub use bucket::BucketEventIds;
 pub use list::ListEventIds;
 
 use super::request::{null_is_false, parse};
-use super::service::{Admitted, Outcome, Service};
+use super::service::{Admitted, CallResult, Service};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::edge::Purpose;
 use crate::http::error::ApiError;
@@ -33,7 +33,10 @@ use troupe_polls::feed::PartitionPosition;
 
 /// Only the request is checked here. Whatever fails later is an `error` event: an `EventSource`
 /// reconnects after a stream that ends, but gives up after any other status than 200.
-pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+pub(super) async fn serve(
+    service: &Service,
+    request: &Admitted<'_>,
+) -> Result<CallResult, ApiError> {
     let is_in_body = request.head.method == "POST";
     let query = if is_in_body {
         WatchQuery::from_body(request.body)?
@@ -66,7 +69,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
             Ok(source) => stream::respond(service, request, source),
             Err(error) => stream::fail(request, &error),
         };
-        return Ok(Outcome::Now(share.into_iter().fold(response, hold)));
+        return Ok(CallResult::Now(share.into_iter().fold(response, hold)));
     };
 
     let partitions: Vec<Partition> = keys
@@ -80,7 +83,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     let events = ListEventIds::new(request.control.token_key.clone(), request.grant.bucket());
     let positions = match events.resume(service, request, &partitions, last_id).await {
         Ok(positions) => positions,
-        Err(error) => return Ok(Outcome::Now(stream::fail(request, &error))),
+        Err(error) => return Ok(CallResult::Now(stream::fail(request, &error))),
     };
     let watched: Vec<_> = partitions.into_iter().zip(positions).collect();
 
@@ -99,7 +102,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         has_id: !last_id.is_empty(),
     };
     let response = stream::respond(service, request, source);
-    Ok(Outcome::Now(share.into_iter().fold(response, hold)))
+    Ok(CallResult::Now(share.into_iter().fold(response, hold)))
 }
 
 /// A stamp is in the id once, but in memory once for each of its partitions.

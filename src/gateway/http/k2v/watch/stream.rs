@@ -12,7 +12,7 @@ use crate::http::grant::Grant;
 use crate::http::k2v::pages::{PageEnd, Pages, next_page};
 use crate::http::k2v::rules::check_serving;
 use crate::http::k2v::service::{Admitted, Service, unbuffered_ok};
-use crate::http::limits::{WATCH_KEEP_ALIVE, WATCH_RETRIES_MAX, WATCH_RETRY_PAUSE};
+use crate::http::limits::{WATCH_KEEP_ALIVE, WATCH_RETRIES_MAX, WATCH_RETRY_BACKOFF};
 use crate::http::response_budget::ResponseBudget;
 use actix_web::body::MessageBody;
 use actix_web::{HttpResponse, HttpResponseBuilder};
@@ -21,8 +21,8 @@ use futures_util::stream::unfold;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
-use troupe_base::account::processor::time_sliced;
 use troupe_base::job::Stop;
+use troupe_base::tenant::cpu::time_sliced;
 use troupe_control::Control;
 use troupe_polls::feed::{Feed, FeedEvent, ResetReason};
 use troupe_quorum::ReadError;
@@ -193,7 +193,7 @@ impl<R: Render> EventStream<R> {
             }
 
             self.state = State::Reading;
-            pace(self.grant.requester().account(), self.last_page).await;
+            pace(self.grant.requester().tenant(), self.last_page).await;
             let page = {
                 // Boxed, so that an idle stream does not carry the memory for it.
                 let mut reading =
@@ -219,7 +219,7 @@ impl<R: Render> EventStream<R> {
                     if self.failures < WATCH_RETRIES_MAX =>
                 {
                     self.failures += 1;
-                    sleep(WATCH_RETRY_PAUSE).await;
+                    sleep(WATCH_RETRY_BACKOFF).await;
                 }
                 Err(error) => return Err(error),
             }

@@ -24,12 +24,12 @@ fn check_accepted(request: &Request) {
     let received = received(request);
     let config = VerifierConfig {
         region: REGION.to_owned(),
-        clock_window: Duration::from_secs(WINDOW_S),
+        clock_skew_max: Duration::from_secs(WINDOW_S),
     };
-    let outcome = authenticate(&RequestHead::of(&received), NOW_S, &config, |id| {
+    let result = authenticate(&RequestHead::of(&received), NOW_S, &config, |id| {
         (id == KEY_ID).then_some(Key)
     });
-    assert!(outcome.is_ok(), "{request:?}: {:?}", outcome.err());
+    assert!(result.is_ok(), "{request:?}: {:?}", result.err());
 }
 
 #[test]

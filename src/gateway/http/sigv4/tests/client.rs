@@ -160,7 +160,7 @@ impl Request {
         };
         let config = VerifierConfig {
             region: REGION.to_owned(),
-            clock_window: Duration::from_secs(WINDOW_S),
+            clock_skew_max: Duration::from_secs(WINDOW_S),
         };
         authenticate(&head, now_s, &config, |id| (id == KEY_ID).then_some(Key)).map(then)
     }

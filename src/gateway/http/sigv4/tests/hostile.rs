@@ -561,7 +561,7 @@ fn an_invalid_date_is_refused() {
 }
 
 #[test]
-fn the_clock_window_is_open_to_both_sides_and_ends_sharply() {
+fn the_clock_skew_max_is_open_to_both_sides_and_ends_sharply() {
     let signed = Request::insert().signed(&RIGHT);
     let window = WINDOW_S.cast_signed();
     for now in [NOW_S - window, NOW_S, NOW_S + window] {

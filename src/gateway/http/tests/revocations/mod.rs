@@ -17,10 +17,10 @@ use crate::call::Access;
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::k2v::tests::{CALLER, OWNER, Scene};
-use crate::http::limits::GRANT_CHECK_PAUSE;
+use crate::http::limits::GRANT_CHECK_INTERVAL;
 use futures_util::future::join_all;
 use model::{Credentials, Model, Named, Scope, SignOut};
-use node::{Clock, Node, Surroundings, layout_of};
+use node::{Clock, Environment, Node, layout_of};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::json;
@@ -37,8 +37,8 @@ use troupe_base::limits::{
 };
 use troupe_base::process;
 use troupe_control::{Command, KeyId, Permissions};
-use troupe_test_kit::effort::tried;
-use troupe_test_kit::network::MemoryNetwork;
+use troupe_test_fakes::effort::tried;
+use troupe_test_fakes::network::MemoryNetwork;
 
 const STEPS: usize = 80;
 const KEYS: [KeyId; 2] = [CALLER, OWNER];
@@ -74,15 +74,15 @@ const EFFECTS: [&str; 12] = [
 enum Clocks {
     Steady,
     /// Each may be set back once, by up to ten minutes.
-    SetBack,
+    MovedBack,
     /// They will all be a day ahead for a while.
     BeforeTheFuture,
     InTheFuture,
     Corrected,
 }
 
-struct Story {
-    surroundings: Surroundings,
+struct Scenario {
+    environment: Environment,
     nodes: Vec<Node>,
     /// For each node, what the model knows of it.
     known: Vec<NodeFacts>,
@@ -106,7 +106,7 @@ struct NodeFacts {
     /// The users whom its cache may hold.
     asked: BTreeSet<(KeyId, Named)>,
     /// What its clock showed before it was set back, and the length of that step.
-    set_back_ms: Option<(u64, u64)>,
+    moved_back_ms: Option<(u64, u64)>,
     reconnected: Option<Instant>,
 }
 
@@ -149,8 +149,8 @@ fn nodes_refuse_the_credentials_that_the_model_has_revoked_and_no_others() {
             let mut builder = tokio::runtime::Builder::new_current_thread();
             builder.enable_time().start_paused(true).build().unwrap()
         };
-        let story = move || actix::System::with_tokio_rt(runtime).block_on(Box::pin(run(seed)));
-        let thread = thread.stack_size(16 << 20).spawn(story).unwrap();
+        let scenario = move || actix::System::with_tokio_rt(runtime).block_on(Box::pin(run(seed)));
+        let thread = thread.stack_size(16 << 20).spawn(scenario).unwrap();
         effects.extend(thread.join().unwrap());
     }
 
@@ -163,32 +163,32 @@ fn nodes_refuse_the_credentials_that_the_model_has_revoked_and_no_others() {
 }
 
 async fn run(seed: u64) -> BTreeSet<&'static str> {
-    let mut story = Story::start(seed).await;
+    let mut scenario = Scenario::start(seed).await;
     for _ in 0..STEPS {
-        match story.below(20) {
-            0..6 => story.revoke().await,
-            6..11 => story.move_a_name().await,
-            11 if story.one_in(3) => story.replace_a_bucket().await,
-            11 if story.one_in(2) => story.revoke_everybody().await,
-            12 => story.restart(story.below(story.nodes.len())).await,
-            13 | 14 => story.cut_or_reconnect().await,
-            15 | 16 => story.change_clocks().await,
+        match scenario.below(20) {
+            0..6 => scenario.revoke().await,
+            6..11 => scenario.move_a_name().await,
+            11 if scenario.one_in(3) => scenario.replace_a_bucket().await,
+            11 if scenario.one_in(2) => scenario.revoke_everybody().await,
+            12 => scenario.restart(scenario.below(scenario.nodes.len())).await,
+            13 | 14 => scenario.cut_or_reconnect().await,
+            15 | 16 => scenario.change_clocks().await,
             _ => {
                 let thresholds = [1, 500, REVOCATION_REFRESH_MS, CUT_OFF_AFTER_MS];
-                sleep(Duration::from_millis(story.pick(&thresholds))).await;
+                sleep(Duration::from_millis(scenario.pick(&thresholds))).await;
             }
         }
         for _ in 0..4 {
-            story.try_credentials().await;
+            scenario.try_credentials().await;
         }
-        story.check_held_requests().await;
+        scenario.check_held_requests().await;
     }
-    story.effects
+    scenario.effects
 }
 
-impl Story {
+impl Scenario {
     /// The number of nodes and the clocks go round, so that a few seeds have each.
-    async fn start(seed: u64) -> Story {
+    async fn start(seed: u64) -> Scenario {
         let process = Rc::default();
         process::simulate(Rc::clone(&process));
         simulate_clocks(WallMs(1_800_000_000_000));
@@ -196,8 +196,8 @@ impl Story {
         let count = [3, 1, 4, 3][seed as usize % 4];
         let ids: Vec<NodeId> = (1..=count).map(|number| NodeId([number; 32])).collect();
         let first = BucketId([1; 32]);
-        let mut story = Story {
-            surroundings: Surroundings {
+        let mut scenario = Scenario {
+            environment: Environment {
                 service: Scene::with_items(0).await.service,
                 network: MemoryNetwork::new(),
                 layout: layout_of(&ids),
@@ -208,7 +208,7 @@ impl Story {
             prefixes: Vec::new(),
             subjects: Vec::new(),
             delay: Duration::ZERO,
-            clocks: [Clocks::BeforeTheFuture, Clocks::SetBack, Clocks::Steady][seed as usize % 3],
+            clocks: [Clocks::BeforeTheFuture, Clocks::MovedBack, Clocks::Steady][seed as usize % 3],
             absent: None,
             held: Vec::new(),
             model: Model {
@@ -222,24 +222,24 @@ impl Story {
 
         // The longest names have the 256 bytes that a subject may have, and differ only at their end.
         let long = "n".repeat(254);
-        let stem = story.pick(&["an", "é", &long]);
+        let stem = scenario.pick(&["an", "é", &long]);
         let spelt = |end| &*format!("{stem}{end}").leak();
-        story.prefixes = vec!["/", spelt("n"), spelt("n/"), spelt("n/a")];
-        story.subjects = vec!["/", spelt("n"), spelt("N"), spelt("n/")];
+        scenario.prefixes = vec!["/", spelt("n"), spelt("n/"), spelt("n/a")];
+        scenario.subjects = vec!["/", spelt("n"), spelt("N"), spelt("n/")];
 
-        story.delay = Duration::from_millis(story.pick(&[0, 1, 6, 40, 150]));
+        scenario.delay = Duration::from_millis(scenario.pick(&[0, 1, 6, 40, 150]));
         for id in ids {
-            let node = Node::start(id, story.some_clock(), &story.surroundings);
-            story.nodes.push(node);
+            let node = Node::start(id, scenario.some_clock(), &scenario.environment);
+            scenario.nodes.push(node);
         }
-        story.connect_all();
-        for _ in 0..story.pick(&[1, 1, 2, 5]) {
-            story.create_bucket().await;
+        scenario.connect_all();
+        for _ in 0..scenario.pick(&[1, 1, 2, 5]) {
+            scenario.create_bucket().await;
         }
         for _ in 0..6 {
-            story.move_a_name().await;
+            scenario.move_a_name().await;
         }
-        story
+        scenario
     }
 
     fn below(&self, bound: usize) -> usize {
@@ -272,16 +272,16 @@ impl Story {
         let is_ahead = self.clocks == Clocks::InTheFuture;
         let day_ms = if is_ahead { 86_400_000 } else { 0 };
         let offset_ms = day_ms + self.pick(&[0, 0, -25_000, -700, 3, 25_000]);
-        Clock::start(offset_ms, &self.surroundings.process)
+        Clock::start(offset_ms, &self.environment.process)
     }
 
-    fn note_if(&mut self, has_happened: bool, effect: &'static str) {
+    fn record_if(&mut self, has_happened: bool, effect: &'static str) {
         self.effects.extend(has_happened.then_some(effect));
     }
 }
 
 /// What backends and the operator do.
-impl Story {
+impl Scenario {
     /// Signs one user out, once or several times.
     async fn revoke(&mut self) {
         let earlier = self.some_credentials();
@@ -296,9 +296,9 @@ impl Story {
             let sign_outs = join_all(calls.iter().map(|call| self.send(call))).await;
             self.model.sign_outs.extend(sign_outs.into_iter().flatten());
         }
-        let follows_a_step = |call: &Call| self.known[call.node].set_back_ms.is_some();
+        let follows_a_step = |call: &Call| self.known[call.node].moved_back_ms.is_some();
         let follows_a_step = calls.iter().any(follows_a_step);
-        self.note_if(follows_a_step, "a revocation follows a step back");
+        self.record_if(follows_a_step, "a revocation follows a step back");
 
         if self.one_in(10) {
             self.check_that_a_user_revokes_nothing().await;
@@ -314,7 +314,7 @@ impl Story {
         // With the limit itself, a correction could not tell the backend's clock from a wrong one.
         let most_ms = ISSUED_AHEAD_MS_MAX.cast_signed();
         let skews_ms = [-840_000, -5000, 0, 5000, 840_000, most_ms, most_ms + 60_000];
-        let has_corrections = !matches!(self.clocks, Clocks::Steady | Clocks::SetBack);
+        let has_corrections = !matches!(self.clocks, Clocks::Steady | Clocks::MovedBack);
         let skew_ms = self.pick(&skews_ms[..if has_corrections { 5 } else { 7 }]);
         let now_ms = self.nodes[node].clock.now_ms();
         Call {
@@ -355,14 +355,14 @@ impl Story {
 
         let binds = self.known.iter().enumerate().map(|(at, facts)| {
             let is_cached = facts.asked.contains(&(call.key, call.named));
-            let patience = match self.absent {
+            let time_limit = match self.absent {
                 _ if at == call.node || !is_cached => Duration::ZERO,
                 Some(absent) if at == absent => CUT_OFF_AFTER,
                 _ => self.delay + Duration::from_millis(2),
             };
-            Instant::now() + patience
+            Instant::now() + time_limit
         });
-        let (highest_ms, step_ms) = self.known[call.node].set_back_ms.unwrap_or_default();
+        let (highest_ms, step_ms) = self.known[call.node].moved_back_ms.unwrap_or_default();
         let least_ms = now_ms.max(highest_ms).max(call.now_ms.unwrap_or(0));
         let bucket = self.model.resolve(call.key, &call.bucket).unwrap();
         Some(SignOut {
@@ -378,7 +378,7 @@ impl Story {
     async fn check_that_a_user_revokes_nothing(&mut self) {
         let at = self.below(self.nodes.len());
         let credentials = self.some_credentials();
-        self.note_asked(at, &credentials);
+        self.record_asked(at, &credentials);
         let uri = format!("/{}?revoke", credentials.bucket);
         let request = ("POST", &*uri, r#"{"allPartitions":true}"#);
         let began = Instant::now();
@@ -473,17 +473,17 @@ impl Story {
 
     /// Returns whether the control plane has accepted it.
     async fn order(&self, command: Command) -> bool {
-        let control = &self.surroundings.service.control;
+        let control = &self.environment.service.control;
         control.change(command).await.is_ok()
     }
 }
 
 /// What happens to the nodes.
-impl Story {
+impl Scenario {
     async fn restart(&mut self, at: usize) {
         self.let_messages_arrive().await;
         self.held.retain(|request| request.node != at);
-        self.nodes[at].restart(&self.surroundings);
+        self.nodes[at].restart(&self.environment);
         self.known[at].asked.clear();
     }
 
@@ -496,14 +496,14 @@ impl Story {
             let at = self.below(self.nodes.len());
             let id = self.nodes[at].id;
             for other in self.nodes.iter().filter(|other| other.id != id) {
-                self.surroundings.network.sever(id, other.id);
+                self.environment.network.sever(id, other.id);
             }
             self.absent = Some(at);
         }
     }
 
     fn connect_all(&self) {
-        let network = &self.surroundings.network;
+        let network = &self.environment.network;
         for (at, first) in self.nodes.iter().enumerate() {
             for second in &self.nodes[..at] {
                 network.reconnect(first.id, second.id);
@@ -520,13 +520,13 @@ impl Story {
     async fn change_clocks(&mut self) {
         match self.clocks {
             Clocks::Steady => {}
-            Clocks::SetBack => {
+            Clocks::MovedBack => {
                 let at = self.below(self.nodes.len());
                 let step_ms = self.pick(&[5000, 90_000, CLOCK_CORRECTION_MS_MAX - 1000]);
                 let clock = &self.nodes[at].clock;
-                self.known[at].set_back_ms.get_or_insert_with(|| {
+                self.known[at].moved_back_ms.get_or_insert_with(|| {
                     let highest_ms = clock.now_ms();
-                    clock.set_back(step_ms);
+                    clock.moved_back(step_ms);
                     (highest_ms, step_ms)
                 });
             }
@@ -549,7 +549,7 @@ impl Story {
     }
 
     async fn record_correction(&mut self) {
-        let control = self.surroundings.service.control.snapshot().clone();
+        let control = self.environment.service.control.snapshot().clone();
         let known = control.clock_corrections.count();
         let now_ms = wall_now().0;
         let record = Command::RecordClockCorrection { known, now_ms };
@@ -557,12 +557,12 @@ impl Story {
         self.model.correct_clocks(now_ms);
 
         let is_needed = self.model.sign_outs.iter().any(|it| it.is_from_the_future);
-        self.note_if(is_needed, "a revocation from the future is corrected");
+        self.record_if(is_needed, "a revocation from the future is corrected");
     }
 }
 
 /// What users try.
-impl Story {
+impl Scenario {
     /// Mostly those that a sign-out has only just ended, or that differ from those in one respect.
     fn some_credentials(&self) -> Credentials {
         if !self.held.is_empty() && self.one_in(6) {
@@ -616,7 +616,7 @@ impl Story {
         ended
     }
 
-    fn note_asked(&mut self, at: usize, credentials: &Credentials) -> bool {
+    fn record_asked(&mut self, at: usize, credentials: &Credentials) -> bool {
         let users = credentials.named().map(|named| (credentials.key, named));
         let known = self.known[at].asked.len();
         self.known[at].asked.extend(users);
@@ -627,7 +627,7 @@ impl Story {
         let at = self.below(self.nodes.len());
         let credentials = self.some_credentials();
         let bucket = self.model.resolve(credentials.key, &credentials.bucket);
-        let is_cold = self.note_asked(at, &credentials);
+        let is_cold = self.record_asked(at, &credentials);
         let began = Instant::now();
 
         // A node that is cut off fails a whole call even if it has admitted it.
@@ -654,7 +654,7 @@ impl Story {
             may_be_unsure,
         );
         let is_revoked = error.as_deref() == Some(REVOKED);
-        self.note_if(is_cold && is_revoked, "a cold cache refuses");
+        self.record_if(is_cold && is_revoked, "a cold cache refuses");
     }
 
     async fn call_as_user(&self, at: usize, credentials: &Credentials) -> Option<String> {
@@ -681,7 +681,7 @@ impl Story {
             self.held.remove(0);
         }
 
-        let control = self.surroundings.service.control.clone();
+        let control = self.environment.service.control.clone();
         let waiting = grant.clone();
         let clock = &self.nodes[node].clock;
         self.held.push(HeldRequest {
@@ -696,7 +696,7 @@ impl Story {
     async fn check_held_requests(&mut self) {
         for mut request in std::mem::take(&mut self.held) {
             let at = request.node;
-            let control = &self.surroundings.service.control;
+            let control = &self.environment.service.control;
             let checked = self.nodes[at].clock.enter(|| request.grant.check(control));
             let error = checked.err().map(|it| it.code());
 
@@ -717,12 +717,12 @@ impl Story {
 
             if error == Some(REVOKED) {
                 let named = self.model.resolve(credentials.key, &credentials.bucket);
-                self.note_if(
+                self.record_if(
                     named != bucket,
                     "a request ends whose bucket has lost its name",
                 );
-                self.note_if(true, "a request under way ends");
-                let ended = timeout(2 * GRANT_CHECK_PAUSE, &mut request.end).await;
+                self.record_if(true, "a request under way ends");
+                let ended = timeout(2 * GRANT_CHECK_INTERVAL, &mut request.end).await;
                 ended.expect("the revocation wakes the request").unwrap();
             } else if !request.end.is_finished() {
                 self.held.push(request);

@@ -33,13 +33,13 @@ use troupe_base::process::{self, ProcessState};
 use troupe_causality::Timeline;
 use troupe_control::KeyId;
 use troupe_control::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
-use troupe_replication::Replicas;
+use troupe_data_plane::Replicas;
 use troupe_shard::{MergeServer, Shards};
-use troupe_test_kit::network::MemoryNetwork;
+use troupe_test_fakes::network::MemoryNetwork;
 use troupe_transport::{Peers, Services, Subsystem};
 
 /// What all nodes of a seed share. That includes the control plane.
-pub(super) struct Surroundings {
+pub(super) struct Environment {
     pub(super) service: Service,
     pub(super) network: MemoryNetwork,
     pub(super) layout: Layout,
@@ -84,7 +84,7 @@ impl Clock {
         wall_now().0.saturating_add_signed(self.offset_ms.get())
     }
 
-    pub(super) fn set_back(&self, step_ms: u64) {
+    pub(super) fn moved_back(&self, step_ms: u64) {
         self.enter(|| self.cluster_clock.tick());
         self.offset_ms.update(|it| it - step_ms.cast_signed());
         self.enter(|| self.cluster_clock.tick());
@@ -124,15 +124,15 @@ fn within<T>(
 }
 
 impl Node {
-    pub(super) fn start(id: NodeId, clock: Rc<Clock>, surroundings: &Surroundings) -> Node {
-        let peers: Peers = surroundings.network.node(id);
+    pub(super) fn start(id: NodeId, clock: Rc<Clock>, environment: &Environment) -> Node {
+        let peers: Peers = environment.network.node(id);
         let (shards, _) = start_shards(id, &peers);
         // An engine begins a timeline, and its control plane makes the first commit.
         let store = shards.store();
         store.timelines().begin(Timeline::new(id.0[0].into()));
         store.commit(&mut std::iter::empty()).unwrap();
 
-        let service = surroundings.service.clone();
+        let service = environment.service.clone();
         let mut node = Node {
             id,
             clock,
@@ -141,14 +141,14 @@ impl Node {
             boot: 0,
             refresh: None,
         };
-        node.restart(surroundings);
+        node.restart(environment);
         node
     }
 
     /// It keeps its store, and loses its cache.
-    pub(super) fn restart(&mut self, surroundings: &Surroundings) {
-        let peers = surroundings.network.node(self.id);
-        let layout = surroundings.layout.clone();
+    pub(super) fn restart(&mut self, environment: &Environment) {
+        let peers = environment.network.node(self.id);
+        let layout = environment.layout.clone();
         let layout = Arc::new(move || layout.clone());
         let (replicas, reads) = Replicas::new(self.id, self.shards.clone(), peers, layout);
         let merges = MergeServer::new(self.shards.clone(), Arc::new(|_| true));
@@ -156,7 +156,7 @@ impl Node {
             .with(Subsystem::Merge, Arc::new(merges))
             .with(Subsystem::Replication, Arc::new(reads));
         self.boot += 1;
-        surroundings.network.start(self.id, self.boot, services);
+        environment.network.start(self.id, self.boot, services);
 
         let refresh = self.clock.spawn(replicas.clone().keep_revocations_fresh());
         self.refresh.replace(refresh).inspect(JoinHandle::abort);

@@ -2,8 +2,8 @@
 
     python -m local_copy.simulation PACKAGE TRIAL...
 
-PACKAGE is the folder of the JavaScript client. A trial is `stories` for all, the name of one, or SEED or SEED:STEPS for
-game.py. `python` or `javascript` among them leaves out the stories of only the other language.
+PACKAGE is the folder of the JavaScript client. A trial is `scenarios` for all, the name of one, or SEED or SEED:STEPS for
+random_run.py. `python` or `javascript` among them leaves out the scenarios of only the other language.
 """
 
 import os
@@ -18,7 +18,7 @@ import zlib
 from contextlib import ExitStack
 from pathlib import Path
 
-from .. import catalogue, game
+from .. import catalogue, random_run
 from ..store import User
 from . import audit, clock, python_device
 from .browser_device import Browser, SimulatedBrowser
@@ -39,12 +39,12 @@ def main(package: str, *trials: str) -> None:
         cleanup.callback(browser.close)
         for trial in trials:
             if trial[0].isdigit():
-                run(browser, Path(folder), game.play, ["python", "javascript", *map(int, trial.split(":"))])
+                run(browser, Path(folder), random_run.play, ["python", "javascript", *map(int, trial.split(":"))])
             elif trial not in languages:
-                for story in catalogue.select(trial, catalogue.SIMULATED):
-                    for kinds in story.casts:
+                for scenario in catalogue.select(trial, catalogue.SIMULATED):
+                    for kinds in scenario.casts:
                         if languages & {*kinds}:
-                            run(browser, Path(folder), story.function, kinds)
+                            run(browser, Path(folder), scenario.function, kinds)
 
 
 def run(browser: Browser, folder: Path, trial, arguments: list) -> None:
@@ -63,8 +63,8 @@ def run(browser: Browser, folder: Path, trial, arguments: list) -> None:
     clock.now = 0.0
     LINKS.clear()
 
-    # In the game, a tab's steps take time, so that its tasks overtake each other.
-    disk_ms = 2 if trial is game.play else 0
+    # In the random run, a tab's steps take time, so that its tasks overtake each other.
+    disk_ms = 2 if trial is random_run.play else 0
     user = User(Store(), ExitStack(), SimulatedLink)
     kinds = {
         "python": lambda user=user, **options: SimulatedPython(user, folder, "", options),

@@ -83,7 +83,7 @@ const commands = {
     profileOf(profile).databases = new Map(databases)
   },
 
-  /** Applies the pure rules, for twin_stories.py. */
+  /** Applies the pure rules, for twin_scenarios.py. */
   async rules({ name, cases }) {
     const { rules } = await import('./rules.js')
     return Promise.all(cases.map(rules[name]))

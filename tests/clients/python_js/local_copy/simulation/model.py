@@ -1,4 +1,4 @@
-"""A store in memory, as docs/reference/k2v-api.md describes it. It has what copies and stories use."""
+"""A store in memory, as docs/reference/k2v-api.md describes it. It has what copies and scenarios use."""
 
 import base64
 import itertools
@@ -15,7 +15,7 @@ from . import clock
 
 KEY_BYTES_MAX = 1024
 VALUE_BYTES_MAX = 2**20
-REQUEST_ID_SECONDS = 1200
+IDEMPOTENCY_KEY_SECONDS = 1200
 EXPIRY_REPORTED_AFTER_SECONDS = 2
 ITEMS_PER_EVENT_ID = 64
 
@@ -224,8 +224,8 @@ class Bucket:
     def _write_once(self, grant: Grant, request_id: str, writes: list[dict]) -> str:
         [partition] = [self[key] for key in {write["pk"] for write in writes}]
         grant.check(partition.key, writes=True)
-        if int(request_id.split("-")[0]) / 1000 < unix_time() - REQUEST_ID_SECONDS:
-            raise Refusal(400, "RequestIdExpired")
+        if int(request_id.split("-")[0]) / 1000 < unix_time() - IDEMPOTENCY_KEY_SECONDS:
+            raise Refusal(400, "IdempotencyKeyExpired")
 
         if request_id not in self.outcomes:
             try:

@@ -11,7 +11,7 @@ from . import clock
 from .model import Feed, Refusal, event, unix_time
 
 LATENCY_SECONDS = 0.005
-COMMENT_PAUSE_SECONDS = 15
+COMMENT_INTERVAL_SECONDS = 15
 SAME_FAILURES_MAX = 100
 
 REFUSALS = {
@@ -94,7 +94,7 @@ class SimulatedLink(Link):
         self._failed_conditions = Counter()
         self.record: list[Exchange] = []
         self.exchanges: list[Exchange] = []
-        """As `record`, but a story may empty it."""
+        """As `record`, but a scenario may empty it."""
         self.event_pause = 0.0
         """The seconds that each event of a watch takes. They still arrive in groups, each up to an id."""
         self.retry_after = 60
@@ -172,7 +172,7 @@ class SimulatedLink(Link):
             return refusal.status, refusal.body, None
 
     def _count_failed_conditions(self, refusal: Refusal) -> None:
-        """Ends a story early that would otherwise send the same batch until its patience ends."""
+        """Ends a scenario early that would otherwise send the same batch until its patience ends."""
         if "failed" in refusal.body:
             items = tuple((each["sk"], each["etag"]) for each in refusal.body["failed"])
             self._failed_conditions[items] += 1
@@ -205,7 +205,7 @@ class SimulatedLink(Link):
             return is_over() or any(feed.has_news() for feed in feeds)
 
         while not is_over():
-            clock.block(has_news, COMMENT_PAUSE_SECONDS)
+            clock.block(has_news, COMMENT_INTERVAL_SECONDS)
             if not is_over():
                 self._emit(exchange, [each for feed in feeds for each in feed.changes()] or [": comment\n\n"])
 

@@ -1,4 +1,4 @@
-// JavaScript's pure rules, for twin_stories.py. Each function takes one case, and returns its result.
+// JavaScript's pure rules, for twin_scenarios.py. Each function takes one case, and returns its result.
 
 import { Merges } from './src/local-copy/merges.js'
 import * as position from './src/local-copy/position.js'
@@ -50,7 +50,7 @@ const changes = {
   },
 }
 
-/** As `merge` of twin_stories.py. */
+/** As `merge` of twin_scenarios.py. */
 function merge(base, local, remote) {
   const letters = [base, local, remote].map((side) => side.text() ?? (side.isUnknown ? '?' : '-'))
   const digest = letters.reduce((sum, letter, at) => sum + (at + 1) * letter.charCodeAt(0), 0) % 7

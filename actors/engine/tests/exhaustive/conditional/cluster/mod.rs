@@ -1,7 +1,7 @@
 //! The replicas of one item and two counters, their leaders, and the messages between them.
 
 mod promises;
-mod stories;
+mod scenarios;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -13,23 +13,23 @@ use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, SortK
 use troupe_causality::{Context, Item, Value};
 use troupe_control::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
 use troupe_quorum::message::transaction::{
-    Idempotency, ItemAction, ItemOperation, RequestOutcome, TakeKind, TakeQuery, Transaction,
+    Idempotency, ItemAction, ItemOperation, RequestResult, TakeKind, TakeQuery, Transaction,
     TransactionBody,
 };
 use troupe_shard::{
-    Condition, Effect, Event, ItemState, ItemWrite, PeerSide, Register, RegisterRequest, RequestId,
-    RoundEnd, ShardCore, ShardLimits, Staged, States, Transition, UnknownCause, WriteError,
+    Condition, Effect, Event, ItemState, ItemWrite, PeerSide, Register, RegisterRequest, RepairEnd,
+    RequestId, ShardCore, ShardLimits, Staged, States, Transition, UnknownCause, WriteError,
     WritePlan,
 };
 use troupe_store::committer::{BatchId, Fence};
-use troupe_store::outcomes::{KnownOutcome, TransactionId};
+use troupe_store::idempotency::{IdempotencyState, TransactionId};
 use troupe_store::range::KeyRange;
-use troupe_store::{Epoch, SerialNumber, StoredItem, Write};
+use troupe_store::{Epoch, SequenceNumber, StoredItem, Write};
 use troupe_transactions::core::{self as leader, Decision, DecisionPlan, LeaderTerm, PhaseId};
 use troupe_transactions::{LeaderTime, QueuedTransaction, TakeCandidates};
 
 /// Added to a racer's number, it names the decision that settles the racer's proposal.
-const SETTLING: usize = 100;
+const RESOLVING: usize = 100;
 
 /// The number of the first request to a shard that is a leader's, and not a racer's.
 const FIRST_STORE: usize = 1_000;
@@ -154,7 +154,7 @@ pub(crate) struct Cluster {
     /// Ordered by their hashes, so that the order of sending does not distinguish states.
     messages: Vec<Rc<Message>>,
     /// The answer to each racer that has begun.
-    outcomes: Vec<Option<Result<(), WriteError>>>,
+    results: Vec<Option<Result<(), WriteError>>>,
     /// The racers that were acknowledged when each one began.
     acknowledged_before: Vec<usize>,
     /// The racers whose value some row has held.
@@ -183,7 +183,7 @@ pub(crate) struct Cluster {
 struct Node {
     shard: ShardCore,
     rows: [Item<'static>; 3],
-    outcome: KnownOutcome,
+    result: IdempotencyState,
     term: LeaderTerm,
     /// The racer whose request this node decides.
     deciding: Option<(usize, Decision)>,
@@ -215,7 +215,7 @@ enum Body {
         phase: PhaseId,
         states: Arc<States>,
     },
-    Settle {
+    Resolve {
         racer: usize,
         register: Register,
     },
@@ -292,7 +292,7 @@ impl Node {
         Node {
             shard,
             rows: Default::default(),
-            outcome: KnownOutcome::Unseen,
+            result: IdempotencyState::Unseen,
             term: LeaderTerm::default(),
             deciding: None,
             stores: Vec::new(),
@@ -441,7 +441,7 @@ impl Cluster {
             versions,
             nodes: (0..nodes).map(|node| Rc::new(Node::new(node, 1))).collect(),
             messages: Vec::new(),
-            outcomes: Vec::new(),
+            results: Vec::new(),
             acknowledged_before: Vec::new(),
             ever_stored: BTreeSet::new(),
             counts: BTreeSet::new(),
@@ -461,7 +461,7 @@ impl Cluster {
 
     pub(crate) fn possible_steps(&self, bounds: Bounds) -> Vec<Step> {
         let mut steps = Vec::new();
-        if let Some(next) = self.racers.get(self.outcomes.len())
+        if let Some(next) = self.racers.get(self.results.len())
             && (self.nodes[next.node].deciding.is_none() || next.wish == Wish::Plain)
             && !(next.waits && self.nodes.iter().any(|node| node.deciding.is_some()))
         {
@@ -480,7 +480,7 @@ impl Cluster {
             steps.extend((self.hedges < bounds.hedges).then_some(Step::Hedge { node }));
         }
         for (at, node) in self.nodes.iter().enumerate() {
-            if self.purges < bounds.purges && matches!(node.outcome, KnownOutcome::Recorded(_)) {
+            if self.purges < bounds.purges && matches!(node.result, IdempotencyState::Recorded(_)) {
                 steps.push(Step::Purge { node: at });
             }
             if self.repairs < bounds.repairs && !node.rows[COUNTERS[0]].is_empty() {
@@ -499,7 +499,7 @@ impl Cluster {
     pub(crate) fn apply(&mut self, step: Step) {
         match step {
             Step::Begin => {
-                let racer = self.racers[self.outcomes.len()];
+                let racer = self.racers[self.results.len()];
                 self.begin();
                 while racer.runs_alone && !self.messages.is_empty() {
                     let message = self.messages.remove(0);
@@ -543,7 +543,7 @@ impl Cluster {
             }
             Step::Purge { node } => {
                 self.purges += 1;
-                self.node(node).outcome = KnownOutcome::Forgotten;
+                self.node(node).result = IdempotencyState::Forgotten;
             }
             Step::Repair { from, to } => {
                 self.repairs += 1;
@@ -560,10 +560,10 @@ impl Cluster {
         let node = |node: &Rc<Node>| {
             let register = node.shard.register();
             let may_vote = node.shard.status().may_vote();
-            let outcome = (discriminant(&node.outcome), node.outcome.bytes());
+            let result = (discriminant(&node.result), node.result.bytes());
             (
                 node.rows.each_ref().map(Item::encode),
-                outcome,
+                result,
                 register.encode(),
                 may_vote,
                 node.inputs,
@@ -575,12 +575,12 @@ impl Cluster {
             .iter()
             .map(|message| (message.hash, message.is_awaited))
             .collect();
-        let outcome = |outcome: &Option<Result<(), WriteError>>| {
-            outcome
+        let result = |result: &Option<Result<(), WriteError>>| {
+            result
                 .as_ref()
-                .map(|outcome| outcome.as_ref().map_err(discriminant).copied())
+                .map(|result| result.as_ref().map_err(discriminant).copied())
         };
-        let outcomes: Vec<_> = self.outcomes.iter().map(outcome).collect();
+        let results: Vec<_> = self.results.iter().map(result).collect();
         let faults = (
             self.timeouts,
             self.crashes,
@@ -600,7 +600,7 @@ impl Cluster {
         hash_of(&(
             nodes,
             messages,
-            outcomes,
+            results,
             &self.acknowledged_before,
             &self.ever_stored,
             counted,
@@ -617,18 +617,18 @@ impl Cluster {
     }
 
     fn begin(&mut self) {
-        let number = self.outcomes.len();
-        let racer = self.racers[self.outcomes.len()];
+        let number = self.results.len();
+        let racer = self.racers[self.results.len()];
         self.acknowledged_before.push(
             self.acknowledged()
                 .filter(|wish| *wish != Wish::Read)
                 .count(),
         );
-        self.outcomes.push(None);
+        self.results.push(None);
         let layout = self.layout(&racer);
         if racer.wish == Wish::Plain {
             let staged = self.node(racer.node).stage_plain(number, layout);
-            self.outcomes[number] = self.submit(racer.node, RequestId(number as u64), staged);
+            self.results[number] = self.submit(racer.node, RequestId(number as u64), staged);
             return;
         }
         let peers = racer.peers.iter().copied().map(id).collect();
@@ -721,48 +721,48 @@ impl Cluster {
                         Some(peer) => self.send(
                             at,
                             *peer,
-                            Body::Settle {
+                            Body::Resolve {
                                 racer,
                                 register: *register,
                             },
                         ),
-                        None => self.leader_steps(at, racer, leader::Event::Settled(None)),
+                        None => self.leader_steps(at, racer, leader::Event::Resolved(None)),
                     }
                 }
-                leader::Effect::Pause(_) => {
+                leader::Effect::Backoff(_) => {
                     let peers = self.peers(at, racer).into_iter().map(id).collect();
                     self.leader_steps(at, racer, leader::Event::Resumed(peers));
                 }
-                leader::Effect::Finish(outcomes) => {
+                leader::Effect::Finish(results) => {
                     let node = self.node(at);
-                    let verdict = node
+                    let status = node
                         .deciding
                         .as_ref()
-                        .and_then(|(_, decision)| decision.verdict());
+                        .and_then(|(_, decision)| decision.status());
                     node.term = node
                         .deciding
                         .take()
                         .map(|(_, decision)| decision.term())
                         .unwrap_or_default();
                     node.inputs = hash_of(&format!("{:?}", node.term));
-                    match racer.checked_sub(SETTLING) {
+                    match racer.checked_sub(RESOLVING) {
                         Some(racer) => {
                             self.leader_steps(
                                 self.racers[racer].node,
                                 racer,
-                                leader::Event::Settled(verdict),
+                                leader::Event::Resolved(status),
                             );
                         }
-                        None => outcomes
+                        None => results
                             .into_iter()
-                            .for_each(|outcome| self.answer(racer, outcome)),
+                            .for_each(|result| self.answer(racer, result)),
                     }
                 }
             }
         }
     }
 
-    fn answer(&mut self, racer: usize, outcome: RequestOutcome) {
+    fn answer(&mut self, racer: usize, outcome: RequestResult) {
         match (self.racers[racer].wish, &outcome) {
             (Wish::Count { .. }, Ok(_) | Err(WriteError::ConditionFailed(_))) => {
                 self.answers.insert(hash_of(&format!("{outcome:?}")));
@@ -779,13 +779,13 @@ impl Cluster {
             (Wish::Take, Ok(results)) if results.is_empty() => _ = self.found_nothing.insert(racer),
             _ => {}
         }
-        self.outcomes[racer] = Some(outcome.map(drop));
+        self.results[racer] = Some(outcome.map(drop));
     }
 
     /// The replicas that the leader `at` asks. One that settles a proposal leaves out the node that
     /// handed it over.
     fn peers(&self, at: usize, racer: usize) -> Vec<usize> {
-        self.racers[racer % SETTLING]
+        self.racers[racer % RESOLVING]
             .peers
             .iter()
             .copied()
@@ -793,9 +793,9 @@ impl Cluster {
             .collect()
     }
 
-    fn settle(&mut self, message: &Message, racer: usize, register: Register) {
+    fn resolve(&mut self, message: &Message, racer: usize, register: Register) {
         let at = message.to;
-        let number = racer + SETTLING;
+        let number = racer + RESOLVING;
         if self.nodes[at].deciding.is_some() || !self.versions[0].contains(&at) {
             return self.reply(message, Err(WriteError::Overloaded), None);
         }
@@ -808,7 +808,7 @@ impl Cluster {
             limits: ShardLimits::default(),
             may_offer: false,
         };
-        let (decision, effects) = Decision::settle(self.nodes[at].term, plan, register);
+        let (decision, effects) = Decision::resolve(self.nodes[at].term, plan, register);
         self.node(at).deciding = Some((number, decision));
         self.run(at, number, effects);
     }
@@ -816,30 +816,30 @@ impl Cluster {
     fn arrive(&mut self, message: &Message) {
         let layout = match &message.body {
             Body::Store { racer, .. } | Body::Register { racer, .. } => {
-                self.layout(&self.racers[*racer % SETTLING])
+                self.layout(&self.racers[*racer % RESOLVING])
             }
-            Body::Settle { racer, register } => {
-                return self.settle(message, *racer, register.clone());
+            Body::Resolve { racer, register } => {
+                return self.resolve(message, *racer, register.clone());
             }
             Body::Merge { .. } => self.layouts[0].clone(),
         };
         let Node {
             shard,
             rows,
-            outcome,
+            result,
             stores,
             ..
         } = self.node(message.to);
         let mut reply = None;
         let mut read = |key: &ItemKey| {
             Ok(Some(StoredItem {
-                changed: SerialNumber(0),
+                changed: SequenceNumber(0),
                 item: rows[row_of(&key.sort_key)].clone(),
             }))
         };
         let (request, staged) = match &message.body {
             Body::Register { request, .. } => {
-                let is_sole = layout.is_sole_holder(id(message.to), PARTITION.shard());
+                let is_sole = layout.is_sole_replica(id(message.to), PARTITION.shard());
                 let item = ItemKey {
                     partition: PARTITION.hash,
                     sort_key: sort_key(ITEM),
@@ -847,21 +847,15 @@ impl Cluster {
                 let is_unlisted = request.heads().iter().any(|head| head.keys.is_empty());
                 let unlisted =
                     Vec::from_iter((is_unlisted && !rows[ITEM].is_tombstone()).then_some(item));
-                let outcome = &|_| Ok(outcome.clone());
-                let staged = shard.stage_register(
-                    NOW,
-                    request,
-                    is_sole,
-                    &mut read,
-                    outcome,
-                    Some(&unlisted),
-                );
+                let result = &|_| Ok(result.clone());
+                let staged =
+                    shard.stage_register(NOW, request, is_sole, &mut read, result, Some(&unlisted));
                 (
                     u64::MAX,
                     staged.map(|(staged, replied)| (reply = Some(replied), staged).1),
                 )
             }
-            Body::Settle { .. } => return,
+            Body::Resolve { .. } => return,
             Body::Store {
                 racer,
                 phase,
@@ -875,25 +869,25 @@ impl Cluster {
             }
             Body::Merge { states, .. } => (u64::MAX, shard.stage_merge(NOW, states, &mut read)),
         };
-        if let Some(outcome) = self
+        if let Some(result) = self
             .submit(message.to, RequestId(request), staged)
             .filter(|_| message.is_awaited)
         {
-            self.reply(message, outcome, reply);
+            self.reply(message, result, reply);
         }
     }
 
     fn reply(
         &mut self,
         message: &Message,
-        outcome: Result<(), WriteError>,
+        result: Result<(), WriteError>,
         reply: Option<troupe_shard::RegisterReply>,
     ) {
         let from = message.from;
         let peer = id(message.to);
         match message.body {
             Body::Register { racer, phase, .. } => {
-                let reply = outcome.map(|()| reply.expect("a request that succeeds has a reply"));
+                let reply = result.map(|()| reply.expect("a request that succeeds has a reply"));
                 self.leader_steps(
                     from,
                     racer,
@@ -905,10 +899,10 @@ impl Cluster {
                 );
             }
             Body::Store { racer, phase, .. } => {
-                self.leader_steps(from, racer, leader::Event::Stored(phase, outcome));
+                self.leader_steps(from, racer, leader::Event::Stored(phase, result));
             }
-            Body::Settle { racer, .. } => {
-                self.leader_steps(from, racer, leader::Event::Settled(None));
+            Body::Resolve { racer, .. } => {
+                self.leader_steps(from, racer, leader::Event::Resolved(None));
             }
             Body::Merge { batch, .. } => {
                 self.acknowledgement(
@@ -916,7 +910,7 @@ impl Cluster {
                     Event::PeerAnswered {
                         batch,
                         peer,
-                        durable: outcome.is_ok(),
+                        durable: result.is_ok(),
                     },
                 );
             }
@@ -931,10 +925,10 @@ impl Cluster {
             node.inputs = hash_of(&(node.inputs, format!("{event:?}")));
         }
         match self.shard_steps(at, event) {
-            Some((racer, outcome)) if racer < FIRST_STORE => self.outcomes[racer] = Some(outcome),
-            Some((store, outcome)) => {
+            Some((racer, result)) if racer < FIRST_STORE => self.results[racer] = Some(result),
+            Some((store, result)) => {
                 let (racer, phase) = self.nodes[at].stores[store - FIRST_STORE];
-                self.leader_steps(at, racer, leader::Event::Stored(phase, outcome));
+                self.leader_steps(at, racer, leader::Event::Stored(phase, result));
             }
             None => {}
         }
@@ -950,7 +944,7 @@ impl Cluster {
         match staged {
             Ok(staged) => self
                 .shard_steps(at, Event::Submit { request, staged })
-                .map(|(_, outcome)| outcome),
+                .map(|(_, result)| result),
             Err(error) => Some(Err(error)),
         }
     }
@@ -965,7 +959,7 @@ impl Cluster {
                         at,
                         Event::Persisted {
                             batch,
-                            outcome: Ok(()),
+                            result: Ok(()),
                         },
                     );
                 }
@@ -985,7 +979,7 @@ impl Cluster {
                         );
                     }
                 }
-                Effect::Answer { request, outcome } => answer = Some((request.0 as usize, outcome)),
+                Effect::Answer { request, result } => answer = Some((request.0 as usize, result)),
                 Effect::ScheduleTick | Effect::Wake { .. } => {}
             }
         }
@@ -1006,11 +1000,11 @@ impl Cluster {
                 self.counts.insert((item.state_hash(), bytes));
             }
             self.node(at).rows[row] = item;
-        } else if let Write::Outcomes { mut added, .. } = write {
-            let known = &mut self.node(at).outcome;
+        } else if let Write::IdempotencyRecords { mut added, .. } = write {
+            let known = &mut self.node(at).result;
             *known = match added.recorded.pop() {
-                Some((_, record)) => KnownOutcome::Recorded(record),
-                None => known.clone().max(KnownOutcome::Forgotten),
+                Some((_, record)) => IdempotencyState::Recorded(record),
+                None => known.clone().max(IdempotencyState::Forgotten),
             };
         }
     }
@@ -1057,21 +1051,24 @@ impl Cluster {
         let wiped = self.wiped();
         let other = Rc::clone(&self.nodes[with]);
         let mut states = other.states(&[ITEM, COUNTERS[0], COUNTERS[1]]);
-        match &other.outcome {
-            KnownOutcome::Unseen => {}
-            KnownOutcome::Forgotten => states.outcomes.forgotten.insert(ID),
-            KnownOutcome::Recorded(record) => states.outcomes.recorded.push((ID, record.clone())),
+        match &other.result {
+            IdempotencyState::Unseen => {}
+            IdempotencyState::Forgotten => states.idempotency_records.forgotten.insert(ID),
+            IdempotencyState::Recorded(record) => states
+                .idempotency_records
+                .recorded
+                .push((ID, record.clone())),
         }
         self.merge(with, wiped, states);
         let writer = other.shard.clock().writer();
         let committed = other.shard.clock().committed();
-        let end = RoundEnd {
+        let end = RepairEnd {
             began: self.nodes[wiped].shard.clock().moment(),
             side: PeerSide {
                 peer: id(with),
                 writer,
                 committed,
-                is_complete: true,
+                is_in_sync: true,
                 finished: other.shard.clock().finished(),
             },
             others: self.versions[0]
@@ -1079,12 +1076,12 @@ impl Cluster {
                 .filter(|node| **node != wiped)
                 .map(|node| id(*node))
                 .collect(),
-            under_way: BTreeSet::new(),
+            in_progress: BTreeSet::new(),
             is_answer: true,
             clock: other.shard.clock().advertised(),
             register: other.shard.register().clone(),
         };
-        self.shard_steps(wiped, Event::RoundStored(end));
+        self.shard_steps(wiped, Event::RepairStored(end));
         if self
             .uncompared
             .as_mut()

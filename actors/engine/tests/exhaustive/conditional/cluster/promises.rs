@@ -11,10 +11,10 @@ impl Cluster {
         // Leaders that compete or stall are no fault.
         let is_disturbed = self.timeouts > 0 || self.crashes > 0 || self.uncompared.is_some();
         for error in self
-            .outcomes
+            .results
             .iter()
             .flatten()
-            .filter_map(|outcome| outcome.as_ref().err())
+            .filter_map(|result| result.as_ref().err())
         {
             require(
                 error.is_certainly_not_stored() || is_disturbed,
@@ -37,18 +37,18 @@ impl Cluster {
 
     /// Whether a racer has won, or one whose leader may make an offer has lost.
     pub(crate) fn has_winner(&self) -> bool {
-        let has_lost = |(outcome, racer): (&_, &Racer)| {
-            racer.offers && matches!(outcome, &Some(Err(WriteError::ConditionFailed(_))))
+        let has_lost = |(result, racer): (&_, &Racer)| {
+            racer.offers && matches!(result, &Some(Err(WriteError::ConditionFailed(_))))
         };
         self.acknowledged()
             .any(|wish| matches!(wish, Wish::Create | Wish::Count { .. } | Wish::Take))
-            || self.outcomes.iter().zip(self.racers).any(has_lost)
+            || self.results.iter().zip(self.racers).any(has_lost)
     }
 
     pub(super) fn acknowledged(&self) -> impl Iterator<Item = Wish> {
-        let racers = self.outcomes.iter().zip(self.racers);
+        let racers = self.results.iter().zip(self.racers);
         racers
-            .filter(|(outcome, _)| **outcome == Some(Ok(())))
+            .filter(|(result, _)| **result == Some(Ok(())))
             .map(|(_, racer)| racer.wish)
     }
 
@@ -68,8 +68,8 @@ impl Cluster {
             saw_none,
             "a racer sees what was acknowledged before it began",
         )?;
-        for (racer, outcome) in self
-            .outcomes
+        for (racer, result) in self
+            .results
             .iter()
             .enumerate()
             .filter(|(racer, _)| creates(racer))
@@ -79,7 +79,7 @@ impl Cluster {
                     .siblings()
                     .any(|(_, value)| value.bytes() == Some(&[racer as u8]))
             };
-            match outcome {
+            match result {
                 Some(Ok(())) => require(self.is_read(holds), "every read finds the winner")?,
                 Some(Err(error)) if error.is_certainly_not_stored() => {
                     require(
@@ -100,12 +100,12 @@ impl Cluster {
         let is_once = self.counts.len() <= 1 && self.counts.iter().all(|(_, count)| count == b"1");
         require(is_once, "a request takes effect at most once")?;
         require(self.answers.len() <= 1, "all answers to a request agree")?;
-        let racers = self.outcomes.iter().zip(self.racers);
+        let racers = self.results.iter().zip(self.racers);
         let mut may_have_counted = false;
-        for (outcome, _) in racers.filter(|(_, racer)| matches!(racer.wish, Wish::Count { .. })) {
+        for (result, _) in racers.filter(|(_, racer)| matches!(racer.wish, Wish::Count { .. })) {
             may_have_counted |=
-                !matches!(outcome, Some(Err(error)) if error.is_certainly_not_stored());
-            match outcome {
+                !matches!(result, Some(Err(error)) if error.is_certainly_not_stored());
+            match result {
                 Some(Ok(())) => {
                     require(
                         self.is_read(has_counted),

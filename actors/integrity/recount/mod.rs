@@ -1,0 +1,140 @@
+//! Partition audit: recounts a partition's rows and compares the result with its stored state.
+
+use std::ops::ControlFlow;
+use troupe_base::ids::PartitionHash;
+use troupe_store::partition::{PartitionState, StoredPartition};
+use troupe_store::range::KeyRange;
+use troupe_store::{Snapshot, StoreError, Write};
+
+/// The minimum number of bytes charged for an item, which bounds the number of small items in a
+/// step.
+const ITEM_BYTES_MIN: usize = 256;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RecountReport {
+    /// The partition and its stored state.
+    pub stored: StoredPartition,
+    /// The state computed from the rows.
+    pub counted: PartitionState,
+}
+
+/// An audit in progress. Each step reads from a new snapshot, so that a slow audit does not pin old
+/// pages.
+#[derive(Debug)]
+pub struct PartitionRecount {
+    partition: PartitionHash,
+    /// The keys that remain to be read.
+    range: KeyRange,
+    /// `None` if the partition has no rows.
+    recount: Option<RecountReport>,
+    /// Whether the partition changed between two steps.
+    has_changed: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RecountStep {
+    /// Bytes that were read.
+    pub bytes: usize,
+    /// Whether it was the last step.
+    pub is_done: bool,
+}
+
+impl PartitionRecount {
+    pub fn new(partition: PartitionHash) -> PartitionRecount {
+        PartitionRecount {
+            partition,
+            range: KeyRange::all(),
+            recount: None,
+            has_changed: false,
+        }
+    }
+
+    /// Continues the audit for about `bytes_max` bytes.
+    ///
+    /// # Errors
+    /// [`StoreError`] if a row cannot be read.
+    pub fn step(
+        &mut self,
+        snapshot: &impl Snapshot,
+        bytes_max: usize,
+    ) -> Result<RecountStep, StoreError> {
+        let Some(stored) = snapshot.partition(self.partition)? else {
+            self.recount = None;
+            return Ok(RecountStep {
+                bytes: 0,
+                is_done: true,
+            });
+        };
+
+        // Each step has its own snapshot, so a write may lie between two steps.
+        let state = stored.state;
+        let recount = self.recount.get_or_insert_with(|| RecountReport {
+            stored,
+            counted: PartitionState::default(),
+        });
+        self.has_changed |= recount.stored.state != state;
+
+        let mut bytes = 0;
+        let mut last = None;
+        snapshot.scan_items(self.partition, &self.range, &mut |sort_key, stored| {
+            if bytes >= bytes_max {
+                return ControlFlow::Break(());
+            }
+            let state = PartitionState::of(self.partition, sort_key, &stored.item);
+            recount.counted = recount.counted.and(state);
+            bytes += stored.item.encoded_bytes().max(ITEM_BYTES_MIN);
+            last = Some(sort_key.to_owned());
+            ControlFlow::Continue(())
+        })?;
+
+        // The store refuses a correction that leaves counters without rows.
+        debug_assert!(
+            recount.counted.counters.entries <= recount.counted.rows,
+            "each counted entry has a counted row"
+        );
+
+        if let Some(last) = last {
+            self.range.pass(&last);
+            debug_assert!(
+                !self.range.contains(&last),
+                "the next step counts no item again"
+            );
+        }
+        Ok(RecountStep {
+            bytes,
+            is_done: bytes < bytes_max,
+        })
+    }
+
+    /// Whether the partition stayed unchanged during the audit. Only then is the result meaningful.
+    pub fn is_consistent(&self) -> bool {
+        !self.has_changed
+    }
+
+    /// The result; `None` if the partition has no rows.
+    pub fn finish(self) -> Option<RecountReport> {
+        self.recount
+    }
+}
+
+impl RecountReport {
+    /// Whether the partition has fewer rows than its stored state counts.
+    pub fn lacks_rows(&self) -> bool {
+        self.counted.rows < self.stored.state.rows
+    }
+
+    /// The write that sets the stored state to the counted one.
+    fn recount(&self) -> Write {
+        let partition = self.stored.partition.clone();
+        let delta = self.stored.state.to(self.counted);
+        Write::Recount { partition, delta }
+    }
+
+    /// The write that corrects the stored state; `None` if the state is right.
+    pub fn correction(&self) -> Option<Write> {
+        (self.stored.state != self.counted).then(|| self.recount())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,221 @@
+"""Scenarios of nodes that move or go back. A device starts over exactly if it has seen what the store has lost."""
+
+from troupe_k2v import Write
+
+from .catalogue import for_each_kind, in_a_browser, with_both_kinds
+from .devices import Device
+from .store import User, wait_until
+from .scenarios import interrupt
+
+
+def go_offline(device: Device) -> None:
+    device.link.set_up(False)
+    device.restart()
+
+
+def come_back(device: Device) -> dict[str, list[str]]:
+    device.link.filter_events = lambda chunk: chunk
+    device.link.write_fault = lambda _: None
+    device.link.events = b""
+    device.link.set_up(True)
+    return device.sync()
+
+
+def assert_given_back(user: User, device: Device, key: str) -> None:
+    """The store goes back to before it had the item, which the device holds."""
+    go_offline(device)
+    user.store.roll_back()
+    assert key not in user.items()
+    assert come_back(device) == user.items()
+    assert key in user.items()
+
+
+@with_both_kinds
+def a_moved_folder_costs_a_device_nothing(user: User, *kinds) -> None:
+    user.partition.set_many({"deleted": "old", "edited": "old", "count": "100"})
+    devices = [kind() for kind in kinds]
+    for device in devices:
+        device.sync()
+        device.link.set_up(False)
+    user.partition.delete("deleted")
+    user.partition.set_many({"edited": "new", "count": "110"})
+
+    for index in range(len(user.store.nodes)):
+        user.store.move(index)
+    for device in devices:
+        assert come_back(device) == user.items() == {"count": ["110"], "edited": ["new"]}
+        assert b"event: reset" not in device.link.events
+
+
+@for_each_kind
+def a_rollback_in_place_loses_no_newer_note_and_spares_a_device_that_saw_none(user: User, kind) -> None:
+    user.partition.set("deleted", "old")
+    absent = kind()
+    absent.sync()
+    absent.link.set_up(False)
+    user.partition.delete("deleted")
+    user.store.take_images()
+
+    # The images know nothing of the timeline that begins here.
+    user.store.restart(0)
+    device = kind()
+    user.partition.set("received", "new")
+    device.call("set", {"written": "new"})
+    notes = device.sync()
+    device.link.set_up(False)
+
+    # By its return its cursor has expired too, which alone would mean that the notes were deleted.
+    user.store.roll_back()
+    user.await_collection()
+    assert user.items() == {}
+    assert come_back(device) == come_back(absent) == user.items() == notes
+    assert b"event: reset" not in absent.link.events
+
+
+@for_each_kind
+def an_own_write_beyond_the_cursor_outlasts_a_rollback(user: User, kind) -> None:
+    device = kind()
+    for fault in ("pass", "lose", "unstamped"):
+
+        def end_watches(_: bytes, fault=fault) -> str:
+            device.link.filter_events = lambda _: b""
+            device.link.write_fault = lambda _: None
+            return fault
+
+        device.sync()
+        user.store.take_images()
+        device.link.write_fault = end_watches
+        device.call("set", {fault: "x"})
+        wait_until("the write is confirmed", lambda: device.call("status")["unsent"] == 0)
+        assert_given_back(user, device, fault)
+
+
+@for_each_kind
+def an_item_of_a_read_that_broke_off_outlasts_a_rollback(user: User, kind) -> None:
+    def break_off_after_an_item(chunk: bytes) -> bytes:
+        before, start, rest = chunk.partition(b"event: item\n")
+        if not start:
+            return chunk
+        device.link.is_up = False
+        return before + start + rest.splitlines()[0] + b"\n\n"
+
+    device = kind()
+    device.sync()
+    go_offline(device)
+    user.store.take_images()
+    user.partition.set_many({"first": "x", "second": "x"})
+
+    device.link.filter_events = break_off_after_an_item
+    device.link.set_up(True)
+    wait_until("one item has arrived", lambda: device.call("entries"))
+    [key] = device.call("entries")
+    assert_given_back(user, device, key)
+
+
+@in_a_browser
+def an_item_that_was_stored_during_the_merge_of_another_outlasts_a_rollback(user: User, kind) -> None:
+    device = kind()
+    device.sync()
+    go_offline(device)
+    for value in "ab":
+        user.partition.insert("early", value)
+    user.store.take_images()
+    device.call("holdMerges")
+    device.link.write_fault = lambda _: "reset"
+    device.link.set_up(True)
+    wait_until("a merge holds up the copy", lambda: device.call("observed")["merges"])
+
+    # These and their stamp gather in one step, whose merge never ends.
+    entries = [("first", "x"), ("merged", "a"), ("merged", "b")]
+    user.store.bucket.write(Write(user.partition.key, *entry) for entry in entries)
+    device.call("releaseMerges", 2)
+    device.call("holdMerges")
+    wait_until("the other item is stored", lambda: "first" in device.call("entries"))
+    assert_given_back(user, device, "first")
+
+
+@for_each_kind
+def an_item_that_arrived_before_the_cursor_was_set_back_outlasts_a_rollback(user: User, kind) -> None:
+    device = kind()
+    interrupt(device, "reset", "count")
+    user.store.take_images()
+    device.link.write_fault = lambda _: "reset"
+    device.link.set_up(True)
+    user.partition.set("theirs", "x")
+    wait_until("it arrives during the batch", lambda: "theirs" in device.call("entries"))
+
+    # The device cancels its batch before any watch can tell it of the loss.
+    go_offline(device)
+    user.store.roll_back()
+    device.link.filter_events = lambda _: b""
+    device.link.write_fault = lambda _: None
+    device.link.set_up(True)
+    wait_until("the cancellation is stored", lambda: [*user.partition.keys(prefix="~copy/")])
+    watches = len(device.link.watched)
+    wait_until("it watches again", lambda: len(device.link.watched) > watches + 1)
+    assert come_back(device) == user.items() == {"count": ["1"], "theirs": ["x"]}
+
+
+@for_each_kind
+def a_reader_can_give_up_what_the_store_has_lost(user: User, kind) -> None:
+    user.partition.set("bread", "3")
+    user.store.take_images()
+    user.partition.set_many({"rent": "900", "typo": "5000", "edited": "old"})
+    reader = kind(merge=None, limits={"write": False})
+    reader.sync()
+    reader.link.set_up(False)
+    reader.call("set", {"edited": "new"})
+
+    # The owner has given everything back, and has deleted two items since.
+    user.store.roll_back()
+    user.partition.set("rent", "990")
+    come_back(reader)
+    refused = reader.call("status")["refused"]
+    assert refused == dict.fromkeys(["rent", "typo", "edited"], "AccessDenied")
+    for key in refused:
+        reader.call("revert", key)
+    assert reader.sync() == user.items() == {"bread": ["3"], "rent": ["990"]}
+
+    # What it has given up is an item like any other.
+    user.partition.set("typo", "5000")
+    assert reader.sync() == user.items()
+    assert reader.call("status")["unsent"] == 0
+
+
+@for_each_kind
+def revert_keeps_the_last_copy_of_an_item_until_the_store_refuses_that_too(user: User, kind) -> None:
+    user.store.take_images()
+    user.partition.set_many({"small": "old", "large": "v" * 6000})
+    device = kind(limits={"stored_bytes": 5000})
+    device.sync()
+    device.link.set_up(False)
+    device.call("set", {"small": "v" * 7000})
+
+    user.store.roll_back()
+    come_back(device)
+    assert device.call("status")["refused"] == dict.fromkeys(["small", "large"], "QuotaExceeded")
+    for key in ("small", "large"):
+        device.call("revert", key)
+    assert device.sync() == user.items() == {"small": ["old"]}
+
+
+@for_each_kind
+def collected_deletions_spare_their_neighbours_and_unsent_edits(user: User, kind) -> None:
+    keys = [f"{number:03}" for number in range(330)]
+    user.partition.set_many(dict.fromkeys(keys, "old"))
+    device = kind()
+    device.sync()
+    device.call("set", {"329": "leaves a receipt"})
+    device.sync()
+    device.link.set_up(False)
+    device.call("set", {"000": "new old", "new": "x"})
+
+    # More than a step's worth of neighbours, and some at the end.
+    user.partition.delete_range(prefix="0")
+    user.partition.delete_range(prefix="32")
+    user.partition.delete_range(prefix="~copy/")
+    for key in ("101", "103", "166", "167", "168"):
+        user.partition.delete(key)
+    user.await_collection()
+    assert come_back(device) == user.items()
+    assert user.items()["000"] == ["new"] and len(user.items()) == 217

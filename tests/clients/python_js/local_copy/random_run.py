@@ -1,0 +1,228 @@
+"""A seeded random run: four devices and a back end edit a few items, under all faults at once.
+
+In three items a value is a set of words, and no word is added twice. One item counts edits. In one that cannot be
+merged, each value is a single new word, and an edit removes all that it sees. Every third seed has no `merge`, and
+treats all items so. Nodes restart and move. With odd seeds they also go back: to snapshots (1, 5, …), or in place and
+without being told (3, 7, …).
+
+In the end the devices and the store must be equal, and hold every word that no device removed. Unless the store went
+back, they hold no removed word, the count is exact, and no device was told `lost`.
+"""
+
+import random
+import time
+from contextlib import suppress
+
+from troupe_k2v import K2VError
+
+from .devices import Device
+from .store import User, wait_until
+
+KEYS = "abc"
+FAULT_ODDS = 0.15
+WEIGHTS = {
+    "add": 20,
+    "remove": 8,
+    "delete": 5,
+    "replace": 8,
+    "cross": 4,
+    "count": 10,
+    "interrupt": 6,
+    "hurry": 12,
+    "go_down": 3,
+    "come_up": 12,
+    "release": 3,
+    "kill": 3,
+    "open_tab": 2,
+    "view": 3,
+    "shorten_credentials": 2,
+    "insert": 3,
+    "collect": 1,
+    "restart_node": 0.5,
+    "move_node": 1,
+}
+
+
+class RandomRun:
+    """The methods that `WEIGHTS` names are its steps."""
+
+    def __init__(self, user: User, devices: list[Device], rng: random.Random, merges: bool) -> None:
+        self.user = user
+        self.devices = devices
+        self.rng = rng
+        self.merges = merges
+        self.added, self.removed, self.inserted = set(), set(), set()
+        self.counted = 0
+
+    def new_word(self) -> str:
+        word = f"w{len(self.added):03}"
+        self.added.add(word)
+        return word
+
+    def edit(self, device: Device, added: list[str], share: float) -> None:
+        tab = self.rng.randrange(len(device.tabs))
+        # Without a merge, a word that an edit carries over could rightly stay in a sibling, and hide one that returns.
+        self.removed.update(device.call("edit", self.rng.choice(KEYS), added, share if self.merges else 1, tab=tab))
+
+    def replace(self, device: Device) -> None:
+        value = self.new_word() if self.rng.random() < 0.8 else None
+        self.removed.update(device.call("replace", "unmergeable", value))
+
+    def cross(self, device: Device) -> None:
+        """Another device's value joins this one's in the store, while the user replaces it without a network."""
+        other = self.rng.choice([other for other in self.devices if other is not device])
+        other.link.set_up(False)
+        self.replace(other)
+        self.replace(device)
+        device.link.set_up(True)
+        device.call("sync", 1)
+
+        device.link.set_up(False)
+        self.replace(device)
+        other.link.set_up(True)
+        other.call("sync", 1)
+        self.come_up(device)
+
+    def add(self, device: Device) -> None:
+        self.edit(device, [self.new_word()], 0)
+
+    def remove(self, device: Device) -> None:
+        self.edit(device, [], 0.4)
+
+    def delete(self, device: Device) -> None:
+        self.edit(device, [], 1)
+
+    def count(self, device: Device) -> None:
+        if self.merges:
+            assert device.call("count") is None
+            self.counted += 1
+
+    def interrupt(self, device: Device) -> None:
+        """A batch or its answer gets stuck as the link goes down. The user edits on, and the device dies."""
+        device.link.trap = self.rng.choice(["lose", "late"])
+        self.count(device)
+        self.add(device)
+        device.link.set_up(True)
+        for _ in range(10):
+            if not device.link.trap or device.call("sync", 0.1):
+                break
+        self.remove(device)
+        device.restart()
+
+    def hurry(self, device: Device) -> None:
+        device.call("sync", 0.3)
+
+    def go_down(self, device: Device) -> None:
+        device.link.set_up(False)
+
+    def come_up(self, device: Device) -> None:
+        device.link.set_up(True)
+        device.call("sync", 0)
+
+    def release(self, device: Device) -> None:
+        device.link.release()
+
+    def kill(self, device: Device) -> None:
+        if len(device.tabs) == 1:
+            return device.restart()
+        device.kill(device.tabs.pop(self.rng.randrange(2)))
+
+    def open_tab(self, device: Device) -> None:
+        if len(device.tabs) == 1:
+            device.open()
+
+    def view(self, device: Device) -> None:
+        """For a while the only tab is one without a `merge`. It finds unsent edits."""
+        self.go_down(device)
+        self.count(device)
+        self.add(device)
+        device.open(is_viewer=True)
+        while len(device.tabs) > 1:
+            device.kill(device.tabs.pop(0))
+
+        device.link.set_up(True)
+        device.call("sync", 2)
+        device.restart()
+
+    def shorten_credentials(self, device: Device) -> None:
+        device.limits = {} if device.limits else {"expires_in": 2}
+        device.restart()
+
+    def insert(self, _: Device) -> None:
+        """A plain write of the back end, which leaves a sibling."""
+        word = f"w{len(self.added):03}-{self.rng.getrandbits(32)}"
+        with suppress(K2VError):
+            self.user.partition.insert(self.rng.choice(KEYS), word)
+            self.inserted.add(word)
+
+    def collect(self, _: Device) -> None:
+        self.user.await_collection()
+
+    def restart_node(self, _: Device) -> None:
+        self.user.store.restart(self.rng.randrange(len(self.user.store.nodes)))
+
+    def move_node(self, _: Device) -> None:
+        self.user.store.move(self.rng.randrange(len(self.user.store.nodes)))
+
+
+def play(user: User, python, javascript, seed: int, steps: int = 90) -> None:
+    rng, restores = random.Random(seed), seed % 2 == 1
+    # A separate generator gives a seed the same steps in the simulation and with real devices.
+    storage_rng = random.Random(seed)
+    is_in_place = seed % 4 == 3
+    save = user.store.take_images if is_in_place else user.store.snapshot
+    go_back = user.store.roll_back if is_in_place else user.store.restore
+    merges = seed % 3 != 0
+    devices = [kind(merge="words" if merges else None) for kind in (python, javascript) * 2]
+    random_run = RandomRun(user, devices, rng, merges)
+    for device in devices:
+        device.link.random.seed(rng.random())
+        device.link.odds = FAULT_ODDS
+    snapshot_at, *restores_at = sorted(rng.sample(range(steps), rng.choice([2, 3])))
+    for step in range(steps):
+        [name], device = rng.choices([*WEIGHTS], [*WEIGHTS.values()]), rng.choice(devices)
+        user.log.append(f"step {step}: {name} {device.name}")
+        if storage_rng.random() < FAULT_ODDS * 2:
+            device.disturb_storage(storage_rng)
+        getattr(random_run, name)(device)
+        if restores and step == snapshot_at:
+            save()
+        if restores and step in restores_at:
+            user.log.append("restore")
+            go_back()
+        time.sleep(rng.random() * 0.05)
+
+    items = converge(user, devices)
+    count = items.pop("count", ["0"])
+    words = {word for values in items.values() for value in values for word in value.split()}
+    lost = (random_run.added if restores else random_run.added | random_run.inserted) - random_run.removed - words
+    assert not lost, f"words were lost: {lost}"
+    if random_run.merges:
+        assert all(len(items.get(key, [])) <= 1 for key in KEYS), f"siblings are left: {items}"
+    if not restores:
+        assert not words & random_run.removed, f"removed words are back: {words & random_run.removed}"
+        assert count == [str(random_run.counted)], f"{random_run.counted} edits were counted as {count}"
+    events = b"".join(device.link.events for device in devices)
+    assert restores or b'"lost"' not in events, "a device was told of a loss that did not happen"
+    seen = {name: events.count(name.encode()) for name in ("event: prune", '"lost"', '"new"')}
+    print(f"{len(random_run.added)} words, {len(random_run.removed)} removed, {random_run.counted} counted; {seen}")
+
+
+def converge(user: User, devices: list[Device]) -> dict[str, list[str]]:
+    """Ends the faults. After the late requests, one round sends everything, and the next fetches it."""
+    for device in devices:
+        device.link.odds, device.link.trap = 0, None
+        device.link.set_up(True)
+        if device.limits:
+            device.limits = {}
+            device.restart()
+        device.sync()
+    for device in devices:
+        device.link.release()
+    for device in devices:
+        device.sync()
+    copies, items = [device.sync() for device in devices], user.items()
+    assert all(copy == items for copy in copies), f"the copies differ from {items}: {copies}"
+    for device in devices:
+        wait_until("nothing is unsent", lambda device=device: device.call("status")["unsent"] == 0)
+    return items

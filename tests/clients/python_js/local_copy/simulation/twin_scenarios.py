@@ -1,0 +1,369 @@
+"""Both languages get the same random cases, and must agree. So a slip in one shows, whichever features it needs.
+
+The other scenarios say what is right. These find the combinations that nobody has thought of.
+"""
+
+import base64
+import json
+import random
+import re
+import time
+from collections import Counter
+from dataclasses import replace
+from functools import cache
+from types import SimpleNamespace
+
+from troupe_k2v._copy.position import Position
+from troupe_k2v._copy.receipt import Receipt
+from troupe_k2v._copy.record import ABSENT, Edit, ItemWrite, Record, RemoteItem, encoded
+
+from ..catalogue import with_both_kinds
+from ..devices import Device
+from ..store import User
+from . import clock
+from .model import unix_time
+
+VALUES = [encoded(letter.encode()) for letter in "abc"]
+EXPIRIES = [None, None, 10, 20]
+TIMES = [0, 0, 10, 15, 30]
+
+
+@with_both_kinds
+def both_languages_change_a_record_alike(_: User, __, javascript) -> None:
+    cases = [case for _ in range(500) for case in RecordWalk().cases(20)]
+    cases += [receipt_case() for _ in range(2000)]
+    assert_agree(javascript(), "record", cases)
+
+    # The walks must reach the rare states.
+    rare = ["forgotten", "maybeSent", "isInDoubt", "deferred", "conflict"]
+    reached = Counter((case["name"], state) for case, _ in cases for state in rare if case["before"].get(state))
+    for name in ("edited", "reverted", "withoutBase", "received"):
+        assert all(reached[name, state] >= 3 for state in rare), reached
+
+
+@with_both_kinds
+def both_languages_move_a_position_alike(_: User, __, javascript) -> None:
+    cases = []
+    for _ in range(400):
+        cursor, before_batch, newest = random.choices([None, "one", "two"], k=3)
+        position = Position(cursor, before_batch, newest, random.sample(["two", "stamp"], random.randrange(3)))
+        case = {"before": plain(position), "name": random.choice(["see", "advance", "rewind"])}
+        event_id = random.choice([position.event_id or "one", "three"])
+        is_ready = random.random() < 0.5
+
+        match case["name"]:
+            case "see":
+                position.see(event_id)
+            case "advance":
+                position.advance(event_id, is_ready=is_ready)
+            case "rewind":
+                position.rewind()
+        cases.append(
+            ({**case, "parameters": [event_id, is_ready]}, plain({**vars(position), "event_id": position.event_id}))
+        )
+    assert_agree(javascript(), "position", cases)
+
+
+@with_both_kinds
+def both_languages_read_a_receipt_alike_and_take_a_malformed_one_for_none(_: User, __, javascript) -> None:
+    sound = Receipt("id", 7, 1000, {"instance": 3}, [2], ["key"], 2000)
+    fields = json.loads(sound.encode())
+    damaged = [{**fields, name: None} for name in fields if name != "batch"]
+    damaged += [{**fields, "instances": [7]}, {**fields, "number": float("inf")}, [], 7, None]
+
+    texts = [sound.encode(), b"\xff", *(json.dumps(each).encode() for each in damaged)]
+    receipts = [Receipt.of(SimpleNamespace(values=[text])) for text in texts]
+    assert receipts == [sound] + [Receipt()] * (len(texts) - 1)
+    assert_agree(
+        javascript(), "receipt", [(encoded(text), plain(each)) for text, each in zip(texts, receipts, strict=True)]
+    )
+
+
+@with_both_kinds
+def both_languages_live_through_the_same_days_alike(user: User, *kinds) -> None:
+    for _ in range(12):
+        users = [User(user.store, user.cleanup, user.link_kind) for _ in kinds]
+        devices = [kind(user=each) for kind, each in zip(kinds, users, strict=True)]
+        Days(devices, user.log).live(50)
+        for device in devices:
+            device.end()
+            device.tabs.clear()
+
+
+def assert_agree(device: Device, rule: str, cases: list[tuple[object, object]]) -> None:
+    """Each case comes with Python's result."""
+    results = device.browser.ask("rules", name=rule, cases=[case for case, _ in cases])
+    for (case, expected), result in zip(cases, results, strict=True):
+        assert filled(result) == filled(expected), f"{case}\nPython:     {expected}\nJavaScript: {result}"
+
+
+def plain(value):
+    """As JSON with JavaScript's names. It leaves out fields that are `None`."""
+    if isinstance(value, Receipt):
+        value = {**vars(value), "instances": [*value.instances.items()]}
+    elif isinstance(value, Record | Position):
+        value = vars(value)
+    elif isinstance(value, Edit | ItemWrite | RemoteItem):
+        value = value._asdict()
+
+    if isinstance(value, dict):
+        return {camel_case(name): plain(each) for name, each in value.items() if each is not None or name == "expires"}
+    return [plain(each) for each in value] if isinstance(value, list | tuple) else value
+
+
+def filled(fields: dict) -> dict:
+    """JavaScript has both `null` and `undefined`, and makes no booleans of them."""
+    return {name: value for name, value in fields.items() if value}
+
+
+@cache
+def camel_case(name: str) -> str:
+    return re.sub("_(.)", lambda match: match[1].upper(), name)
+
+
+def merge(base, local, remote):
+    """Its result depends on each side, and may be a deletion or a failure."""
+    letters = [base64.b64decode(side[0]) if side else b"?" if side is None else b"-" for side in (base, local, remote)]
+    digest = sum((at + 1) * letter[0] for at, letter in enumerate(letters)) % 7
+    if digest == 6:
+        raise ValueError("this merge fails")
+    return [encoded(b"abcde"[digest : digest + 1])] if digest < 5 else []
+
+
+def case_of(before: Record, after: Record, name: str, *parameters) -> tuple[dict, dict]:
+    now = random.choice(TIMES)
+    derived = {name: getattr(after, name) for name in ("differs", "is_unsent", "is_sendable", "unmerged", "growth")}
+    derived["shown"] = after.shown(now)
+    derived["expiries"] = [after.expiry_of(value) for value in after.local]
+    derived["next_write"] = after.next_write() if can_write(after) else None
+    case = {"before": plain(before), "now": now, "name": name, "parameters": plain(parameters)}
+    return case, plain(vars(after) | derived)
+
+
+def can_write(record: Record) -> bool:
+    """After a write to siblings, the copy first receives their new tokens."""
+    return record.differs and (len(record.base) < 2 or bool(record.tokens))
+
+
+def remote_item(*likely: list[str]) -> RemoteItem:
+    values = random.choice([*likely, *(sorted(random.sample(VALUES, size)) for size in (0, 1, 1, 1, 2, 3))])
+    tokens = [f"token of {value}" for value in values if len(values) > 1]
+    etag = random.choice(["one", "two"]) if values else ABSENT
+    return RemoteItem(values, random.choices(EXPIRIES, k=len(values)), etag, tokens)
+
+
+def receipt_case() -> tuple[dict, dict]:
+    """A record from a backup meets a receipt. Either may be as full as its limits allow."""
+    numbers = sorted(random.sample(range(1, 13), random.choice([1, 2, 3, 7, 8])))
+    edits = [
+        Edit(f"instance{at}", number, random.sample(VALUES, random.randrange(2))) for at, number in enumerate(numbers)
+    ]
+    edits[-1] = edits[-1]._replace(values=None)
+    local = random.sample(VALUES, random.randrange(2))
+    forgotten = VALUES[:1] if random.random() < 0.1 else []
+    etag = random.choice(["one", ABSENT])
+    record = Record("key", local, local, random.choice(EXPIRIES), etag=etag, forgotten=forgotten, since=7, edits=edits)
+
+    instances = {edit.instance: edit.number + random.randint(-1, 1) for edit in edits if random.random() < 0.5}
+    for number in range(random.choice([0, 31, 32]) - len(instances)):
+        instances[f"later{number}"] = 9 + number
+    left = sorted(random.sample(range(1, random.choice([7, 12])), random.choice([0, 0, 4, 5])))
+    receipt = Receipt("id", 1, 1, instances, left)
+
+    item = remote_item()
+    last_edit = random.choice([*numbers, 99, 99])
+    return case_of(record, receipt.account_for(record, item, last_edit), "accountFor", receipt, item, last_edit)
+
+
+class RecordWalk:
+    """One record's life. The steps are those that a copy can take, and each returns its case, if it is one."""
+
+    def __init__(self) -> None:
+        self.record = Record("kéy")
+        self.write = None
+        self.edits = 0
+        self.instances = random.choice([1, 3, 50])
+        self.edit_weight = random.choice([4, 4, 4, 40])
+
+    def cases(self, count: int) -> list[tuple[dict, dict]]:
+        weights = {self.edit: self.edit_weight, self.receive: 5, self.send: 3, self.revert: 1, self.lose_base: 1}
+        weights[self.doubt] = 1
+        return [case for step in random.choices([*weights], [*weights.values()], k=count) if (case := step())]
+
+    def edit(self):
+        parameters = random.sample(VALUES, random.choice([0, 1, 1, 1])), self.next_edit(), random.choice(TIMES)
+        is_update, has_merge = random.choices([False, True], k=2)
+        after = self.record.edited(*parameters, is_update=is_update, has_merge=has_merge)
+        return self.take(after, "edited", *parameters, is_update, has_merge)
+
+    def revert(self):
+        parameters = self.next_edit(), random.choice([None, "AccessDenied", "QuotaExceeded"])
+        return self.take(self.record.reverted(*parameters), "reverted", *parameters)
+
+    def doubt(self) -> None:
+        """As after a restore of the device."""
+        if self.record.differs and not self.record.is_sent:
+            self.record = replace(self.record, is_in_doubt=True)
+
+    def lose_base(self):
+        return self.take(self.record.without_base(), "withoutBase")
+
+    def receive(self):
+        record = self.record
+        if record.is_sent:
+            return self.send()
+        item = remote_item(record.base, record.local, record.forgotten or record.maybe_sent)
+        has_merge = random.random() < 0.4
+        return self.take(record.received(item, merge if has_merge else None), "received", item, has_merge)
+
+    def send(self):
+        """Begins a batch, or ends it. An abandoned one may still be applied later."""
+        record = self.record
+        if self.write and random.random() < 0.5:
+            write = self.write
+            self.write = None
+            case = self.take(record.confirmed(write), "confirmed", write)
+            self.record = replace(self.record, is_sent=False)
+            return case
+
+        if record.is_sent:
+            self.record = replace(record, is_sent=False, maybe_sent=self.write.values)
+        elif record.is_sendable and can_write(record):
+            self.write = record.next_write()
+            self.record = replace(record, is_sent=True, maybe_sent=[])
+        return None
+
+    def next_edit(self) -> Edit:
+        self.edits += 1
+        return Edit(f"instance{random.randrange(self.instances)}", self.edits)
+
+    def take(self, after: Record, name: str, *parameters):
+        case = case_of(self.record, after, name, *parameters)
+        # As a step stores it.
+        settled = {} if after.is_unsent else {"own": [], "is_in_doubt": False, "expects_merge": False, "edits": []}
+        self.record = replace(after, **settled)
+        return case
+
+
+class Days:
+    """Two devices, each with a partition of its own, get the same steps. They are offline between these."""
+
+    KEYS = ["count", "words", "unmergeable"]
+    WEIGHTS = {
+        "edit": 14,
+        "revert": 2,
+        "write_elsewhere": 9,
+        "sync": 8,
+        "interrupt": 4,
+        "release": 1,
+        "reopen": 3,
+        "change_access": 1.5,
+        "back_up": 2,
+        "restore": 2,
+        "take_images": 1,
+        "roll_back": 1.5,
+        "collect": 1,
+        "remove_receipts": 1,
+        "let_a_day_pass": 1.5,
+    }
+    DAY = 86_400
+
+    def __init__(self, devices: list[Device], log: list[str]) -> None:
+        self.devices = devices
+        self.log = log
+        self.store = devices[0].user.store
+        self.backups = {}
+        self.let_a_day_pass(devices[0], random.Random())
+        self.store.take_images()
+        for device in devices:
+            self.sync(device, None)
+
+    def live(self, steps: int) -> None:
+        for name in random.choices([*self.WEIGHTS], [*self.WEIGHTS.values()], k=steps):
+            seed = random.random()
+            self.log.append(name)
+            is_for_both = name in ("take_images", "roll_back", "let_a_day_pass")
+            for device in self.devices[:1] if is_for_both else self.devices:
+                getattr(self, name)(device, random.Random(seed))
+
+            time.sleep(0.02)
+            python, javascript = map(self.observe, self.devices)
+            assert python == javascript, f"\nPython:     {python}\nJavaScript: {javascript}"
+
+    def observe(self, device: Device) -> dict:
+        partition = device.user.partition
+        status = device.call("status")
+        stored = [partition.get(key) for key in self.KEYS]
+        return {
+            "copy": device.call("details", self.KEYS),
+            "unsent": status["unsent"],
+            "refused": status["refused"],
+            "store": [sorted(zip(item.values, item.expires, strict=True)) for item in stored],
+            "receipts": len(partition.keys("~copy/")),
+        }
+
+    def edit(self, device: Device, rng: random.Random) -> None:
+        value = rng.choice(["1", "2", "3", None])
+        key = rng.choice(self.KEYS)
+        device.call(*rng.choice([("set", {key: value}), ("replace", key, value)]))
+
+    def revert(self, device: Device, rng: random.Random) -> None:
+        device.call("revert", rng.choice(self.KEYS))
+
+    def write_elsewhere(self, device: Device, rng: random.Random) -> None:
+        partition = device.user.partition
+        noon = unix_time() // self.DAY * self.DAY + self.DAY // 2
+        expiry = rng.choice([None, None, noon, noon + self.DAY])
+        key = rng.choice(self.KEYS)
+        if rng.random() < 0.2:
+            return partition.delete(key)
+        rng.choice([partition.set, partition.set, partition.insert])(key, rng.choice("125"), expires_at=expiry)
+
+    def sync(self, device: Device, _) -> None:
+        device.link.set_up(True)
+        device.sync()
+        device.link.set_up(False)
+
+    def interrupt(self, device: Device, rng: random.Random) -> None:
+        device.link.set_up(True)
+        device.sync()
+        device.link.trap = rng.choice(["lose", "late"])
+        self.edit(device, rng)
+
+        time.sleep(0.5)
+        device.link.trap = None
+        device.link.set_up(False)
+
+    def release(self, device: Device, _) -> None:
+        device.link.release()
+
+    def reopen(self, device: Device, rng: random.Random) -> None:
+        device.merge = rng.choice(["words", None])
+        device.restart()
+
+    def change_access(self, device: Device, _) -> None:
+        device.limits = {} if device.limits else {"write": False}
+        device.restart()
+
+    def back_up(self, device: Device, _) -> None:
+        self.backups[device] = device.back_up()
+
+    def restore(self, device: Device, _) -> None:
+        device.restart(self.backups.get(device))
+
+    def take_images(self, *_) -> None:
+        self.store.take_images()
+
+    def roll_back(self, *_) -> None:
+        self.store.roll_back()
+
+    def collect(self, device: Device, _) -> None:
+        device.user.await_collection()
+
+    def remove_receipts(self, device: Device, _) -> None:
+        # No receipt is removed while a request of its device can still be applied.
+        device.link.late.clear()
+        device.user.partition.delete_range(prefix="~copy/")
+
+    def let_a_day_pass(self, *_) -> None:
+        clock.skip(self.DAY - unix_time() % self.DAY)
