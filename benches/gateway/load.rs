@@ -1,7 +1,7 @@
 //! A load generator that costs little: one thread, and one request in flight per connection.
 
 use crate::grpc::Channel;
-use crate::nats::Inbox;
+use crate::nats_inbox::Inbox;
 use crate::response::{self, Protocol, Response};
 use crate::server::TIME_LIMIT;
 use futures_util::future::join_all;

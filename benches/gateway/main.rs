@@ -27,6 +27,7 @@ mod idle;
 mod k2v;
 mod load;
 mod nats;
+mod nats_inbox;
 mod node;
 mod others;
 mod polls;

@@ -4,17 +4,14 @@
 //! that the clients of NATS send for such a bucket.
 
 use crate::load::ask;
-use crate::response::{self, Protocol};
+use crate::nats_inbox::ANY_INBOX;
+use crate::response::Protocol;
 use crate::server::{Server, TIME_LIMIT};
 use crate::workload::{Key, Operation, Workload};
-use memchr::memmem;
 use serde_json::{Value, json};
-use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use troupe_harness::{Process, free_address, wait_within};
 
 pub(crate) const PACKAGE: &str = "nats-server";
@@ -31,8 +28,6 @@ pub(crate) const WORKLOADS: [Workload; 6] = [
 ];
 
 const STREAM: &str = "KV_bench";
-/// Stands in a ready-made request for the inbox of the connection that will send it.
-const ANY_INBOX: &str = "_INBOX.????";
 /// Refuses a write if its key has a value.
 const IF_NEW: &str = "NATS/1.0\r\nNats-Expected-Last-Subject-Sequence: 0\r\n\r\n";
 
@@ -123,46 +118,4 @@ fn publish(subject: &str, headers: &str, body: &[u8]) -> Vec<u8> {
         _ => format!("HPUB {subject} {ANY_INBOX} {header_bytes} {total_bytes}\r\n{headers}"),
     };
     [head.as_bytes(), body, b"\r\n"].concat()
-}
-
-/// A connection, and the subject to which its answers are sent.
-pub(crate) struct Inbox {
-    stream: TcpStream,
-    subject: String,
-    /// The request that is being sent.
-    request: Vec<u8>,
-}
-
-impl Inbox {
-    /// `number` tells the connections of a load apart, and has at most four digits.
-    pub(crate) async fn open(mut stream: TcpStream, number: usize) -> io::Result<Inbox> {
-        let subject = format!("_INBOX.{number:04}");
-        let options = json!({"verbose": false, "headers": true, "no_responders": true});
-        let greeting = format!("CONNECT {options}\r\nSUB {subject} 1\r\n");
-        stream.write_all(greeting.as_bytes()).await?;
-        Ok(Inbox {
-            stream,
-            subject,
-            request: Vec::new(),
-        })
-    }
-
-    /// Reads the answer into `buffer`. Returns the length of its head, and whether it is a success.
-    pub(crate) async fn call(
-        &mut self,
-        request: &[u8],
-        buffer: &mut Vec<u8>,
-    ) -> io::Result<(usize, bool)> {
-        let place = memmem::find(request, ANY_INBOX.as_bytes()).expect("a request has an inbox");
-        request.clone_into(&mut self.request);
-        self.request[place..][..ANY_INBOX.len()].copy_from_slice(self.subject.as_bytes());
-        self.stream.write_all(&self.request).await?;
-
-        while self.stream.read_buf(buffer).await? > 0 {
-            if let Some(response) = response::nats(buffer) {
-                return Ok((response.head.len(), response.is_success));
-            }
-        }
-        Err(io::ErrorKind::UnexpectedEof.into())
-    }
 }

@@ -1,9 +1,10 @@
 //! DeleteBatch: every item of a range becomes a tombstone that overwrites exactly what was read, so
 //! that a value which is written at the same time survives.
 
+use super::hang_up::despite_hang_up;
 use super::listing::{Listing, push_bounds, single_item};
 use super::request::{null_is_false, parse_list, range_query};
-use super::service::{Admitted, CallResult, Service, despite_hang_up, json_ok};
+use super::service::{Admitted, CallResult, Service, json_ok};
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::json::{push_bool, push_list, push_number, push_string};

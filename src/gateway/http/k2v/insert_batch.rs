@@ -4,13 +4,14 @@
 
 use super::expiry::requested_expiry;
 use super::garage_tokens::write_context;
+use super::hang_up::despite_hang_up;
 use super::idempotency_key::idempotency;
 use super::item_version::ItemVersion;
 use super::quotas::{self, LimitedCaller};
 use super::request::{Nullable, Text, parse_list};
 use super::rules::decoded_value;
 use super::seconds::Seconds;
-use super::service::{Admitted, CallResult, Service, despite_hang_up, json_ok};
+use super::service::{Admitted, CallResult, Service, json_ok};
 use super::transactor::{set_if, transaction_of, with_failed_items};
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;

@@ -7,6 +7,7 @@ pub(crate) mod accept;
 mod delete_batch;
 pub(super) mod expiry;
 mod garage_tokens;
+mod hang_up;
 mod idempotency_key;
 mod insert_batch;
 mod item_json;

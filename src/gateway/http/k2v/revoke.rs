@@ -1,8 +1,9 @@
 //! Revoke: an access key ends the temporary credentials that it has issued for one prefix or one
 //! subject.
 
+use super::hang_up::despite_hang_up;
 use super::request::{null_is_false, parse};
-use super::service::{Admitted, CallResult, Service, despite_hang_up};
+use super::service::{Admitted, CallResult, Service};
 use crate::http::error::ApiError;
 use actix_web::HttpResponse;
 use serde::Deserialize;

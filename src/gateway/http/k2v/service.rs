@@ -1,6 +1,7 @@
 //! What every K2V call receives: the node's services and the admitted request.
 
 use super::garage_tokens::write_context;
+use super::hang_up::despite_hang_up;
 use super::idempotency_key::idempotency;
 use super::item_version::{ItemVersion, TOKEN_HEADER};
 use super::quotas::{self, LimitedCaller};
@@ -31,7 +32,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use troupe_base::ids::{Partition, SortKey};
 use troupe_base::job::Stop;
-use troupe_base::request_context::RequestContext;
 use troupe_causality::{Context, Value};
 use troupe_control::{Control, ControlSnapshot};
 use troupe_data_plane::quota::WriteDemand;
@@ -127,16 +127,6 @@ impl CallResult {
     ) -> Result<CallResult, ApiError> {
         Ok(CallResult::Later(Box::pin(answer)))
     }
-}
-
-/// Runs a write to its end, so that a hang-up neither tears a batch, nor hides a write from a
-/// backup's hold or from its [`RewriteMeter`]. `None` if the worker stops first.
-pub(super) async fn despite_hang_up<T: 'static>(
-    write: impl Future<Output = T> + 'static,
-) -> Option<T> {
-    actix_rt::spawn(RequestContext::current().unwrap_or_default().scope(write))
-        .await
-        .ok()
 }
 
 impl Admitted<'_> {

@@ -1,10 +1,10 @@
 //! The way to a partition's leader, which Transact, Take and conditional writes share.
 
 use super::expiry::push_expiry;
+use super::hang_up::despite_hang_up;
 use super::item_version::ItemVersion;
 use super::quotas::{self, LimitedCaller};
 use super::rules::check_serving;
-use super::service::despite_hang_up;
 use crate::budget::Share;
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::http::error::ApiError;
