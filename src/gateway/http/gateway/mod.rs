@@ -55,6 +55,7 @@ use actix_web::http::header::{
 use actix_web::{HttpMessage, HttpRequest, HttpResponse};
 use bytes::Bytes;
 use std::cell::OnceCell;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -147,6 +148,46 @@ impl RequestState {
     }
 }
 
+/// A request whose signature has been verified.
+struct VerifiedRequest {
+    signed: Authenticated<KeyId>,
+    /// The body, if it had to be read in order to verify the signature.
+    early_body: Option<Body>,
+}
+
+impl VerifiedRequest {
+    fn body_length(&self, unread: &UnreadBody<'_>) -> BodyLength {
+        match &self.early_body {
+            Some(body) => BodyLength::Read(body.bytes.len() as u64),
+            None => BodyLength::Announced(unread.announced()),
+        }
+    }
+}
+
+/// An authorised request whose body has been read and verified.
+struct ReceivedRequest {
+    body: Bytes,
+    /// The memory reserved for `body`, or `None` if the request has no body.
+    share: Option<Share>,
+    grant: Grant,
+    is_body_signed: bool,
+    is_presigned: bool,
+}
+
+impl ReceivedRequest {
+    /// Reserves memory for the parsed body and for the response, before the call parses the body.
+    fn reserve_for_parsing(&mut self, routed: &Routed<'_>) -> Result<(), ApiError> {
+        let partition_key = routed.target.partition_key.as_deref().unwrap_or_default();
+        let bytes = self.body.len() + bytes_to_reserve(routed.call, partition_key, &self.body);
+        match &mut self.share {
+            Some(share) if bytes > UNCOUNTED_BYTES_MAX => share
+                .grow_to(bytes)
+                .map_err(|BudgetExhausted| ApiError::BodiesBusy),
+            _ => Ok(()),
+        }
+    }
+}
+
 impl Gateway {
     /// Serves one request. Never fails: every error is an answer.
     pub(crate) async fn serve(self: &Rc<Self>, request: &mut ServiceRequest) -> HttpResponse {
@@ -217,8 +258,10 @@ impl Gateway {
         response
     }
 
-    /// Authenticates, authorises, reads the body and starts the call. The control snapshot is
-    /// dropped before each wait for the client or for revocations, and taken anew after it.
+    /// Authenticates and authorises a request, reads its body, and starts the call.
+    ///
+    /// Each step that may wait for the client or for another node takes the control snapshot by
+    /// value and returns a current snapshot. See `Gateway::release_during`.
     async fn begin(
         self: &Rc<Self>,
         request: &HttpRequest,
@@ -229,43 +272,23 @@ impl Gateway {
             return answer.map(CallResult::Now);
         }
 
-        self.service.control.until_awake().await;
-        let mut control = self.serving_snapshot()?;
+        let control = self.awake_snapshot().await?;
         let head = RequestHead::of(request);
-        // Parsed at once, reported later: an unsigned request learns nothing of what is wrong with
-        // it.
+        // A routing error is reported only after authentication, so that an unauthenticated client
+        // does not learn what is wrong with its request.
         let routed = Routed::parse(&head);
         request_state.call = routed.as_ref().ok().map(|routed| routed.call);
         self.check_probe(request_state.call, body.announced())?;
 
-        let (signed, early_body) = match self.authenticate(&head, &control)? {
-            Authentication::Proven(signed) => (signed, None),
-            Authentication::Unproven(unproven) => {
-                drop(control);
-                // Boxed, so that the future of other requests stays small.
-                let (signed, body) =
-                    Box::pin(self.prove(unproven, &head, body, request_state.call)).await?;
-                self.service.control.until_awake().await;
-                control = self.serving_snapshot()?;
-                (signed, Some(body))
-            }
-        };
+        let (verified, control) = self
+            .verify_signature(control, &head, body, request_state.call)
+            .await?;
+        let requester = identify(&verified.signed, &control)?.of_request(edge::handle(request));
+        let requester = request_state.requester.insert(requester);
+        let control = self.fetch_revocations(control, requester).await?;
 
-        let requester = request_state
-            .requester
-            .insert(identify(&signed, &control)?.of_request(edge::handle(request)));
-        if requester.policy.is_some() {
-            drop(control);
-            requester.fetch_revocations(&self.service.replicas).await;
-            control = self.serving_snapshot()?;
-        }
-
-        let is_body_signed = signed.payload != PayloadCheck::Unsigned || early_body.is_some();
-        let length = match &early_body {
-            Some(body) => BodyLength::Read(body.bytes.len() as u64),
-            None => BodyLength::Announced(body.announced()),
-        };
-        let (routed, mut grant) = self.authorise(routed, length, requester, &control)?;
+        let length = verified.body_length(body);
+        let (routed, grant) = self.authorise(routed, length, requester, &control)?;
         let call = routed.call;
         request_state.rewrites = RewriteMeter::of(&self.rates, &grant, call, length.bytes());
         throttle::admit(&self.rates, &grant, call, length.bytes())?;
@@ -273,70 +296,177 @@ impl Gateway {
             .then(|| Box::new(UnpaidPipeline::new(&self.rates, &grant, length.bytes())));
         grant.claim(routed.purpose())?;
 
-        let (body, mut share) = match early_body {
-            Some(Body { bytes, mut share }) => {
-                share
-                    .transfer_to(requester.budget_owner())
-                    .map_err(|BudgetExhausted| ApiError::BodiesBusy)?;
-                (bytes, Some(share))
+        let (mut received, control) = self
+            .receive_body(control, verified, body, &routed, grant, &mut unpaid)
+            .await?;
+        received.reserve_for_parsing(&routed)?;
+
+        match unpaid {
+            Some(unpaid) => {
+                // Each entry takes its own snapshot.
+                let entries = self.serve_pipeline(routed, received, *unpaid, request_state);
+                Self::release_during(control, Box::pin(entries)).await
             }
-            None if body.is_absent() => signed.payload.check(b"").map(|()| (Bytes::new(), None))?,
             None => {
-                drop(control);
-                let Body { bytes, share } = self.read_metered(body, call, &grant).await?;
-                if let Some(unpaid) = &mut unpaid {
-                    unpaid.body_bytes = bytes.len() as u64;
-                }
-                if let payload @ PayloadCheck::Sha256(_) = signed.payload {
-                    process(&bytes, move |body| Ok(payload.check(body)?)).await?;
-                }
-                self.service.control.until_awake().await;
-                control = self.serving_snapshot()?;
-                // The permission may have ended while the body arrived.
-                grant = routed.grant(&control, requester)?;
-                (bytes, Some(share))
+                self.serve_call(routed, received, &head, &control, request_state)
+                    .await
+            }
+        }
+    }
+
+    /// Verifies the signature of a request. Also reads the body if the signature covers the body's
+    /// hash without stating the hash in a header.
+    async fn verify_signature(
+        &self,
+        control: Arc<ControlSnapshot>,
+        head: &RequestHead<'_, HeaderMap>,
+        body: &mut UnreadBody<'_>,
+        call: Option<Call>,
+    ) -> Result<(VerifiedRequest, Arc<ControlSnapshot>), ApiError> {
+        let ((signed, early_body), control) = match self.authenticate(head, &control)? {
+            Authentication::Proven(signed) => ((signed, None), control),
+            Authentication::Unproven(unproven) => {
+                // Boxed, so that the future of other requests stays small.
+                let proof = Box::pin(self.prove(unproven, head, body, call));
+                let ((signed, body), control) = self.without_snapshot(control, proof).await?;
+                ((signed, Some(body)), control)
             }
         };
+        Ok((VerifiedRequest { signed, early_body }, control))
+    }
 
-        // The memory for the parsed body and its answer is reserved before the call parses it.
-        let partition_key = routed.target.partition_key.as_deref().unwrap_or_default();
-        let bytes = body.len() + bytes_to_reserve(call, partition_key, &body);
-        if bytes > UNCOUNTED_BYTES_MAX
-            && let Some(share) = &mut share
-        {
+    /// Loads the revocations that may apply to `requester`, if it uses derived credentials.
+    async fn fetch_revocations(
+        &self,
+        control: Arc<ControlSnapshot>,
+        requester: &mut Requester,
+    ) -> Result<Arc<ControlSnapshot>, ApiError> {
+        if requester.policy.is_none() {
+            return Ok(control);
+        }
+        let fetch = pin!(requester.fetch_revocations(&self.service.replicas));
+        Self::release_during(control, fetch).await;
+        self.serving_snapshot()
+    }
+
+    /// Reads the body of an authorised request unless it has been read already, and verifies the
+    /// body's hash. After waiting for the client, checks the permission again, because the
+    /// permission may have been revoked while the body arrived.
+    async fn receive_body(
+        &self,
+        control: Arc<ControlSnapshot>,
+        verified: VerifiedRequest,
+        body: &mut UnreadBody<'_>,
+        routed: &Routed<'_>,
+        grant: Grant,
+        unpaid: &mut Option<Box<UnpaidPipeline<'_>>>,
+    ) -> Result<(ReceivedRequest, Arc<ControlSnapshot>), ApiError> {
+        let VerifiedRequest { signed, early_body } = verified;
+        let payload = signed.payload;
+        let is_body_signed = payload != PayloadCheck::Unsigned || early_body.is_some();
+        let received = |body, share, grant| ReceivedRequest {
+            body,
+            share,
+            grant,
+            is_body_signed,
+            is_presigned: signed.url_expires_s.is_some(),
+        };
+
+        if let Some(Body { bytes, mut share }) = early_body {
             share
-                .grow_to(bytes)
+                .transfer_to(grant.requester().budget_owner())
                 .map_err(|BudgetExhausted| ApiError::BodiesBusy)?;
+            return Ok((received(bytes, Some(share), grant), control));
+        }
+        if body.is_absent() {
+            payload.check(b"")?;
+            return Ok((received(Bytes::new(), None, grant), control));
         }
 
-        if let Some(unpaid) = unpaid {
-            drop(control);
-            if !is_body_signed {
-                return Err(ApiError::UnsignedPipeline);
+        let read = pin!(async {
+            let body = self.read_metered(body, routed.call, &grant).await?;
+            if let Some(unpaid) = unpaid {
+                unpaid.body_bytes = body.bytes.len() as u64;
             }
-            let entries = parse_pipeline(&body, &routed.target.bucket)?;
-            self.charge_excess(&body, &entries, &grant)?;
-            unpaid.leave_to_entries();
-            request_state.share = share;
-            return Ok(CallResult::Now(
-                Box::pin(self.serve_entries(entries, &grant)).await,
-            ));
-        }
+            if let PayloadCheck::Sha256(_) = payload {
+                process(&body.bytes, move |body| Ok(payload.check(body)?)).await?;
+            }
+            Ok(body)
+        });
+        let (Body { bytes, share }, control) = self.without_snapshot(control, read).await?;
+        let grant = routed.grant(&control, grant.requester())?;
+        Ok((received(bytes, Some(share), grant), control))
+    }
 
-        words::check_body(call, head.method, &body)?;
+    /// Parses the body of a Pipeline, and serves its entries.
+    async fn serve_pipeline(
+        self: &Rc<Self>,
+        routed: Routed<'_>,
+        received: ReceivedRequest,
+        unpaid: UnpaidPipeline<'_>,
+        request_state: &mut RequestState,
+    ) -> Result<CallResult, ApiError> {
+        if !received.is_body_signed {
+            return Err(ApiError::UnsignedPipeline);
+        }
+        let entries = parse_pipeline(&received.body, &routed.target.bucket)?;
+        self.charge_excess(&received.body, &entries, &received.grant)?;
+        unpaid.leave_to_entries();
+        request_state.share = received.share;
+        let response = self.serve_entries(entries, &received.grant).await;
+        Ok(CallResult::Now(response))
+    }
+
+    /// Starts any call other than a Pipeline.
+    async fn serve_call(
+        &self,
+        routed: Routed<'_>,
+        received: ReceivedRequest,
+        head: &RequestHead<'_, HeaderMap>,
+        control: &ControlSnapshot,
+        request_state: &mut RequestState,
+    ) -> Result<CallResult, ApiError> {
+        let call = routed.call;
+        let body = &received.body;
+        words::check_body(call, head.method, body)?;
         request_state.is_poll = call.is_poll();
-        request_state.grant = Some(grant.clone());
+        request_state.grant = Some(received.grant.clone());
         request_state.body_bytes = body.len() as u64;
 
         let admitted = Admitted {
-            is_body_open: signed.url_expires_s.is_some() && !is_body_signed,
-            ..self.admitted(routed, grant, &head, &body, &control, request_state)
+            is_body_open: received.is_presigned && !received.is_body_signed,
+            ..self.admitted(routed, received.grant, head, body, control, request_state)
         };
         let begun = k2v::serve(&self.service, &admitted).await;
-        // A poll keeps only a short range and a marker of its body, and a watch counts what it
-        // keeps.
-        request_state.share = share.filter(|_| !call.is_poll());
+        // A poll releases the memory reserved for its body, because it keeps only a short range and
+        // a marker. A watch makes a separate reservation for what it keeps.
+        request_state.share = received.share.filter(|_| !call.is_poll());
         request_state.revise(begun?)
+    }
+
+    /// Runs `wait` without holding a control snapshot, and then returns its output together with a
+    /// current snapshot. A snapshot that was held during a long wait would miss revocations.
+    async fn without_snapshot<T>(
+        &self,
+        control: Arc<ControlSnapshot>,
+        wait: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<(T, Arc<ControlSnapshot>), ApiError> {
+        let output = Self::release_during(control, wait).await?;
+        Ok((output, self.awake_snapshot().await?))
+    }
+
+    /// Releases `control` and returns `wait`. A request must not hold a control snapshot while it
+    /// waits for a client or another node, because a layout change waits for old snapshots.
+    fn release_during<F: Future>(control: Arc<ControlSnapshot>, wait: F) -> F {
+        drop(control);
+        wait
+    }
+
+    /// Returns the newest control snapshot. If the machine has just resumed from a pause, first
+    /// waits briefly for the control plane to catch up with its peers.
+    async fn awake_snapshot(&self) -> Result<Arc<ControlSnapshot>, ApiError> {
+        self.service.control.until_awake().await;
+        self.serving_snapshot()
     }
 
     /// What a call is given, if it has a request of its own whose sender has chosen the body.
