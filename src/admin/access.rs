@@ -1,4 +1,5 @@
-//! Which caller may call which endpoint.
+//! Authentication and authorisation for the admin API: decides which caller may call which
+//! endpoint.
 
 use super::error::AdminError;
 use actix_web::http::header::{AUTHORIZATION, HeaderMap};
@@ -8,20 +9,21 @@ use troupe_base::clock::WallMs;
 use troupe_config::Secret;
 use troupe_control::{AdminToken, AdminTokenId, ControlSnapshot};
 
-/// The call that describes the caller's token. Consoles log in with it, so every token may make it.
+/// The name of the endpoint that describes the caller's own token. Every valid token may call it
+/// regardless of its scope, because consoles use it to log in.
 pub(super) const OWN_TOKEN: &str = "GetCurrentAdminTokenInfo";
 
-/// How a listener identifies its callers.
+/// How a listener of the admin API authenticates its callers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ListenerAuth {
     /// A Unix socket of mode 0600: every caller that can open it has all permissions.
     Socket,
-    /// A port: bearer tokens.
+    /// The admin port: callers authenticate with a bearer token.
     Port,
 }
 
 impl ListenerAuth {
-    /// Its name in the audit log.
+    /// Returns the listener's name, for the `via` field of the audit log.
     pub(super) fn name(self) -> &'static str {
         match self {
             ListenerAuth::Socket => "socket",
@@ -30,32 +32,37 @@ impl ListenerAuth {
     }
 }
 
-/// The tokens from the configuration file. Scoped tokens are stored in the control plane.
+/// The admin API tokens that are set in the configuration file. Tokens with a scope are stored in
+/// the control plane instead.
 #[derive(Clone, Debug, Default)]
 pub struct PortTokens {
-    /// Grants all permissions.
+    /// The `admin_token` setting. This token grants all permissions.
     pub admin: Option<Secret>,
-    /// Grants access to `/metrics`.
+    /// The `metrics_token` setting. This token grants access to `/metrics`.
     pub metrics: Option<Secret>,
     /// Whether `/metrics` needs a token even if `metrics` is not set.
     pub metrics_require_token: bool,
 }
 
-/// Who may make a call on the port.
+/// The clients that may call an endpoint on the admin port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Audience {
-    /// Tokens with the call in their scope.
+    /// Clients with an admin token whose scope includes the endpoint.
     Scope,
-    /// Those, and the token for metrics. Every client, if the configuration asks for no such token.
+    /// Clients with the metrics token, or with an admin token whose scope includes the endpoint. No
+    /// token is needed if the configuration sets neither `metrics_token` nor
+    /// `metrics_require_token`.
     Scrapers,
-    /// Every client, within the probes' share of the connections.
+    /// All clients, without a token. Used for health probes, which have their own share of the
+    /// port's connections.
     Probes,
-    /// Every client.
+    /// All clients, without a token.
     Public,
 }
 
 impl Audience {
-    /// Whether the call never needs a token.
+    /// Returns whether endpoints with this audience never need a token, regardless of the
+    /// configuration.
     pub(super) fn is_open(self) -> bool {
         matches!(self, Audience::Probes | Audience::Public)
     }
@@ -64,15 +71,17 @@ impl Audience {
 /// The caller of an authorised call.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Caller {
-    /// All permissions, without expiry: the socket, or the token of the configuration.
+    /// A caller on the Unix socket, or with the configuration's `admin_token`. Has all permissions
+    /// and never expires.
     Operator,
-    /// A token of the control plane: may make these calls until it expires.
+    /// A caller with an admin token that is stored in the control plane. May call the endpoints in
+    /// `scope` until the token expires.
     Token {
         id: AdminTokenId,
         scope: Vec<String>,
         expires_ms: Option<u64>,
     },
-    /// No particular caller: the call is open to all, or to the token for `/metrics`.
+    /// An anonymous caller of an endpoint that needs no token, or a caller with the metrics token.
     Reader,
 }
 
@@ -86,22 +95,23 @@ impl Caller {
     }
 }
 
-/// What a presented token is, whatever its scope.
+/// The result of checking the secret of a presented token. The token's scope is not considered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Proof {
-    /// A valid token that nobody can guess.
+    /// The token is valid, and too long to be guessed.
     Strong,
-    /// A short token of the configuration.
+    /// The token is valid, but it comes from the configuration file and is short enough to be
+    /// guessed.
     Guessable,
     Wrong,
 }
 
-/// The holder of an admin token or of the socket, after the proof.
+/// An authenticated identity, whose permissions have not been checked yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Login {
-    /// The socket, or the token of the configuration.
+    /// A caller on the Unix socket, or with the configuration's `admin_token`.
     Operator,
-    /// A token of the control plane.
+    /// A caller with an admin token that is stored in the control plane.
     Token(AdminTokenId),
 }
 
@@ -115,7 +125,10 @@ impl std::fmt::Display for Login {
 }
 
 impl Login {
-    /// The caller, if the token still exists, has not expired, and has `name` in its scope.
+    /// Checks that this login may call the endpoint `name`, and returns the authorised caller.
+    ///
+    /// Returns `None` if the login's token was deleted, has expired, or lacks `name` in its scope.
+    /// No scope is needed for [`OWN_TOKEN`].
     pub(super) fn authorise(
         self,
         name: &str,
@@ -138,7 +151,8 @@ impl Login {
 }
 
 impl PortTokens {
-    /// The login that the secret of an admin token proves.
+    /// Returns the login that the bearer token `given` authenticates, or `None` if `given` is not a
+    /// valid admin token.
     pub(crate) fn identify(
         &self,
         given: &str,
@@ -168,7 +182,7 @@ impl PortTokens {
         }
     }
 
-    /// Whether calls for this audience ignore tokens.
+    /// Returns whether endpoints with this audience need no token under the current configuration.
     pub(super) fn is_open_to(&self, audience: Audience) -> bool {
         audience.is_open()
             || (audience == Audience::Scrapers
@@ -224,8 +238,9 @@ pub(super) fn bearer(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// Whether a K2V client has come to the wrong port. Its path alone does not show that, because a
-/// bucket may be called `metrics` or `console`.
+/// Returns whether the request has a K2V signature, which means that a K2V client has connected to
+/// the wrong port. The path alone does not show this, because a bucket may be called `metrics` or
+/// `console`.
 pub(super) fn is_signed_for_k2v(headers: &HeaderMap) -> bool {
     let authorization = headers
         .get(AUTHORIZATION)
@@ -233,15 +248,17 @@ pub(super) fn is_signed_for_k2v(headers: &HeaderMap) -> bool {
     authorization.is_some_and(|value| value.contains("/k2v/aws4_request"))
 }
 
-/// Compares hashes, so that timing reveals nothing about the token, not even its length.
+/// Returns whether two tokens are equal. Compares their hashes in constant time, so that timing
+/// reveals nothing about the expected token, not even its length.
 fn same(expected: &str, given: &str) -> bool {
     Sha256::digest(expected)
         .ct_eq(&Sha256::digest(given))
         .into()
 }
 
-/// The token of the control plane with this secret, unless it has expired. Only the part before the
-/// dot is looked up.
+/// Returns the control plane's admin token that matches the bearer token `given`, unless it has
+/// expired. The part of `given` before the dot is the token's id, and the hash of the whole string
+/// must match the stored hash.
 fn live_token<'s>(
     snapshot: &'s ControlSnapshot,
     given: &str,
@@ -253,7 +270,7 @@ fn live_token<'s>(
     (is_right && !token.is_expired(now.0)).then_some(token)
 }
 
-/// Whether a scope contains the name of a call, or `*`.
+/// Returns whether `scope` contains the endpoint name `name` or the wildcard `*`.
 fn allows(scope: &[String], name: &str) -> bool {
     scope
         .iter()

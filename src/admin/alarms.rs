@@ -1,6 +1,8 @@
-//! Alarms: the conditions that an operator should know about. `troupe status`, `troupe alarms`,
-//! `/readyz`, the metrics and the log all use this one list. The node's jobs report their own, and
-//! those about the cluster are here.
+//! Alarms: conditions that an operator should know about.
+//!
+//! `troupe status`, `troupe alarms`, the metrics and the log all use the list that this module
+//! builds. The node's background tasks report their own alarms, and this module adds the alarms
+//! about the cluster.
 
 use super::dates::rfc3339;
 use super::health::config_mismatches;
@@ -23,27 +25,30 @@ use troupe_garage::IMPORT_KEY_NAME;
 use troupe_gateway::metrics::Exposition;
 use troupe_transport::{DiskState, Goodbye};
 
-/// The last resort while half of the storage nodes or more are down.
+/// The advice to show while at least half of the storage nodes are down. It describes the last
+/// resort, `troupe meta new-cluster`.
 pub const LOST_MAJORITY_ADVICE: &str = "No node can be replaced without a majority of the storage \
     nodes. Only if that majority is lost for good, stop a remaining node, and run \
     `troupe meta new-cluster` there";
 
-/// The clock skew from which it is reported. Dots and timestamps from a node whose clock is ahead
-/// win over later writes of other nodes.
+/// The clock skew between two nodes above which the `clock_skew` alarm is raised. Skew matters
+/// because dots and timestamps from a node whose clock is ahead win over later writes of other
+/// nodes.
 const CLOCKS_APART_MS: u64 = 60_000;
 
-/// The losses of links to one peer from which they are reported. Two outages in a row cause four,
-/// because a peer has two links.
+/// The number of recent link losses to one peer at which the `link_broken` alarm is raised. Two
+/// outages in a row cause only four losses, because each peer has two links.
 const LINK_LOSSES_REPORTED: u32 = 5;
 
-/// The base interval between updates of the log. An update may query all other nodes, so larger
-/// clusters update less often.
+/// The base interval at which [`keep_logging`] checks the alarms. A check may query all other
+/// nodes, so larger clusters use a longer interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Added to the interval for each other node.
+/// The time that is added to [`LOG_INTERVAL`] for each other node.
 const LOG_INTERVAL_PER_NODE: Duration = Duration::from_millis(100);
 
-/// While all shards are served and no peer changes, only one in so many updates queries them.
+/// While all shards are available and no peer changes its state, [`keep_logging`] queries the
+/// replicas only once in this many checks.
 const LOG_UPDATES_PER_QUERY: u32 = 12;
 
 /// Logs a line when an alarm appears and another when it is resolved. Alarms that last only
@@ -72,7 +77,7 @@ pub async fn keep_logging(admin: Admin) {
 
         let alarms = with_served(&admin, async { served }).await;
         for alarm @ Alarm { kind, text, .. } in &alarms {
-            // An alarm is logged once, when two updates in a row have seen it.
+            // Log an alarm only once, and only after two checks in a row have seen it.
             if before.contains(&identity(alarm)) && logged.insert(identity(alarm)) {
                 let level = if kind.severity() == "notice" {
                     log::Level::Info
@@ -91,18 +96,20 @@ pub async fn keep_logging(admin: Admin) {
     }
 }
 
-/// All current alarms, the most urgent first. Queries the replicas.
+/// Returns all current alarms, the most urgent first. Queries the replicas to find out how many
+/// shards are available.
 pub(crate) async fn all(admin: &Admin) -> Vec<Alarm> {
     with_served(admin, async { admin.node.served().await.by_quorum }).await
 }
 
-/// The same, given the number of shards that a quorum serves.
+/// Returns all current alarms, the most urgent first. `served` yields the number of shards that
+/// have both a read quorum and a write quorum.
 async fn with_served(admin: &Admin, served: impl Future<Output = usize>) -> Vec<Alarm> {
     let (served, space) = tokio::join!(served, admin.node.free_space());
     let status = admin.node.status();
     let mut alarms = admin.node.report().alarms;
     if let Some(removal) = of_removal(admin, &status) {
-        // A removed node's view of the cluster is outdated.
+        // A removed node's view of the cluster is outdated, so drop the alarms that depend on it.
         alarms.retain(|alarm| alarm.kind == AlarmKind::DuplicateNodeId);
         alarms.push(removal);
         return alarms;
@@ -146,7 +153,11 @@ async fn with_served(admin: &Admin, served: impl Future<Output = usize>) -> Vec<
     alarms
 }
 
-/// The node may have been disconnected before it received the last step of its removal.
+/// Returns the `removed` alarm if this node was removed from the layout.
+///
+/// The node may have been disconnected before it received the last step of its removal. The alarm
+/// is therefore also raised if the node does not serve requests and a peer has rejected it as
+/// removed.
 fn of_removal(admin: &Admin, status: &NodeStatus) -> Option<Alarm> {
     let is_refused = !admin.control.serves()
         && status
@@ -171,7 +182,8 @@ fn of_service_while_cut_off(admin: &Admin) -> Option<Alarm> {
     })
 }
 
-/// If this node does not serve requests, the root cause.
+/// Returns an alarm for the root cause if this node cannot serve all requests, for example because
+/// it has no role or shards are unavailable. `served` is the number of available shards.
 fn of_service(admin: &Admin, snapshot: &ControlSnapshot, served: usize) -> Option<Alarm> {
     let node = admin.identity.node;
     if snapshot.lacks_role(node) {
@@ -249,8 +261,10 @@ fn of_disk(disk: DiskState, id: NodeId, node: &str, snapshot: &ControlSnapshot) 
     }
 }
 
-/// The files that `node` has open disappear when it stops, so the advice depends on whether other
-/// nodes have replicas of its data.
+/// Builds the `store_missing` alarm for the node `id`, which the text calls `node`.
+///
+/// The deleted files that the node still has open disappear when it stops, so the advice depends on
+/// whether other nodes have replicas of all its data.
 fn of_missing_store(id: NodeId, node: &str, snapshot: &ControlSnapshot) -> Alarm {
     const EXPORT: &str = "`troupe backup create --plaintext-secrets DIRECTORY`";
     let layout = &snapshot.layout;
@@ -338,7 +352,10 @@ fn of_peers(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Alarm> {
     alarms
 }
 
-/// Unless the cluster `has_majority`, it refuses every change of the layout, so none is advised.
+/// Returns a `node_down` or `link_broken` alarm if the node `id`, which has a role, is not up.
+///
+/// The text suggests a layout change only if `has_majority` is set, because a cluster without a
+/// majority of its voters rejects all layout changes.
 fn of_absence(
     snapshot: &ControlSnapshot,
     id: NodeId,
@@ -427,7 +444,8 @@ fn of_cancellation(snapshot: &ControlSnapshot) -> Option<Alarm> {
     Some(AlarmKind::LayoutCancelled.raise(text).about(version))
 }
 
-/// The certificates, access keys and admin tokens that expire soon.
+/// Returns alarms for certificates that have expired or expire soon, and for access keys and admin
+/// tokens that expire soon.
 fn of_expiry(status: &NodeStatus, snapshot: &ControlSnapshot, now: WallMs) -> Vec<Alarm> {
     let left = |expires_ms: u64| Duration::from_millis(expires_ms.saturating_sub(now.0));
     let mut alarms = Vec::new();
@@ -474,7 +492,8 @@ fn of_expiry(status: &NodeStatus, snapshot: &ControlSnapshot, now: WallMs) -> Ve
     alarms
 }
 
-/// Writes the number of alarms of each kind. Every kind has a series, so alerts can rely on it.
+/// Writes the `troupe_alarms` metric: the number of alarms of each kind. Every kind has a series
+/// even if its count is zero, so that alert rules can rely on the series.
 pub(super) fn write(alarms: &[Alarm], out: &mut Exposition) {
     let samples = AlarmKind::ALL.iter().map(|kind| {
         let count = alarms.iter().filter(|alarm| alarm.kind == *kind).count();
@@ -494,7 +513,7 @@ pub(super) fn write(alarms: &[Alarm], out: &mut Exposition) {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct ExpiringKey {
     expires_ms: u64,
-    /// The command that manages it: `key` or `admin-token`.
+    /// The `troupe` subcommand that manages the key or token: `key` or `admin-token`.
     command: &'static str,
     id: String,
     name: String,
@@ -512,7 +531,7 @@ pub(super) fn write_expiries(admin: &Admin, now: WallMs, out: &mut Exposition) {
         "When the certificate that a port uses expires.",
         ports,
     );
-    // Without ids: metrics are often open to the whole network.
+    // The metric has no id label, because metrics are often readable by the whole network.
     let next = next_keys(&admin.control.snapshot(), now)
         .first()
         .map(|key| ([], key.expires_ms / 1000));
@@ -523,8 +542,11 @@ pub(super) fn write_expiries(admin: &Admin, now: WallMs, out: &mut Exposition) {
     );
 }
 
-/// The keys and tokens that expire next, in that order. Expired ones are left out: an expiration is
-/// also the way to disable a key.
+/// Returns up to [`EXPIRING_KEYS_MAX`] access keys and admin tokens, in the order in which they
+/// will expire.
+///
+/// Keys and tokens that have already expired are omitted, because setting an expiration is also the
+/// way to disable a key. Keys that an import created for its own use are omitted too.
 fn next_keys(control: &ControlSnapshot, now: WallMs) -> Vec<ExpiringKey> {
     let expiring = |command, id: &dyn ToString, name: &FreeText, expires_ms: Option<u64>| {
         let expires_ms = expires_ms.filter(|ms| *ms > now.0)?;

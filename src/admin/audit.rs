@@ -1,4 +1,4 @@
-//! What the audit log records about a request to the admin API or the console.
+//! Builds the audit log lines for requests to the admin API and the console.
 
 use super::access::Login;
 use super::state::Admin;
@@ -8,14 +8,14 @@ use serde_json::Value;
 use troupe_audit::{AuditLine, Initiator};
 use troupe_gateway::edge;
 
-/// The entrance of a browser's session.
+/// The value of the audit log's `via` field for requests from the web console.
 pub(crate) const CONSOLE: &str = "console";
 
-/// The detail that says that the control plane has accepted a change, whatever became of the rest
-/// of the call.
+/// The audit log detail which records that the call's change took effect, even if the call failed
+/// afterwards.
 pub(crate) const APPLIED: &str = "applied";
 
-/// The detail that lists the nodes at which a call failed.
+/// The audit log detail that lists the nodes on which a call failed.
 pub(crate) const FAILED_NODES: &str = "failedNodes";
 
 const TOKEN_NAME: &str = "tokenName";
@@ -48,7 +48,8 @@ pub(crate) fn begin(
         );
     }
 
-    // The nearest proxy appends its client, so the earlier addresses are that client's own claim.
+    // Record only the last address, which the nearest proxy has appended. The client can forge the
+    // earlier addresses.
     let forwarded = request.headers().get_all("x-forwarded-for").last();
     let nearest = forwarded.and_then(|list| list.as_bytes().rsplit(|byte| *byte == b',').next());
     line.note(
@@ -58,7 +59,8 @@ pub(crate) fn begin(
     line
 }
 
-/// Records a request's body without the fields that hold secrets.
+/// Records a request body in the audit line, except for top-level fields whose name contains
+/// "secret".
 pub(crate) fn record_body(line: &AuditLine, mut body: Value) {
     if let Some(fields) = body.as_object_mut() {
         fields.retain(|name, _| !name.to_ascii_lowercase().contains("secret"));
@@ -66,9 +68,11 @@ pub(crate) fn record_body(line: &AuditLine, mut body: Value) {
     line.record_fields(body);
 }
 
-/// Writes the line. `failure` is the status of a request that failed.
+/// Writes the audit line with the request's result. `failure` is the HTTP status if the request
+/// failed.
 pub(crate) fn finish(line: &AuditLine, failure: Option<StatusCode>) {
-    // An argument that is malformed, or names nothing, may be a misplaced secret.
+    // Drop the arguments of an invalid request: an argument that is malformed or matches nothing
+    // may be a secret in the wrong place.
     if matches!(
         failure,
         Some(StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND)

@@ -17,8 +17,8 @@ use troupe_control::{Command, Control, ControlError, Timestamp};
 /// How often a node checks for closed buckets.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long a bucket stays closed before other nodes finish its deletion: longer than a command
-/// takes.
+/// How long a bucket must stay closed before other nodes treat its deletion as abandoned and finish
+/// it. This is longer than a normal deletion takes.
 const ABANDONED_AFTER: Duration = Duration::from_secs(30);
 
 /// Deletes a closed bucket if it is empty, and reopens it otherwise. Returns whether it was
@@ -44,17 +44,19 @@ pub(super) async fn finish_deletion(
         Ok(false) | Err(_) => Command::ReopenBucket { id, closed },
     };
     match control.change(command).await {
-        // Another node was faster.
+        // The two errors mean that another node has already finished this deletion.
         Ok(()) | Err(ControlError::NotClosed(_) | ControlError::NoSuchBucket(_)) => {}
         Err(error) => return Err(error.into()),
     }
 
-    // A failed check is reported only now, after the bucket was reopened.
+    // Report a failed emptiness check only now, after the bucket has been reopened.
     is_empty?;
     Ok(control.snapshot().bucket(id).is_none())
 }
 
-/// Finishes the deletions that other nodes abandoned. Runs forever.
+/// Finishes bucket deletions that were interrupted, for example by a crash of the coordinating
+/// node. A bucket that has been closed for 30 seconds is deleted if it is empty, and reopened
+/// otherwise. Runs forever.
 pub async fn finish_abandoned_deletions(control: Control, data: Arc<dyn StoredData>) {
     let mut closed: BTreeMap<(BucketId, Timestamp), Instant> = BTreeMap::new();
     job::every(CHECK_INTERVAL, async move || {

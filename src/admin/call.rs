@@ -1,4 +1,4 @@
-//! The parts of a request that handlers use.
+//! The request context that is passed to every admin API handler.
 
 use super::access::Caller;
 use super::dates::rfc3339;
@@ -16,16 +16,17 @@ use troupe_base::clock::WallMs;
 use troupe_base::process::cluster_now;
 use troupe_control::{Command, ControlError};
 
-/// An authorised call.
+/// An authorised request to the admin API, as its handler sees it.
 pub(super) struct AdminCall {
-    /// For calls that check their token again.
+    /// The HTTP request, from which a handler can get the client's address for the audit log.
     pub(super) head: HttpRequest,
     pub(super) endpoint: &'static str,
     query: BTreeMap<String, String>,
     pub(super) body: Bytes,
     pub(super) caller: Caller,
     pub(super) now: WallMs,
-    /// It records the query and the body. A handler adds what those do not tell, such as a new id.
+    /// The call's audit log line. The query and the parsed body are recorded automatically. A
+    /// handler adds other details, such as the id of a new bucket.
     pub(super) audit: Rc<AuditLine>,
 }
 
@@ -53,8 +54,9 @@ impl AdminCall {
         }
     }
 
-    /// Submits a change on behalf of the caller. The control plane checks a token again when it
-    /// decides on the change.
+    /// Submits `command` to the control plane on behalf of the caller, and records its success in
+    /// the audit line. If the caller used a stored admin token, the control plane checks the token
+    /// again when it decides on the change.
     pub(super) async fn change(&self, admin: &Admin, command: Command) -> Result<(), AdminError> {
         let command = match self.caller {
             Caller::Operator => command,
@@ -107,7 +109,8 @@ impl AdminCall {
         }
     }
 
-    /// The part that `offset` and `limit` select of a list that is sorted by id.
+    /// Returns the page of `all` that the query parameters `offset` and `limit` select. `all` must
+    /// be sorted by id, and `offset` is the id at which the page starts.
     pub(super) fn page<T>(
         &self,
         all: Vec<T>,
@@ -123,8 +126,11 @@ impl AdminCall {
         Ok(all.into_iter().skip(start).take(limit).collect())
     }
 
-    /// Parses the body, and refuses fields that `T` lacks. `T` must serialise each field that is
-    /// not `None`.
+    /// Parses the JSON body and records it in the audit line. Rejects fields that `T` does not
+    /// have.
+    ///
+    /// Unknown fields are detected by serialising the parsed value again, so `T` must serialise
+    /// every field that is not `None`.
     pub(super) fn body<T: DeserializeOwned + Serialize>(&self) -> Result<T, AdminError> {
         check_names(&self.body)?;
         let parsed: T =
@@ -135,7 +141,8 @@ impl AdminCall {
         Ok(parsed)
     }
 
-    /// Parses an optional body.
+    /// Parses the JSON body like [`AdminCall::body`], but returns the default value if the body is
+    /// empty or `null`.
     pub(super) fn body_or_default<T: DeserializeOwned + Serialize + Default>(
         &self,
     ) -> Result<T, AdminError> {

@@ -13,7 +13,10 @@ pub(super) fn rfc3339(ms: u64) -> String {
         .to_string()
 }
 
-/// Parses `expiration` and `neverExpires` of a body: unchanged, never, or milliseconds since 1970.
+/// Parses the request fields `expiration` and `neverExpires`.
+///
+/// Returns `None` to leave the expiration unchanged, `Some(None)` to remove it, and otherwise the
+/// new expiration in milliseconds since 1970.
 pub(super) fn expiration(
     date: Option<&str>,
     never: bool,
@@ -24,7 +27,8 @@ pub(super) fn expiration(
         (None, true) => Ok(Some(None)),
         (Some(_), true) => Err(AdminError::OneOf("`expiration` and `neverExpires`")),
         (Some(date), false) => {
-            // A command on this machine has counted `--expires-in` from the same wrong clock.
+            // Fail if this node does not know the time, because a command on this machine would
+            // have computed the date for `--expires-in` from the same wrong clock.
             cluster_time().latest?;
             let expected = "a date after 1970 by RFC 3339, such as 2030-01-31T12:00:00Z";
             let ms = date

@@ -1,4 +1,5 @@
-//! One request from its head to its handler.
+//! Dispatches an admin API request: finds its endpoint, authorises the caller, reads the body and
+//! runs the handler.
 
 use super::access::{Audience, Caller, ListenerAuth, Login, bearer, is_signed_for_k2v};
 use super::call::AdminCall;
@@ -33,7 +34,8 @@ impl Admin {
 
     /// Decides whether a client that sent `Expect: 100-continue` may send its body.
     pub fn check_expect(&self, request: &Request) -> Result<(), Response<BoxBody>> {
-        // A verdict on a token here would bypass the queue of guesses and the audit log.
+        // Do not check a token here, because that would bypass the throttling of token guesses and
+        // the audit log.
         if bearer(request.headers()).is_some() {
             return Ok(());
         }
@@ -84,8 +86,9 @@ async fn dispatch(request: &HttpRequest, payload: web::Payload, admin: &Admin) -
         }),
     };
 
-    // Unauthenticated callers get no audit line, or they could fill the disk. So their call is
-    // refused even if its token has become valid since the lookup above.
+    // Unauthenticated callers get no audit line, because they could otherwise fill the disk. An
+    // audited call must never run without a line, so it is rejected even if its token has become
+    // valid since the lookup above.
     let line = Rc::new(match (endpoint.is_audited(&query), login) {
         (false, _) => AuditLine::default(),
         (true, Some(login)) => {
@@ -120,7 +123,8 @@ async fn serve(
     execute(admin, endpoint, &call, || check().map(drop)).await
 }
 
-/// Runs an authorised call. `check` authorises it again.
+/// Runs the handler of an authorised call. For a `GET` endpoint, calls `check` afterwards to verify
+/// that the caller is still authorised.
 pub(super) async fn execute(
     admin: &Admin,
     endpoint: &Endpoint,
@@ -135,8 +139,8 @@ pub(super) async fn execute(
         cluster_time().has_passed(end_ms)?;
     }
     let answer = endpoint.handler.run(admin, call).await;
-    // A read may have waited, so its token is checked again. A completed change is always reported,
-    // even one that revoked its own token.
+    // Check the token again after a read, because it may have been revoked while the read waited. A
+    // completed change is always reported, even if it revoked the caller's own token.
     if endpoint.method.is_safe() {
         check()?;
     }
@@ -149,7 +153,8 @@ fn endpoint_of(head: &RequestHead) -> Result<&'static Endpoint, AdminError> {
         .ok_or(AdminError::UnknownEndpoint)
 }
 
-/// Runs all checks that do not need the body.
+/// Finds the request's endpoint, authorises the caller and checks the HTTP method. None of these
+/// checks needs the body.
 fn admit(admin: &Admin, head: &RequestHead) -> Result<(&'static Endpoint, Caller), AdminError> {
     let RequestHead {
         method, headers, ..
@@ -167,13 +172,16 @@ fn admit(admin: &Admin, head: &RequestHead) -> Result<(&'static Endpoint, Caller
     Ok((endpoint, caller))
 }
 
-/// The account of the admin socket, and of the admin token of the configuration.
+/// The tenant whose share of connections is used by callers on the admin socket and by callers with
+/// the configuration's `admin_token`.
 pub(crate) const OPERATOR: Tenant = Tenant::of_key(*b"the operator");
 
-/// The account of the metrics token of the configuration.
+/// The tenant whose share of connections is used by callers with the configuration's
+/// `metrics_token`.
 const SCRAPER: Tenant = Tenant::of_key(*b"metrics read");
 
-/// Counts the request in its caller's share of the connections.
+/// Counts the request against its caller's share of the listener's connections. Fails with
+/// [`AdminError::ShareUsedUp`] if the share is exhausted, unless the request is a health probe.
 fn claim_slot(
     request: &HttpRequest,
     admin: &Admin,
@@ -189,13 +197,15 @@ fn claim_slot(
     };
     match edge::claim(request, tenant, Purpose::Call) {
         Err(ShareUsedUp) if tenant != PROBES => Err(AdminError::ShareUsedUp),
-        // Any client can use up the share of probes, so further probes are served in the
-        // unauthenticated share.
+        // Any client can exhaust the share for probes, so further probes are not rejected. They
+        // stay in the share for unauthenticated clients.
         Ok(()) | Err(ShareUsedUp) => Ok(()),
     }
 }
 
-/// Reads the body. Calls that need no token take no body and do not wait for one.
+/// Reads the request body, up to `bytes_max` bytes and within [`BODY_TIMEOUT`]. For a
+/// [`Caller::Reader`], returns an empty body at once, so that an anonymous client cannot make the
+/// call wait.
 async fn read_body(
     payload: web::Payload,
     caller: &Caller,
@@ -214,14 +224,14 @@ async fn read_body(
     }
 }
 
-/// Checks the query, and the body of a call that takes none. A parameter without a value counts as
-/// absent.
+/// Rejects unknown query parameters, parameters with conflicting values, and body fields that are
+/// sent to an endpoint without a body. An unknown parameter with an empty value is ignored.
 fn check_request(
     endpoint: &Endpoint,
     query: &[(String, String)],
     body: &[u8],
 ) -> Result<(), AdminError> {
-    // Monitors add parameters of their own.
+    // Monitoring systems add their own query parameters, so probes and scrapes are not checked.
     let is_monitored = matches!(endpoint.audience, Audience::Probes | Audience::Scrapers);
     if is_monitored || matches!(endpoint.response, SuccessResponse::NotOffered(_)) {
         return Ok(());

@@ -1,5 +1,5 @@
-//! A call of the admin API. Routing, token scopes, the OpenAPI description and `troupe json-api`
-//! all read its [`Endpoint`], which stands beside its handler.
+//! The declaration of an admin API endpoint. Routing, token scopes, the OpenAPI description and
+//! `troupe json-api` all use the same [`Endpoint`], which is defined next to its handler.
 
 use super::Admin;
 use super::access::Audience;
@@ -10,25 +10,25 @@ use actix_web::http::Method;
 use futures_util::future::LocalBoxFuture;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
-/// The name in a scope that lets the console read the items of all buckets.
+/// The scope entry that lets a token read the items of all buckets in the console.
 pub(crate) const READ_ITEMS: &str = "ReadItems";
 
-/// The name in a scope that lets the console write and delete the items of all buckets.
+/// The scope entry that lets a token write and delete the items of all buckets in the console.
 pub(crate) const WRITE_ITEMS: &str = "WriteItems";
 
 /// The media type of [`SuccessResponse::Binary`].
 pub(super) const BINARY_MEDIA_TYPE: &str = "application/octet-stream";
 
-/// A call of the admin API.
+/// An endpoint of the admin API: its route, access rule, parameters and handler.
 pub struct Endpoint {
-    /// As used in token scopes.
+    /// The endpoint's name, such as `ListBuckets`. Token scopes refer to endpoints by this name.
     pub name: &'static str,
     pub method: Method,
     pub(super) path: String,
     pub(super) audience: Audience,
     pub(super) audited: Audited,
     pub(super) summary: &'static str,
-    /// The parameters of its query string.
+    /// The query parameters that the endpoint accepts.
     pub parameters: Vec<Parameter>,
     pub(super) request_body: Option<RequestBody>,
     pub(super) body_bytes_max: usize,
@@ -36,21 +36,21 @@ pub struct Endpoint {
     pub(super) handler: Box<dyn Handler>,
 }
 
-/// When a call gets a line in the audit log.
+/// When calls to an endpoint are recorded in the audit log.
 #[derive(Clone, Copy)]
 pub(super) enum Audited {
-    /// The default of a `POST`.
+    /// Every call is recorded. This is the default for `POST` endpoints.
     Always,
-    /// If this parameter is `true`.
+    /// A call is recorded if the query parameter with this name is `true`.
     With(&'static str),
-    /// The default of a `GET`.
+    /// No call is recorded. This is the default for `GET` endpoints.
     Never,
 }
 
 /// A parameter of the query string.
 #[derive(Clone, Copy, Debug)]
 pub struct Parameter {
-    /// As written in the query string.
+    /// The parameter's name in the query string.
     pub name: &'static str,
     pub(super) meaning: &'static str,
     pub(super) is_required: bool,
@@ -62,20 +62,21 @@ pub(super) struct RequestBody {
     pub(super) is_required: bool,
 }
 
-/// The response of a successful call.
+/// The kind of response that an endpoint returns on success.
 #[derive(Clone, Copy)]
 pub(super) enum SuccessResponse {
     Json(SchemaOf),
     Text,
-    /// Backups and imports have protocols of their own. Their requests are binary too.
+    /// A binary response, for backups and imports, which have their own protocols. The request body
+    /// is binary too.
     Binary,
-    /// The call always fails, for this reason.
+    /// The endpoint is not supported, and always fails with this reason.
     NotOffered(&'static str),
 }
 
 type SchemaOf = fn(&mut SchemaGenerator) -> Schema;
 
-/// An async function that answers an authorised call.
+/// An async function that handles an authorised call.
 pub(super) trait Handler: Send + Sync + 'static {
     fn run<'c>(&'c self, admin: &'c Admin, call: &'c AdminCall) -> LocalBoxFuture<'c, AdminResult>;
 }
@@ -87,7 +88,8 @@ impl<F: AsyncFn(&Admin, &AdminCall) -> AdminResult + Send + Sync + 'static> Hand
 }
 
 impl Endpoint {
-    /// A `GET` of Garage's API that needs its name in the scope, and returns a `T`.
+    /// Declares a `GET` endpoint at Garage's path `/v2/{name}` that returns a `T` as JSON. The
+    /// caller's token must have `name` in its scope.
     pub(super) fn get<T: JsonSchema>(
         name: &'static str,
         handler: impl Handler,
@@ -108,7 +110,8 @@ impl Endpoint {
         }
     }
 
-    /// Like [`Endpoint::get`], for a `POST`.
+    /// Declares a `POST` endpoint, which is like [`Endpoint::get`] except that its calls are
+    /// recorded in the audit log.
     pub(super) fn post<T: JsonSchema>(
         name: &'static str,
         handler: impl Handler,
@@ -121,7 +124,8 @@ impl Endpoint {
         }
     }
 
-    /// A call of Garage that Troupe refuses for `reason`.
+    /// Declares a Garage endpoint that Troupe does not support. Calls fail with status 501 and
+    /// `reason`.
     pub(super) fn not_offered(
         name: &'static str,
         method: Method,
@@ -141,7 +145,8 @@ impl Endpoint {
         .responds(SuccessResponse::NotOffered(reason))
     }
 
-    /// Marks a `POST` that changes nothing and reveals no secret.
+    /// Excludes a `POST` endpoint from the audit log. Use this only if the endpoint changes nothing
+    /// and reveals no secret.
     pub(super) fn read_only(self) -> Endpoint {
         Endpoint {
             audited: Audited::Never,
@@ -149,7 +154,8 @@ impl Endpoint {
         }
     }
 
-    /// Declares an optional query parameter with which a `GET` reveals a secret.
+    /// Declares an optional query parameter that makes a `GET` endpoint reveal a secret. Calls that
+    /// set the parameter to `true` are recorded in the audit log.
     pub(super) fn reveals_with(self, name: &'static str, meaning: &'static str) -> Endpoint {
         Endpoint {
             audited: Audited::With(name),
@@ -157,7 +163,7 @@ impl Endpoint {
         }
     }
 
-    /// Whether a call with this query gets a line in the audit log.
+    /// Returns whether a call with this query must be recorded in the audit log.
     pub(super) fn is_audited(&self, query: &[(String, String)]) -> bool {
         match self.audited {
             Audited::Always => true,
@@ -168,7 +174,8 @@ impl Endpoint {
         }
     }
 
-    /// Marks a call that Garage does not have.
+    /// Marks the endpoint as a Troupe extension that Garage does not have, which moves it to
+    /// `/troupe/v1/`.
     pub(super) fn extension(self) -> Endpoint {
         Endpoint {
             path: format!("/troupe/v1/{}", self.name),
@@ -176,7 +183,7 @@ impl Endpoint {
         }
     }
 
-    /// Moves the call to a path of its own, for a wider audience.
+    /// Serves the endpoint at a custom `path`, and sets the clients that may call it.
     pub(super) fn at(self, path: &str, audience: Audience) -> Endpoint {
         Endpoint {
             path: path.to_owned(),
@@ -221,7 +228,7 @@ impl Endpoint {
             .accepts("search", "A name, or the beginning of an id; or give `id`")
     }
 
-    /// Declares the parameters of [`AdminCall::page`].
+    /// Declares the pagination parameters `offset` and `limit`, which [`AdminCall::page`] reads.
     pub(super) fn paged(self) -> Endpoint {
         self.accepts("offset", "The id at which the list begins, inclusive")
             .accepts("limit", "The most entries to return; by default all")

@@ -126,7 +126,7 @@ pub(super) enum AdminError {
 }
 
 impl AdminError {
-    /// The HTTP status and the error code.
+    /// Returns the HTTP status and the API error code for this error.
     fn kind(&self) -> (StatusCode, &'static str) {
         match self {
             AdminError::Control(error) => control_kind(error),

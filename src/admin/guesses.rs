@@ -1,7 +1,8 @@
-//! Slows the guessing of tokens, and locks nobody out.
+//! Slows down the guessing of admin tokens, without locking anybody out.
 //!
-//! To delay only refusals would achieve nothing: a guesser would take silence for a refusal, and
-//! hang up. So attempts wait in a queue, right or wrong, and a wrong one delays the next.
+//! Delaying only the rejections would not help, because an attacker could treat a slow response as
+//! a rejection and disconnect. Instead, attempts wait in a queue whether or not their token is
+//! correct, and a wrong token delays the next attempt in the queue.
 
 use super::limits::{GUESS_INTERVAL, GUESS_QUEUES};
 use std::hash::{BuildHasher, RandomState};
@@ -9,16 +10,22 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 use troupe_gateway::edge::ClientNetwork;
 
-/// The attempts that wait at one port. Its connections bound their number.
+/// The queues that throttle authentication attempts on one admin port. The port's connection limit
+/// bounds the number of waiting attempts.
 #[derive(Default)]
 pub struct GuessQueues {
     hasher: RandomState,
-    /// The earliest time of each queue's next attempt. The lock is fair.
+    /// For each queue, the earliest time at which its next attempt may proceed. The mutex is fair,
+    /// so attempts proceed in arrival order.
     queues: [Mutex<Option<Instant>>; GUESS_QUEUES],
 }
 
 impl GuessQueues {
-    /// Returns when the attempt may be answered. The wait does not depend on `is_right`.
+    /// Waits in the queue for the client network `source` until the attempt may be answered.
+    ///
+    /// If `is_right` is false, the next attempt in the queue is delayed by [`GUESS_INTERVAL`]. This
+    /// attempt's own wait does not depend on `is_right`, so timing does not reveal whether the
+    /// token is correct.
     pub(super) async fn wait(&self, source: ClientNetwork, is_right: bool) {
         let mut next = self.queues[self.hasher.hash_one(source) as usize % GUESS_QUEUES]
             .lock()

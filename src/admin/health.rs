@@ -9,7 +9,9 @@ use troupe_base::process::cluster_time;
 use troupe_control::layout::{LayoutParameters, LayoutVersion};
 use troupe_transport::{DiskState, Goodbye};
 
-/// A warning for each value in the configuration file that differs from the current layout.
+/// Returns a warning for each of `replication_factor` and `consistency_mode` whose value in the
+/// configuration file differs from the current layout. Returns no warnings before the first layout
+/// is applied.
 pub fn config_mismatches(layout: &LayoutVersion, configured: &LayoutParameters) -> Vec<String> {
     if layout.number == 0 {
         return Vec::new();
@@ -49,7 +51,8 @@ pub fn config_mismatches(layout: &LayoutVersion, configured: &LayoutParameters) 
         .collect()
 }
 
-/// Why a read through this node may fail now.
+/// Returns the reason why a read through this node may fail now, or `None` if all shards are
+/// readable.
 pub(super) async fn not_readable(admin: &Admin) -> Option<String> {
     if let Some(reason) = not_open(admin) {
         return Some(reason);
@@ -60,17 +63,18 @@ pub(super) async fn not_readable(admin: &Admin) -> Option<String> {
     })
 }
 
-/// Why this node is no substitute for another one yet. An orchestrator stops the next node as soon
-/// as this one is ready.
+/// Returns a message if this node does not yet count as a replica of its shards, and `None` if it
+/// has caught up. The readiness probe needs this because an orchestrator stops the next node as
+/// soon as this node is ready.
 ///
-/// A node that only gains further shards stays ready, because one layout change can give shards to
-/// every node.
+/// An existing node that is only receiving additional shards stays ready, because one layout change
+/// can give new shards to every node at once.
 pub(super) fn not_caught_up(admin: &Admin) -> Option<String> {
     let node = admin.identity.node;
     let votes = admin.node.status().serving.votes;
     let layout = admin.control.snapshot().layout.clone();
-    // Until the oldest version retires, requests need quorums in it, to which a newcomer adds
-    // nothing.
+    // Until the oldest layout version retires, requests need quorums in that version, and a joining
+    // node does not contribute to them.
     let is_in_oldest = |shard| {
         layout
             .live_replicas(shard)
@@ -88,7 +92,9 @@ pub(super) fn not_caught_up(admin: &Admin) -> Option<String> {
     })
 }
 
-/// Why this node serves no clients, regardless of the other nodes.
+/// Returns the reason why this node should not receive client requests even if all shards are
+/// available, such as a stalled disk or a missing layout. Returns `None` if there is no such
+/// reason.
 fn not_open(admin: &Admin) -> Option<String> {
     let status = admin.node.status();
     if let Some(reason) = status.not_serving {
@@ -98,7 +104,8 @@ fn not_open(admin: &Admin) -> Option<String> {
         return Some("the node's disk has completed no write for seconds".to_owned());
     }
     let layout = admin.control.snapshot().layout.clone();
-    // Behind one load balancer, two clusters would answer in turn. Only the smaller one gives way.
+    // Two clusters behind one load balancer would take turns serving requests. Only the nodes of
+    // the smaller cluster report that they are not ready.
     let foreign = status
         .turned_away
         .into_iter()
@@ -109,7 +116,8 @@ fn not_open(admin: &Admin) -> Option<String> {
     (layout.version().number == 0).then(|| "no layout has been applied".to_owned())
 }
 
-/// The health as a client of this node would experience it.
+/// Returns the cluster's health as a client of this node would experience it. The node is also
+/// reported as not ready if it does not know the time.
 pub(super) async fn of(admin: &Admin) -> GetClusterHealthResponse {
     let mut health = of_replicas(admin).await;
     if health.not_ready.is_none() && cluster_time().latest.is_err() {
@@ -119,8 +127,10 @@ pub(super) async fn of(admin: &Admin) -> GetClusterHealthResponse {
     health
 }
 
-/// The health apart from the clocks. Load balancers go by it: an unknown time usually affects all
-/// nodes, and they still serve what does not depend on it.
+/// Returns the cluster's health, ignoring whether this node knows the time.
+///
+/// The readiness probe for load balancers uses this result, because an unknown time usually affects
+/// all nodes, and they can still serve requests that do not depend on the time.
 pub(super) async fn of_replicas(admin: &Admin) -> GetClusterHealthResponse {
     let ShardAvailability {
         by_quorum, by_all, ..
@@ -143,7 +153,8 @@ pub(super) async fn of_replicas(admin: &Admin) -> GetClusterHealthResponse {
         format!("{by_quorum} of {SHARD_COUNT} shards have enough replicas that answer, vote in reads and take writes")
     });
 
-    // Such a node still serves reads, so `not_open` does not report it.
+    // A node whose store files are missing still serves reads, so `not_open` does not report this
+    // condition.
     let store_missing = (admin.node.status().disk == DiskState::StoreMissing).then(|| {
         "the store's files were removed or replaced: do not stop the node, and run `troupe status`".to_owned()
     });

@@ -18,16 +18,17 @@ use troupe_base::process::cluster_now;
 use troupe_base::tenant::Tenant;
 use troupe_gateway::edge::{self, Purpose, ShareUsedUp};
 
-/// Makes calls on behalf of a login. Each call looks up the login's token again.
+/// Calls admin API handlers directly on behalf of a console login. Every call checks the login's
+/// token again.
 #[derive(Clone)]
 pub(crate) struct InProcessClient {
     admin: Admin,
     login: Login,
-    /// The request that causes the calls.
+    /// The browser request for which the calls are made.
     head: HttpRequest,
 }
 
-/// A call was refused, or failed.
+/// The HTTP status and error message of a failed API call or console request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct CallFailure {
     pub(crate) status: StatusCode,
@@ -44,7 +45,8 @@ impl From<AdminError> for CallFailure {
 }
 
 impl InProcessClient {
-    /// Counts the request in the login's share of the connections.
+    /// Creates a client for `login`, and counts the request against the login's share of the
+    /// connections. Fails if that share is exhausted.
     pub(crate) fn new(
         admin: &Admin,
         login: Login,
@@ -62,12 +64,12 @@ impl InProcessClient {
         })
     }
 
-    /// Whether the login's scope has this name now.
+    /// Returns whether the login's token is still valid and has `name` in its scope.
     pub(crate) fn allows(&self, name: &str) -> bool {
         self.caller(name).is_ok()
     }
 
-    /// Fails unless the login's scope has this name now.
+    /// Fails unless the login's token is still valid and has `name` in its scope.
     pub(crate) fn require(&self, name: &str) -> Result<(), CallFailure> {
         self.caller(name).map(drop).map_err(|error| match error {
             AdminError::TokenRefused => CallFailure {
@@ -78,12 +80,12 @@ impl InProcessClient {
         })
     }
 
-    /// Begins the audit line of an action of this login.
+    /// Starts an audit log line for `action`, attributed to this login.
     pub(crate) fn audit(&self, action: &'static str) -> AuditLine {
         audit::begin(&self.admin, self.login, audit::CONSOLE, &self.head, action)
     }
 
-    /// Makes a call without a body.
+    /// Calls the endpoint `name` without a request body, and parses its JSON response.
     pub(crate) async fn get<T: DeserializeOwned>(
         &self,
         name: &str,
@@ -92,7 +94,7 @@ impl InProcessClient {
         self.post(name, query, &()).await
     }
 
-    /// Makes a call with a body.
+    /// Calls the endpoint `name` with a JSON request body, and parses its JSON response.
     pub(crate) async fn post<T: DeserializeOwned>(
         &self,
         name: &str,

@@ -1,15 +1,15 @@
-//! What a job of a node reports. `troupe worker`, `troupe stats`, `/metrics` and the alarms each
-//! show a part of it.
+//! The status reports of a node's background tasks. `troupe worker`, `troupe stats`, `/metrics` and
+//! the alarms each show a part of these reports.
 
 use super::model::{AlarmResp, WorkerInfoResp};
 use troupe_gateway::metrics::Exposition;
 
-/// The report of one job, or of several, collected.
+/// The workers, alarms and metrics that one or more background tasks report.
 #[derive(Clone, Default, Debug)]
 pub struct JobReport {
-    /// The job's rows of `troupe worker list`.
+    /// The rows that `troupe worker list` shows for the task.
     pub workers: Vec<WorkerInfoResp>,
-    /// What an operator should do about the job.
+    /// The alarms that the task raises.
     pub alarms: Vec<Alarm>,
     pub(super) metrics: Vec<Metric>,
 }
@@ -23,8 +23,8 @@ pub(super) struct Metric {
 }
 
 impl JobReport {
-    /// Adds a metric for Prometheus. `name` lacks the leading `troupe_`, and has the unit last. If
-    /// it ends with `_total`, the metric is a counter.
+    /// Adds a Prometheus metric. `name` omits the prefix `troupe_` and ends with the unit. The
+    /// metric is a counter if `name` ends with `_total`, and a gauge otherwise.
     pub fn metric(&mut self, name: &'static str, help: &'static str, value: f64) {
         self.metrics.push(Metric {
             name,
@@ -61,7 +61,7 @@ impl JobReport {
     }
 }
 
-/// Joins reports in their order. Workers are ordered by id.
+/// Merges reports. Alarms and metrics keep their order, and workers are sorted by id.
 impl FromIterator<JobReport> for JobReport {
     fn from_iter<I: IntoIterator<Item = JobReport>>(reports: I) -> JobReport {
         let mut all = JobReport::default();
@@ -80,7 +80,7 @@ impl FromIterator<JobReport> for JobReport {
     }
 }
 
-/// A condition that an operator should know about. The most urgent ones sort first.
+/// A condition that an operator should know about. Alarms sort by urgency, the most urgent first.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Alarm {
     pub(super) kind: AlarmKind,
@@ -89,8 +89,8 @@ pub struct Alarm {
 }
 
 impl Alarm {
-    /// Tells alarms of one kind apart, and orders them. Unlike the text, it stays the same while
-    /// the alarm lasts.
+    /// Sets the alarm's subject, such as a node id, which distinguishes and orders alarms of the
+    /// same kind. Unlike the text, the subject must stay the same while the alarm lasts.
     #[must_use]
     pub fn about(self, subject: impl std::fmt::Display) -> Alarm {
         Alarm {
@@ -111,7 +111,8 @@ impl From<&Alarm> for AlarmResp {
 }
 
 impl AlarmKind {
-    /// `text` states the condition, and then the next step.
+    /// Creates an alarm of this kind. `text` should state the condition, and then the operator's
+    /// next step.
     pub fn raise(self, text: impl Into<String>) -> Alarm {
         Alarm {
             kind: self,
@@ -123,7 +124,8 @@ impl AlarmKind {
 
 macro_rules! alarm_kinds {
     ($($severity:literal { $($kind:ident = $name:literal,)+ })+) => {
-        /// The most urgent kinds come first. `docs/reference/health.md` explains each.
+        /// The kind of an alarm. Variants are ordered by urgency, the most urgent first.
+        /// `docs/reference/health.md` explains each kind.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum AlarmKind {
             $($(#[doc = concat!("`", $name, "`, ", $severity, ".")] $kind,)+)+
@@ -144,7 +146,7 @@ macro_rules! alarm_kinds {
 }
 
 alarm_kinds! {
-    // Clients are refused, or data is in danger.
+    // Client requests fail, or data is in danger.
     "critical" {
         StoreMissing = "store_missing",
         DuplicateNodeId = "duplicate_node_id",
@@ -160,7 +162,7 @@ alarm_kinds! {
         TimeUnknown = "time_unknown",
         RevocationInFuture = "revocation_in_future",
     }
-    // One more failure, or some time, makes it critical.
+    // The condition can become critical over time, or with one more failure.
     "warning" {
         Joining = "joining",
         NodeDown = "node_down",

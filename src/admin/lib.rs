@@ -1,13 +1,14 @@
 //! The admin API: the part of Garage's admin API v2 that applies to a K2V store.
 //!
-//! The same code serves it in two places. This program's commands use a Unix socket in the node's
-//! folder, `metadata_dir`. Other callers use a port, if one is configured, and need an admin token.
+//! The same code serves the API on two listeners. The `troupe` commands use a Unix socket in the
+//! node's `metadata_dir`. Other callers use the admin port, if it is configured, and need an admin
+//! token.
 //!
 //! ```text
 //! request ─▶ endpoint (by path) ─▶ access (by token) ─▶ method ─▶ handler ─▶ Control ─▶ JSON
 //! ```
 //!
-//! The [`console`] renders its pages from the same calls.
+//! The web [`console`] renders its pages from the same API calls.
 
 mod access;
 pub mod alarms;

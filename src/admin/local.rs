@@ -1,5 +1,5 @@
-//! Calls that concern a single node. The node that receives such a call forwards it to the
-//! addressed nodes.
+//! Executes the admin calls that concern a single node. The node that receives such a call from a
+//! client forwards it to the addressed nodes.
 
 use super::model::{
     AlarmResp, ConnectionParameters, FreeSpaceResp, LocalAnswer, LocalCall,
@@ -18,7 +18,8 @@ use troupe_base::blocking;
 use troupe_base::ids::NodeId;
 use troupe_config::Bytes;
 
-/// Handles a call for this node without blocking the calling thread.
+/// Executes `call` on this node. Work that may wait for the disk runs on another thread, so the
+/// calling thread is not blocked.
 pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
     let node = &admin.node;
     let answered = match call {
@@ -101,7 +102,9 @@ pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
     answered.map_or_else(LocalAnswer::Error, LocalAnswer::Success)
 }
 
-/// Like [`answer`], for a call that `peer` has forwarded. The peer's audit log names the caller.
+/// Executes a call that `peer` has forwarded, like [`answer`]. A call that changes something is
+/// recorded in this node's audit log under the peer's id. The peer's audit log has the original
+/// caller.
 pub async fn answer_peer(admin: &Admin, peer: NodeId, call: LocalCall) -> LocalAnswer {
     let (action, details) = match &call {
         LocalCall::SetWorkerVariable(asked) => ("SetWorkerVariable", json!(asked)),
@@ -157,7 +160,7 @@ fn node_info(identity: &NodeIdentity) -> LocalGetNodeInfoResponse {
     }
 }
 
-/// Runs a command that may wait for the disk on another thread.
+/// Runs `command` on another thread, because it may block on the disk.
 async fn run_blocking(
     admin: &Admin,
     command: impl FnOnce(&dyn RunningNode) -> Result<Value, String> + Send + 'static,
@@ -168,7 +171,7 @@ async fn run_blocking(
         .map_err(|error| error.to_string())?
 }
 
-/// The variable of this name, or all.
+/// Returns the worker variable `name` as a JSON object, or all variables if `name` is `None`.
 fn variables(node: &dyn RunningNode, name: Option<String>) -> Result<Value, String> {
     let mut variables = node.variables();
     let Some(name) = name else {
@@ -180,7 +183,8 @@ fn variables(node: &dyn RunningNode, name: Option<String>) -> Result<Value, Stri
     }
 }
 
-/// The free space on the disk that holds a folder.
+/// Returns the available and total space of the file system that contains the directory `folder`,
+/// or `None` if the system does not report it.
 pub fn free_space(folder: &Path) -> Option<FreeSpaceResp> {
     let disk = rustix::fs::statvfs(folder).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
@@ -198,9 +202,10 @@ fn is_wanted(worker: &WorkerInfoResp, wanted: LocalListWorkersRequest) -> bool {
     (is_busy || !wanted.busy_only) && (worker.consecutive_errors > 0 || !wanted.error_only)
 }
 
-/// The version and the statistics, a line each.
+/// Returns the text for `troupe stats`: the build on the first line, and then one statistic per
+/// line.
 async fn statistics(admin: &Admin) -> String {
-    // Measures the store, so that the report has its present size.
+    // Measure the store first, so that the report has its current size.
     admin.node.memory().await;
     let mut text = format!("{}\n", admin.identity.build);
     for metric in admin
@@ -221,7 +226,8 @@ async fn statistics(admin: &Admin) -> String {
     text
 }
 
-/// Formats a value for display, in the unit that its name ends with.
+/// Formats a metric's value for display: as a size if `name` contains `bytes`, as a duration if it
+/// ends with `seconds`, and otherwise as a number.
 fn in_units(name: &str, value: f64) -> String {
     if name.contains("bytes") {
         Bytes(value as u64).to_string()

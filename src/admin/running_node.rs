@@ -1,5 +1,5 @@
-//! What the admin API needs from the node around it. The node's composition root implements both
-//! traits.
+//! The traits through which the admin API accesses the node that it runs in. The code that
+//! assembles the node implements both traits.
 
 use super::job_report::JobReport;
 use super::model::{
@@ -23,32 +23,36 @@ use troupe_quorum::message::transaction::IdempotencyPool;
 use troupe_shard::WriteError;
 use troupe_transport::{DiskState, Goodbye, PeerAddr};
 
-/// The state of this node, and the commands to it. The state is reported even while its disk hangs.
-/// Errors are sentences for an operator.
+/// Reports the state of the local node, and executes commands on it. The state is available even
+/// while the node's disk hangs. Errors are messages for an operator.
 pub trait RunningNode: Send + Sync + 'static {
-    /// Cheap enough for every probe.
+    /// Returns the node's current status. This is cheap enough to call for every health probe.
     fn status(&self) -> NodeStatus;
 
-    /// The reports of all jobs, joined. The store's size is that of the last call of
-    /// [`RunningNode::memory`].
+    /// Returns the merged reports of all background tasks. The store size in the report is the one
+    /// measured by the last call to [`RunningNode::memory`].
     fn report(&self) -> JobReport;
 
-    /// Writes the metrics that have labels, or come from the totals of all buckets.
+    /// Writes the metrics that a [`JobReport`] does not contain: metrics with labels, and metrics
+    /// computed from the totals of all buckets.
     fn write_metrics(&self, out: &mut Exposition);
 
-    /// The other nodes that this node knows.
+    /// Returns information about every other node that this node knows.
     fn peers(&self) -> BTreeMap<NodeId, PeerInfo>;
 
-    /// How many shards clients can read and write through this node now. Queries the replicas.
+    /// Queries the replicas, and returns how many shards clients can currently read and write
+    /// through this node.
     fn served(&self) -> BoxFuture<'_, ShardAvailability>;
 
-    /// `None` if the system does not report it. If the disk hangs, the last known one.
+    /// Returns the free space on the node's disk, or `None` if the system does not report it. If
+    /// the disk hangs, returns the last known value.
     fn free_space(&self) -> BoxFuture<'_, Option<FreeSpaceResp>>;
 
-    /// Measures the store; `None` if it is unreadable. If the disk hangs, the last known size.
+    /// Measures the size of the store and returns it with the memory limit, or `None` if the store
+    /// is unreadable. If the disk hangs, returns the last known size.
     fn memory(&self) -> BoxFuture<'_, Option<MemoryResp>>;
 
-    /// The counts since the start.
+    /// Returns the node's disk read counters, which count from the start of the process.
     fn disk_reads(&self) -> DiskReadsResp;
 
     /// Handles [`LocalCall::ConfirmReplicas`]. The error says why the node `of` must keep its store.
@@ -58,104 +62,112 @@ pub trait RunningNode: Send + Sync + 'static {
     /// returns their paths. Blocks until the change is durable.
     fn keep_damaged_files(&self) -> Result<Vec<String>, String>;
 
-    /// Lets the node take part in quorums again, regardless of the data that it lost. Returns why
-    /// it was excluded.
+    /// Lets the node take part in quorums again, although it has lost data. First revokes all
+    /// temporary credentials issued up to `now`. Returns why the node was excluded, or `None` if it
+    /// was not.
     fn accept_data_loss(&self, now: WallMs) -> BoxFuture<'_, Result<Option<String>, ControlError>>;
 
-    /// Takes the node's clock as right, and has the cluster record that. Only the latter can fail.
+    /// Marks the node's clock as trusted, and records the clock correction in the cluster. An error
+    /// means that the clock is trusted, but the correction was not recorded.
     fn trust_clock(&self) -> BoxFuture<'_, Result<(), ControlError>>;
 
-    /// Blocks until the snapshot is durable, and returns its path.
+    /// Takes an on-disk snapshot of the store, blocks until it is durable, and returns its path.
     fn take_snapshot(&self) -> Result<String, String>;
 
-    /// Starts, pauses or cancels a repair of this node's rows.
+    /// Starts, pauses or cancels a repair of this node's data.
     fn launch_repair(&self, repair: RepairType) -> Result<(), String>;
 
-    /// The worker variables, by name.
+    /// Returns the current values of all worker variables, by name.
     fn variables(&self) -> BTreeMap<&'static str, String>;
 
-    /// Blocks until the value is saved, and returns it in display format. After an error nothing is
-    /// changed.
+    /// Sets a worker variable, blocks until the value is saved, and returns the value formatted for
+    /// display. On error, nothing is changed.
     fn set_variable(&self, name: &str, value: &str) -> Result<String, VariableError>;
 
     /// Sends a call to another node and returns its response, or the reason why there is none.
     fn ask(&self, node: NodeId, call: LocalCall) -> BoxFuture<'_, LocalAnswer>;
 
-    /// Connects to another node and stays connected. Returns its id, or why there is no link yet.
+    /// Connects to another node and keeps the connection open. Returns that node's id, or the
+    /// reason why there is no link yet.
     fn connect(&self, peer: PeerAddr) -> BoxFuture<'_, Result<NodeId, String>>;
 }
 
-/// Queries of the whole cluster's items.
+/// Operations on the data that is stored in the whole cluster.
 pub trait StoredData: Send + Sync + 'static {
-    /// From one replica of each shard. It is exact once the replicas are equal.
+    /// Returns a bucket's usage, as reported by one replica of each shard. The result is exact once
+    /// the replicas are in sync.
     fn usage(&self, bucket: BucketId) -> BucketRead<'_, BucketUsage>;
 
-    /// The usage of many buckets, without retries. Buckets are omitted if some shard has no replica
-    /// that responds.
+    /// Returns the usage of each of `buckets`, without retrying. Buckets are omitted from the
+    /// result if no replica of some shard responds.
     fn usage_by_bucket(
         &self,
         buckets: Vec<BucketId>,
     ) -> LocalBoxFuture<'_, BTreeMap<BucketId, BucketUsage>>;
 
-    /// Whether a bucket is empty at a quorum of the replicas of each shard.
+    /// Returns whether a bucket is empty on a quorum of the replicas of every shard.
     fn is_empty(&self, bucket: BucketId) -> BucketRead<'_, bool>;
 
-    /// The partitions of a bucket that have concurrent values, in order, starting after the given
-    /// one.
+    /// Lists the partitions of a bucket that have items with concurrent values, in key order,
+    /// starting after the partition key `after`.
     fn conflicts(
         &self,
         bucket: BucketId,
         after: Option<String>,
     ) -> BucketRead<'_, Vec<PartitionConflicts>>;
 
-    /// The largest of the first `scan` partitions of a bucket, by one replica of each shard.
+    /// Scans the first `scan` partitions of a bucket on one replica of each shard, and returns the
+    /// largest partitions found.
     fn largest_partitions(
         &self,
         bucket: BucketId,
         scan: u64,
     ) -> BucketRead<'_, ListLargestPartitionsResponse>;
 
-    /// The bytes that count towards a key's limit. If counting takes long, an earlier count is
-    /// returned.
+    /// Returns the bytes that count towards the access key's storage limit. If counting takes too
+    /// long, returns an earlier count.
     fn stored_bytes_of_key(&self, key: &AccessKey) -> LocalBoxFuture<'_, u64>;
 
-    /// The bytes of a pool's stored outcomes, at the nodes that respond.
+    /// Returns the total size of the idempotency records in `pool` (for example those of one
+    /// bucket), summed over the nodes that respond.
     fn idempotency_bytes(&self, pool: IdempotencyPool) -> LocalBoxFuture<'_, u64>;
 
-    /// Stores a revocation, whatever its key's revocations take already.
+    /// Stores a revocation of temporary credentials, regardless of how much space the access key's
+    /// revocations already use.
     fn revoke(&self, revocation: Revocation) -> LocalBoxFuture<'_, Result<(), WriteError>>;
 
-    /// Answers a request of `troupe backup`.
+    /// Handles a request from `troupe backup`, and returns the encoded response.
     fn serve_backup<'a>(
         &'a self,
         request: &'a BackupRequest,
     ) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>>;
 }
 
-/// Fails if too few replicas answer.
+/// The future of a query about a bucket. The query fails if too few replicas respond.
 pub type BucketRead<'a, T> = LocalBoxFuture<'a, Result<T, ReadError>>;
 
-/// What a node knows about its own ability to serve.
+/// A node's own view of its ability to serve requests.
 #[derive(Clone, Debug)]
 pub struct NodeStatus {
     /// Why the node serves no requests, or will soon stop serving; `None` if it serves.
     pub not_serving: Option<&'static str>,
-    /// What it can do as a replica.
+    /// The reads and writes that the node can serve as a replica.
     pub serving: LocalServing,
-    /// Whether its disk takes writes.
+    /// Whether the node's disk accepts writes, and if not, why.
     pub disk: DiskState,
-    /// Whether an operator removed it from the layout, and it has handed over its shards.
+    /// Whether an operator has removed the node from the layout, and the node has handed over its
+    /// shards.
     pub is_removed: bool,
-    /// The addresses of nodes that refused it, with their reasons.
+    /// The addresses of the peers that rejected this node's connection, each with the reason.
     pub turned_away: Vec<(String, Goodbye)>,
-    /// The ports that use TLS, by their section of the configuration, and when their certificates
-    /// expire.
+    /// For each port that uses TLS, the name of its configuration section and the expiry time of
+    /// its certificate.
     pub certificates: Vec<(&'static str, WallMs)>,
-    /// How many polls wait at it.
+    /// The number of poll requests that are waiting on this node.
     pub pollers: usize,
 }
 
-/// Why a variable cannot be read or set.
+/// The reason why a worker variable cannot be read or set.
 #[derive(Debug, thiserror::Error)]
 pub enum VariableError {
     #[error("no variable is called `{name}`; `troupe worker get` lists them")]
@@ -174,7 +186,7 @@ pub enum VariableError {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PeerLiveness {
     Up,
-    /// Connected, but probes of other nodes or of this one get no timely response.
+    /// Connected, but the node has not responded in time to a probe from this node or another node.
     Suspected,
     /// Other nodes report it as running, but this node has no connection to it.
     NotConnected,
@@ -183,12 +195,12 @@ pub enum PeerLiveness {
 }
 
 impl PeerLiveness {
-    /// Whether requests are sent to it.
+    /// Returns whether requests are sent to a peer in this state. This includes suspected peers.
     pub fn is_up(self) -> bool {
         matches!(self, PeerLiveness::Up | PeerLiveness::Suspected)
     }
 
-    /// The name shown to operators.
+    /// Returns the name of the state, as shown to operators.
     pub fn word(self) -> &'static str {
         match self {
             PeerLiveness::Up => "up",
@@ -210,30 +222,33 @@ pub struct ShardAvailability {
     pub by_all: usize,
 }
 
-/// Another node.
+/// What this node knows about another node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerInfo {
     pub state: PeerLiveness,
-    /// Seconds in this state; `None` if it was not seen since this node started.
+    /// How many seconds the peer has been in its current state, or `None` if the peer has not been
+    /// seen since this node started.
     pub since_s: Option<u64>,
     pub addr: Option<String>,
-    /// The program that it runs.
+    /// The build that the peer runs, as text.
     pub version: Option<String>,
-    /// The format versions that it supported when it was last linked.
+    /// The format versions that the peer supported when it was last connected.
     pub build: Option<FormatRange>,
-    /// The host name of its machine.
+    /// The host name of the peer's machine.
     pub hostname: Option<String>,
-    /// How far its clock is ahead of this node's.
+    /// How far the peer's clock is ahead of this node's clock, in milliseconds. Negative if it is
+    /// behind.
     pub clock_ahead_ms: Option<i64>,
-    /// The state of its disk, as it last reported.
+    /// The disk state that the peer last reported.
     pub disk: DiskState,
-    /// How often its links were lost lately, although it kept running.
+    /// How many times a link to the peer was lost recently while the peer kept running.
     pub link_losses: u32,
-    /// `None` without a link, and before its first pong.
+    /// Statistics of the link to the peer. `None` if there is no link, or if the peer has not
+    /// answered a ping yet.
     pub link: Option<LinkResp>,
 }
 
-/// The host name of this machine.
+/// Returns the host name of this machine.
 pub fn hostname() -> String {
     rustix::system::uname()
         .nodename()
@@ -245,18 +260,19 @@ pub fn hostname() -> String {
 #[derive(Clone, Debug)]
 pub struct NodeIdentity {
     pub node: NodeId,
-    /// The build that it runs.
+    /// The build that the node runs.
     pub build: Build,
-    /// Where other nodes reach it.
+    /// The address at which other nodes reach this node.
     pub rpc_addr: String,
-    /// The configured region, which errors name.
+    /// The configured region, which is included in error responses.
     pub region: String,
     pub public: PublicEndpoints,
-    /// The configured parameters, which apply to the first layout version.
+    /// The layout parameters from the configuration file. They apply only to the first layout
+    /// version.
     pub configured: LayoutParameters,
 }
 
-/// The version and the commit of this program. It displays as `troupe 0.1.0 (commit 0123456789ab)`.
+/// The version and commit of this binary. Displays as `troupe 0.1.0 (commit 0123456789ab)`.
 #[derive(Clone, Copy, Debug)]
 pub struct Build {
     commit: &'static str,
@@ -265,12 +281,13 @@ pub struct Build {
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 impl Build {
-    /// Only the binary knows its commit, so that a new commit recompiles no library.
+    /// Creates the build information for `commit`. The binary passes the commit in, so that a new
+    /// commit does not force a recompilation of any library.
     pub fn new(commit: &'static str) -> Build {
         Build { commit }
     }
 
-    /// The version and the commit, without the program's name.
+    /// Returns the version and the commit, without the leading `troupe`.
     pub fn version(self) -> String {
         format!("{VERSION} (commit {})", self.commit)
     }

@@ -1,17 +1,21 @@
-//! Resolves search strings: full names first, then id prefixes. An ambiguous search is refused.
+//! Finds buckets, access keys and admin tokens by name or id prefix. A search with several matches
+//! is rejected.
 
 use super::error::AdminError;
 use troupe_base::ids::NodeId;
 use troupe_control::{AccessKey, AdminToken, Bucket, ControlSnapshot, KeyId};
 
-/// The id of an access key that should exist. A malformed id names no key.
+/// Parses the id of an access key that is expected to exist. A malformed id is reported as "not
+/// found".
 pub(super) fn key_id(id: &str) -> Result<KeyId, AdminError> {
     id.parse()
         .map_err(|_| AdminError::NoKeyFound(id.to_owned()))
 }
 
-/// Finds a bucket by global alias, full id, local alias or id prefix. Tenants of a followed Garage
-/// choose local aliases, so one must not outrank an id.
+/// Finds a bucket by global alias or full id, or else by local alias or id prefix.
+///
+/// A local alias must not take precedence over an id, because the users of a Garage cluster that
+/// Troupe follows can choose their own local aliases.
 pub(super) fn bucket<'s>(
     snapshot: &'s ControlSnapshot,
     search: &str,
@@ -30,8 +34,10 @@ pub(super) fn bucket<'s>(
     only(&found, "buckets", search, AdminError::NoBucketFound)
 }
 
-/// Finds an access key by id, name or id prefix. A chosen id must be whole: deleting `app-key-1` a
-/// second time must not find `app-key-10`.
+/// Finds an access key by full id, or else by name, or else by id prefix.
+///
+/// Prefixes match only randomly generated ids. Otherwise, deleting `app-key-1` a second time would
+/// delete `app-key-10`.
 pub(super) fn key<'s>(
     snapshot: &'s ControlSnapshot,
     search: &str,
@@ -93,7 +99,7 @@ fn only<T: Copy>(
 }
 
 fn has_id_prefix(id: &str, search: &str) -> bool {
-    // The shortest id prefix. Two hex digits would match one id in 256 by accident.
+    // The minimum length of an id prefix. Two hex digits would match one id in 256 by accident.
     const SEARCH_CHARS_MIN: usize = 4;
     search.len() >= SEARCH_CHARS_MIN && id.starts_with(search)
 }

@@ -1,4 +1,4 @@
-//! The Unix socket over which the commands reach the running node.
+//! The Unix socket over which the `troupe` commands reach the running node.
 
 use rustix::io::Errno;
 use std::fs::{self, Permissions};
@@ -15,21 +15,27 @@ pub struct SocketError {
     source: io::Error,
 }
 
-/// A path by which a socket can be bound or reached, for as long as this value lives.
+/// A path that is short enough to bind or connect to a Unix socket. The path is valid until this
+/// value is dropped.
 ///
-/// The address of a Unix socket has only about a hundred bytes. A longer path is replaced by one
-/// through a temporary link to the socket's folder. The socket itself stays in that folder, whose
-/// permissions protect it, and each process makes its own link, so they need not agree on a name.
+/// A Unix socket address is limited to about a hundred bytes. A longer path is replaced by a path
+/// through a temporary symlink to the socket's directory. The socket itself stays in that
+/// directory, whose permissions protect it. Each process creates its own symlink, so processes need
+/// not agree on a name.
 #[derive(Debug)]
 pub struct ShortPath {
     path: PathBuf,
-    /// The folder of the link. No other user may write to it, or they could redirect the link.
+    /// The temporary directory that contains the symlink. Other users must not have write access to
+    /// it, because they could otherwise redirect the symlink.
     _links: Option<TempDir>,
 }
 
 impl ShortPath {
+    /// Returns a short path to `socket`. Creates a temporary symlink if the original path is too
+    /// long.
+    ///
     /// # Errors
-    /// The path is too long, and no link can be made.
+    /// Fails if the path is too long and no symlink can be created.
     pub fn to(socket: &Path) -> io::Result<ShortPath> {
         if SocketAddr::from_pathname(socket).is_ok() {
             return Ok(ShortPath {
@@ -76,7 +82,7 @@ impl ShortPath {
 }
 
 fn hint(error: &io::Error) -> &'static str {
-    // FUSE answers with EIO if a driver has made a plain file instead.
+    // FUSE returns EIO if a driver has created a regular file instead of a socket.
     let is_unsupported = matches!(
         Errno::from_io_error(error),
         Some(Errno::PERM | Errno::NOSYS | Errno::OPNOTSUPP | Errno::IO)
@@ -89,14 +95,15 @@ fn hint(error: &io::Error) -> &'static str {
     }
 }
 
-/// Listens at `path` with mode 0600, in place of a socket that a killed node left behind. The
-/// caller holds the lock of the directory, so no running node loses its socket.
+/// Listens on a Unix socket at `path` with mode 0600, replacing any socket that a killed node left
+/// behind. The caller must hold the lock on the directory, so that the socket of a running node is
+/// never replaced.
 ///
-/// The call needs no free block of the disk. The process's umask must keep other users out until
-/// the mode is set.
+/// This works even if the disk has no free blocks. The process's umask must keep other users out
+/// until the mode is set.
 ///
 /// # Errors
-/// [`SocketError`] with the system's reason.
+/// Returns a [`SocketError`] with the operating system's error.
 pub fn listen(path: &Path) -> Result<UnixListener, SocketError> {
     listen_privately(path).map_err(|source| SocketError {
         path: path.to_owned(),

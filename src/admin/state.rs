@@ -1,4 +1,4 @@
-//! What every call of the admin API receives.
+//! The shared state that every admin API handler receives.
 
 use super::access::{Audience, Caller, ListenerAuth, PortTokens, Proof};
 use super::error::AdminError;
@@ -23,37 +23,42 @@ pub struct Admin {
     pub garage: GarageService,
     /// The state of the running node.
     pub node: Arc<dyn RunningNode>,
-    /// The cluster's items.
+    /// Access to the data that is stored in the cluster.
     pub data: Arc<dyn StoredData>,
-    /// The gateway's recent past.
+    /// The gateway's record of recent K2V traffic, errors and slow requests.
     pub activity: Arc<Activity>,
-    /// Where the gateway counts operations.
+    /// The sampler in which the gateway counts operations for `GetTop`.
     pub top: Arc<Top>,
     /// The node's id, address and fixed settings.
     pub identity: NodeIdentity,
-    /// The tokens of the configuration.
+    /// The tokens from the configuration file.
     pub tokens: PortTokens,
-    /// The attempts with tokens that may be guesses.
+    /// The queues that throttle authentication attempts with wrong or short tokens.
     pub guesses: Arc<GuessQueues>,
     /// The setting `admin.allowed_hosts`.
     pub allowed_hosts: Vec<String>,
     /// How this listener identifies its callers.
     pub access: ListenerAuth,
-    /// `None` if the node has no admin port, and so no console.
+    /// The state that is shared with the console. `None` if the node has no admin port, and
+    /// therefore no console.
     pub console: Option<Arc<ConsoleEntrance>>,
 }
 
-/// What the admin API shares with the console.
+/// The state that the admin API shares with the console in order to issue sign-in links.
 pub struct ConsoleEntrance {
-    /// The public URL of the port, or else that on this machine, which a Unix socket lacks.
+    /// The base URL for sign-in links: the admin port's public URL if one is configured, or else
+    /// its local URL. `None` if the port is a Unix socket without a public URL.
     pub origin: Option<String>,
-    /// The links that were not used yet.
+    /// The sign-in links that have not been used yet.
     pub links: Tickets<()>,
 }
 
 impl Admin {
-    /// Refuses foreign pages and slows guessing. Nothing may reveal whether `token` is right before
-    /// this returns.
+    /// Rejects suspected DNS rebinding requests, and throttles the guessing of tokens. Requests on
+    /// the Unix socket, and requests with a valid long token, skip both steps.
+    ///
+    /// This does not reject a wrong `token`. The caller must not reveal whether `token` is valid
+    /// before this function returns.
     pub(super) async fn screen(
         &self,
         request: &HttpRequest,
@@ -84,7 +89,8 @@ impl Admin {
         Ok(())
     }
 
-    /// The caller of a request to this listener, if it may make the call `name`.
+    /// Checks that a request with these `headers` may call the endpoint `name` on this listener,
+    /// and returns its caller.
     pub(super) fn authorise(
         &self,
         name: &str,
@@ -103,8 +109,9 @@ impl Admin {
         }
     }
 
-    /// Refuses a token of the control plane while the node does not serve: like an access key, it
-    /// may have been deleted.
+    /// Returns `caller`, but fails if it uses a stored admin token while this node's control plane
+    /// is too outdated to serve requests. Like an access key, the token may have been deleted
+    /// without this node knowing.
     pub(super) fn if_current(&self, caller: Caller) -> Result<Caller, AdminError> {
         let is_stale = matches!(caller, Caller::Token { .. }) && !self.control.serves();
         if is_stale {

@@ -1,5 +1,5 @@
-//! Secrets that stand for a login for a limited time: the links and the sessions of the console.
-//! They exist only in the memory of one node.
+//! Tickets: random secrets that represent a login for a limited time. The console uses them for
+//! sign-in links and sessions. They exist only in the memory of one node.
 
 use super::access::Login;
 use super::limits::{TICKETS_MAX, TICKETS_PER_LOGIN_MAX};
@@ -10,30 +10,32 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use troupe_base::lock;
 
-/// The valid tickets of one kind, each with a value.
+/// The valid tickets of one kind (sign-in links or sessions). Each ticket is a temporary secret
+/// that maps to a login and a value of type `T`.
 #[derive(Debug)]
 pub struct Tickets<T> {
     lifetime: Duration,
-    /// The oldest first.
+    /// The issued tickets, the oldest first.
     issued: Mutex<Vec<Ticket<T>>>,
 }
 
 #[derive(Debug)]
 struct Ticket<T> {
-    /// Hashes are compared, so that timing reveals nothing about a secret.
+    /// The hash of the ticket's secret. Lookups compare hashes, so that timing reveals nothing
+    /// about the secret.
     secret_sha256: [u8; 32],
     expires: Instant,
     login: Login,
     value: T,
 }
 
-/// 256 random bits that need no escaping in a URL or a cookie.
+/// Returns 256 random bits, encoded so that they need no escaping in a URL or a cookie.
 pub(crate) fn random_secret() -> String {
     URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>())
 }
 
 impl<T> Tickets<T> {
-    /// No tickets yet. Each is valid for `lifetime`.
+    /// Creates an empty set of tickets. Each ticket will be valid for `lifetime`.
     pub fn new(lifetime: Duration) -> Tickets<T> {
         Tickets {
             lifetime,
@@ -41,8 +43,10 @@ impl<T> Tickets<T> {
         }
     }
 
-    /// Returns the secret of a new ticket. At a limit the oldest ticket ends, preferably one of the
-    /// same login.
+    /// Issues a ticket for `login`, and returns its secret.
+    ///
+    /// If [`TICKETS_PER_LOGIN_MAX`] or [`TICKETS_MAX`] is reached, first removes the oldest ticket
+    /// of the same login, or the oldest of all tickets if the login has none.
     pub(crate) fn issue(&self, login: Login, value: T, now: Instant) -> String {
         let mut issued = self.valid(now);
         let secret = random_secret();
@@ -64,7 +68,8 @@ impl<T> Tickets<T> {
         secret
     }
 
-    /// Ends a ticket, and returns its login if it was valid.
+    /// Removes the ticket with this `secret` and returns its login, or `None` if there is no such
+    /// valid ticket.
     pub(crate) fn take(&self, secret: &str, now: Instant) -> Option<Login> {
         let mut issued = self.valid(now);
         let wanted = hash(secret);
@@ -74,7 +79,8 @@ impl<T> Tickets<T> {
         Some(issued.remove(at).login)
     }
 
-    /// Calls `visit` if the ticket is valid.
+    /// Calls `visit` with the login and value of the ticket with this `secret`. Returns `None` if
+    /// there is no such valid ticket.
     pub(crate) fn with<R>(
         &self,
         secret: &str,

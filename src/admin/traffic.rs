@@ -1,5 +1,5 @@
-//! `GetTraffic`, `ListRecentRequests` and `GetTop`: the gateway's requests, with the names that
-//! operators know.
+//! Builds the responses of `GetTraffic`, `ListRecentRequests` and `GetTop` from the gateway's
+//! request statistics, and adds the names of buckets and keys.
 
 use super::Admin;
 use super::call::AdminCall;
@@ -78,7 +78,8 @@ pub(super) fn recent_requests(admin: &Admin) -> RecentRequestsResp {
     }
 }
 
-/// The requested length of the sample.
+/// Parses the query parameter `seconds`, the length of a `GetTop` sample. Returns the default if
+/// the parameter is absent.
 pub(super) fn seconds(call: &AdminCall) -> Result<u8, AdminError> {
     let Some(text) = call.parameter("seconds") else {
         return Ok(TOP_SECONDS_DEFAULT);

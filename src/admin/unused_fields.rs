@@ -1,12 +1,14 @@
-//! Refuses the fields that a call would ignore. A misspelt `capacity` would make a gateway, and a
-//! misspelt `dryRun` a real change.
+//! Rejects request fields that an endpoint would otherwise ignore. For example, a misspelt
+//! `capacity` would turn a node into a gateway, and a misspelt `dryRun` would make a real change.
 
 use super::error::AdminError;
 use serde_json::{Deserializer, Value};
 
-/// Checks a JSON body against what was `parsed` from it. A field that is `null` counts as absent.
+/// Fails if the JSON `body` has a field that is missing from `parsed`, the re-serialised result of
+/// parsing the body. A field that is `null` counts as absent.
 ///
-/// Serde's `deny_unknown_fields` refuses nulls, does not work with `flatten`, and can be forgotten.
+/// Serde's `deny_unknown_fields` is not used for this, because it rejects unknown fields that are
+/// null, does not work with `flatten`, and is easy to forget.
 pub(super) fn check_body(body: &[u8], parsed: &Value) -> Result<(), AdminError> {
     let given = match serde_json::from_slice(body) {
         Ok(given) => given,
@@ -22,10 +24,12 @@ pub(super) fn check_body(body: &[u8], parsed: &Value) -> Result<(), AdminError> 
     })
 }
 
-/// Must precede the parsing of a body into anything that holds a [`Value`].
+/// Rejects a JSON body that contains a string starting with `$serde_json::`. Call this before
+/// parsing a body into any type that contains a [`Value`].
 ///
-/// Under a reserved field name, `serde_json` takes a string for a further document, and counts its
-/// depth from zero. A body of such documents inside each other would overflow the stack.
+/// Under such a reserved field name, `serde_json` parses a string as another JSON document and
+/// resets its depth limit. A body with deeply nested documents of this kind would overflow the
+/// stack.
 pub(super) fn check_names(mut body: &[u8]) -> Result<(), AdminError> {
     while let Some(start) = body.iter().position(|byte| *byte == b'"') {
         let mut strings = Deserializer::from_slice(&body[start..]).into_iter::<String>();
@@ -42,7 +46,8 @@ pub(super) fn check_names(mut body: &[u8]) -> Result<(), AdminError> {
     Ok(())
 }
 
-/// The path of the first field that parsing dropped. The parser of `given` has bounded its depth.
+/// Returns the path of the first field that is in `given` but not in `parsed`. The recursion is
+/// bounded, because the JSON parser has limited the depth of `given`.
 fn first_unused(given: &Value, parsed: &Value, path: &str) -> Option<String> {
     if let Value::Array(elements) = given {
         return elements
@@ -53,7 +58,8 @@ fn first_unused(given: &Value, parsed: &Value, path: &str) -> Option<String> {
     given.as_object()?.iter().find_map(|(name, value)| {
         let path = format!("{path}{name}");
         match parsed.get(name) {
-            // A CORS rule has several spellings, and refuses unknown fields itself.
+            // The fields of a CORS rule have several spellings, and its parser rejects unknown
+            // fields itself.
             Some(_) if path == "corsRules" => None,
             Some(parsed) => first_unused(value, parsed, &format!("{path}.")),
             None => (!asks_for_nothing(&path, value)).then_some(path),
@@ -66,7 +72,8 @@ fn asks_for_nothing(path: &str, value: &Value) -> bool {
         || match path {
             // Tools send back a role as `GetClusterLayout` returned it.
             "roles.storedPartitions" | "roles.usableCapacity" => true,
-            // Tools with one type for both changes of a role send these with `remove`.
+            // Tools that use one type for assigning and removing a role send these empty fields
+            // with `remove`.
             "roles.zone" => value == "",
             "roles.capacity" => value == 0,
             "roles.tags" => value.as_array().is_some_and(Vec::is_empty),

@@ -1,4 +1,4 @@
-//! How far an upgrade is, as this node sees it.
+//! Computes the status of a format upgrade, as this node sees it.
 
 use super::model::{GetUpgradeStatusResponse, UpgradeNode, UpgradeState};
 use super::{Admin, hostname};

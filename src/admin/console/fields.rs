@@ -1,4 +1,4 @@
-//! Query strings and forms, in both directions.
+//! Parses query strings and forms, and builds the console's URLs.
 
 use super::limits::{FIELDS_MAX, FORM_TIMEOUT};
 use crate::CallFailure;
@@ -11,11 +11,13 @@ use std::str::FromStr;
 use troupe_base::process::cluster_now;
 use troupe_gateway::http::ApiError;
 
-/// The path of the first page, and the prefix of all others.
+/// The path of the console's overview page, and the prefix of all other console paths.
 pub(super) const ROOT: &str = "/console";
 
-/// The fields of a query string or a form. An empty field is the same as a missing one. A field
-/// `NAME_hex` is the field `NAME` in hex, for text that a form would change.
+/// The fields of a query string or a form. An empty field is treated as missing.
+///
+/// A field `NAME_hex` is decoded from hex and stored as `NAME`. This is for text that a browser
+/// would alter in a form, such as line endings.
 #[derive(Debug, Default)]
 pub(super) struct Fields(BTreeMap<String, String>);
 
@@ -66,7 +68,8 @@ impl Fields {
         self.get(name).is_some()
     }
 
-    /// Parses an optional field. `expected` completes the sentence "… must be".
+    /// Parses the field `name`, and returns `None` if it is missing. `expected` completes the error
+    /// message "… must be".
     pub(super) fn parsed<T: FromStr>(
         &self,
         name: &str,
@@ -80,7 +83,8 @@ impl Fields {
         self.get(name).map(parse).transpose()
     }
 
-    /// The field `expires`: a date, or a time from now. `None` means never.
+    /// Parses the field `expires`, which is either a date or a duration from now, such as `30d`.
+    /// Returns `None` if the field is empty, which means no expiry.
     pub(super) fn expiry(&self) -> Result<Option<Timestamp>, CallFailure> {
         let from_now = |text: &str| {
             let span = text.parse::<Span>().ok().filter(Span::is_positive)?;
@@ -103,8 +107,8 @@ impl Fields {
         self.get("expires").map(str::trim).map(parse).transpose()
     }
 
-    /// The URL of a page with these of the fields, and then `changes`, which replace fields of the
-    /// same name.
+    /// Returns the URL of the console page `path`. Its query has the current values of the fields
+    /// named in `kept`, followed by `changes`, which override kept fields of the same name.
     pub(super) fn url(&self, path: &str, kept: &[&str], changes: &[(&str, &str)]) -> String {
         let kept = kept
             .iter()
@@ -119,8 +123,8 @@ impl Fields {
     }
 }
 
-/// The URL of a page. Keys travel in the query, because browsers normalise paths and the line ends
-/// of form fields.
+/// Returns the URL of the console page `path`, omitting empty query values. Partition and sort keys
+/// are passed in the query, because browsers normalise paths and the line endings in form fields.
 pub(super) fn url(path: &str, query: &[(&str, &str)]) -> String {
     let query = query.iter().filter(|(_, value)| !value.is_empty());
     let query = form_urlencoded::Serializer::new(String::new())
@@ -132,7 +136,7 @@ pub(super) fn url(path: &str, query: &[(&str, &str)]) -> String {
     )
 }
 
-/// Why a page or a form failed.
+/// Creates the error for a failed page or form request.
 pub(super) fn failure(status: StatusCode, message: impl Into<String>) -> CallFailure {
     CallFailure {
         status,
@@ -140,7 +144,7 @@ pub(super) fn failure(status: StatusCode, message: impl Into<String>) -> CallFai
     }
 }
 
-/// The failure for a mistake in a query or a form.
+/// Creates a 400 error for an invalid query or form.
 pub(super) fn invalid(message: impl Into<String>) -> CallFailure {
     failure(StatusCode::BAD_REQUEST, message)
 }

@@ -1,11 +1,13 @@
-//! Folds a bucket's partition keys at `/`. The index has no folders, so a page reads it in pieces,
-//! and jumps over the rest of any folder that fills a whole piece.
+//! Groups ("folds") a bucket's partition keys into folders at each `/`.
+//!
+//! The partition index has no folders, so a page reads the index in chunks. If a single folder
+//! fills a whole chunk, the rest of that folder is skipped.
 
 use super::items::ListingPage;
 use troupe_store::partition::PartitionCounters;
 use troupe_store::range::KeyRange;
 
-/// A partition, or all partitions of a folder.
+/// A row of a folder listing: either one partition, or a folder that summarises all its partitions.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct FoldedRow {
     /// The partition's key, or the folder's prefix with its `/`.
@@ -13,7 +15,7 @@ pub(super) struct FoldedRow {
     pub(super) kind: RowKind,
     /// The number of partitions that were counted.
     pub(super) partitions: u64,
-    /// The sums of their counters.
+    /// The sum of the counters of the counted partitions.
     pub(super) counters: PartitionCounters,
 }
 
@@ -25,19 +27,22 @@ pub(super) enum RowKind {
     LargeFolder,
 }
 
-/// The bounds of one page.
+/// The limits on the rows and index reads for one page of a folder listing.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FoldLimits {
     pub(super) rows_max: usize,
-    /// At least 2, because the last read only finds where the next page begins.
+    /// The maximum number of index reads. Must be at least 2, because the last read only finds
+    /// where the next page begins.
     pub(super) reads_max: usize,
 }
 
-/// One page of the keys in `range`, which all begin with `prefix`, folded at the first `/` after
-/// it. `read` returns the first partitions of a range.
+/// Lists one page of the partition keys in `range`, grouped into folders at the first `/` after
+/// `prefix`. All keys in `range` must begin with `prefix`. `read` returns the first partitions of a
+/// range.
 ///
-/// Each row comes with the first key that it stands for, and `next` is such a key too. So a page
-/// that starts at one of them neither repeats nor skips a folder, in either direction.
+/// Each row is paired with the first partition key that it covers, and `next` is such a key too. A
+/// page that starts at one of these keys therefore neither repeats nor skips a folder, in either
+/// direction.
 pub(super) async fn fold<E>(
     prefix: &str,
     mut range: KeyRange,
@@ -65,7 +70,8 @@ pub(super) async fn fold<E>(
     Ok(ListingPage { rows, next })
 }
 
-/// The folder below `prefix` that holds `key`, with its `/`.
+/// Returns the folder directly below `prefix` that contains `key`, as a full prefix with its
+/// trailing `/`. Returns `None` if `key` is not in such a folder.
 fn folder_of<'k>(prefix: &str, key: &'k str) -> Option<&'k str> {
     let slash = key.strip_prefix(prefix)?.find('/')?;
     Some(&key[..=prefix.len() + slash])
@@ -94,7 +100,12 @@ fn fold_piece(prefix: &str, piece: Vec<(String, PartitionCounters)>) -> Vec<(Str
     rows
 }
 
-/// Moves `range` to where the next read begins, after a piece that ended before the key `next`.
+/// Moves the start of `range` to where the next index read should begin. `piece` has the rows of
+/// the last read, which ended before the key `next`.
+///
+/// If the read ended inside a folder that fills all of `piece`, marks that folder as large and
+/// skips the rest of it. If it ended inside any other folder, removes that folder from `piece`, so
+/// that the next read counts it from its beginning.
 fn advance(range: &mut KeyRange, piece: &mut Vec<(String, FoldedRow)>, prefix: &str, next: &str) {
     let is_cut = |row: &FoldedRow| folder_of(prefix, next) == Some(&row.name);
     match piece.as_mut_slice() {

@@ -1,4 +1,4 @@
-//! What all pages share: the document, the navigation, and the files that they load.
+//! The parts that all console pages share: the HTML document, the navigation and the static files.
 
 use super::fields::{ROOT, url};
 use super::session::Notice;
@@ -14,7 +14,7 @@ use maud::{DOCTYPE, Markup, html};
 use sha2::{Digest, Sha256};
 use std::sync::LazyLock;
 
-/// The path, the type and the content of each file.
+/// The path, media type and content of each static file.
 const ASSETS: [(&str, &str, &str); 3] = [
     (
         "/console.css",
@@ -33,13 +33,14 @@ const ASSETS: [(&str, &str, &str); 3] = [
     ),
 ];
 
-/// Part of the files' URLs, so that browsers may cache them for good.
+/// A hash of the static files. It is part of their URLs, so that browsers can cache them
+/// indefinitely.
 static ASSETS_VERSION: LazyLock<String> = LazyLock::new(|| {
     hex::encode(&Sha256::digest(ASSETS.map(|(_, _, content)| content).concat())[..6])
 });
 
-/// The title, the path, the scope that it needs, and the outline of the icon of each part of the
-/// console.
+/// The entries of the sidebar. Each has a title, a path, the scope entry that is required to see
+/// it, and the SVG path of its icon.
 const SECTIONS: [(&str, &str, &str, &str); 6] = [
     (
         "Overview",
@@ -82,10 +83,10 @@ const SECTIONS: [(&str, &str, &str, &str); 6] = [
 /// The content of a page.
 #[derive(Default)]
 pub(super) struct Page {
-    /// The title of its entry in [`SECTIONS`].
+    /// The title of the entry in [`SECTIONS`] that is highlighted for this page.
     pub(super) section: &'static str,
     pub(super) title: String,
-    /// The titles and URLs of the pages above it.
+    /// The breadcrumbs: the titles and URLs of the parent pages.
     pub(super) parents: Vec<(String, String)>,
     /// Links and forms beside the title.
     pub(super) actions: Markup,
@@ -93,20 +94,20 @@ pub(super) struct Page {
     pub(super) updates: Updates,
 }
 
-/// How the script keeps the elements with `data-live` up to date.
+/// How the console's script refreshes a page's elements that have the `data-live` attribute.
 #[derive(Default)]
 pub(super) enum Updates {
     #[default]
     Never,
-    /// It fetches the page every few seconds.
+    /// The script fetches the page every few seconds.
     Periodic,
-    /// It fetches the page with this value as `seen`, and the server answers when the page has
-    /// changed.
+    /// The script long-polls: it sends this fingerprint as the query field `seen`, and the server
+    /// responds when the page's content has changed.
     OnChange(u64),
 }
 
 impl Page {
-    /// The first page of a section.
+    /// Creates a page that belongs to the sidebar entry `section` and has the same title.
     pub(super) fn of(section: &'static str, body: Markup) -> Page {
         Page {
             section,
@@ -158,8 +159,11 @@ pub(super) fn error_page(visit: &Visit<'_>, failure: &CallFailure) -> HttpRespon
     document(failure.status, &page.title, &page.markup(visit))
 }
 
-/// The sign-in page. Fetching a link does not use it up, so a preview in a chat does no harm: its
-/// form does.
+/// Renders the sign-in page. If `code` is not empty, the page has a form that submits this code of
+/// a sign-in link. Otherwise it asks for an admin token.
+///
+/// Only submitting the form consumes the code, so a chat application that fetches the link for a
+/// preview does not invalidate it.
 pub(super) fn login_page(code: &str, failure: Option<&CallFailure>) -> HttpResponse {
     let content = html! {
         main.login {
@@ -209,7 +213,7 @@ fn document(status: StatusCode, title: &str, content: &Markup) -> HttpResponse {
         .body(markup.into_string())
 }
 
-/// The file at this path, if there is one.
+/// Returns the response for the static file at `path`, or `None` if there is no such file.
 pub(super) fn asset(path: &str) -> Option<HttpResponse> {
     let (_, kind, content) = ASSETS.into_iter().find(|(name, _, _)| *name == path)?;
     Some(

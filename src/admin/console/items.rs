@@ -1,6 +1,6 @@
-//! The console's reads and writes of items. They follow the rules of the K2V calls, but a session
-//! takes the place of the access key, and a listing scans a bounded part of the store. The caller
-//! has checked the permission.
+//! Reads and writes items for the console. The operations follow the rules of the K2V API, except
+//! that a console session replaces the access key, and a listing scans only a bounded part of the
+//! store. The caller must have checked the session's permission.
 
 use super::limits::{INDEX_READ_ROWS_MAX, ITEMS_BYTES_MAX, SCANNED_PAGES_MAX};
 use actix_web::HttpResponse;
@@ -24,43 +24,44 @@ use troupe_shard::{Condition, Watched};
 use troupe_store::partition::PartitionCounters;
 use troupe_store::range::KeyRange;
 
-/// The items of all buckets.
+/// The console's access to the items of all buckets.
 #[derive(Clone)]
 pub struct ConsoleItems {
     replicas: Replicas,
     control: Control,
     value_bytes_max: usize,
-    /// Separate from the budgets of the K2V API, so that neither can use up the other's.
+    /// The memory budget for the console's reads. It is separate from the K2V API's budgets, so
+    /// that neither can exhaust the other's memory.
     memory: ResponseBudget,
 }
 
-/// The beginning of a listing.
+/// One page of a listing of partitions or items.
 #[derive(Hash)]
 pub(super) struct ListingPage<T> {
-    /// Keys in order, each with what the caller made of its row.
+    /// The keys in listing order, each with its row data.
     pub(super) rows: Vec<(String, T)>,
-    /// The `start` that continues the listing; `None` at its end.
+    /// The key at which the next page starts, or `None` if this is the last page.
     pub(super) next: Option<String>,
 }
 
-/// An item as a reader sees it.
+/// The values and ETag of an item, as read for a console page.
 pub(super) struct ItemView {
-    /// Its distinct values. Empty if it was never written.
+    /// The item's distinct values. Empty if the item does not exist.
     pub(super) values: Vec<ValueView>,
-    /// Names this state in a condition.
+    /// The item's ETag, with which a later write can require that the item is unchanged.
     pub(super) etag: ETag,
     share: Option<Share>,
 }
 
 /// One value of an item.
 pub(super) struct ValueView {
-    /// `None` for a tombstone.
+    /// The value's bytes, or `None` for a tombstone.
     pub(super) bytes: Option<Vec<u8>>,
-    /// In milliseconds since 1970.
+    /// The value's expiry time in milliseconds since 1970, or `None` if it does not expire.
     pub(super) expires: Option<u64>,
 }
 
-/// Every write of a value changes the ETag.
+/// Hashes the ETag instead of the values' bytes, because every write of a value changes the ETag.
 impl Hash for ItemView {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         self.etag.0.hash(hasher);
@@ -71,14 +72,16 @@ impl Hash for ItemView {
 }
 
 impl ItemView {
-    /// Counts a response that was made of this item until it is sent.
+    /// Attaches this item's share of the memory budget to `response`, so that the memory stays
+    /// reserved until the response has been sent.
     pub(super) fn attach_share(self, response: HttpResponse) -> HttpResponse {
         attach_share_if_any(response, self.share)
     }
 }
 
 impl ConsoleItems {
-    /// Values may have up to `value_bytes_max` bytes.
+    /// Creates the console's access to items. Writes of values larger than `value_bytes_max` are
+    /// rejected.
     pub fn new(replicas: Replicas, control: Control, value_bytes_max: usize) -> ConsoleItems {
         let memory = ResponseBudget::separate(ITEMS_BYTES_MAX);
         ConsoleItems {
@@ -89,7 +92,7 @@ impl ConsoleItems {
         }
     }
 
-    /// The bucket with this global alias or id.
+    /// Returns the id of the bucket whose global alias or id is `name`.
     pub(super) fn bucket(&self, name: &str) -> Result<BucketId, ApiError> {
         self.control
             .snapshot()
@@ -98,7 +101,8 @@ impl ConsoleItems {
             .ok_or(ApiError::NoSuchBucket)
     }
 
-    /// ReadIndex, for the first [`INDEX_READ_ROWS_MAX`] partitions of a range.
+    /// Lists the first [`INDEX_READ_ROWS_MAX`] partitions in `range` with their counters, like the
+    /// K2V call `ReadIndex`.
     pub(super) async fn partitions(
         &self,
         bucket: BucketId,
@@ -117,8 +121,12 @@ impl ConsoleItems {
         }
     }
 
-    /// One query of a ReadBatch, of which only the summary of each item is kept. `listing` must
-    /// have a limit. The page ends early, and may be empty, if `summary` accepts few items or they
+    /// Lists items of a partition, like one query of the K2V call `ReadBatch`. Keeps only the
+    /// result of `summary` for each item, and skips items for which it returns `None`. `listing`
+    /// must have a limit.
+    ///
+    /// The scan stops after [`SCANNED_PAGES_MAX`] pages of the store. The result can therefore be
+    /// short or empty even though more items follow, if `summary` accepts few items or the items
     /// are large.
     pub(super) async fn items<T: Send>(
         &self,
@@ -174,7 +182,7 @@ impl ConsoleItems {
         Ok(page)
     }
 
-    /// ReadItem.
+    /// Reads one item, like the K2V call `ReadItem`.
     pub(super) async fn read(
         &self,
         partition: &Partition,
@@ -204,8 +212,8 @@ impl ConsoleItems {
         })
     }
 
-    /// InsertItem, or DeleteItem if the value is a tombstone. It takes effect only if the item
-    /// still has `etag`.
+    /// Writes `value` to an item, or deletes the item if `value` is a tombstone. This is a
+    /// conditional write, which fails unless the item's ETag is still `etag`.
     pub(super) async fn write(
         &self,
         partition: &Partition,

@@ -1,106 +1,118 @@
-//! The bounds of the console. Those on markup keep a page under 100 kB, whatever the store holds.
+//! The limits of the console. The limits on HTML size keep every page under 100 kB, regardless of
+//! the stored data.
 
 use std::time::Duration;
 
-/// How long a session lasts after signing in. After that: the sign-in page.
+/// How long a session lasts after signing in. The user must then sign in again.
 pub(super) const SESSION_LIFETIME: Duration = Duration::from_hours(12);
 
-/// Bytes of the sign-in form, which strangers can send. At the limit: 413.
+/// The maximum size of the sign-in form, which unauthenticated clients can send. If exceeded, the
+/// request fails with 413.
 pub(super) const LOGIN_BYTES_MAX: usize = 4 << 10;
 
-/// Bytes of any other form, such as a percent-encoded value. At the limit: 413.
+/// The maximum encoded size of every form except the sign-in form, such as a form with an item's
+/// value. If exceeded, the request fails with 413.
 pub(super) const FORM_BYTES_MAX: usize = 1 << 20;
 
-/// Fields of one query string or form. No form has as many; further ones are ignored.
+/// The maximum number of fields that are read from a query string or form. Further fields are
+/// ignored. No console form has this many.
 pub(super) const FIELDS_MAX: usize = 32;
 
-/// Cookies of the console's name that are tried for one request. Further ones are ignored.
+/// The maximum number of cookies with the session cookie's name that are tried for one request.
+/// Further cookies are ignored.
 pub(super) const COOKIES_MAX: usize = 4;
 
-/// How long a browser may take to send a form. After that: 408.
+/// How long a browser may take to send a form. If exceeded, the request fails with 408.
 pub(super) const FORM_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Bytes of markup for an item's values and its editor together. A value that does not fit into the
-/// editor can be downloaded, replaced and deleted.
+/// The maximum bytes of HTML for an item's values and its editor together. A value that does not
+/// fit into the editor can still be downloaded, replaced and deleted.
 pub(super) const EDITING_BYTES_MAX: usize = 80_000;
 
-/// Rows of one page of a list. A link leads to the next page.
+/// The maximum number of rows on one page of a list. A link leads to the next page.
 pub(super) const ROWS_MAX: usize = 50;
 
-/// Bytes of markup in the main list of a page. At the limit, the list ends with a link or a command
-/// for the rest.
+/// The maximum bytes of HTML for the main list of a page. A longer list is truncated, and ends with
+/// a link or a command that shows the rest.
 pub(super) const LIST_BYTES_MAX: usize = 40_000;
 
-/// The same for each of the lists that share a page.
+/// The maximum bytes of HTML for each secondary list on a page that has several lists.
 pub(super) const SIDE_LIST_BYTES_MAX: usize = 16_000;
 
-/// Bytes of markup for a name, a key or a value in a list. The rest is replaced by an ellipsis.
+/// The maximum bytes of HTML for a name, key or value in a table cell. Longer text is truncated
+/// with an ellipsis.
 pub(super) const CELL_BYTES_MAX: usize = 240;
 
-/// Bytes of markup for a key in a heading, or a message.
+/// The maximum bytes of HTML for a message, or for a key in a heading.
 pub(super) const LINE_BYTES_MAX: usize = 2_000;
 
-/// Bytes of markup that the values of an item share. A link leads to each whole value.
+/// The bytes of HTML that are divided among the values on an item's page. A truncated value has a
+/// link to its full content.
 pub(super) const VALUES_BYTES_MAX: usize = 24_000;
 
-/// Bytes of markup for the commands to copy. They are left out beyond it, which takes long keys of
-/// control characters.
+/// The maximum bytes of HTML for the "Copy as" snippets. If exceeded, the snippets are omitted.
+/// This happens only with long keys that consist of control characters.
 pub(super) const SNIPPETS_BYTES_MAX: usize = 12_000;
 
-/// Siblings on one page of an item. A link leads to the next page.
+/// The maximum number of siblings on one page of an item. A link leads to the next page.
 pub(super) const SIBLINGS_MAX: usize = 24;
 
-/// Siblings of one item in a list. The item's own page has the others.
+/// The maximum number of siblings that a list shows for one item. The item's own page shows all
+/// siblings.
 pub(super) const LISTED_SIBLINGS_MAX: usize = 4;
 
-/// Fields that a list shows as columns. A row says how many more its object has.
+/// The maximum number of JSON fields that an item list shows as columns. Each row says how many
+/// more fields its object has.
 pub(super) const COLUMNS_MAX: usize = 12;
 
-/// Fields of one object that can become columns: its first ones. Further ones are only counted.
+/// The maximum number of fields of one JSON object that can become columns. Fields after this many
+/// are only counted.
 pub(super) const RECORD_FIELDS_MAX: usize = 32;
 
-/// Bytes of a name that can head a column. A field with a longer one is only counted.
+/// The maximum length in bytes of a JSON field name that can become a column. Fields with longer
+/// names are only counted.
 pub(super) const FIELD_NAME_BYTES_MAX: usize = 64;
 
-/// Values that a cell shows of a field that its object repeats. It says how many there are.
+/// The maximum number of values that a cell shows for a field that occurs several times in one JSON
+/// object. The cell also shows the number of occurrences.
 pub(super) const REPEATS_MAX: usize = 3;
 
-/// Reads of a bucket's index for one page of its folders. At the limit, the page ends with a link
-/// to the rest.
+/// The maximum number of reads of a bucket's partition index for one page of folders. At the limit,
+/// the page ends with a link to the next page.
 pub(super) const INDEX_READS_MAX: usize = 16;
 
-/// Partitions of one such read, which is less than a replica returns at once. Of a folder with
-/// more, only these are counted.
+/// The number of partitions that one read of the partition index requests. This is less than a
+/// replica returns in one response. In a folder with more partitions, only this many are counted.
 pub(super) const INDEX_READ_ROWS_MAX: u64 = 400;
 
-/// Folders above a page that get a link: the nearest ones.
+/// The maximum number of parent folders in a page's breadcrumbs. The nearest folders are shown.
 pub(super) const FOLDER_LINKS_MAX: usize = 4;
 
-/// Levels by which JSON is indented. Deeper levels are not indented further.
+/// The maximum indentation depth of displayed JSON. Deeper levels are not indented further.
 pub(super) const INDENT_LEVELS_MAX: usize = 16;
 
-/// Names that a field suggests. Other names can be typed.
+/// The maximum number of names that an input field suggests. Other names can still be typed.
 pub(super) const SUGGESTIONS_MAX: usize = 100;
 
-/// Partitions that the page of a bucket scans for the largest. A link scans as many as the admin
-/// API allows.
+/// The number of partitions that a bucket's page scans by default to find the largest partitions. A
+/// link on the page scans as many as the admin API allows.
 pub(super) const PARTITIONS_SCANNED: u64 = 2_000;
 
-/// How long a page waits for a change before it answers unchanged. Proxies end requests that are
-/// silent for much longer.
+/// How long a live-update request waits for a change before it returns the unchanged page. Proxies
+/// close requests that stay silent for much longer.
 pub(super) const WATCH_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How often a waiting page checks whether the node is stopping.
+/// How often a waiting live-update request checks whether the node is stopping.
 pub(super) const WATCH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Bytes of large items that the console may hold at once: five items of the default maximum. At
-/// the limit, a page waits.
+/// The maximum memory that the console uses for large items at one time: five items of the default
+/// maximum size. At the limit, further requests wait.
 pub(super) const ITEMS_BYTES_MAX: usize = 64 << 20;
 
-/// Pages of the store that one listing of the console scans. At the limit, it ends with a link to
-/// the rest.
+/// The maximum number of result pages that the console reads from the store for one item listing.
+/// At the limit, the listing ends with a link that continues the scan.
 pub(super) const SCANNED_PAGES_MAX: usize = 16;
 
-/// Jobs that the page of a queue counts, the earliest first. Beyond that, it names the command that
-/// counts all.
+/// The maximum number of jobs that a queue's page counts, starting with the earliest. If there are
+/// more, the page names the command that counts all jobs.
 pub(super) const JOBS_COUNTED_MAX: u64 = 10_000;

@@ -1,13 +1,13 @@
-//! The web console: pages that the server renders, on the admin port under `/console`.
+//! The web console: server-rendered pages on the admin port, under `/console`.
 //!
 //! ```text
 //! GET  ─▶ session ─▶ page ───────────────────▶ admin calls, K2V reads ─▶ HTML
 //! POST ─▶ same origin ─▶ session ─▶ form token ─▶ admin call, K2V write ─▶ 303 to a page
 //! ```
 //!
-//! The console has no rights of its own: each call is checked against the scope of the session's
-//! admin token. Every page works without its script, which only fetches the same pages again and
-//! replaces parts of them.
+//! The console has no permissions of its own: each call is checked against the scope of the
+//! session's admin token. Every page works without JavaScript. The script only fetches the same
+//! pages again and replaces parts of them.
 
 mod fields;
 mod folders;
@@ -39,7 +39,7 @@ const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src '
                               connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
 impl Console {
-    /// Adds the console to the application of the admin port.
+    /// Registers the console's routes with the actix application of the admin port.
     pub fn configure(&self, app: &mut web::ServiceConfig) {
         app.service(
             web::scope(ROOT)
@@ -85,7 +85,11 @@ async fn answer(
     response
 }
 
-/// An error is shown on the sign-in page. Errors within a session have a page of their own.
+/// Serves a console request: a static file, the sign-in page, or a page or form that needs a
+/// session.
+///
+/// The caller shows a returned error on the sign-in page. An error within a session is not
+/// returned, but rendered as an error page.
 async fn route(
     console: &Console,
     request: &HttpRequest,
@@ -160,8 +164,9 @@ async fn act(
     Ok(see_other(visit.request, &next))
 }
 
-/// Sends the browser to a page. The script cannot read a redirect, so its forms get the location
-/// with a 204.
+/// Redirects the browser to `location` with status 303. A form that the console's script submitted
+/// gets status 204 with the same `Location` header instead, because a script cannot read a
+/// redirect.
 fn see_other(request: &HttpRequest, location: &str) -> HttpResponse {
     let is_script_form =
         request.method() == Method::POST && request.headers().contains_key(SCRIPT_HEADER);

@@ -1,5 +1,8 @@
-//! JSON objects as rows of a table. Numbers are copied and never parsed, so no digit is lost, and a
-//! field that an object repeats keeps its values. A record's size does not grow with its object's.
+//! Converts JSON objects into table rows ("records").
+//!
+//! Numbers are copied as text and never parsed, so no digit is lost. A field that occurs several
+//! times in an object keeps several values. A record's size is bounded, however large the object
+//! is.
 
 use super::limits::{
     CELL_BYTES_MAX, COLUMNS_MAX, FIELD_NAME_BYTES_MAX, RECORD_FIELDS_MAX, REPEATS_MAX,
@@ -12,48 +15,53 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// What a list keeps of a JSON object.
+/// A bounded summary of a JSON object, for display as a table row.
 #[derive(Hash, PartialEq, Eq, Debug)]
 pub(super) struct Record {
-    /// In the order of the object, each name once.
+    /// The fields in the order in which they appear in the object, with one entry per name.
     fields: Vec<Field<FieldValue>>,
-    /// Fields that were not kept, because there are too many or their names are too long.
+    /// The number of fields that were not kept, because the object has too many fields or their
+    /// names are too long.
     dropped: usize,
 }
 
-/// All values that an object has under one name.
+/// A field of a JSON object. It has several values if its name occurs more than once.
 #[derive(Hash, PartialEq, Eq, Debug)]
 pub(super) struct Field<V> {
     name: String,
-    /// The first ones, and always the last one, which is the one that most parsers take.
+    /// Up to [`REPEATS_MAX`] values: the first values, and always the last value, which most JSON
+    /// parsers would use.
     pub(super) values: Vec<V>,
-    /// How often the object has the name.
+    /// How many times the name occurs in the object.
     pub(super) times: usize,
 }
 
-/// The value of a field. A text that is too long for a cell is kept only up to just beyond the cut.
+/// The value of a JSON field, prepared for a table cell. Long text is truncated to slightly more
+/// than a cell can show.
 #[derive(Hash, PartialEq, Eq, Debug)]
 pub(super) enum FieldValue {
     /// A string that cannot be mistaken for other JSON, without its quotes and escapes.
     Text(String),
-    /// All characters of a number.
+    /// A number, exactly as written in the JSON.
     Number(String),
-    /// The length of a number that no cell can hold. Its beginning would read as another number.
+    /// The length of a number that is too long for a cell. The number is not truncated, because its
+    /// first digits would look like a different number.
     LongNumber(usize),
-    /// Anything else, as JSON on one line.
+    /// Any other value, as JSON on one line.
     Json(String),
 }
 
-/// A column of a table of records.
+/// A table column that shows one field of JSON objects.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct FieldColumn {
     pub(super) name: String,
-    /// Whether it holds nothing but numbers.
+    /// Whether all values in the column are numbers.
     pub(super) is_numeric: bool,
 }
 
 impl Record {
-    /// `None` unless the value is one JSON object whose names are valid Unicode.
+    /// Parses a stored value. Returns `None` unless the value is a single JSON object whose field
+    /// names are valid Unicode.
     pub(super) fn parse(value: &[u8]) -> Option<Record> {
         let mut json = serde_json::Deserializer::from_str(str::from_utf8(value).ok()?);
         let record = json.deserialize_map(RecordVisitor).ok()?;
@@ -65,15 +73,16 @@ impl Record {
         self.fields.iter().find(|field| field.name == name)
     }
 
-    /// How many of the object's fields these columns do not show.
+    /// Returns the number of the object's fields that are not shown in `columns`.
     pub(super) fn fields_outside(&self, columns: &[FieldColumn]) -> usize {
         let shown = columns.iter().filter_map(|column| self.field(&column.name));
         self.dropped + self.fields.len() - shown.count()
     }
 }
 
-/// The columns for these records, in the order in which they first appear. If there are too many,
-/// the most common ones are taken, so that one odd record cannot displace the fields of the others.
+/// Chooses the table columns for `records`, in the order in which the fields first appear. If there
+/// are more than [`COLUMNS_MAX`] fields, chooses the most common fields, so that one unusual record
+/// cannot displace the fields of the other records.
 pub(super) fn columns<'r>(records: impl Iterator<Item = &'r Record>) -> Vec<FieldColumn> {
     struct Tally {
         position: usize,
@@ -115,7 +124,7 @@ impl FieldValue {
             };
         }
 
-        // The strings "7" and "null" keep their quotes, which tell them from 7 and null.
+        // The strings "7" and "null" keep their quotes, to distinguish them from 7 and null.
         let is_plain =
             |text: &String| !text.is_empty() && serde_json::from_str::<IgnoredAny>(text).is_err();
         match serde_json::from_str::<String>(json).ok().filter(is_plain) {
@@ -129,12 +138,14 @@ impl FieldValue {
     }
 }
 
-/// One character more than a cell shows, so that the cell marks the cut.
+/// Truncates `text` to slightly more than a cell can show, so that the cell still detects the
+/// overflow and adds an ellipsis.
 fn beginning(text: &str) -> &str {
     &text[..text.floor_char_boundary(CELL_BYTES_MAX + 8)]
 }
 
-/// The beginning of valid JSON, with a space only after each comma and colon.
+/// Formats valid JSON on one line, with a space only after each comma and colon. Stops once the
+/// line is longer than a cell.
 fn on_one_line(json: &str) -> String {
     let mut line = String::new();
     let mut rest = json;

@@ -1,4 +1,4 @@
-//! Signing in and out: the cookie, and the check that a form comes from the console itself.
+//! Console sessions: signing in and out, the session cookie, and the same-origin check for forms.
 
 use super::fields::{Fields, ROOT, failure};
 use super::items::ConsoleItems;
@@ -15,21 +15,21 @@ use troupe_base::process::{cluster_now, lease_now};
 
 pub(super) struct Sessions {
     pub(super) tickets: Tickets<Session>,
-    /// It names the node, because cookies do not distinguish ports, and several nodes may share a
-    /// host.
+    /// The name of the session cookie. It includes the node id, because several nodes may share a
+    /// host and cookies do not distinguish ports.
     cookie_name: String,
     is_tls: bool,
 }
 
-/// What a node keeps for a browser that has signed in.
+/// The server-side state of a signed-in browser.
 pub(super) struct Session {
-    /// Every form carries it. Other sites cannot read it.
+    /// The CSRF token that every form must include. Other sites cannot read it.
     pub(super) form_token: String,
-    /// The result of the last form, until a page has shown it.
+    /// The result message of the last submitted form. It is removed when a page has shown it.
     pub(super) notice: Option<Notice>,
 }
 
-/// What the next page shows once.
+/// A message that is shown once, on the page that follows a submitted form.
 pub(super) struct Notice {
     pub(super) text: String,
     /// Shell commands that set the variables for a new access key, including its secret.
@@ -37,7 +37,8 @@ pub(super) struct Notice {
 }
 
 impl Sessions {
-    /// The sessions of a node that has just started.
+    /// Creates an empty set of sessions for `node`. If `is_tls` is set, cookies always get the
+    /// `Secure` attribute.
     pub(super) fn new(node: NodeId, is_tls: bool) -> Sessions {
         let cookie_name = format!("troupe-{}", hex::encode(&node.0[..8]));
         Sessions {
@@ -47,10 +48,10 @@ impl Sessions {
         }
     }
 
-    /// The secrets in the request's cookies. There can be several, because other servers of the
-    /// host can set cookies too.
+    /// Returns the session secrets in the request's cookies. There can be several, because other
+    /// servers on the same host can set a cookie with the same name.
     pub(super) fn secrets<'r>(&self, request: &'r HttpRequest) -> impl Iterator<Item = &'r str> {
-        // The header is split as bytes, because a foreign cookie may hold anything.
+        // Split the header as bytes, because another application's cookie may not be valid UTF-8.
         let cookies = request
             .headers()
             .get_all(COOKIE)
@@ -63,7 +64,9 @@ impl Sessions {
             .take(COOKIES_MAX)
     }
 
-    /// Exchanges the code of a link, or an admin token, for a session. Returns its cookie.
+    /// Reads the sign-in form, which contains an admin token or the code of a sign-in link, and
+    /// starts a session. Ends the browser's previous session, and returns the `Set-Cookie` value
+    /// for the new session.
     pub(super) async fn sign_in(
         &self,
         admin: &Admin,
@@ -109,7 +112,8 @@ impl Sessions {
         Ok(self.cookie(request, &secret, SESSION_LIFETIME.as_secs()))
     }
 
-    /// Returns the cookie that removes the browser's own.
+    /// Ends the request's session, and returns a `Set-Cookie` value that deletes the browser's
+    /// session cookie.
     pub(super) fn sign_out(&self, request: &HttpRequest) -> HeaderValue {
         self.end(request);
         self.cookie(request, "", 0)
@@ -139,8 +143,8 @@ impl Sessions {
     }
 }
 
-/// Refuses a form that the browser attributes to another origin. Another port of the same host is
-/// another origin.
+/// Rejects a form that the browser reports as coming from another origin. A different port on the
+/// same host counts as another origin.
 pub(super) fn check_origin(request: &HttpRequest) -> Result<(), CallFailure> {
     let text = |name: &str| {
         request
@@ -149,7 +153,7 @@ pub(super) fn check_origin(request: &HttpRequest) -> Result<(), CallFailure> {
             .map(|value| value.to_str().unwrap_or_default())
     };
 
-    // Browsers send `Sec-Fetch-Site` only with HTTPS and to their own machine.
+    // Browsers send `Sec-Fetch-Site` only over HTTPS and to localhost, so fall back to `Origin`.
     let is_own = match (text("sec-fetch-site"), text(ORIGIN.as_str())) {
         (Some(site), _) => site == "same-origin",
         (None, Some(origin)) => {
@@ -175,15 +179,17 @@ pub struct Console {
     pub(super) admin: Admin,
     pub(super) items: ConsoleItems,
     pub(super) sessions: Arc<Sessions>,
-    /// Whether the audit log names items by their keys, which may be personal data.
+    /// Whether the audit log records the partition and sort keys of accessed items. The keys may be
+    /// personal data.
     pub(super) logs_keys: bool,
-    /// The URL at which this machine reaches the node's K2V port. The node sets it when it has
-    /// bound that port. It stays empty if the K2V API is on a Unix socket.
+    /// The local URL of the node's K2V port. The node sets it after binding that port. It stays
+    /// unset if the K2V API is on a Unix socket.
     pub(super) local_k2v_url: Arc<OnceLock<String>>,
 }
 
 impl Console {
-    /// A console without sessions. `is_tls` says whether its listener uses TLS.
+    /// Creates a console with no sessions. `is_tls` says whether the admin port uses TLS, and
+    /// `logs_keys` whether the audit log records the keys of accessed items.
     pub fn new(
         admin: Admin,
         items: ConsoleItems,

@@ -1,5 +1,7 @@
-//! Keys, names and values as markup. Tenants choose them, so they are hostile: they must not become
-//! markup, reorder or hide the text around them, pass for another key, or make a page long.
+//! Renders stored keys, names and values as HTML.
+//!
+//! Users choose this text, so it is untrusted. It must not be able to inject HTML, reorder or hide
+//! the surrounding text, look like a different key, or make a page too large.
 
 use super::limits::{CELL_BYTES_MAX, INDENT_LEVELS_MAX, LINE_BYTES_MAX};
 use maud::{Markup, PreEscaped, Render, html};
@@ -14,7 +16,8 @@ pub(super) enum ValueFormat {
 }
 
 impl ValueFormat {
-    /// The format that was asked for if the value has it, and otherwise the most readable one.
+    /// Chooses the display format for a value. Uses the format named by `asked` if the value can be
+    /// shown in it, and otherwise the most readable format.
     pub(super) fn of(bytes: &[u8], asked: &str) -> ValueFormat {
         let is_json =
             || serde_json::from_slice::<IgnoredAny>(bytes).is_ok() && str::from_utf8(bytes).is_ok();
@@ -40,12 +43,14 @@ impl ValueFormat {
     }
 }
 
-/// A key or a name in a list.
+/// Renders an untrusted key or name for a table cell. Escapes invisible characters, and truncates
+/// the text at [`CELL_BYTES_MAX`].
 pub(super) fn cell(text: &str) -> Markup {
     isolated(text, CELL_BYTES_MAX)
 }
 
-/// The user of temporary credentials, in a table: its subject, or else its prefix.
+/// Renders the user of temporary credentials for a table cell: the subject if there is one, and
+/// otherwise the partition key prefix.
 pub(super) fn user(prefix: Option<&str>, subject: Option<&str>) -> Markup {
     match (subject, prefix) {
         (Some(subject), _) => html! { "subject " code { (cell(subject)) } },
@@ -54,12 +59,14 @@ pub(super) fn user(prefix: Option<&str>, subject: Option<&str>) -> Markup {
     }
 }
 
-/// A key in a heading, or a message.
+/// Renders an untrusted heading or message. Escapes invisible characters, and truncates the text at
+/// [`LINE_BYTES_MAX`].
 pub(super) fn line(text: &str) -> Markup {
     isolated(text, LINE_BYTES_MAX)
 }
 
-/// Text for places that take no markup, such as the title of a document.
+/// Returns the first 80 characters of `text`, with invisible characters replaced. Used where HTML
+/// is not allowed, such as in the document title.
 pub(super) fn plain(text: &str) -> String {
     text.chars()
         .take(80)
@@ -73,7 +80,8 @@ pub(super) fn plain(text: &str) -> String {
         .collect()
 }
 
-/// The beginning of a value on one line. `bytes` may end within a character.
+/// Renders a one-line preview of a value, as text or in hex. `bytes` is the beginning of the value,
+/// and may end in the middle of a UTF-8 character.
 pub(super) fn preview(bytes: &[u8]) -> Markup {
     let text = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
     if bytes.is_empty() {
@@ -85,8 +93,8 @@ pub(super) fn preview(bytes: &[u8]) -> Markup {
     }
 }
 
-/// A value from its byte `from` on, in about `bytes_max` bytes of markup. If it was cut, also the
-/// byte that comes next.
+/// Renders a value, starting at byte offset `from`, in about `bytes_max` bytes of HTML. If the
+/// output was truncated, also returns the offset of the first byte that is not shown.
 pub(super) fn value(
     bytes: &[u8],
     format: ValueFormat,
@@ -121,7 +129,8 @@ pub(super) fn indented(json: &str) -> String {
     text
 }
 
-/// Whether a character draws nothing, looks like a space, or changes the direction of text.
+/// Returns whether a character is invisible, can be mistaken for an ordinary space, or changes the
+/// direction of text.
 pub(super) fn is_invisible(c: char) -> bool {
     c.is_control()
         || (c.is_whitespace() && c != ' ')
@@ -145,12 +154,12 @@ fn isolated(text: &str, bytes_max: usize) -> Markup {
     html! { bdi { (out.finish()) } }
 }
 
-/// Markup that stops growing at a limit.
+/// An HTML buffer that stops accepting text once it reaches a size limit.
 struct Clipped {
     markup: String,
     bytes_max: usize,
     is_cut: bool,
-    /// The first byte of the value that is not in the markup yet.
+    /// The offset of the first byte of the value that has not been rendered yet.
     at: usize,
 }
 
@@ -169,7 +178,8 @@ impl Clipped {
         !self.is_cut
     }
 
-    /// Appends a character, or its escape sequence. Returns false at the limit.
+    /// Appends `c`, or a visible escape sequence for it if `is_escaped` is set. Returns false
+    /// without appending if the size limit is reached.
     fn char(&mut self, c: char, is_escaped: bool) -> bool {
         if !self.has_room() {
             return false;
@@ -187,13 +197,15 @@ impl Clipped {
         true
     }
 
-    /// Appends an escape sequence. The element tells it from the same characters in a key.
+    /// Appends an escape sequence in a `mark` element, which distinguishes it from the same
+    /// characters in the stored text.
     fn mark(&mut self, sequence: impl std::fmt::Display) {
         // Writing into a string cannot fail.
         let _ = write!(self.markup, "<mark>{sequence}</mark>");
     }
 
-    /// Appends text of several lines. The joiners of Persian and of emoji are part of such text.
+    /// Appends multi-line text, and returns false if the size limit is reached. Newlines, tabs, and
+    /// the zero-width joiners used in Persian and in emoji are not escaped.
     fn text(&mut self, text: &str) -> bool {
         text.chars().all(|c| {
             self.char(
@@ -249,7 +261,8 @@ impl Clipped {
                 return;
             }
 
-            // The tokens of earlier pages only set the depth.
+            // Skip the tokens that earlier pages have shown. They are scanned only to find the
+            // indentation depth.
             let skipped = token.floor_char_boundary(self.at.saturating_sub(start));
             if skipped == token.len() {
                 continue;
@@ -327,7 +340,7 @@ fn line_break(indent: Option<usize>) -> Option<String> {
     indent.map(|levels| format!("\n{}", "  ".repeat(levels)))
 }
 
-/// The length of the first token of valid JSON.
+/// Returns the length in bytes of the first token of `json`, which must be part of valid JSON.
 pub(super) fn token_length(json: &str) -> usize {
     let is_punctuation = |c: char| "{}[],:".contains(c);
     if json.starts_with(is_punctuation) {

@@ -1,4 +1,4 @@
-//! One request of a browser that has signed in.
+//! The context of one console request from a signed-in browser.
 
 use super::fields::{Fields, failure};
 use super::items::ConsoleItems;
@@ -14,13 +14,13 @@ use troupe_base::ids::{Partition, PartitionKey};
 use troupe_base::process::lease_now;
 use troupe_gateway::metrics::top::partition_digest;
 
-/// The script sends this header with its requests.
+/// The header that identifies requests made by the console's script.
 pub(super) const SCRIPT_HEADER: &str = "x-console-script";
 
-/// The query that addresses a call to all nodes.
+/// The query that addresses an admin API call to all nodes.
 pub(super) const ALL_NODES: &[(&str, &str)] = &[("node", "*")];
 
-/// A request with a valid session.
+/// A console request with a valid session.
 pub(super) struct Visit<'r> {
     pub(super) console: &'r Console,
     pub(super) request: &'r HttpRequest,
@@ -30,11 +30,11 @@ pub(super) struct Visit<'r> {
     pub(super) login_name: String,
     pub(super) form_token: String,
     secret: &'r str,
-    /// Begins with the first access to items.
+    /// The request's audit log line. It is created when the request first accesses items.
     audit: OnceCell<AuditLine>,
 }
 
-/// The result of a form that succeeded.
+/// The result of a successfully processed form: where to redirect, and the message to show there.
 pub(super) struct Done {
     /// The URL of the page to show.
     pub(super) next: String,
@@ -54,7 +54,8 @@ impl Done {
 }
 
 impl<'r> Visit<'r> {
-    /// `None` without a session, or if its token was deleted or has expired.
+    /// Looks up the request's session. Returns `None` if there is no session, or if its admin token
+    /// was deleted or has expired, which also ends the session.
     pub(super) async fn begin(
         console: &'r Console,
         request: &'r HttpRequest,
@@ -76,8 +77,8 @@ impl<'r> Visit<'r> {
             .get::<GetAdminTokenInfoResponse>("GetCurrentAdminTokenInfo", &[])
             .await;
         let token = match answer {
-            // Only a token that is deleted or expired ends the session. A node that is cut off
-            // cannot tell.
+            // End the session only if its token was deleted or has expired. An isolated node cannot
+            // tell, so it returns a different error and keeps the session.
             Err(refusal) if refusal.status == StatusCode::FORBIDDEN => {
                 console.sessions.tickets.take(secret, lease_now());
                 return Ok(None);
@@ -103,13 +104,14 @@ impl<'r> Visit<'r> {
         }))
     }
 
-    /// The items of all buckets, if the scope has this name. The request gets a line in the audit
-    /// log.
+    /// Returns access to the items of all buckets, or fails if the session's token lacks `scope`.
+    /// In both cases, the request is recorded in the audit log.
     pub(super) fn items(&self, scope: &'static str) -> Result<&ConsoleItems, CallFailure> {
         self.items_for(scope, &self.query)
     }
 
-    /// Like [`Visit::items`], if `form` has the keys that the query lacks.
+    /// Returns access to items like [`Visit::items`]. If the query lacks the item's partition or
+    /// sort key, the audit line takes it from `form`.
     pub(super) fn items_for(
         &self,
         scope: &'static str,
@@ -139,14 +141,14 @@ impl<'r> Visit<'r> {
         line
     }
 
-    /// Writes the audit line, if the request has asked for items.
+    /// Writes the request's audit log line, if the request tried to access items.
     pub(super) fn finish_audit(&self, failure: Option<&CallFailure>) {
         if let Some(line) = self.audit.get() {
             audit::finish(line, failure.map(|failure| failure.status));
         }
     }
 
-    /// Whether the scope has this name.
+    /// Returns whether the session's admin token has `name` in its scope.
     pub(super) fn may(&self, name: &str) -> bool {
         self.api.allows(name)
     }
@@ -165,7 +167,7 @@ impl<'r> Visit<'r> {
         ))
     }
 
-    /// Leaves a notice for the next page.
+    /// Stores `notice` in the session, to be shown on the next page.
     pub(super) fn leave(&self, notice: Notice) {
         self.console
             .sessions
@@ -175,7 +177,9 @@ impl<'r> Visit<'r> {
             });
     }
 
-    /// Removes the notice from the session, unless this response will not be displayed as a page.
+    /// Removes the pending notice from the session and returns it. Returns `None` and keeps the
+    /// notice unless this is a normal `GET` of a page, because the user would not see it in another
+    /// response.
     pub(super) fn take_notice(&self) -> Option<Notice> {
         if self.request.method() != Method::GET
             || self.request.headers().contains_key(SCRIPT_HEADER)

@@ -1,4 +1,4 @@
-//! The elements of which pages are built.
+//! Reusable HTML components and formatting helpers for console pages.
 
 use super::limits::{LINE_BYTES_MAX, ROWS_MAX};
 use super::stored_text::{self, ValueFormat, line};
@@ -10,7 +10,7 @@ use maud::{Markup, PreEscaped, html};
 use troupe_base::process::cluster_now;
 use troupe_config::{Bytes, duration};
 
-/// The meaning of a colour.
+/// The status that determines the colour of a badge or bar.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Tone {
     Neutral,
@@ -38,18 +38,20 @@ pub(super) fn card(title: &str, content: &Markup) -> Markup {
     html! { section.card { h2 { (title) } (content) } }
 }
 
-/// A number with its label, within a `dl.stats`.
+/// Renders a labelled figure with the small text `below` under it. Must be placed in a `dl.stats`
+/// element.
 pub(super) fn stat(label: &str, value: &str, below: &Markup) -> Markup {
     html! { div { dt { (label) } dd { strong { (value) } small { (below) } } } }
 }
 
-/// A bar that is filled to `part` of `whole`. It only illustrates the numbers beside it.
+/// Renders a bar that is filled to the fraction `part / whole`. It is hidden from screen readers,
+/// because it only illustrates the numbers beside it.
 pub(super) fn bar(part: u64, whole: u64, tone: Tone) -> Markup {
     let percent = (100.0 * part as f64 / whole.max(1) as f64).min(100.0);
     html! { svg class={ "bar " (tone.class()) } aria-hidden="true" { rect width=(format!("{percent:.1}%")) height="100%" {} } }
 }
 
-/// A bar that warns when it is nearly full.
+/// Renders a usage bar that gets the warning colour at 80% of `limit`, and the error colour at 95%.
 pub(super) fn usage_bar(used: u64, limit: u64) -> Markup {
     let tone = match used as f64 / limit.max(1) as f64 {
         ..0.8 => Tone::Neutral,
@@ -63,7 +65,8 @@ pub(super) fn empty(title: &str, hint: &str) -> Markup {
     html! { div.empty { strong { (title) } p { (sentence(hint)) } } }
 }
 
-/// A message of the admin API as a sentence. Its `commands` become code.
+/// Renders an admin API message as a sentence, with a capital letter and a full stop. Text in
+/// backquotes becomes a `code` element.
 pub(super) fn sentence(message: &str) -> Markup {
     let mut chars = message.chars().take(LINE_BYTES_MAX);
     let text: String = chars
@@ -86,7 +89,8 @@ pub(super) fn alert(failure: &CallFailure) -> Markup {
     html! { p.note.bad role="alert" { (sentence(&failure.message)) } }
 }
 
-/// A part of a page, or the reason why it is missing. The rest of the page is still of use.
+/// Returns the HTML of a page section, or a card with the error message if the section failed to
+/// load. This keeps the rest of the page usable.
 pub(super) fn or_reason(title: &str, part: Result<Markup, CallFailure>) -> Markup {
     part.unwrap_or_else(|failure| {
         let class = if failure.status == StatusCode::FORBIDDEN {
@@ -101,13 +105,13 @@ pub(super) fn or_reason(title: &str, part: Result<Markup, CallFailure>) -> Marku
     })
 }
 
-/// Text to be copied. The script adds the button.
+/// Renders a block of text for the user to copy. The console's script adds the Copy button.
 pub(super) fn copyable(text: &str) -> Markup {
     html! { div.copyable { pre { (text) } } }
 }
 
-/// Renders at most `rows_max` rows: the first one, and as many more as fit into `bytes_max`. Also
-/// returns the first row that was left out.
+/// Renders up to `rows_max` rows, as long as they fit into `bytes_max` bytes of HTML. The first row
+/// is rendered even if it is too large. Also returns the first row that was omitted.
 pub(super) fn fit<T>(
     rows: impl IntoIterator<Item = T>,
     (rows_max, bytes_max): (usize, usize),
@@ -125,8 +129,8 @@ pub(super) fn fit<T>(
     (PreEscaped(markup), None)
 }
 
-/// The label and the classes of a column: `num` aligns to the right, and `wide` is hidden on narrow
-/// screens.
+/// The heading and CSS classes of a table column. The class `num` aligns to the right, and `wide`
+/// hides the column on narrow screens.
 pub(super) type Column<'a> = (&'a str, &'a str);
 
 pub(super) fn table(columns: &[Column<'_>], rows: &Markup) -> Markup {
@@ -138,7 +142,8 @@ pub(super) fn table(columns: &[Column<'_>], rows: &Markup) -> Markup {
     }
 }
 
-/// A table without further pages. If it is cut, it names the command that lists everything.
+/// Renders a table without pagination. If the rows exceed `bytes_max`, truncates the table and adds
+/// a hint that `command` lists all rows.
 pub(super) fn bounded_table<T>(
     columns: &[Column<'_>],
     rows: impl IntoIterator<Item = T>,
@@ -149,13 +154,13 @@ pub(super) fn bounded_table<T>(
     html! { (table(columns, &rows)) @if left_out.is_some() { (more(command)) } }
 }
 
-/// Ends a list that is cut.
+/// Renders the hint below a truncated list, which says that `command` shows the full list.
 pub(super) fn more(command: &str) -> Markup {
     html! { p.hint { "There are more. " code { (command) } " lists them all." } }
 }
 
-/// A table of one page of `rows`, from the row that the query's `from` names. `link` makes the URL
-/// for another `from`.
+/// Renders one page of `rows` as a table with pagination links, starting at the row index in the
+/// query field `from`. `link` builds the URL for another value of `from`.
 pub(super) fn paged_table<T>(
     visit: &Visit<'_>,
     (columns, bytes_max): (&[Column<'_>], usize),
@@ -188,7 +193,7 @@ pub(super) fn paged_table<T>(
     html! { (table(columns, &markup)) (pager(&position, previous, next.map(|at| link(&at.to_string())))) }
 }
 
-/// The links to other pages of a list, if there are any.
+/// Renders the pagination links of a list, or nothing if the list has only one page.
 pub(super) fn pager(position: &str, back: Option<(&str, String)>, next: Option<String>) -> Markup {
     html! {
         @if back.is_some() || next.is_some() {
@@ -201,7 +206,7 @@ pub(super) fn pager(position: &str, back: Option<(&str, String)>, next: Option<S
     }
 }
 
-/// A form that changes something. It carries the session's token.
+/// Renders a `POST` form that includes the session's CSRF token.
 pub(super) fn post_form(visit: &Visit<'_>, action: &str, content: &Markup) -> Markup {
     html! {
         form.stack method="post" action=(action) {
@@ -211,7 +216,7 @@ pub(super) fn post_form(visit: &Visit<'_>, action: &str, content: &Markup) -> Ma
     }
 }
 
-/// A form behind a button that reveals it.
+/// Renders a button that opens a `POST` form in a pop-up.
 pub(super) fn popup(
     visit: &Visit<'_>,
     (label, class): (&str, &str),
@@ -221,7 +226,8 @@ pub(super) fn popup(
     html! { details.popup { summary class={ "button " (class) } { (label) } div.panel { (post_form(visit, action, content)) } } }
 }
 
-/// A destructive action, which takes a second click.
+/// Renders a button for a destructive action. The button opens a pop-up with `warning` and a second
+/// button that confirms the action.
 pub(super) fn confirmed(
     visit: &Visit<'_>,
     (label, confirmation): (&str, &str),
@@ -236,7 +242,7 @@ pub(super) fn confirmed(
     )
 }
 
-/// A text field. `example` is its placeholder.
+/// Renders a labelled text input. `example` is its placeholder.
 pub(super) fn field(label: &str, name: &str, value: &str, example: &str) -> Markup {
     html! { label { (label) input name=(name) value=(value) placeholder=(example) dir="auto" autocomplete="off" autocapitalize="none" spellcheck="false"; } }
 }
@@ -245,7 +251,8 @@ pub(super) fn checkbox(label: &str, name: &str, is_checked: bool) -> Markup {
     html! { label.check { input type="checkbox" name=(name) value="1" checked[is_checked]; (label) } }
 }
 
-/// A form that narrows the list of its page. The script applies it while one types.
+/// Renders a form that filters the page's list. The console's script applies the filter as the user
+/// types.
 pub(super) fn filter(action: &str, hidden: &[(&str, &str)], fields: &Markup) -> Markup {
     html! {
         form.filter role="search" action=(action) {
@@ -256,7 +263,7 @@ pub(super) fn filter(action: &str, hidden: &[(&str, &str)], fields: &Markup) -> 
     }
 }
 
-/// `1234567` as `1,234,567`.
+/// Formats a number with thousands separators, such as `1,234,567`.
 pub(super) fn count(number: u64) -> String {
     match number {
         0..1000 => number.to_string(),
@@ -264,7 +271,7 @@ pub(super) fn count(number: u64) -> String {
     }
 }
 
-/// A number with its noun, which takes an `s` in the plural.
+/// Formats a number followed by `noun`, and appends an `s` unless the number is 1.
 pub(super) fn counted(number: u64, noun: &str) -> String {
     format!(
         "{} {noun}{}",
@@ -285,7 +292,7 @@ pub(super) fn latency(microseconds: f64) -> String {
     }
 }
 
-/// A date in RFC 3339, relative to now. The date itself is the tooltip.
+/// Renders an RFC 3339 date as a time relative to now, with the exact date as its tooltip.
 pub(super) fn when(date: &str) -> Markup {
     let Ok(time) = date.parse::<Timestamp>() else {
         return html! { "unknown" };
@@ -296,13 +303,13 @@ pub(super) fn when(date: &str) -> Markup {
     html! { time datetime=(exact) title=(exact) { @if ahead > 0 { "in " (span) } @else { (span) " ago" } } }
 }
 
-/// The beginning of an id, as the commands show it.
+/// Returns the first 16 characters of an id, which is how the `troupe` commands display ids.
 pub(super) fn short_id(id: &str) -> String {
     id.chars().take(16).collect()
 }
 
-/// A message with each whole id shortened. Commands accept the beginning of an id, except before
-/// `@`.
+/// Shortens every 64-digit hex id in `message`. An id followed by `@` stays complete, because
+/// commands do not accept an id prefix in `ID@HOST:PORT`.
 pub(super) fn with_short_ids(message: &str) -> String {
     let shorten = |word: &str| match word.split_at_checked(64) {
         Some((id, rest)) if hex::decode(id).is_ok() && !rest.starts_with('@') => {

@@ -1,5 +1,5 @@
-//! The calls behind `troupe backup`. The binary bodies are a protocol between programs of one
-//! version.
+//! The endpoints that `troupe backup` uses. Their binary bodies are an internal protocol, which
+//! requires the command and the node to have the same version.
 
 use crate::Admin;
 use crate::audit::APPLIED;
@@ -67,7 +67,8 @@ async fn retire(admin: &Admin, call: &AdminCall) -> AdminResult {
     let unconfigured = changes.wait_for(|()| running_backup_node(admin).is_none());
     let _ = timeout(BACKUP_RECORD_TIMEOUT, unconfigured).await;
 
-    // That node would go on with the backup, and record itself again.
+    // Fail if a running node still has a repository, because that node would continue the backup
+    // and register itself again.
     if let Some(node) = running_backup_node(admin) {
         let reason = format!(
             "node {node} still has a backup repository: first remove `[backup]` and the variables \

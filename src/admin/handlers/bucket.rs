@@ -136,8 +136,9 @@ async fn list_info(admin: &Admin, call: &AdminCall) -> AdminResult {
         .collect()
         .await;
 
-    // A bucket without usage lacks a replica, or has just joined the page. Leaving it out would cut
-    // the list.
+    // A bucket has no usage if no replica of some shard responded, or if the bucket entered the
+    // page after the usage was queried. Fail in that case, because omitting the bucket would return
+    // an incomplete list.
     let snapshot = admin.control.snapshot();
     let item = |bucket: &Bucket| {
         Some(describe(
@@ -213,7 +214,8 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
     info_with(admin, id, BucketUsage::default(), 0)
 }
 
-/// Quotas come last, because any quotas are valid: an invalid request changes nothing.
+/// Handles `UpdateBucket`. Sets the CORS rules before the quotas, because only the rules can be
+/// invalid, so an invalid request changes nothing.
 async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = by_id(admin, call)?;
     let asked: UpdateBucketRequestBody = call.body()?;
@@ -252,10 +254,11 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     info(admin, id).await
 }
 
-/// A write that commits after the bucket was closed is not acknowledged.
+/// Handles `DeleteBucket`: closes the bucket to writes, and then deletes it if it is empty or
+/// reopens it otherwise. A write that commits after the bucket was closed is not acknowledged.
 async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = by_id(admin, call)?;
-    // The day in which it can be undeleted begins now, so the time must be known.
+    // The node must know the time, because the one-day period for undeleting the bucket starts now.
     cluster_time().latest?;
     // Close the bucket first, so that no write lands between the emptiness check and the deletion.
     // If this call stops here, another node finishes the deletion.
@@ -313,12 +316,12 @@ async fn change_alias(admin: &Admin, call: &AdminCall) -> AdminResult {
     info(admin, id).await
 }
 
-/// The bucket that the parameter `id` names.
+/// Returns the id in the query parameter `id`, or fails if no such bucket exists.
 pub(super) fn by_id(admin: &Admin, call: &AdminCall) -> Result<BucketId, AdminError> {
     Ok(existing(&admin.control.snapshot(), call.needed("id")?)?.id)
 }
 
-/// The bucket with exactly this id.
+/// Returns the bucket with exactly this id, or fails with `NoBucketFound`.
 pub(super) fn existing<'s>(
     snapshot: &'s ControlSnapshot,
     id: &str,
@@ -327,7 +330,8 @@ pub(super) fn existing<'s>(
     bucket.ok_or_else(|| AdminError::NoBucketFound(id.to_owned()))
 }
 
-/// The description of a bucket, which is also the response to every change of it.
+/// Queries a bucket's usage and returns the `GetBucketInfo` response. Calls that change a bucket
+/// return the same response.
 pub(super) async fn info(admin: &Admin, id: BucketId) -> AdminResult {
     let (usage, idempotency_bytes) = join(
         admin.data.usage(id),

@@ -27,12 +27,13 @@ use troupe_control::layout::NodeRole;
 use troupe_control::{Command, ControlError};
 use troupe_transport::PeerAddr;
 
-/// Nodes that one call may connect to, because the call waits for each. At the limit: 400.
+/// The maximum number of nodes in one `ConnectClusterNodes` call, which waits for every connection.
+/// If exceeded, the request fails with 400.
 const CONNECTS_MAX: usize = 100;
 
-/// How long other nodes have to report their free space, memory and totals. The rest of the status
-/// does not depend on them, so this follows the operator's patience. It is nine round trips between
-/// distant sites.
+/// How long to wait for other nodes to report their free space, memory and bucket totals. The
+/// timeout is short because an operator is waiting, and the rest of the status is useful without
+/// these values. It allows for nine round trips between distant sites.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
@@ -193,7 +194,8 @@ async fn connect(admin: &Admin, call: &AdminCall) -> AdminResult {
     json(&idempotency_records)
 }
 
-/// The answers of this node and of the nodes that respond in time.
+/// Executes `call` on this node and on all peers that are up, and returns the responses by node.
+/// Nodes that fail, and peers that do not respond within [`PEER_TIMEOUT`], are omitted.
 async fn ask_all<T: DeserializeOwned>(admin: &Admin, call: &LocalCall) -> BTreeMap<NodeId, T> {
     let peers = admin
         .node
@@ -222,7 +224,8 @@ async fn ask_all<T: DeserializeOwned>(admin: &Admin, call: &LocalCall) -> BTreeM
         .collect()
 }
 
-/// Statistics of the whole cluster, as lines and as numbers.
+/// Handles `GetClusterStatistics`: returns statistics of the whole cluster, both as text and as
+/// numeric fields.
 async fn statistics(admin: &Admin, _: &AdminCall) -> AdminResult {
     let (health, space, usage) = tokio::join!(
         health::of(admin),
@@ -293,7 +296,8 @@ async fn statistics(admin: &Admin, _: &AdminCall) -> AdminResult {
     })
 }
 
-/// The usage of every bucket; `None` if a part is missing.
+/// Returns the usage of every bucket, or `None` if the usage of any bucket is not available within
+/// [`PEER_TIMEOUT`].
 async fn usage_of_all(admin: &Admin) -> Option<BTreeMap<BucketId, BucketUsage>> {
     let buckets: Vec<_> = admin
         .control
@@ -321,7 +325,8 @@ async fn finalize(admin: &Admin, call: &AdminCall) -> AdminResult {
     let version = FormatVersion(call.body::<FinalizeUpgradeRequest>()?.format_version);
     let active = admin.control.snapshot().format.active;
 
-    // Otherwise a mistyped version would be blamed on the nodes.
+    // Check the version before the nodes. Otherwise a mistyped version would be reported as nodes
+    // being too old.
     if version.0.saturating_sub(active.0) > 1 {
         return Err(ControlError::WrongFormatVersion {
             given: version,
@@ -339,13 +344,15 @@ async fn finalize(admin: &Admin, call: &AdminCall) -> AdminResult {
         .await?;
 
     let activated = changes.wait_for(|()| admin.control.snapshot().format.active >= version);
-    // If a node holds the upgrade up, the answer has the state `finalizing`.
+    // If a node delays the upgrade beyond this timeout, the response has the state `finalizing`.
     let _ = timeout(Duration::from_secs(CONTROL_CONFIRM_S), activated).await;
     json(&upgrade::status(admin))
 }
 
-/// Keeps an operator from giving up the way back for an upgrade that cannot end now. Safety does
-/// not rest on this check.
+/// Fails unless every node with a role is up and supports the format `version`.
+///
+/// This keeps an operator from giving up the option to downgrade for an upgrade that cannot
+/// complete now. Safety does not depend on this check.
 fn check_nodes(admin: &Admin, version: FormatVersion) -> Result<(), AdminError> {
     let with_role = upgrade::status(admin)
         .nodes

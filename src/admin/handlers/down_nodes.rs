@@ -9,15 +9,15 @@ use tokio::time::{Instant, sleep};
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_control::layout::{Layout, LayoutVersion, ReplicaSet};
 
-/// How long the nodes may need to agree that one is down: a probe, plus the time that a suspect has
-/// to refute it.
+/// How long to wait for the nodes to agree that a node is down. This covers one probe, plus the
+/// time that a suspected node has to refute the suspicion.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The interval between checks of the membership state.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The storage nodes of a layout version that this node is not connected to, and the number of
-/// shards that would accept no writes in that version until some of them return.
+/// Returns the storage nodes of `version` that this node is not connected to, and the number of
+/// shards that would lack a write quorum in `version` until some of these nodes return.
 pub(super) fn of_version(admin: &Admin, version: &LayoutVersion) -> (Vec<DownNode>, u64) {
     let peers = admin.node.peers();
     let is_up = |node: &NodeId| liveness(admin, &peers, *node).is_up();
@@ -41,8 +41,8 @@ pub(super) fn of_version(admin: &Admin, version: &LayoutVersion) -> (Vec<DownNod
     (down.collect(), unserved.count() as u64)
 }
 
-/// Nodes that lose their role between two versions and are not connected, so they cannot confirm
-/// that their requests have ended.
+/// Returns the nodes that have a role in `before` but not in `after`, and that are not connected. A
+/// layout change waits for such nodes, because they cannot confirm that their requests have ended.
 pub(super) fn leaving(admin: &Admin, before: &LayoutVersion, after: &LayoutVersion) -> Vec<NodeId> {
     let peers = admin.node.peers();
     let leaving = before
@@ -64,9 +64,11 @@ fn liveness(admin: &Admin, peers: &BTreeMap<NodeId, PeerInfo>, node: NodeId) -> 
     }
 }
 
-/// Those of `nodes` that are down. A node that others can reach is not down, even if this node has
-/// no connection to it. Waits the few seconds that membership needs to agree on a node that has
-/// just stopped.
+/// Returns the members of `nodes` that are down. A node that other nodes can reach is not down,
+/// even if this node has no connection to it.
+///
+/// Waits up to [`DECISION_TIMEOUT`] while any of `nodes` is in that state, because the cluster
+/// needs a few seconds to agree that a node has stopped.
 pub(super) async fn among(admin: &Admin, nodes: &[NodeId]) -> Vec<NodeId> {
     let began = Instant::now();
     loop {

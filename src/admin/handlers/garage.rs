@@ -1,4 +1,5 @@
-//! The call behind `troupe garage`. Its bodies are a protocol between programs of one version.
+//! The endpoint that `troupe garage` uses. Its binary bodies are an internal protocol, which
+//! requires the command and the node to have the same version.
 
 use crate::access::Login;
 use crate::call::AdminCall;
@@ -27,7 +28,8 @@ async fn serve(admin: &Admin, call: &AdminCall) -> AdminResult {
     let initiator = audit::initiator(login, admin.access.name(), &call.head);
     match admin.garage.serve(&call.body, token, &initiator).await {
         Ok(answer) => {
-            // Each change has a line of its own, and most requests of a follower make none.
+            // Discard the request's audit line. Each change gets its own line, and most requests
+            // that follow a Garage cluster change nothing.
             call.audit.discard();
             Ok(HttpResponse::Ok()
                 .content_type(BINARY_MEDIA_TYPE)

@@ -58,7 +58,7 @@ async fn conflicts(admin: &Admin, call: &AdminCall) -> AdminResult {
     let bucket = super::bucket::by_id(admin, call)?;
     let after = call.parameter("after").map(str::to_owned);
     let partitions = admin.data.conflicts(bucket, after).await?;
-    // Only a list without `next` marks the end. The list after a full one may be empty.
+    // Every non-empty page has a `next`, so the last page is always empty.
     let next = partitions
         .last()
         .map(|partition| partition.partition_key.clone());

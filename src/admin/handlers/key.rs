@@ -169,7 +169,8 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
 async fn import(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: ImportKeyRequest = call.body()?;
     let id: KeyId = asked.access_key_id.parse()?;
-    // Ids are public and logged, so a secret must not become one.
+    // Detect a swapped id and secret. Ids are public and logged, so a secret must never be stored
+    // as an id.
     let is_swapped = !id.looks_random()
         && asked
             .secret_access_key
@@ -258,7 +259,8 @@ async fn revoke(admin: &Admin, call: &AdminCall) -> AdminResult {
     admin.data.revoke(revocation).await?;
     call.audit.note(audit::APPLIED, true);
 
-    // A date from before a pause spares the credentials that were issued during it.
+    // Fail if the machine was paused during this call. The revocation could then be dated before
+    // the pause, and would miss credentials that were issued during the pause.
     let answer = json(&());
     pause_guard.check(&answer).map_err(|_| TimeUnknown)?;
     answer
@@ -268,7 +270,8 @@ fn names_creation(permissions: Option<KeyPerm>) -> bool {
     permissions.is_some_and(|p| p.create_bucket)
 }
 
-/// Garage's tools send an empty name for a key that has none.
+/// Parses a key's name, and uses `default` if the name is missing or empty. Garage's tools send an
+/// empty name for an unnamed key.
 fn name_or(name: Option<String>, default: &str) -> Result<FreeText, AdminError> {
     Ok(name
         .filter(|name| !name.is_empty())
@@ -276,7 +279,7 @@ fn name_or(name: Option<String>, default: &str) -> Result<FreeText, AdminError> 
         .parse()?)
 }
 
-/// The key with exactly this id.
+/// Returns the access key with exactly this id, or fails with `NoKeyFound`.
 fn existing<'s>(snapshot: &'s ControlSnapshot, id: &str) -> Result<&'s AccessKey, AdminError> {
     snapshot
         .key(id)
@@ -288,7 +291,7 @@ fn info_by_id(admin: &Admin, id: KeyId, now: WallMs) -> Result<GetKeyInfoRespons
     Ok(info(&snapshot, existing(&snapshot, id.as_str())?, now))
 }
 
-/// Describes a key without its secret.
+/// Builds the `GetKeyInfo` response for `key`, without its secret and its storage usage.
 fn info(snapshot: &ControlSnapshot, key: &AccessKey, now: WallMs) -> GetKeyInfoResponse {
     let named = key.local_aliases().map(|(_, bucket)| bucket);
     let ids: BTreeSet<_> = key.buckets().chain(named).collect();
@@ -348,7 +351,8 @@ async fn allow(admin: &Admin, call: &AdminCall) -> AdminResult {
             permissions,
         },
         (None, true) => within(None),
-        // An empty prefix is more often an unset variable than a wish for the whole bucket.
+        // Reject an empty prefix, which is more likely an unset variable than a request for the
+        // whole bucket.
         (Some(text), false) => {
             let expected = "the beginning of a partition key, and not empty: `wholeBucket` lifts a restriction";
             let prefix = PartitionKey::new(text).map_err(|_| AdminError::Field {

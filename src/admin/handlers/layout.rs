@@ -119,7 +119,8 @@ async fn history(admin: &Admin, _: &AdminCall) -> AdminResult {
     })
 }
 
-/// The progress of each node, while several versions are live.
+/// Returns each node's progress in the current layout change, or `None` if only one layout version
+/// is live.
 fn trackers(layout: &Layout) -> Option<BTreeMap<String, NodeUpdateTrackers>> {
     (layout.oldest_live() < layout.version().number).then(|| {
         let of = |node: NodeId| {
@@ -152,7 +153,8 @@ fn trackers(layout: &Layout) -> Option<BTreeMap<String, NodeUpdateTrackers>> {
     })
 }
 
-/// Running nodes are never skipped, because they report their own progress.
+/// Handles `ClusterLayoutSkipDeadNodes`: stops a layout change from waiting for nodes that are
+/// down. Running nodes are never skipped, because they report their own progress.
 async fn skip_dead_nodes(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: ClusterLayoutSkipDeadNodesRequest = call.body()?;
     let meant = asked.nodes.map(|ids| {
@@ -169,7 +171,7 @@ async fn skip_dead_nodes(admin: &Admin, call: &AdminCall) -> AdminResult {
     let version = asked.version;
     let may_miss_data = asked.allow_missing_data;
     if may_miss_data {
-        // That revokes all temporary credentials, which needs a date.
+        // Accepting missing data revokes all temporary credentials, so the node must know the time.
         cluster_time().current()?;
     }
 
@@ -267,9 +269,11 @@ async fn preview(admin: &Admin, call: &AdminCall) -> AdminResult {
     })
 }
 
-/// Nodes that are down do not fail this call, because Garage's tools send only a version and must
-/// keep working. The response names them, and the command `troupe layout apply` refuses because of
-/// them. A node may also stop right after any check.
+/// Handles `ApplyClusterLayout`: turns the staged changes into a new layout version.
+///
+/// The call succeeds even if nodes are down, and names them in its response. Garage's tools send
+/// only a version number and must keep working, and a node could stop right after any check anyway.
+/// The command `troupe layout apply` makes its own check, and refuses if nodes are down.
 async fn apply(admin: &Admin, call: &AdminCall) -> AdminResult {
     let ApplyClusterLayoutRequest { version } = call.body()?;
     let before = admin.control.snapshot().layout.version().clone();
@@ -293,8 +297,9 @@ async fn apply(admin: &Admin, call: &AdminCall) -> AdminResult {
     })
 }
 
-/// Returns to the version that reads use. Does not wait for dead nodes that lose their role as a
-/// result.
+/// Handles `CancelClusterLayout`: creates a layout version with the roles and shard assignment of
+/// the version that reads still use. The change does not wait for nodes that lose their role as a
+/// result and are down. With `dry_run`, only describes the change.
 async fn cancel(admin: &Admin, call: &AdminCall) -> AdminResult {
     let CancelClusterLayoutRequest { version, dry_run } = call.body()?;
     let layout = admin.control.snapshot().layout.clone();
@@ -433,8 +438,8 @@ pub(super) fn assigned(role: &NodeRole) -> NodeAssignedRole {
     }
 }
 
-/// The number of copies and the failures that reads and writes tolerate, before and after the
-/// change.
+/// Describes the replication factor of `version`, and the failures that reads and writes tolerate.
+/// If this differs from `before`, returns one line for each version.
 fn copies_of_each(before: &LayoutVersion, version: &LayoutVersion) -> Vec<String> {
     let of = |version: &LayoutVersion| in_words(&version.parameters);
     if before.number == 0 || of(before) == of(version) {

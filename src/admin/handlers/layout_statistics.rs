@@ -6,10 +6,12 @@ use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::SHARD_COUNT;
 use troupe_control::layout::{LayoutVersion, NodeRole};
 
-/// A smaller shard suggests that a capacity was given without its unit.
+/// The shard size below which `lowPartitionSize` is reported. Such a small shard suggests that a
+/// capacity was given without its unit.
 const LOW_SHARD_BYTES: u64 = 1000;
 
-/// The statistics of `version`, which follows `before`.
+/// Computes the statistics of the layout `version`. `before` is the previous version, against which
+/// moved replicas are counted.
 pub(super) fn of(before: &LayoutVersion, version: &LayoutVersion) -> ComputationStat {
     let partition_size = shard_bytes(version);
     let mut members: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
@@ -89,7 +91,8 @@ fn sum<T>(parts: &[T], number: impl Fn(&T) -> u64) -> u64 {
     parts.iter().map(number).fold(0, u64::saturating_add)
 }
 
-/// The size that a shard can reach before the first node is full, if all shards grow equally.
+/// Returns the size in bytes that a shard can reach before the first node is full, if all shards
+/// grow equally.
 pub(super) fn shard_bytes(version: &LayoutVersion) -> u64 {
     let of_node = |(node, role): (&NodeId, &NodeRole)| {
         let shards = version.assignment.shards_on(*node) as u64;

@@ -1,4 +1,5 @@
-//! Calls that are addressed to particular nodes. `node` is `self` (the default), `*` or a node id.
+//! Endpoints that are addressed to particular nodes. The query parameter `node` is `self` (the
+//! default), `*` for all nodes, or a node id.
 
 use crate::call::{AdminCall, json};
 use crate::endpoint::{Audited, Endpoint};
@@ -86,10 +87,12 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
     ]
 }
 
-/// Reads from a call what each node is asked.
+/// A function that converts an admin API request into the [`LocalCall`] that is sent to each
+/// addressed node.
 type Parse = fn(&AdminCall) -> Result<LocalCall, AdminError>;
 
-/// A call that each addressed node answers with a `T`.
+/// Declares a `GET` endpoint that is forwarded to the nodes in the `node` parameter. Each node
+/// responds with a `T`.
 fn get<T: JsonSchema>(name: &'static str, summary: &'static str, parse: Parse) -> Endpoint {
     let handler = async move |admin: &Admin, call: &AdminCall| run(admin, call, parse(call)?).await;
     Endpoint::get::<MultiResponse<T>>(name, handler, summary).accepts("node", NODE_MEANING)
@@ -116,7 +119,8 @@ fn repair(call: &AdminCall) -> Result<LocalCall, AdminError> {
     Ok(LocalCall::LaunchRepairOperation(asked))
 }
 
-/// Garage's Kubernetes operator needs this answer. No node is asked, because it is true of all.
+/// Handles `ListBlockErrors`, which Garage's Kubernetes operator requires. Returns an empty list
+/// for each addressed node without contacting it, because Troupe stores no blocks.
 async fn block_errors(admin: &Admin, call: &AdminCall) -> AdminResult {
     let success = asked(admin, call)?
         .iter()
@@ -164,7 +168,8 @@ fn asked(admin: &Admin, call: &AdminCall) -> Result<Vec<NodeId>, AdminError> {
     }
 }
 
-/// Nodes with a role, and those that are up.
+/// Returns the nodes that `node=*` addresses: this node, all nodes with a role, and all other nodes
+/// that are up.
 fn known(admin: &Admin) -> BTreeSet<NodeId> {
     let up = admin
         .node

@@ -1,5 +1,5 @@
-//! The calls of the admin API: one file per subject, with an [`Endpoint`] and a function for each
-//! call.
+//! The handlers of the admin API. Each file covers one subject, and has an [`Endpoint`] and a
+//! handler function for each call.
 
 mod backup;
 mod bucket;
@@ -19,20 +19,21 @@ use super::endpoint::{Endpoint, READ_ITEMS, SuccessResponse, WRITE_ITEMS};
 use actix_web::http::Method;
 use std::sync::LazyLock;
 
-/// Every call.
+/// All endpoints of the admin API.
 pub(super) static ENDPOINTS: LazyLock<Vec<Endpoint>> = LazyLock::new(endpoints);
 
-/// The call with this name.
+/// Returns the endpoint with this name, if any.
 pub(crate) fn by_name(name: &str) -> Option<&'static Endpoint> {
     ENDPOINTS.iter().find(|endpoint| endpoint.name == name)
 }
 
-/// The call at this path.
+/// Returns the endpoint at this URL path, if any.
 pub(super) fn by_path(path: &str) -> Option<&'static Endpoint> {
     ENDPOINTS.iter().find(|endpoint| endpoint.path == path)
 }
 
-/// The path of a call. An unknown name gets a path that the node refuses.
+/// Returns the URL path of the endpoint `name`. For an unknown name, returns a path that the node
+/// rejects.
 pub fn path_of(name: &str) -> &'static str {
     by_name(name).map_or("/v2/", |endpoint| &endpoint.path)
 }
@@ -46,7 +47,8 @@ pub fn json_calls() -> impl Iterator<Item = &'static Endpoint> {
     })
 }
 
-/// Whether this name in a scope allows anything.
+/// Returns whether `name` is meaningful in a token's scope: an endpoint name, `*`, `ReadItems` or
+/// `WriteItems`.
 pub fn is_scope(name: &str) -> bool {
     ["*", READ_ITEMS, WRITE_ITEMS].contains(&name) || by_name(name).is_some()
 }
@@ -68,7 +70,8 @@ fn endpoints() -> Vec<Endpoint> {
     subjects.iter().flat_map(|endpoints| endpoints()).collect()
 }
 
-/// Garage's calls for S3.
+/// Returns Garage's endpoints for S3 objects, blocks and websites, which Troupe rejects with
+/// status 501.
 fn not_offered() -> Vec<Endpoint> {
     let of_objects = |name, method| {
         let summary = "A call of Garage that does not apply to a K2V store";

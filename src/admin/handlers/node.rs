@@ -40,7 +40,8 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
     ]
 }
 
-/// For load balancers: 200 as long as every shard can be read and written.
+/// Handles `/health`, for load balancers. Returns 200 if every shard can be read and written, and
+/// 503 otherwise.
 async fn health(admin: &Admin, _: &AdminCall) -> AdminResult {
     let health = health::of(admin).await;
     let status = &health.status;
@@ -59,14 +60,15 @@ fn probed(is_ok: bool, text: String) -> AdminResult {
     Ok(answer.content_type(ContentType::plaintext()).body(text))
 }
 
-/// For orchestrators: 200 if the process responds. It does not check whether the node can serve,
-/// because a restart would not help with that.
+/// Handles `/livez`, for orchestrators. Always returns 200. It does not check whether the node can
+/// serve requests, because a restart would not fix that.
 async fn live(_: &Admin, _: &AdminCall) -> AdminResult {
     probed(true, "live\n".to_owned())
 }
 
-/// For load balancers and orchestrators: 200 while a read and a write through this node would
-/// succeed (with `readOnly`, a read), and the node counts as a replica of its shards.
+/// Handles `/readyz`, for load balancers and orchestrators. Returns 200 if reads and writes through
+/// this node would succeed and the node counts as a replica of its shards, and 503 otherwise. With
+/// `readOnly`, writes are not checked.
 async fn ready(admin: &Admin, call: &AdminCall) -> AdminResult {
     let not_ready = if call.flag("readOnly")? {
         health::not_readable(admin).await
@@ -79,11 +81,11 @@ async fn ready(admin: &Admin, call: &AdminCall) -> AdminResult {
     }
 }
 
-/// Metrics in Prometheus' text format. Cluster metrics reflect this node's view and have Garage's
-/// names.
+/// Handles `/metrics`: returns the metrics in Prometheus' text format. The cluster metrics reflect
+/// this node's view, and have the same names as in Garage.
 async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
     let health = health::of(admin).await;
-    // The store is measured only so that the report below has its present size.
+    // Measure the store only so that the report below has its current size.
     let (alarms, space, _) = tokio::join!(
         alarms::all(admin),
         admin.node.free_space(),
@@ -104,7 +106,7 @@ async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
         .body(out.into_text()))
 }
 
-/// The gauges that have Garage's names.
+/// Writes the `cluster_*` health gauges, which have the same names as in Garage.
 fn write_cluster_gauges(health: &GetClusterHealthResponse, out: &mut Exposition) {
     let mut cluster = |name, help, value: usize| out.gauge(name, help, value as f64);
     let is_available = health.partitions_quorum == health.partitions;
@@ -153,7 +155,8 @@ fn write_cluster_gauges(health: &GetClusterHealthResponse, out: &mut Exposition)
     );
 }
 
-/// The gauges that Garage lacks, and that belong to no job.
+/// Writes the Troupe-specific gauges that no background task reports, such as the layout version,
+/// disk space and clock skew.
 fn write_node_gauges(
     admin: &Admin,
     health: &GetClusterHealthResponse,
@@ -224,15 +227,18 @@ async fn k2v_description(_: &Admin, _: &AdminCall) -> AdminResult {
         .body(k2v::OPENAPI_DOCUMENT))
 }
 
-/// Lets the node take part in read quorums again, although it was not compared with all other
-/// replicas.
+/// Handles `AcceptDataLoss`: lets this node take part in read quorums again after a data loss,
+/// although it has not synced with all other replicas. Also revokes all temporary credentials that
+/// have been issued so far.
 async fn accept_data_loss(admin: &Admin, _: &AdminCall) -> AdminResult {
-    // Credentials may carry a date from before a clock was set back.
+    // Revoke up to the latest possible time, because credentials may have been issued before a
+    // clock moved backwards.
     let time = cluster_time();
     let latest = time.latest?;
     let revoked_up_to = time.for_revocations().unwrap_or(latest).max(latest);
 
-    // This comes first, because the node deletes the damaged files as soon as its wait ends.
+    // Preserve the damaged files first, because the node deletes them as soon as it stops waiting
+    // for the other replicas.
     let node = admin.node.clone();
     let kept_directories = blocking::run(move || node.keep_damaged_files())
         .await

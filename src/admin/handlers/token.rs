@@ -150,7 +150,8 @@ async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
     json(&())
 }
 
-/// A scope may name calls of newer servers, but it is printed like any name.
+/// Checks that each name in `scope` is valid printable text, and returns the scope. Unknown names
+/// are allowed, because they may be endpoints of a newer version.
 fn checked_scope(scope: Option<Vec<String>>) -> Result<Option<Vec<String>>, AdminError> {
     scope
         .iter()
@@ -169,14 +170,15 @@ fn descendants(admin: &Admin, of: AdminTokenId) -> Vec<String> {
         .collect()
 }
 
-/// A malformed id names no token.
+/// Parses the query parameter `id` as an admin token id. A malformed id is reported as "not found".
 fn token_id(call: &AdminCall) -> Result<AdminTokenId, AdminError> {
     let id = call.needed("id")?;
     id.parse()
         .map_err(|_| AdminError::NoTokenFound(id.to_owned()))
 }
 
-/// The tokens of the configuration file have no id and cannot be changed here.
+/// Describes the tokens that are set in the configuration file. They have no id, and cannot be
+/// changed through the API.
 fn configured(admin: &Admin) -> Vec<GetAdminTokenInfoResponse> {
     let tokens = &admin.tokens;
     let of_admin = tokens

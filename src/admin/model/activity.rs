@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TrafficResp {
-    /// The upper bounds of the buckets of `latencies`, in microseconds. The last bucket has no
-    /// bound.
+    /// The upper bounds of the histogram buckets in `latencies`, in microseconds. The last bucket
+    /// has no upper bound.
     pub latency_bounds_us: Vec<u64>,
-    /// The minutes that had requests. The current minute is still being counted.
+    /// The counts for each minute that had requests. The current minute is still being counted.
     pub minutes: Vec<TrafficMinute>,
 }
 
@@ -20,11 +20,13 @@ pub struct TrafficResp {
 pub struct TrafficMinute {
     /// The start of the minute, in seconds since 1970.
     pub start: u64,
-    /// All requests.
+    /// The total number of requests.
     pub requests: u64,
-    /// Requests that got an error. A missing item and a failed condition are not errors.
+    /// The number of requests that failed. A missing item and a failed condition do not count as
+    /// errors.
     pub errors: u64,
-    /// Requests other than polls, by their duration.
+    /// A latency histogram of all requests except polls: the number of requests in each bucket of
+    /// `latencyBoundsUs`.
     pub latencies: Vec<u64>,
 }
 
@@ -40,8 +42,9 @@ impl TrafficMinute {
         }
     }
 
-    /// The duration within which this fraction of the requests was answered, in microseconds. It is
-    /// interpolated within its bucket, and at most the last bound. `None` without requests.
+    /// Returns the latency quantile `fraction` (such as 0.99) in microseconds, or `None` if the
+    /// histogram is empty. The result is interpolated within its histogram bucket, and never
+    /// exceeds the last of `bounds_us`.
     pub fn latency_us(&self, fraction: f64, bounds_us: &[u64]) -> Option<f64> {
         let mut rank = self
             .latencies
@@ -62,60 +65,63 @@ impl TrafficMinute {
     }
 }
 
-/// The last slow and refused K2V requests of one node since its start. Each list has at most 100,
-/// the newest first.
+/// The most recent failed and slow K2V requests of one node since it started. Each list has at most
+/// 100 entries, the newest first.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RecentRequestsResp {
-    /// Requests that got an error. Those with the same call, reason, bucket, key and prefix are
-    /// listed once.
+    /// Requests that failed. Requests with the same status, call, reason, bucket, key and user
+    /// share one entry.
     pub errors: Vec<RecentRequest>,
     /// Requests that took longer than the node's threshold for slow requests.
     pub slow: Vec<RecentRequest>,
 }
 
-/// A slow or refused request.
+/// A slow or failed K2V request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RecentRequest {
-    /// When it was answered, in RFC 3339.
+    /// The time of the response, in RFC 3339.
     pub time: String,
-    /// How many requests it stands for. The other fields describe the last of them.
+    /// The number of similar requests that this entry represents. The other fields describe the
+    /// most recent request.
     pub count: u64,
-    /// The K2V call.
+    /// The name of the K2V call.
     pub call: String,
     /// The HTTP status.
     pub status: u16,
-    /// The reason in one word, as in the log and the metrics.
+    /// A short code for why the request failed or was slow, as used in the log and the metrics.
     pub reason: String,
-    /// The reason in a sentence.
+    /// A sentence that explains why the request failed or was slow.
     pub detail: String,
     /// The name of the bucket, if it exists.
     pub bucket: Option<String>,
-    /// The id of the access key, if it exists. A refused request may only have claimed it.
+    /// The id of the access key, if the key exists. A rejected request may have named the key
+    /// without a valid signature.
     pub access_key_id: Option<String>,
-    /// The name of that key.
+    /// The name of the access key.
     pub key_name: Option<String>,
-    /// The prefix of temporary credentials whose signature was verified. It is empty for all
-    /// partitions, and null if they have a subject.
+    /// The partition key prefix of the request's temporary credentials, if their signature was
+    /// verified. Empty if they cover all partitions, and null if they have a subject.
     pub prefix: Option<String>,
-    /// The subject of such credentials.
+    /// The subject of the request's temporary credentials, if their signature was verified.
     pub subject: Option<String>,
-    /// The id of the bucket that they are for, which `RevokeCredentials` needs. A refused request
-    /// may have asked for another one.
+    /// The id of the bucket for which the temporary credentials were issued, as needed by
+    /// `RevokeCredentials`. A rejected request may have addressed a different bucket.
     pub user_bucket_id: Option<String>,
-    /// The `x-amz-request-id` of its answer, which the logs carry.
+    /// The response's `x-amz-request-id`, which also appears in the logs.
     pub request_id: Option<String>,
-    /// The duration of a slow request.
+    /// The duration of a slow request, in milliseconds.
     pub milliseconds: Option<u64>,
 }
 
-/// A link that signs one browser in to this node's console, with the caller's rights.
+/// A link that signs one browser in to this node's console, with the caller's permissions.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CreateConsoleLinkResponse {
-    /// `admin.public_endpoint`, or else the port's local address. Null if there is neither.
+    /// The base URL of the link: `admin.public_endpoint`, or else the admin port's local address.
+    /// Null if there is neither.
     pub origin: Option<String>,
-    /// The path and query of the link. They hold a secret.
+    /// The path and query of the link. The query contains a secret.
     pub path: String,
     /// Seconds until the link expires.
     pub expires_in_secs: u64,

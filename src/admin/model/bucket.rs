@@ -23,38 +23,39 @@ pub struct ListBucketsResponseItem {
     pub totals: Option<BucketUsage>,
 }
 
-/// A bucket that `UndeleteBucket` can bring back.
+/// A deleted bucket that `UndeleteBucket` can restore.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeletedBucketResp {
     /// The bucket id: 64 hex digits.
     pub id: String,
-    /// The time of its deletion, in RFC 3339.
+    /// The deletion time, in RFC 3339.
     pub deleted: String,
-    /// The global aliases that it had.
+    /// The global aliases that the bucket had.
     pub global_aliases: Vec<String>,
 }
 
-/// How much a bucket holds.
+/// The amount of data in a bucket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct BucketUsage {
-    /// Partitions with at least one entry.
+    /// The number of partitions with at least one item that is not deleted.
     pub partitions: u64,
-    /// Items with at least one value that is not a tombstone.
+    /// The number of items with at least one value that is not a tombstone.
     pub entries: u64,
-    /// Those of them that have concurrent values.
+    /// The number of items that have concurrent values.
     pub conflicts: u64,
-    /// Values, concurrent ones included.
+    /// The number of values. Each concurrent value counts separately.
     pub values: u64,
-    /// Their total length.
+    /// The total length of all values, in bytes.
     pub bytes: u64,
-    /// Items, including deleted ones until their tombstones are collected.
+    /// The number of items, including deleted items whose tombstones have not been collected yet.
     #[serde(default, rename = "storedItems")]
     pub stored_items: u64,
-    /// The size that `maxSize` limits: the keys, values and overhead of the entries.
+    /// The bytes that count towards the `maxSize` quota: the keys, values and overhead of all items
+    /// that are not deleted.
     #[serde(default, rename = "storedBytes")]
     pub stored_bytes: u64,
-    /// The keys and overhead of the deleted items.
+    /// The bytes used by the keys and overhead of deleted items.
     #[serde(default, rename = "tombstoneBytes")]
     pub tombstone_bytes: u64,
 }
@@ -105,38 +106,40 @@ pub struct GetBucketInfoResponse {
     pub global_aliases: Vec<String>,
     /// Always false: Troupe serves no websites.
     pub website_access: bool,
-    /// Always null.
+    /// Always null, because Troupe serves no websites.
     #[serde(default)]
     pub website_config: Option<GetBucketInfoWebsiteResponse>,
     /// Access keys that have a permission on the bucket or a local alias for it.
     pub keys: Vec<GetBucketInfoKey>,
-    /// Items with at least one value that is not a tombstone.
+    /// The number of items with at least one value that is not a tombstone.
     pub objects: u64,
-    /// Total length of their values.
+    /// The total length of all values, in bytes.
     pub bytes: u64,
-    /// Always 0.
+    /// Always 0. Present for compatibility with Garage.
     pub unfinished_uploads: u64,
-    /// Always 0.
+    /// Always 0. Present for compatibility with Garage.
     pub unfinished_multipart_uploads: u64,
-    /// Always 0.
+    /// Always 0. Present for compatibility with Garage.
     pub unfinished_multipart_upload_parts: u64,
-    /// Always 0.
+    /// Always 0. Present for compatibility with Garage.
     pub unfinished_multipart_upload_bytes: u64,
     /// The bucket's quotas.
     pub quotas: ApiBucketQuotas,
-    /// Troupe extension: partitions that hold at least one such item.
+    /// Troupe extension: the number of partitions with at least one item that is not deleted.
     #[serde(default)]
     pub partitions: u64,
-    /// Items, including deleted ones until their tombstones are collected.
+    /// The number of items, including deleted items whose tombstones have not been collected yet.
     #[serde(default)]
     pub stored_items: u64,
-    /// The bytes that count towards `maxSize`.
+    /// The bytes that count towards the `maxSize` quota.
     #[serde(default)]
     pub stored_bytes: u64,
-    /// The keys and overhead of the deleted items.
+    /// The bytes used by the keys and overhead of deleted items.
     #[serde(default)]
     pub tombstone_bytes: u64,
-    /// The bytes of the stored outcomes of requests with an id. Each node counts from its start.
+    /// The bytes used by the bucket's idempotency records, which are the stored responses to
+    /// requests with an idempotency key. Each node counts only the records that it has written
+    /// since it started.
     #[serde(default)]
     pub idempotency_bytes: u64,
     /// The CORS rules.
@@ -163,7 +166,7 @@ pub struct GetBucketInfoKey {
     pub access_key_id: String,
     /// The name of the access key.
     pub name: String,
-    /// Its permissions on the bucket.
+    /// The key's permissions on the bucket.
     pub permissions: ApiBucketKeyPerm,
     /// Troupe extension: the prefix of the partition keys that the key may read. Absent unless
     /// reading is restricted.
@@ -173,7 +176,7 @@ pub struct GetBucketInfoKey {
     /// writing is restricted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub write_prefix: Option<String>,
-    /// Its local aliases for the bucket.
+    /// The key's local aliases for the bucket.
     pub bucket_local_aliases: Vec<String>,
 }
 
@@ -181,10 +184,10 @@ pub struct GetBucketInfoKey {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ApiBucketQuotas {
-    /// Bytes of keys, values and overhead.
+    /// The maximum total bytes of keys, values and overhead. Null for no limit.
     #[serde(default)]
     pub max_size: Option<u64>,
-    /// Items that have a value.
+    /// The maximum number of items that have a value. Null for no limit.
     #[serde(default)]
     pub max_objects: Option<u64>,
 }
@@ -236,7 +239,8 @@ pub struct CreateBucketLocalAlias {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UpdateBucketRequestBody {
-    /// Accepted only if it changes nothing.
+    /// Website settings. Troupe serves no websites, so it accepts only settings that are disabled
+    /// and empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub website_access: Option<UpdateBucketWebsiteAccess>,
     /// Replaces both quotas: an omitted quota is removed.
@@ -245,7 +249,7 @@ pub struct UpdateBucketRequestBody {
     /// Replaces all CORS rules. An empty list removes them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cors_rules: Option<Vec<ApiCorsRule>>,
-    /// Accepted only if it is empty.
+    /// S3 lifecycle rules. Troupe does not support them, so it accepts only an empty list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lifecycle_rules: Option<Vec<Value>>,
 }
@@ -268,7 +272,7 @@ pub struct UpdateBucketWebsiteAccess {
 }
 
 impl UpdateBucketWebsiteAccess {
-    /// Whether it leaves the bucket without a website and without settings for one.
+    /// Returns whether website access is disabled and no other website setting is given.
     pub(crate) fn is_empty(&self) -> bool {
         !self.enabled
             && self
@@ -292,13 +296,14 @@ pub struct BucketAliasRequest {
     /// An alias that is local to one access key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub local_alias: Option<String>,
-    /// The id of that access key.
+    /// The id of the access key that `localAlias` belongs to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access_key_id: Option<String>,
 }
 
 /// Changes a key's permissions on a bucket. Permissions that are false or omitted stay unchanged.
-/// Unknown fields are refused: a misspelt `prefix` would open the whole bucket.
+/// Unknown fields are rejected, because a misspelt `prefix` would otherwise grant access to the
+/// whole bucket.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BucketKeyPermChangeRequest {
@@ -308,18 +313,19 @@ pub struct BucketKeyPermChangeRequest {
     pub access_key_id: String,
     /// The permissions to change.
     pub permissions: ApiBucketKeyPerm,
-    /// Troupe extension of `AllowBucketKey`: restricts the named permissions to the partition keys
-    /// with this prefix, of 1 to 1,024 bytes. It replaces their former prefix. Without it or
-    /// `wholeBucket`, no restriction is lifted.
+    /// Troupe extension for `AllowBucketKey`: restricts the given permissions to partition keys
+    /// with this prefix, of 1 to 1,024 bytes, and replaces their previous prefix. If neither
+    /// `prefix` nor `wholeBucket` is set, an existing restriction stays in place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
-    /// Troupe extension of `AllowBucketKey`: lifts the restriction of the named permissions to a
-    /// prefix.
+    /// Troupe extension for `AllowBucketKey`: removes the prefix restriction from the given
+    /// permissions.
     #[serde(default)]
     pub whole_bucket: bool,
 }
 
-/// A CORS rule. The plural names of S3 tools are accepted as well, also in camel case.
+/// A CORS rule. The plural field names that S3 tools use, such as `AllowedOrigins` or
+/// `allowedOrigins`, are accepted too.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ApiCorsRule {
@@ -331,21 +337,21 @@ pub struct ApiCorsRule {
         skip_serializing_if = "Option::is_none"
     )]
     pub id: Option<String>,
-    /// Origins, each with at most one `*`.
+    /// The allowed origins. Each may contain one `*` wildcard.
     #[serde(
         rename = "AllowedOrigin",
         alias = "AllowedOrigins",
         alias = "allowedOrigins"
     )]
     pub allowed_origins: Vec<String>,
-    /// HTTP methods, in capitals.
+    /// The allowed HTTP methods, in upper case.
     #[serde(
         rename = "AllowedMethod",
         alias = "AllowedMethods",
         alias = "allowedMethods"
     )]
     pub allowed_methods: Vec<String>,
-    /// Request headers, each with at most one `*`.
+    /// The allowed request headers. Each may contain one `*` wildcard.
     #[serde(
         default,
         rename = "AllowedHeader",

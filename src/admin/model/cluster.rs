@@ -12,22 +12,22 @@ pub struct GetClusterStatusResponse {
     /// Troupe extension: conditions that need an operator's attention, the most urgent first.
     #[serde(default)]
     pub alarms: Vec<AlarmResp>,
-    /// Every node that is up or has a role.
+    /// All nodes that the responding node knows, including nodes that are down.
     pub nodes: Vec<NodeResp>,
 }
 
 /// A condition that needs an operator's attention.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct AlarmResp {
-    /// Its kind, as the metric `troupe_alarms` names it.
+    /// The kind of alarm, as in the `alarm` label of the metric `troupe_alarms`.
     pub alarm: String,
     /// `critical`, `warning` or `notice`.
     pub severity: String,
-    /// The condition and the next step.
+    /// A description of the condition, and the operator's next step.
     pub text: String,
 }
 
-/// One node.
+/// The status of one node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeResp {
@@ -36,28 +36,30 @@ pub struct NodeResp {
     /// The version that the node runs.
     #[serde(default)]
     pub garage_version: Option<String>,
-    /// The address at which other nodes reach it.
+    /// The address at which other nodes reach the node.
     #[serde(default)]
     pub addr: Option<String>,
-    /// The host name of its machine.
+    /// The host name of the node's machine.
     #[serde(default)]
     pub hostname: Option<String>,
-    /// Whether it is reachable.
+    /// Whether the node is reachable from the responding node.
     pub is_up: bool,
-    /// Seconds since it was last reachable.
-    #[serde(default)]
-    pub last_seen_secs_ago: Option<u64>,
-    /// Troupe extension: `up`, `suspected`, `not connected` or `down`.
-    #[serde(default)]
-    pub state: Option<String>,
-    /// Troupe extension: seconds in this state. Null for a node that was not seen since the
+    /// Seconds since the node was last reachable. Null if it is up, or has not been seen since the
     /// responding node started.
     #[serde(default)]
+    pub last_seen_secs_ago: Option<u64>,
+    /// Troupe extension: the node's state, which is `up`, `suspected`, `not connected` or `down`.
+    #[serde(default)]
+    pub state: Option<String>,
+    /// Troupe extension: how many seconds the node has been in its current state. Null if it has
+    /// not been seen since the responding node started.
+    #[serde(default)]
     pub state_secs: Option<u64>,
-    /// Its role in the layout.
+    /// The node's role in the current layout version.
     #[serde(default)]
     pub role: Option<NodeAssignedRole>,
-    /// Whether it hands over data of an older layout.
+    /// Whether the node has lost its role, but is still handing over data from an older layout
+    /// version.
     pub draining: bool,
     /// Space on the disk that stores items.
     #[serde(default)]
@@ -65,25 +67,26 @@ pub struct NodeResp {
     /// The same as `dataPartition`: Troupe uses one disk for both.
     #[serde(default)]
     pub metadata_partition: Option<FreeSpaceResp>,
-    /// Troupe extension: the size of its store, and its memory.
+    /// Troupe extension: the size of the node's store, and its memory limit.
     #[serde(default)]
     pub memory: Option<MemoryResp>,
-    /// Troupe extension: the responding node's link to it. Null for that node itself, and while
-    /// there is no link.
+    /// Troupe extension: statistics of the link from the responding node to this node. Null for the
+    /// responding node itself, and while there is no link.
     #[serde(default)]
     pub link: Option<LinkResp>,
 }
 
-/// The link between two nodes.
+/// Statistics of the link between two nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LinkResp {
-    /// The smoothed round trip of pings, in microseconds.
+    /// The smoothed round-trip time of pings, in microseconds.
     pub round_trip_micros: u64,
-    /// Bytes of messages that the responding node has sent over it since its start, without TLS and
-    /// TCP.
+    /// The bytes of messages that the responding node has sent to the peer since it started,
+    /// excluding TLS and TCP overhead.
     pub sent_bytes: u64,
-    /// The same for the messages that it has received.
+    /// The bytes of messages that the responding node has received from the peer since it started,
+    /// excluding TLS and TCP overhead.
     pub received_bytes: u64,
 }
 
@@ -92,7 +95,7 @@ pub struct LinkResp {
 pub struct ConnectNodeResponse {
     /// Whether the node is connected.
     pub success: bool,
-    /// Why it is not connected yet.
+    /// The reason why the node is not connected yet. Null on success.
     pub error: Option<String>,
 }
 
@@ -105,7 +108,8 @@ pub struct FreeSpaceResp {
     pub total: u64,
 }
 
-/// A node's store and its memory. The part of the store that does not fit is read from the disk.
+/// The size of a node's store, and the node's memory limit. The part of the store that does not fit
+/// into memory is read from the disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MemoryResp {
@@ -126,21 +130,23 @@ pub struct GetClusterHealthResponse {
     /// succeed.
     #[serde(default)]
     pub not_ready: Option<String>,
-    /// Nodes known to this one.
+    /// The number of nodes that the responding node knows, including itself.
     pub known_nodes: usize,
-    /// Nodes that it is connected to, itself included.
+    /// The number of nodes that the responding node is connected to, including itself.
     pub connected_nodes: usize,
-    /// Nodes with a capacity.
+    /// The number of storage nodes, which are nodes whose role has a capacity.
     pub storage_nodes: usize,
-    /// Storage nodes that are up.
+    /// The number of storage nodes that are up.
     pub storage_nodes_ok: usize,
-    /// The same number, under its name since Garage 2.2.
+    /// The number of storage nodes that are up. This is the name that Garage has used for
+    /// `storageNodesOk` since version 2.2.
     pub storage_nodes_up: usize,
     /// The number of shards.
     pub partitions: usize,
-    /// Shards for which a quorum of replicas responds, can be read and accepts writes.
+    /// The number of shards for which a quorum of replicas responds, serves reads and accepts
+    /// writes.
     pub partitions_quorum: usize,
-    /// Shards for which all replicas respond, can be read and accept writes.
+    /// The number of shards for which all replicas respond, serve reads and accept writes.
     pub partitions_all_ok: usize,
 }
 
@@ -148,14 +154,15 @@ pub struct GetClusterHealthResponse {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AcceptDataLossResponse {
-    /// What the node was waiting for, in words. Null if it was not waiting.
+    /// A description of what the node was waiting for before the data loss was accepted. Null if it
+    /// was not waiting.
     pub was_waiting: Option<String>,
-    /// The directories to which the node has moved the old files of a salvaged store. It never
-    /// deletes them.
+    /// The directories to which the node has moved the old files of a damaged store that it
+    /// salvaged. The node never deletes these directories.
     pub kept_directories: Vec<String>,
 }
 
-/// One response per node.
+/// The results of a call that was addressed to one or more nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "MultiResponse_{T}")]
 pub struct MultiResponse<T> {
@@ -171,9 +178,9 @@ pub struct MultiResponse<T> {
 pub struct LocalGetNodeInfoResponse {
     /// The node id: 64 hex digits.
     pub node_id: String,
-    /// The host name of its machine.
+    /// The host name of the node's machine.
     pub hostname: Option<String>,
-    /// This program's version.
+    /// The Troupe version and commit that the node runs.
     pub garage_version: String,
     /// The supported features.
     #[serde(default)]
@@ -182,20 +189,22 @@ pub struct LocalGetNodeInfoResponse {
     pub rust_version: String,
     /// The storage engine.
     pub db_engine: String,
-    /// What applications need beside a key.
+    /// The settings that applications need in order to connect, in addition to an access key.
     pub connection_parameters: ConnectionParameters,
 }
 
-/// How applications reach the cluster, by a node's configuration. A setting that it lacks is null.
+/// How applications connect to the cluster, according to one node's configuration. A setting that
+/// is not configured is null.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ConnectionParameters {
-    /// The region to sign for.
+    /// The region to use in request signatures.
     pub region: String,
-    /// `k2v_api.public_endpoint`.
+    /// The public URL of the K2V API, from the setting `k2v_api.public_endpoint`.
     pub k2v_endpoint: Option<String>,
-    /// `s3_api.public_endpoint`.
+    /// The public URL of the S3 API, from the setting `s3_api.public_endpoint`.
     pub s3_endpoint: Option<String>,
+    /// Whether S3 clients should use path-style URLs, from the setting
     /// `s3_api.public_endpoint_path_style`.
     pub s3_use_path_style: Option<bool>,
 }
@@ -203,54 +212,59 @@ pub struct ConnectionParameters {
 /// Human-readable statistics.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct LocalGetNodeStatisticsResponse {
-    /// Lines of text. Programs should read `/metrics` instead.
+    /// The statistics as lines of text. Applications should read `/metrics` instead.
     pub freeform: String,
 }
 
-/// The format version of the cluster, and those that its nodes support.
+/// The format version of the cluster, and the format versions that its nodes support.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GetUpgradeStatusResponse {
-    /// How far the upgrade is.
+    /// The stage of the upgrade.
     pub state: UpgradeState,
-    /// The version that the cluster uses.
+    /// The format version that the cluster uses.
     pub format_version: u8,
-    /// The version that the upgrade leads to; the same if there is no upgrade.
+    /// The format version that the cluster is upgrading to. Equal to `formatVersion` if no upgrade
+    /// is in progress.
     pub target_format_version: u8,
-    /// The nodes with a role, and the others that are up.
+    /// The nodes with a role, and all other nodes that are up.
     pub nodes: Vec<UpgradeNode>,
 }
 
-/// How far an upgrade is.
+/// The stage of a format upgrade.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum UpgradeState {
-    /// No node with a role supports a newer version than the cluster uses.
+    /// No upgrade is in progress: no reachable node with a role supports a newer format version
+    /// than the cluster uses.
     Finalized,
-    /// Some node supports a newer version. Every node can go back.
+    /// Some node with a role supports a newer format version, but the cluster does not use it yet.
+    /// Every node can still be downgraded.
     Unfinalized,
-    /// The upgrade was finalised, and ends once every node with a role has raised its store.
+    /// An operator has finalised the upgrade. It completes once every node with a role has upgraded
+    /// its store to the new format version.
     Finalizing,
 }
 
-/// A node's part in an upgrade.
+/// The upgrade status of one node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UpgradeNode {
-    /// Its id.
+    /// The node id: 64 hex digits.
     pub id: String,
-    /// The host name of its machine.
+    /// The host name of the node's machine.
     pub hostname: Option<String>,
-    /// The program that it runs, or ran last.
+    /// The build that the node runs, or last ran if it is down.
     pub build: Option<String>,
-    /// Whether it has a role in a live layout version. An upgrade waits only for such nodes.
+    /// Whether the node has a role in a live layout version. An upgrade waits only for such nodes.
     pub has_role: bool,
-    /// The newest version that it supports; `null` if it is down.
+    /// The newest format version that the node supports. Null if the node is down.
     pub newest_format_version: Option<u8>,
 }
 
 impl UpgradeNode {
-    /// Why the node cannot take `version` now: `down` or `too old`.
+    /// Returns the reason why the node cannot upgrade to the format `version` now (`down` or
+    /// `too old`), or `None` if it can.
     pub fn obstacle(&self, version: u8) -> Option<&'static str> {
         self.newest_format_version.map_or(Some("down"), |newest| {
             (newest < version).then_some("too old")
@@ -262,7 +276,7 @@ impl UpgradeNode {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FinalizeUpgradeRequest {
-    /// The `targetFormatVersion` of the status, so that an operator finalises only what they have
-    /// seen.
+    /// The format version to finalise. Pass the `targetFormatVersion` from `GetUpgradeStatus`, so
+    /// that only the upgrade that the operator has seen is finalised.
     pub format_version: u8,
 }

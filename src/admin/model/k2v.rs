@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// The polls that wait at a node.
+/// The number of poll requests that are waiting on a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PollersResp {
     /// The number of waiting polls.
@@ -18,7 +18,7 @@ pub struct PollersResp {
 pub struct PartitionConflicts {
     /// The partition key.
     pub partition_key: String,
-    /// Items with more than one value.
+    /// The number of items in the partition that have more than one value.
     pub conflicts: u64,
 }
 
@@ -27,12 +27,12 @@ pub struct PartitionConflicts {
 pub struct ListConflictsResponse {
     /// At most 1,000 partitions.
     pub partitions: Vec<PartitionConflicts>,
-    /// The value of `after` that continues the list; null at its end.
+    /// The value to pass as `after` to get the next page. Null at the end of the list.
     #[serde(default)]
     pub next: Option<String>,
 }
 
-/// Which nodes hold which shards.
+/// The assignment of shards to nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct GetShardMapResponse {
     /// Every live layout version, the newest last. There are several only while shards are moving.
@@ -48,12 +48,12 @@ pub struct ShardMapVersion {
     pub replicas: Vec<ShardMapReplicas>,
 }
 
-/// Shards with the same replicas.
+/// A group of shards whose replicas are on the same nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ShardMapReplicas {
-    /// The nodes' ids.
+    /// The ids of the nodes that store these shards.
     pub nodes: Vec<String>,
-    /// The shards' numbers.
+    /// The shard numbers.
     pub shards: Vec<usize>,
 }
 
@@ -61,42 +61,47 @@ pub struct ShardMapReplicas {
 /// rows, in descending order.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TopResp {
-    /// By partition.
+    /// The busiest partitions.
     pub partitions: Vec<TopRow>,
-    /// By bucket.
+    /// The busiest buckets.
     pub buckets: Vec<TopRow>,
-    /// By access key.
+    /// The busiest access keys.
     pub keys: Vec<TopRow>,
-    /// By the subject, or else the prefix, of temporary credentials.
+    /// The busiest users of temporary credentials. A user is identified by the credentials'
+    /// subject, or else by their prefix.
     pub users: Vec<TopUser>,
     /// The node's reads from its disk during the sample.
     #[serde(default)]
     pub disk: DiskReadsResp,
 }
 
-/// The operations of one user: of all temporary credentials with the same key, bucket and subject,
-/// or with the same prefix and no subject.
+/// The operations of one user during a sample. A user comprises all temporary credentials with the
+/// same access key, bucket and subject. For credentials without a subject, the prefix is used
+/// instead.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TopUser {
-    /// The key that the credentials are derived from.
+    /// The id of the access key that the credentials are derived from.
     pub access_key_id: String,
     /// The name of the bucket.
     pub bucket: String,
-    /// The prefix. It is empty for all partitions, and null for a subject.
+    /// The partition key prefix of the credentials. Empty if they cover all partitions, and null if
+    /// they have a subject.
     pub prefix: Option<String>,
     /// The subject, if the credentials have one.
     pub subject: Option<String>,
-    /// Operations that read or poll.
+    /// The number of read and poll operations.
     pub reads: u64,
-    /// Operations that insert or delete.
+    /// The number of insert and delete operations.
     pub writes: u64,
-    /// Requests that got an error, other than a missing item or a failed condition.
+    /// The number of requests that failed. A missing item and a failed condition do not count as
+    /// errors.
     pub errors: u64,
 }
 
 impl TopUser {
-    /// The users of several nodes' samples, added up, the busiest first.
+    /// Adds up each user's counts over the samples of several nodes, and returns the users, the
+    /// busiest first.
     pub fn sums<'s>(samples: impl Iterator<Item = &'s TopResp>) -> Vec<TopUser> {
         let mut sums = BTreeMap::new();
         for user in samples.flat_map(|sample| &sample.users) {
@@ -127,11 +132,12 @@ impl TopUser {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DiskReadsResp {
-    /// Reads that the node handed to its pool of readers, so that they could wait for the disk.
+    /// The number of reads that the node passed to its pool of reader threads, where they can wait
+    /// for the disk.
     pub waits: Option<u64>,
-    /// Accesses to pages that were not in memory.
+    /// The number of major page faults, which are accesses to pages that were not in memory.
     pub major_faults: Option<u64>,
-    /// Bytes that came from the disk, not from the page cache.
+    /// The bytes that were read from the disk rather than from the page cache.
     pub bytes: Option<u64>,
 }
 
@@ -139,13 +145,13 @@ pub struct DiskReadsResp {
 /// of a batch.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TopRow {
-    /// The id. For a partition, the hash that identifies it in the log.
+    /// The id of the bucket or access key. For a partition, the hash that identifies it in the log.
     pub id: String,
-    /// The name. For a partition, `bucket/partition key`.
+    /// The name of the bucket or access key. For a partition, `bucket/partition key`.
     pub name: String,
-    /// Operations that read or poll.
+    /// The number of read and poll operations.
     pub reads: u64,
-    /// Operations that insert or delete.
+    /// The number of insert and delete operations.
     pub writes: u64,
 }
 
@@ -156,7 +162,7 @@ pub struct ListLargestPartitionsResponse {
     pub partitions: Vec<PartitionSize>,
     /// How many partitions were scanned, in the order of their keys.
     pub scanned: u64,
-    /// Whether these are all partitions of the bucket.
+    /// Whether the scan covered all partitions of the bucket.
     pub complete: bool,
 }
 
@@ -166,15 +172,16 @@ pub struct ListLargestPartitionsResponse {
 pub struct PartitionSize {
     /// The partition key.
     pub partition_key: String,
-    /// Items that hold a value.
+    /// The number of items that have a value.
     pub entries: u64,
-    /// The total length of their values.
+    /// The total length of all values in the partition, in bytes.
     pub bytes: u64,
-    /// Deleted items that are not collected yet.
+    /// The number of deleted items whose tombstones have not been collected yet.
     pub tombstones: u64,
-    /// The keys, values and overhead of the entries: the partition's part of the bucket's
-    /// `storedBytes`.
+    /// The bytes used by the keys, values and overhead of items that are not deleted. This is the
+    /// partition's part of the bucket's `storedBytes`.
     pub stored_bytes: u64,
-    /// The keys and overhead of the deleted items: its part of the bucket's `tombstoneBytes`.
+    /// The bytes used by the keys and overhead of deleted items. This is the partition's part of
+    /// the bucket's `tombstoneBytes`.
     pub tombstone_bytes: u64,
 }

@@ -37,7 +37,7 @@ pub struct GetKeyInfoResponse {
     pub expiration: Option<String>,
     /// Whether the key has expired.
     pub expired: bool,
-    /// The secret key. Null unless it was requested.
+    /// The secret key. Null unless the key was just created or `showSecretKey` was set.
     #[serde(default)]
     pub secret_access_key: Option<String>,
     /// Permissions that are not tied to a bucket.
@@ -47,30 +47,31 @@ pub struct GetKeyInfoResponse {
     /// Troupe extension: the limits of the key. Absent if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<ApiKeyLimits>,
-    /// Troupe extension: the bytes that count towards `limits.storedBytes`. Only `GetKeyInfo` has
-    /// it, for a key with that limit. Absent while a slow count is under way.
+    /// Troupe extension: the bytes that count towards `limits.storedBytes`. Only `GetKeyInfo`
+    /// returns this field, and only for a key with that limit. Absent if the count does not finish
+    /// in time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored_bytes: Option<u64>,
-    /// Troupe extension: the bytes of the stored outcomes of its requests with an id, and of its
-    /// users'. It is present under the same conditions. Each node counts from its start.
+    /// Troupe extension: the bytes used by the idempotency records (stored responses) of this key
+    /// and its temporary credentials. Present under the same conditions as `storedBytes`. Each node
+    /// counts only the records that it has written since it started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idempotency_bytes: Option<u64>,
-    /// Troupe extension: all temporary credentials that were issued up to this time are revoked, in
-    /// RFC 3339. Absent before a restore or a loss of data.
+    /// Troupe extension: the time, in RFC 3339, up to which all temporary credentials issued by
+    /// this key are revoked. Absent unless a restore or a data loss has caused such a revocation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub all_revoked_up_to: Option<String>,
 }
 
-/// What an access key and its temporary credentials may use together. A limit that is null does not
-/// apply.
+/// The limits that an access key shares with its temporary credentials. Null means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ApiKeyLimits {
-    /// Requests a second, at each node.
+    /// The maximum number of requests per second, on each node.
     pub requests_per_second: Option<NonZeroU64>,
-    /// Bytes a second in the bodies of requests and responses, at each node.
+    /// The maximum bytes per second in request and response bodies, on each node.
     pub bytes_per_second: Option<NonZeroU64>,
-    /// Bytes that are stored where the key may write.
+    /// The maximum bytes stored in the buckets and prefixes that the key may write to.
     pub stored_bytes: Option<NonZeroU64>,
 }
 
@@ -79,21 +80,21 @@ pub struct ApiKeyLimits {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ApiKeyLimitChanges {
-    /// Requests a second, at each node.
+    /// The maximum number of requests per second, on each node.
     #[serde(
         default,
         deserialize_with = "present",
         skip_serializing_if = "Option::is_none"
     )]
     pub requests_per_second: Option<Option<NonZeroU64>>,
-    /// Bytes a second in the bodies of requests and responses, at each node.
+    /// The maximum bytes per second in request and response bodies, on each node.
     #[serde(
         default,
         deserialize_with = "present",
         skip_serializing_if = "Option::is_none"
     )]
     pub bytes_per_second: Option<Option<NonZeroU64>>,
-    /// Bytes that are stored where the key may write.
+    /// The maximum bytes stored in the buckets and prefixes that the key may write to.
     #[serde(
         default,
         deserialize_with = "present",
@@ -110,11 +111,14 @@ pub struct RevokeCredentialsRequest {
     pub access_key_id: String,
     /// The bucket id: 64 hex digits.
     pub bucket_id: String,
-    /// Exactly the prefix in their policy, whether or not that has a subject.
+    /// Revokes the credentials whose policy has exactly this prefix, whether or not they have a
+    /// subject.
     pub prefix: Option<String>,
-    /// Instead of `prefix`: exactly the subject in their policy, whatever its prefix.
+    /// Revokes the credentials whose policy has exactly this subject, regardless of their prefix.
+    /// An alternative to `prefix`.
     pub subject: Option<String>,
-    /// Instead of `prefix`: those whose policy has `allPartitions`. Those with a prefix stay valid.
+    /// Revokes the credentials whose policy has `allPartitions`. Credentials with a prefix stay
+    /// valid. An alternative to `prefix`.
     #[serde(default)]
     pub all_partitions: bool,
 }
@@ -123,7 +127,7 @@ pub struct RevokeCredentialsRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct KeyPerm {
-    /// Create buckets (through S3, which Troupe does not speak).
+    /// Whether the key may create buckets through the S3 API, which Troupe does not implement.
     #[serde(default)]
     pub create_bucket: bool,
 }
@@ -150,8 +154,9 @@ pub struct KeyInfoBucketResponse {
     pub write_prefix: Option<String>,
 }
 
-/// Changes an access key. Omitted fields stay unchanged. Also the body of `CreateKey`.
-/// Unknown fields are refused: with a misspelt `expiration`, the key would never expire.
+/// Changes an access key. Omitted fields stay unchanged. Also the body of `CreateKey`. Unknown
+/// fields are rejected, because a misspelt `expiration` would otherwise result in a key that never
+/// expires.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UpdateKeyRequestBody {
@@ -170,7 +175,7 @@ pub struct UpdateKeyRequestBody {
     /// The permissions to revoke.
     #[serde(default)]
     pub deny: Option<KeyPerm>,
-    /// Troupe extension: the limits that change.
+    /// Troupe extension: the changes to the key's limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<ApiKeyLimitChanges>,
 }
@@ -179,7 +184,7 @@ pub struct UpdateKeyRequestBody {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ImportKeyRequest {
-    /// 8 to 128 ASCII letters, digits, `-`, `_` and `.`.
+    /// The id of the access key: 8 to 128 ASCII letters, digits, `-`, `_` and `.`.
     pub access_key_id: String,
     /// The secret key: 16 to 256 visible ASCII characters.
     pub secret_access_key: String,
@@ -192,13 +197,13 @@ pub struct ImportKeyRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ApiBucketKeyPerm {
-    /// Read items, list partitions, poll.
+    /// The permission to read items, list partitions and poll.
     #[serde(default)]
     pub read: bool,
-    /// Insert and delete items.
+    /// The permission to insert and delete items.
     #[serde(default)]
     pub write: bool,
-    /// Change the bucket itself.
+    /// The permission to change the bucket itself.
     #[serde(default)]
     pub owner: bool,
 }
@@ -247,7 +252,8 @@ impl From<ApiKeyLimitChanges> for LimitChanges {
     }
 }
 
-/// Tells a field that is null from one that is omitted.
+/// Deserialises a field that is present as `Some`, even if it is null. Together with
+/// `serde(default)`, this distinguishes a null field from an omitted field.
 fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     field: D,
 ) -> Result<Option<T>, D::Error> {
@@ -258,17 +264,19 @@ fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GetAdminTokenInfoResponse {
-    /// The part before the dot; null for a token of the configuration.
+    /// The token's id, which is the part of the bearer token before the dot. Null for a token from
+    /// the configuration file.
     #[serde(default)]
     pub id: Option<String>,
     /// The creation time, in RFC 3339.
     #[serde(default)]
     pub created: Option<String>,
-    /// The id of the token that created it, or `operator`. Null for a token of the configuration.
+    /// The id of the token that created this token, or `operator`. Null for a token from the
+    /// configuration file.
     #[serde(default)]
     pub created_by: Option<String>,
-    /// Only in `GetAdminTokenInfo`: the ids of the tokens that it created, directly or through
-    /// others.
+    /// The ids of the tokens that this token created, directly or indirectly. Only
+    /// `GetAdminTokenInfo` returns this field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub descendants: Vec<String>,
     /// The name of the token.
@@ -278,7 +286,7 @@ pub struct GetAdminTokenInfoResponse {
     pub expiration: Option<String>,
     /// Whether the token has expired.
     pub expired: bool,
-    /// Names of endpoints, or `*`.
+    /// The names of the endpoints that the token may call, or `*` for all endpoints.
     pub scope: Vec<String>,
 }
 
@@ -286,7 +294,7 @@ pub struct GetAdminTokenInfoResponse {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CreateAdminTokenResponse {
-    /// The token, id included.
+    /// The complete bearer token, including its id.
     pub secret_token: String,
     /// The details of the token.
     #[serde(flatten)]
@@ -294,7 +302,7 @@ pub struct CreateAdminTokenResponse {
 }
 
 /// Changes an admin token. Omitted fields stay unchanged. Also the body of `CreateAdminToken`.
-/// Unknown fields are refused: a misspelt `scope` would allow every call.
+/// Unknown fields are rejected, because a misspelt `scope` would otherwise allow every call.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UpdateAdminTokenRequestBody {
@@ -307,7 +315,7 @@ pub struct UpdateAdminTokenRequestBody {
     /// Removes the expiration.
     #[serde(default)]
     pub never_expires: bool,
-    /// Names of endpoints, or `*`.
+    /// The names of the endpoints that the token may call, or `*` for all endpoints.
     #[serde(default)]
     pub scope: Option<Vec<String>>,
 }

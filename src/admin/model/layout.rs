@@ -11,10 +11,10 @@ pub struct GetClusterLayoutResponse {
     pub version: u64,
     /// Every node that has a role.
     pub roles: Vec<LayoutNodeRole>,
-    /// The number of copies and their placement. Before the first version, these come from this
-    /// node's configuration.
+    /// The replication parameters of the layout. Before the first layout is applied, they come from
+    /// this node's configuration.
     pub parameters: ApiLayoutParameters,
-    /// Bytes that one shard may grow to before a node's capacity is used up.
+    /// The size in bytes that each shard can reach before the first node's capacity is used up.
     pub partition_size: u64,
     /// The role changes staged for the next version.
     pub staged_role_changes: Vec<NodeRoleChange>,
@@ -24,7 +24,7 @@ pub struct GetClusterLayoutResponse {
 }
 
 impl GetClusterLayoutResponse {
-    /// Whether the next version would differ.
+    /// Returns whether any role or parameter changes are staged.
     pub fn has_staged(&self) -> bool {
         !self.staged_role_changes.is_empty() || self.staged_parameters.is_some()
     }
@@ -33,7 +33,8 @@ impl GetClusterLayoutResponse {
         self.roles.iter().find(|role| role.id == id)
     }
 
-    /// The role that is staged for a node, or else its current one.
+    /// Returns the role that is staged for the node `id`, or else its current role. A staged
+    /// removal is ignored.
     pub fn next_role(&self, id: &str) -> Option<NodeAssignedRole> {
         match self
             .staged_role_changes
@@ -63,7 +64,7 @@ pub struct LayoutNodeRole {
     /// The number of shards assigned to the node.
     #[serde(default)]
     pub stored_partitions: Option<u64>,
-    /// Bytes of its capacity that its shards can use.
+    /// The bytes of the node's capacity that its shards can use.
     #[serde(default)]
     pub usable_capacity: Option<u64>,
 }
@@ -79,7 +80,8 @@ pub struct ApiLayoutParameters {
     pub replication_factor: u8,
     /// How many replicas reads and writes need.
     pub consistency_mode: ConsistencyMode,
-    /// The zones whose replicas lead transactions while they can be reached. Left out if all do.
+    /// The zones whose replicas are preferred as transaction leaders while they are reachable.
+    /// Omitted if there is no preference.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub leader_zones: BTreeSet<String>,
 }
@@ -97,7 +99,8 @@ pub struct LayoutParameterChanges {
     /// How many replicas reads and writes need.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consistency_mode: Option<ConsistencyMode>,
-    /// The zones whose replicas lead transactions while they can be reached; empty for all.
+    /// The zones whose replicas are preferred as transaction leaders while they are reachable. An
+    /// empty list removes the preference.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader_zones: Option<BTreeSet<String>>,
 }
@@ -112,7 +115,8 @@ pub enum ConsistencyMode {
     Consistent,
     /// A read uses one replica and may miss acknowledged writes.
     Degraded,
-    /// A write also needs only one replica, and may be lost with one disk.
+    /// Reads and writes each need only one replica. An acknowledged write may be lost if one disk
+    /// fails.
     Dangerous,
 }
 
@@ -123,7 +127,7 @@ pub enum ConsistencyMode {
 pub enum ApiZoneRedundancy {
     /// As many zones as possible.
     Maximum,
-    /// At least this many.
+    /// At least this many zones.
     AtLeast(u8),
 }
 
@@ -232,7 +236,7 @@ impl From<&LayoutNodeRole> for NodeAssignedRole {
     }
 }
 
-/// Adds to the staged changes.
+/// Stages layout changes, in addition to the changes that are already staged.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UpdateClusterLayoutRequest {
@@ -248,14 +252,15 @@ pub struct UpdateClusterLayoutRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ApplyClusterLayoutRequest {
-    /// The current version plus one.
+    /// The number of the new layout version, which must be the current version plus one.
     pub version: u64,
 }
 
 /// Discards the staged changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct RevertClusterLayoutRequest {
-    /// The number that the staged version would get. Tools that were written for Garage 1 send it.
+    /// The number that the staged version would get. Optional, but tools written for Garage 1 send
+    /// it.
     pub version: Option<u64>,
 }
 
@@ -267,7 +272,7 @@ pub struct ApplyClusterLayoutResponse {
     pub message: Vec<String>,
     /// The layout.
     pub layout: GetClusterLayoutResponse,
-    /// The change in numbers; null for a withdrawal.
+    /// Statistics of the new layout version. Null in the response of `CancelClusterLayout`.
     pub statistics: Option<ComputationStat>,
 }
 
@@ -275,23 +280,24 @@ pub struct ApplyClusterLayoutResponse {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged, rename_all_fields = "camelCase")]
 pub enum PreviewClusterLayoutChangesResponse {
-    /// The changes would be refused.
+    /// The changes would be rejected.
     Error {
-        /// The reason.
+        /// The reason why the changes would be rejected.
         error: String,
     },
     /// The changes would produce this layout.
     Success {
         /// A human-readable description of the change.
         message: Vec<String>,
-        /// The layout.
+        /// The layout that would result.
         new_layout: GetClusterLayoutResponse,
-        /// The change in numbers.
+        /// Statistics of the layout that would result.
         statistics: Option<Box<ComputationStat>>,
         /// Troupe extension: storage nodes of this layout that are not connected.
         #[serde(default)]
         down_nodes: Vec<DownNode>,
-        /// Troupe extension: shards that would accept no writes until some of these nodes are back.
+        /// Troupe extension: the number of shards that would accept no writes until some of the
+        /// nodes in `downNodes` return.
         #[serde(default)]
         unserved_partitions: u64,
     },
@@ -303,25 +309,26 @@ pub enum PreviewClusterLayoutChangesResponse {
 pub struct DownNode {
     /// The node id: 64 hex digits.
     pub id: String,
-    /// The host name of its machine, if known.
+    /// The host name of the node's machine, if known.
     #[serde(default)]
     pub hostname: Option<String>,
-    /// `down`, or `not connected` if other nodes reach it.
+    /// The node's state: `down`, or `not connected` if other nodes can reach it.
     pub state: String,
-    /// Seconds in this state. Null for a node that was not seen since the responding node started.
+    /// How many seconds the node has been in its current state. Null if it has not been seen since
+    /// the responding node started.
     #[serde(default)]
     pub state_secs: Option<u64>,
-    /// The number of shards that the layout assigns to it.
+    /// The number of shards that the layout assigns to the node.
     pub stored_partitions: u64,
 }
 
-/// Withdraws a layout version that reads do not use yet.
+/// Cancels a layout version that reads do not use yet.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CancelClusterLayoutRequest {
-    /// The newest version.
+    /// The layout version to cancel, which must be the newest version.
     pub version: u64,
-    /// Only describe the change.
+    /// If true, only describes the change without making it.
     #[serde(default)]
     pub dry_run: bool,
 }
@@ -330,7 +337,7 @@ pub struct CancelClusterLayoutRequest {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterLayoutSkipDeadNodesRequest {
-    /// The version up to which the nodes are skipped.
+    /// The layout version up to which the cluster stops waiting for the nodes.
     pub version: u64,
     /// Whether to proceed even if only the skipped nodes may hold some data. That data is then
     /// lost.
@@ -344,9 +351,11 @@ pub struct ClusterLayoutSkipDeadNodesRequest {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterLayoutSkipDeadNodesResponse {
-    /// Nodes that now count as using the version for writes and reads.
+    /// The nodes that are now treated as having switched their reads and writes to the given layout
+    /// version.
     pub ack_updated: Vec<String>,
-    /// Nodes that count as holding all of its data.
+    /// The nodes that are now treated as having synced all data of the given layout version. Empty
+    /// unless `allowMissingData` was set.
     pub sync_updated: Vec<String>,
 }
 
@@ -373,9 +382,9 @@ pub struct ClusterLayoutVersion {
     pub version: u64,
     /// The status of the version.
     pub status: ClusterLayoutVersionStatus,
-    /// Nodes with a capacity.
+    /// The number of storage nodes, whose role has a capacity.
     pub storage_nodes: u64,
-    /// Nodes without a capacity.
+    /// The number of gateway nodes, whose role has no capacity.
     pub gateway_nodes: u64,
     /// Troupe extension: the ids of the nodes that lost their role in this version.
     #[serde(default)]
@@ -397,11 +406,13 @@ pub enum ClusterLayoutVersionStatus {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeUpdateTrackers {
-    /// The version that the node's writes use.
+    /// The layout version that the node has acknowledged: none of its writes uses only older
+    /// versions any more.
     pub ack: u64,
-    /// The version whose data the node has.
+    /// The newest layout version for which the node has synced all its shards.
     pub sync: u64,
-    /// The version whose data all nodes have, as far as this node knows.
+    /// The layout version to which the node has switched its reads: none of its reads uses an older
+    /// version any more.
     pub sync_ack: u64,
 }
 
@@ -409,46 +420,50 @@ pub struct NodeUpdateTrackers {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GetClusterStatisticsResponse {
-    /// Lines of text.
+    /// The statistics as human-readable lines of text.
     pub freeform: String,
     /// The number of buckets.
     pub bucket_count: Option<u64>,
-    /// Items with a value, in all buckets. Null if no replica of some shard answers in time.
+    /// The number of items with a value, in all buckets. Null if no replica of some shard responds
+    /// in time.
     pub total_object_count: Option<u64>,
-    /// The total length of their values. Null in the same case.
+    /// The total length of all values in all buckets, in bytes. Null if no replica of some shard
+    /// responds in time.
     pub total_object_bytes: Option<u64>,
-    /// The bytes that can be added before the first disk is full, counting each once for all its
-    /// replicas.
+    /// The bytes of data, before replication, that can be added until the first disk is full.
     pub data_avail: Option<u64>,
-    /// The same number: a node has one store.
+    /// The same as `dataAvail`, because a node keeps data and metadata in one store.
     pub metadata_avail: Option<u64>,
-    /// Whether a storage node did not report its free space, so that there may be less room.
+    /// Whether some storage node did not report its free space. If true, `dataAvail` may be too
+    /// high.
     pub incomplete_avail_info: Option<bool>,
 }
 
-/// How a layout version uses the nodes. A partition is a shard here, and capacities are in bytes.
+/// Statistics of how a layout version uses the nodes. In the field names, "partition" is Garage's
+/// term for a shard. Capacities are in bytes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ComputationStat {
-    /// The replicas of each shard.
+    /// The number of replicas of each shard.
     pub replication_factor: u8,
-    /// The fewest zones that hold any one shard.
+    /// The smallest number of zones over which the replicas of any shard are spread.
     pub effective_zone_redundancy: u64,
-    /// The size that a shard can reach before the first node is full.
+    /// The size in bytes that a shard can reach before the first node is full.
     pub partition_size: u64,
-    /// That size in the version before; null for the first.
+    /// The `partitionSize` of the previous layout version. Null for the first version.
     pub previous_partition_size: Option<u64>,
-    /// Whether a shard has less than a kilobyte, as when a capacity lacks its unit.
+    /// Whether `partitionSize` is less than a kilobyte, which suggests that a capacity was given
+    /// without its unit.
     pub low_partition_size: bool,
-    /// The capacities of all nodes together.
+    /// The sum of the capacities of all storage nodes.
     pub total_capacity: u64,
-    /// The part of it that shards can fill.
+    /// The part of `totalCapacity` that shards can fill.
     pub usable_capacity: u64,
-    /// Whether that is less than four fifths.
+    /// Whether `usableCapacity` is less than 80% of `totalCapacity`.
     pub low_usable_capacity: bool,
     /// The usable capacity, divided by the replication factor.
     pub effective_capacity: u64,
-    /// Replicas that go to another node; null for the first version.
+    /// The number of shard replicas that move to another node. Null for the first layout version.
     pub total_moved_partitions: Option<u64>,
     /// The zones with storage nodes.
     pub zones: Vec<ComputationStatZone>,
@@ -460,15 +475,15 @@ pub struct ComputationStat {
 pub struct ComputationStatZone {
     /// The name of the zone.
     pub name: String,
-    /// Its storage nodes.
+    /// The storage nodes in the zone.
     pub nodes: Vec<ComputationStatNode>,
-    /// The replicas that they hold.
+    /// The total number of shard replicas on the zone's nodes.
     pub total_replicated_partitions: u64,
-    /// The shards of which they hold a replica.
+    /// The number of distinct shards that have a replica in the zone.
     pub unique_partitions: u64,
-    /// Their capacities together.
+    /// The sum of the capacities of the zone's nodes, in bytes.
     pub total_capacity: u64,
-    /// The part of it that shards can fill.
+    /// The part of the zone's `totalCapacity` that shards can fill.
     pub usable_capacity: u64,
 }
 
@@ -478,19 +493,20 @@ pub struct ComputationStatZone {
 pub struct ComputationStatNode {
     /// The node id: 64 hex digits.
     pub id: String,
-    /// The tags of its role.
+    /// The tags of the node's role.
     pub tags: Vec<String>,
-    /// The shards that it holds.
+    /// The number of shards that are assigned to the node.
     pub stored_partitions: u64,
-    /// Those of them that it did not hold in the version before.
+    /// The number of the node's shards that were not assigned to it in the previous layout version.
     pub new_partitions: u64,
-    /// Its capacity.
+    /// The node's capacity, in bytes.
     pub total_capacity: u64,
-    /// The part of it that shards can fill.
+    /// The part of the node's `totalCapacity` that shards can fill.
     pub usable_capacity: u64,
 }
 
-/// The number of copies of each item, and which operations continue while nodes are down.
+/// Returns a sentence for operators that states the number of copies of each item, the consistency
+/// mode, and how many unavailable copies reads and writes tolerate.
 pub fn in_words(parameters: &LayoutParameters) -> String {
     let LayoutParameters {
         replication_factor,
@@ -522,7 +538,8 @@ pub fn in_words(parameters: &LayoutParameters) -> String {
     format!("{copies} {noun} of each item ({consistency}): {goes_on}{misses}")
 }
 
-/// A sentence that names the zones that lead transactions.
+/// Returns a sentence for operators that names the zones whose replicas lead transactions. An empty
+/// set means all zones.
 pub fn leaders_in_words(zones: &BTreeSet<String>) -> String {
     match zones.is_empty() {
         true => "All zones lead transactions.".to_owned(),
@@ -533,12 +550,13 @@ pub fn leaders_in_words(zones: &BTreeSet<String>) -> String {
     }
 }
 
-/// Whether `after` gives less durability or weaker consistency than `before`.
+/// Returns whether `after` has a lower replication factor or a weaker consistency mode than
+/// `before`.
 pub fn are_weaker(before: &LayoutParameters, after: &LayoutParameters) -> bool {
     after.replication_factor < before.replication_factor || after.consistency > before.consistency
 }
 
-/// What an operator has to consider when `node` loses its role.
+/// Returns the advice to rotate the secrets that `node` still knows after it loses its role.
 pub fn rotation_advice(node: &str) -> String {
     format!(
         "Node {node} still knows `rpc_secret` and the present access keys. Unless you erase its disk and its configuration, rotate \

@@ -34,7 +34,7 @@ pub struct ErrorBody {
     pub region: String,
     /// The path of the request.
     pub path: String,
-    /// The `x-amz-request-id` of the answer, which the logs carry.
+    /// The response's `x-amz-request-id`, which also appears in the logs.
     #[serde(rename = "requestId")]
     pub request_id: Option<String>,
 }

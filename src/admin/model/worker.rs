@@ -35,14 +35,14 @@ pub struct WorkerInfoResp {
     pub name: String,
     /// The worker's state.
     pub state: WorkerStateResp,
-    /// Failures since the start.
+    /// The number of failures since the node started.
     pub errors: u64,
-    /// Failures since it last succeeded.
+    /// The number of failures since the worker last succeeded.
     pub consecutive_errors: u64,
     /// The last failure.
     #[serde(default)]
     pub last_error: Option<WorkerLastError>,
-    /// Failures that do not go away by themselves.
+    /// The number of failures that will not resolve by themselves.
     #[serde(default)]
     pub persistent_errors: Option<u64>,
     /// Human-readable progress.
@@ -51,7 +51,7 @@ pub struct WorkerInfoResp {
     /// The number of queued tasks.
     #[serde(default)]
     pub queue_length: Option<u64>,
-    /// Not used: Troupe's workers have rate limits instead, see the worker variables.
+    /// Not used. Troupe's workers have rate limits instead, which are set through worker variables.
     #[serde(default)]
     pub tranquility: Option<u32>,
     /// Human-readable details.
@@ -59,20 +59,22 @@ pub struct WorkerInfoResp {
 }
 
 impl WorkerInfoResp {
-    /// The name of the continuous backup.
+    /// The name of the worker that runs the continuous backup.
     pub const BACKUP: &str = "Backup";
     /// The name of the worker that compares and repairs replicas.
     pub const ANTI_ENTROPY: &str = "Anti-entropy";
 
-    /// The name of the worker that receives the shards which a node gains and removes those which
-    /// it loses.
+    /// The name of the worker that fetches the shards that a node gains in a layout change, and
+    /// deletes the shards that it loses.
     pub const HAND_OVER: &str = "Hand-over";
 
-    /// The name of the worker that scrubs, recounts and compacts. Its queue is the work that is
-    /// left, in shards: zero after a repair that has finished, and none after one that ended early.
+    /// The name of the worker that scrubs, recounts and compacts the store. Its `queue_length` is
+    /// the number of remaining shards: zero after a completed repair, and `None` after a repair
+    /// that ended early.
     pub const REPAIR: &str = "Scrub";
 
-    /// Whether replicas differ or shards are moving.
+    /// Returns whether this is the anti-entropy or handover worker and it has work to do, which
+    /// means that replicas differ or shards are moving.
     pub fn is_syncing(&self) -> bool {
         let is_busy = matches!(
             self.state,
@@ -92,7 +94,7 @@ pub enum WorkerStateResp {
     /// The worker has work to do but is paused by its rate limit.
     #[serde(rename_all = "camelCase")]
     Throttled {
-        /// The length of the pause.
+        /// The length of the delay, in seconds.
         duration_secs: f32,
     },
     /// The worker waits for work.
@@ -125,19 +127,19 @@ pub struct LocalLaunchRepairOperationRequest {
 pub enum RepairType {
     /// Compare every shard with its other replicas now, ahead of schedule.
     Tables,
-    /// Not offered.
+    /// A Garage repair that Troupe does not support.
     Blocks,
-    /// Not offered.
+    /// A Garage repair that Troupe does not support.
     Versions,
-    /// Not offered.
+    /// A Garage repair that Troupe does not support.
     MultipartUploads,
-    /// Not offered.
+    /// A Garage repair that Troupe does not support.
     BlockRefs,
-    /// Not offered.
+    /// A Garage repair that Troupe does not support.
     BlockRc,
     /// Continue moving the shards of a layout change now.
     Rebalance,
-    /// Not offered.
+    /// A Garage repair that Troupe does not support.
     Aliases,
     /// Verify every page of the store, and correct counters and digests. If a page is damaged, the node restarts and repairs itself.
     Scrub(ScrubCommand),
@@ -145,16 +147,16 @@ pub enum RepairType {
     Recount(ScrubCommand),
     /// Troupe extension: rewrite the stores without the free space in their files.
     Compact(ScrubCommand),
-    /// Troupe extension, named as on Garage's command line: abort the comparisons and repairs in
-    /// progress and restart them.
+    /// Troupe extension, with the name that Garage's command line uses: abort and restart the
+    /// anti-entropy repairs that are in progress.
     ClearResyncQueue,
-    /// Troupe extension: confirm that the node's wall clock is right after a jump, so that values
-    /// expire by it.
+    /// Troupe extension: confirm that the node's wall clock is correct after a jump, so that the
+    /// node uses it again to expire values.
     TrustClock,
 }
 
 impl RepairType {
-    /// Whether this repair applies to K2V items.
+    /// Returns whether Troupe supports this kind of repair. The other kinds are specific to Garage.
     pub fn is_offered(self) -> bool {
         match self {
             RepairType::Tables
@@ -180,11 +182,11 @@ impl RepairType {
 pub enum ScrubCommand {
     /// Start the repair
     Start,
-    /// Pause it and keep its progress
+    /// Pause the repair and keep its progress
     Pause,
     /// Continue a paused repair
     Resume,
-    /// Cancel it
+    /// Cancel the repair
     Cancel,
 }
 
@@ -196,7 +198,7 @@ pub struct LocalGetWorkerVariableRequest {
     pub variable: Option<String>,
 }
 
-/// A variable and its value: the request to set it, and the response.
+/// A worker variable and its value. Both the request and the response of `SetWorkerVariable`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct WorkerVariable {
     /// The name of the variable.
@@ -205,13 +207,13 @@ pub struct WorkerVariable {
     pub value: String,
 }
 
-/// A call to one node. Variants are serialised by name, so that nodes of different versions
-/// understand each other.
+/// An admin call that is executed on a single node. Variants are serialised by name, so that nodes
+/// of different versions understand each other.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum LocalCall {
-    /// The node's version and features.
+    /// Returns the node's version and features.
     GetNodeInfo,
-    /// The node's statistics.
+    /// Returns the node's statistics as text.
     GetNodeStatistics,
     /// Lists the background workers.
     ListWorkers(LocalListWorkersRequest),
@@ -221,28 +223,28 @@ pub enum LocalCall {
     GetWorkerVariable(LocalGetWorkerVariableRequest),
     /// Sets a worker variable.
     SetWorkerVariable(WorkerVariable),
-    /// The free space on the node's disk.
+    /// Returns the free space on the node's disk.
     GetFreeSpace,
-    /// The size of the node's store, and its memory.
+    /// Returns the size of the node's store, and its memory limit.
     GetMemory,
-    /// Takes a snapshot and returns its path. This can take long.
+    /// Takes an on-disk snapshot of the store and returns its path. This can take a long time.
     CreateMetadataSnapshot,
     /// Starts, pauses or cancels a repair.
     LaunchRepairOperation(LocalLaunchRepairOperationRequest),
     /// Samples the operations of the node's clients, and responds when the sample ends.
     GetTop {
-        /// The length of the sample.
+        /// The length of the sample, in seconds.
         seconds: u8,
     },
-    /// The node's alarms.
+    /// Returns the node's alarms.
     ListAlarms,
-    /// The number of waiting polls.
+    /// Returns the number of waiting polls.
     GetPollers,
-    /// Whether the node can serve reads and writes as a replica. Used between nodes.
+    /// Returns whether the node can serve reads and writes as a replica. Used between nodes.
     GetServing,
-    /// The requests of the last hour.
+    /// Returns the node's request counts and latencies for the last hour.
     GetTraffic,
-    /// The last refused and slow requests.
+    /// Returns the most recent failed and slow requests.
     ListRecentRequests,
     /// Confirms that the node's replicas of another node's shards are in sync, and that each of those
     /// shards has a further replica. Used between nodes, before a damaged store is replaced.
@@ -262,9 +264,9 @@ pub struct LocalOtherReplicas {
 /// Whether a node can serve reads and writes as a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LocalServing {
-    /// The shards for which it counts in read quorums.
+    /// The shards for which the node counts in read quorums.
     pub votes: ShardSet,
-    /// Whether its disk accepts writes that add data.
+    /// Whether the node's disk accepts writes that add data.
     pub takes_writes: bool,
 }
 

@@ -12,16 +12,18 @@ function element(name, properties) {
   return Object.assign(document.createElement(name), properties);
 }
 
-// The markup that each live element had when it came from the server.
+// The HTML that the server last sent for each live element, by element id.
 const served = new Map([...document.querySelectorAll("[data-live]")].map((part) => [part.id, part.innerHTML]));
 
-// Whether replacing the element would take something from under the user's hands.
+// Returns whether replacing the element would close an open pop-up or clear the user's text
+// selection.
 function isInUse(part) {
   const selection = getSelection();
   return part.querySelector("details.popup[open]") || (!selection.isCollapsed && part.contains(selection.anchorNode));
 }
 
-// Returns false if an element was in use and is therefore out of date.
+// Replaces the live elements with their versions in `page`. Unless `isForced` is set, skips
+// elements that are in use, and returns false if any element was skipped.
 function replaceLiveParts(page, isForced) {
   let isComplete = true;
   for (const fresh of page.querySelectorAll("[data-live]")) {
@@ -46,7 +48,8 @@ function replaceLiveParts(page, isForced) {
   return isComplete;
 }
 
-// Fetches this page. Rejects with the server's message if it fails.
+// Fetches the current page again and updates its live elements. Rejects with the server's error
+// message if the request fails.
 async function refresh({ signal, seen, isForced }) {
   const url = new URL(location);
   if (seen) url.searchParams.set("seen", seen);
@@ -104,7 +107,7 @@ if (main.dataset.updates) {
   restartUpdates();
 }
 
-// Filters apply while one types.
+// Apply filters as the user types.
 
 for (const form of document.querySelectorAll("form.filter")) {
   let timer;
@@ -124,7 +127,7 @@ for (const form of document.querySelectorAll("form.filter")) {
   });
 }
 
-// A form that fails keeps what was typed, and shows the reason.
+// Submit forms with `fetch`, so that a failed form keeps its input and shows the error.
 
 document.addEventListener("submit", async (event) => {
   const form = event.target;
@@ -140,16 +143,16 @@ document.addEventListener("submit", async (event) => {
     if (response.ok) return location.assign(response.headers.get("location"));
     error = parse(await response.text()).querySelector("[role=alert]")?.textContent ?? error;
   } catch {
-    // The message above applies.
+    // Keep the default error message from above.
   }
   form.ariaBusy = null;
   showError(form.lastElementChild, error);
 });
 
-// The back button can restore a page as it was left.
+// Reload a page that the back button restored from the cache, because it may be outdated.
 addEventListener("pageshow", (event) => event.persisted && location.reload());
 
-// The link of `troupe console` signs in without a click.
+// Submit the form of a sign-in link from `troupe console` automatically.
 document.querySelector("form[data-submit]")?.submit();
 
 // Pop-up forms take the focus, and close on Escape or a click elsewhere.

@@ -1,5 +1,5 @@
-//! The last refused and slow requests of all nodes, with their reasons. The users who made them
-//! can be signed out.
+//! The Activity page: the recent failed and slow K2V requests of all nodes, with their reasons. An
+//! operator can sign out the users who made them.
 
 use crate::CallFailure;
 use crate::console::fields::url;
@@ -81,8 +81,9 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     })
 }
 
-/// Revokes the temporary credentials of the user that the query names. The call refuses a query
-/// that names none or several, so a missing prefix never means all partitions.
+/// Revokes the temporary credentials of the user that the query identifies. `RevokeCredentials`
+/// rejects a request that identifies no user or several users, so a missing prefix is never treated
+/// as "all partitions".
 pub(super) async fn sign_out(visit: &Visit<'_>) -> Result<Done, CallFailure> {
     let query = &visit.query;
     let request = RevokeCredentialsRequest {
@@ -157,13 +158,15 @@ fn row(visit: &Visit<'_>, node: &str, request: &RecentRequest) -> Markup {
     }
 }
 
-/// `None` unless the request had temporary credentials, and the session may revoke them.
+/// Renders the button that signs out the user who made `request`. Returns `None` unless the request
+/// used temporary credentials and the session may revoke them.
 fn sign_out_form(visit: &Visit<'_>, request: &RecentRequest) -> Option<Markup> {
     if !visit.may("RevokeCredentials") {
         return None;
     }
     let key = request.access_key_id.as_deref()?;
-    // A refused request may have asked for another bucket than that of its credentials.
+    // Use the bucket of the credentials, because a rejected request may have addressed a different
+    // bucket.
     let bucket = request.user_bucket_id.as_deref()?;
 
     let (user_field, whose) = match (request.subject.as_deref(), request.prefix.as_deref()) {

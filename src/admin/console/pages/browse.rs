@@ -1,5 +1,5 @@
-//! The folders and partitions of a bucket, and the items of a partition. A page makes a bounded
-//! number of reads, however many there are.
+//! The Browse page: the folders and partitions of a bucket, and the items of a partition. Each page
+//! makes a bounded number of reads, regardless of the size of the bucket.
 
 use super::buckets::{self, address, conflicts};
 use super::changes::read_when_changed;
@@ -26,7 +26,7 @@ use troupe_gateway::http::ApiError;
 use troupe_gateway::http::k2v::Listing;
 use troupe_store::range::KeyRange;
 
-/// The fields of the query that say what a page lists, and how.
+/// The query fields that determine what the Browse page lists, and in which format.
 const SELECTION: &[&str] = &[
     "bucket",
     "pk",
@@ -57,7 +57,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         Some(key) => (key, partition(visit, bucket, key).await?),
     };
 
-    // The last of them is this page itself.
+    // Drop the last breadcrumb, which is this page itself.
     let mut parents = parents(visit);
     parents.pop();
     parents.extend(folder_links(visit, visit.query.text("pk")));
@@ -71,7 +71,8 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     })
 }
 
-/// The pages from the list of buckets down to the query's partition, if it names one.
+/// Returns the breadcrumbs (titles and URLs) for the list of buckets, the query's bucket, and the
+/// query's partition if it has one.
 pub(super) fn parents(visit: &Visit<'_>) -> Vec<(String, String)> {
     let link = |title: &str, kept| (title.to_owned(), visit.query.url("/browse", kept, &[]));
     let partition = visit
@@ -87,8 +88,9 @@ pub(super) fn parents(visit: &Visit<'_>) -> Vec<(String, String)> {
     .collect()
 }
 
-/// The titles and URLs of the nearest folders that hold `key`, the outermost first. A long folder
-/// gets none, because its URL would fill the page.
+/// Returns the breadcrumbs (titles and URLs) for the nearest folders that contain `key`, the
+/// outermost first. Folders with very long paths are omitted, because their URLs would make the
+/// page too large.
 fn folder_links(visit: &Visit<'_>, key: &str) -> Vec<(String, String)> {
     let slashes = key.rmatch_indices('/').map(|(at, _)| at);
     let link = |slash: usize| {
@@ -193,7 +195,7 @@ fn folded_row(visit: &Visit<'_>, row: &FoldedRow) -> Markup {
             .url("/browse", &["bucket"], &[("pk", &row.name)])
     };
 
-    // Without the folder that all rows share, a cell has room for the part in which they differ.
+    // Omit the folder that all rows share, so that the cell has room for the part that differs.
     let shared = visit.query.text("prefix").rfind('/').map_or(0, |at| at + 1);
     let name = row.name.get(shared..).filter(|rest| !rest.is_empty());
     let at_least = if row.kind == RowKind::LargeFolder {
@@ -247,7 +249,7 @@ async fn partition(
         div id="snippets" data-live { (snippets::of_range(visit, &listing)) }
     };
 
-    // Jobs become due without a write.
+    // Refresh a queue periodically, because its jobs become due without any write.
     Ok((
         body,
         if jobs.is_some() {
@@ -258,7 +260,8 @@ async fn partition(
     ))
 }
 
-/// A page of items, with the switch between columns and raw values if it has JSON objects.
+/// Renders one page of a partition's items. If any value is a JSON object, adds tabs that switch
+/// between field columns and raw values.
 fn item_list(visit: &Visit<'_>, page: ListingPage<ItemSummary>) -> Markup {
     let query = &visit.query;
     let fields = record::columns(page.rows.iter().flat_map(|(_, item)| item.records()));
@@ -282,7 +285,8 @@ fn item_list(visit: &Visit<'_>, page: ListingPage<ItemSummary>) -> Markup {
 
 fn range_filter(visit: &Visit<'_>, more_fields: &Markup, options: &Markup) -> Markup {
     let query = &visit.query;
-    // A hidden field would change the line ends in a key, so such a key travels in hex.
+    // A browser would change the line endings in a hidden field, so send a key with control
+    // characters in hex.
     let partition = hex::encode(query.text("pk"));
     let fields = html! {
         (field("Prefix", "prefix", query.text("prefix"), "any"))
@@ -307,7 +311,7 @@ fn range_filter(visit: &Visit<'_>, more_fields: &Markup, options: &Markup) -> Ma
     )
 }
 
-/// The table of a page, and the links to the next one and the first.
+/// Renders the rows of `page` as a table, with links to the first and the next page.
 fn rows<T>(
     visit: &Visit<'_>,
     page: ListingPage<T>,

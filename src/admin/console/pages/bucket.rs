@@ -1,4 +1,5 @@
-//! One bucket: its usage, its quotas, who may use it, and its largest and busiest partitions.
+//! The page of one bucket: its usage, quotas and permissions, and its largest and busiest
+//! partitions.
 
 use super::buckets::{address, display_name};
 use super::grants;
@@ -24,7 +25,7 @@ use std::collections::BTreeMap;
 use troupe_config::Bytes;
 use troupe_gateway::metrics::TOP_SECONDS_DEFAULT;
 
-/// Rows of the tables of largest and busiest partitions.
+/// The maximum number of rows in the tables of the largest and the busiest partitions.
 const PARTITION_ROWS: usize = 10;
 
 pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
@@ -98,7 +99,8 @@ fn actions(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Markup {
     }
 }
 
-/// A size for a form: with a unit if that loses nothing.
+/// Formats a size for an input field. Uses a unit only if the result parses back to exactly
+/// `bytes`.
 pub(super) fn exact_size(bytes: u64) -> String {
     Some(size(bytes))
         .filter(|text| text.parse() == Ok(Bytes(bytes)))
@@ -163,8 +165,9 @@ async fn largest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ma
     Ok(card("Largest partitions", &content))
 }
 
-/// Nodes count operations by partition only during a sample, so the page takes one only if it is
-/// asked to.
+/// Renders the card with the bucket's busiest partitions and users. Nodes count operations per
+/// partition only during a sample, and the page takes a sample only if the query has the field
+/// `sample`.
 async fn busiest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Markup, CallFailure> {
     visit.api.require("GetTop")?;
 

@@ -33,12 +33,12 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     })
 }
 
-/// The name under which K2V calls reach a bucket.
+/// Returns the name by which K2V calls address a bucket: its first global alias, or else its id.
 pub(super) fn address<'b>(global_aliases: &'b [String], id: &'b str) -> &'b str {
     global_aliases.first().map_or(id, String::as_str)
 }
 
-/// The name under which a bucket is displayed.
+/// Returns the name to display for a bucket: its first global alias, or else its shortened id.
 pub(super) fn display_name(global_aliases: &[String], id: &str) -> String {
     global_aliases
         .first()
@@ -46,7 +46,8 @@ pub(super) fn display_name(global_aliases: &[String], id: &str) -> String {
         .unwrap_or_else(|| short_id(id))
 }
 
-/// The filter and the table of the page at `path`. `link` gives the URL behind each name.
+/// Renders the filter form and the table of buckets for the page at `path`. `link` returns the URL
+/// that a bucket's name links to.
 pub(super) async fn list(
     visit: &Visit<'_>,
     path: &str,

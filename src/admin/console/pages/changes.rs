@@ -1,4 +1,5 @@
-//! Holds the request for a page until its content has changed.
+//! Long polling for live updates: delays the response to a page request until the page's content
+//! has changed.
 
 use crate::CallFailure;
 use crate::console::limits::{WATCH_CHECK_INTERVAL, WATCH_TIMEOUT};
@@ -9,15 +10,17 @@ use tokio::time::{sleep, timeout};
 use troupe_base::ids::Partition;
 use troupe_gateway::http::k2v::Listing;
 
-/// Identifies what a page shows. It is compared only by the process that computed it.
+/// Returns a hash of a page's content, for detecting changes. The hash may differ between builds,
+/// so only the process that computed it should compare it.
 pub(super) fn fingerprint(content: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     content.hash(&mut hasher);
     hasher.finish()
 }
 
-/// Returns the result of `read` and its fingerprint. If that is the query's `seen`, it first waits
-/// for a change among the sort keys with this prefix, for [`WATCH_TIMEOUT`] at most.
+/// Returns the result of `read` and its fingerprint. If the fingerprint equals the query field
+/// `seen`, first waits up to [`WATCH_TIMEOUT`] for a change to an item of `partition` whose sort
+/// key starts with `prefix`, and then reads again.
 pub(super) async fn read_when_changed<T: Hash>(
     visit: &Visit<'_>,
     (partition, prefix): (&Partition, Option<&str>),
@@ -28,7 +31,7 @@ pub(super) async fn read_when_changed<T: Hash>(
             prefix: prefix.map(str::to_owned),
             ..Listing::default()
         };
-        // Subscribing comes first, so that no change falls between the read and the wait.
+        // Subscribe before reading, so that no change is missed between the read and the wait.
         let mut subscription = visit
             .items(READ_ITEMS)?
             .subscribe(partition, &range)

@@ -1,5 +1,5 @@
-//! Which key may do what in which bucket. The page of a bucket and the page of a key show the same
-//! table from their side.
+//! The table of permissions that access keys have on buckets. A bucket's page lists the keys that
+//! may use the bucket, and a key's page lists the buckets that the key may use.
 
 use super::buckets::{address, display_name};
 use crate::CallFailure;
@@ -15,20 +15,21 @@ use crate::model::{
 use maud::{Markup, html};
 use serde::de::IgnoredAny;
 
-/// The page that shows the table. Its query has the `id` of the bucket or the key.
+/// Whether the permissions table is on a bucket's page or on a key's page. The page's query has the
+/// `id` of that bucket or key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Side {
     Bucket,
     Key,
 }
 
-/// One grant, seen from one side.
+/// A row of the permissions table: the permissions of one key on one bucket.
 struct GrantRow<'a> {
-    /// The id and the name of the other side.
+    /// The id of the key (on a bucket's page) or of the bucket (on a key's page).
     id: &'a str,
     name: String,
     permissions: ApiBucketKeyPerm,
-    /// The prefixes to which reading and writing are restricted.
+    /// The partition key prefixes to which reading and writing are restricted, in that order.
     prefixes: [Option<&'a str>; 2],
 }
 
@@ -49,7 +50,8 @@ impl Side {
         }
     }
 
-    /// The noun, the path and the describing call of the other side.
+    /// Returns the column heading, the page path and the lookup endpoint for what the table lists:
+    /// keys on a bucket's page, and buckets on a key's page.
     fn other(self) -> (&'static str, &'static str, &'static str) {
         if self == Side::Bucket {
             ("Key", "/key", "GetKeyInfo")

@@ -1,7 +1,8 @@
-//! One item: its values side by side, the editor, and downloads.
+//! The page of one item: its values side by side, the editor, and downloads.
 //!
-//! Every form carries the ETag of what its page showed, and is refused if somebody else has written
-//! in between. A sibling would break a lock or a counter that applications write with conditions.
+//! Every form includes the ETag that the item had when the page was rendered, and is rejected if
+//! the item has changed since. An unconditional write could create a sibling, which would break a
+//! lock or counter that applications maintain with conditional writes.
 
 use super::browse::parents;
 use super::changes::{fingerprint, read_when_changed};
@@ -29,10 +30,10 @@ use troupe_base::ids::{Partition, PartitionKey, SortKey};
 use troupe_causality::ETag;
 use troupe_gateway::http::ApiError;
 
-/// The fields of the query that name an item.
+/// The query fields that identify an item.
 const ITEM: &[&str] = &["bucket", "pk", "sk"];
 
-/// The fields of the query that name an item, and the value that the editor starts from.
+/// The query fields that identify an item and the value that is loaded into the editor.
 const EDITED_VALUE: &[&str] = &["bucket", "pk", "sk", "edit"];
 
 /// The label of the checkbox that confirms replacing JSON with something else.
@@ -62,7 +63,8 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<HttpResponse, CallFailure>
         @if !is_editing { (snippets::of_item(visit)) }
     };
 
-    // A page of one value names it by its content, so it cannot follow a change.
+    // The URL of a single value identifies it by its content, so that page cannot follow changes to
+    // the item.
     let updates = if query.has("whole") {
         Updates::Never
     } else {
@@ -99,7 +101,8 @@ pub(super) fn new_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     })
 }
 
-/// A value as a file. No browser renders it, whatever it holds.
+/// Serves one value of an item as a file download. The headers prevent browsers from rendering the
+/// content.
 pub(super) async fn download(visit: &Visit<'_>) -> Result<HttpResponse, CallFailure> {
     let (partition, sort_key) = address(visit, READ_ITEMS, &visit.query)?;
     let item = visit.items(READ_ITEMS)?.read(&partition, &sort_key).await?;
@@ -128,7 +131,8 @@ pub(super) async fn download(visit: &Visit<'_>) -> Result<HttpResponse, CallFail
     Ok(item.attach_share(response))
 }
 
-/// The item that the query names. Keys that it lacks come from `form`.
+/// Returns the partition and sort key of the item that the query identifies. A key that is missing
+/// from the query is taken from `form`. Fails if the session's token lacks `scope`.
 fn address(
     visit: &Visit<'_>,
     scope: &'static str,
@@ -145,7 +149,8 @@ fn address(
     Ok((partition, SortKey::new(key("sk")).map_err(ApiError::from)?))
 }
 
-/// Links name a value by its content, because its position changes with other writes.
+/// Returns the id by which links refer to one value of an item. The id is a hash of the content,
+/// because the value's position can change with other writes.
 fn value_id(value: &ValueView) -> String {
     format!("{:x}", fingerprint(&value.bytes))
 }
@@ -179,7 +184,7 @@ fn values(visit: &Visit<'_>, item: &ItemView) -> Markup {
         .unwrap_or(0usize);
 
     let bytes_each = (VALUES_BYTES_MAX / siblings.clamp(1, SIBLINGS_MAX)).max(CELL_BYTES_MAX);
-    // Long keys make each link of the page long.
+    // Reserve room for the page's links, which are long if the item's keys are long.
     let bytes_max = LIST_BYTES_MAX
         .saturating_sub(4 * query.url("/item", ITEM, &[]).len())
         .max(1);
@@ -287,7 +292,7 @@ fn value_card(visit: &Visit<'_>, title: &str, value: &ValueView, bytes_max: usiz
 }
 
 fn editor_of(visit: &Visit<'_>, item: &ItemView, bytes_max: usize) -> Markup {
-    // The form and the link that cancels it both name the item.
+    // Reserve room for the item's URL, which appears in both the form and the Cancel link.
     let bytes_max = bytes_max.saturating_sub(2 * visit.query.url("/item", ITEM, &[]).len());
     let value = chosen(visit, item, "edit");
     let bytes = value
@@ -325,7 +330,8 @@ fn etag_field(etag: ETag) -> Markup {
     html! { input type="hidden" name="etag" value=(etag.to_string().trim_matches('"')); }
 }
 
-/// When the last value of the item expires; `None` if one never does.
+/// Returns the latest expiry time among the item's live values, in milliseconds since 1970. Returns
+/// `None` if any live value never expires, or if there is no live value.
 fn latest_expiry(item: &ItemView) -> Option<u64> {
     let live = item.values.iter().filter(|value| value.bytes.is_some());
     live.map(|value| value.expires)
@@ -334,7 +340,7 @@ fn latest_expiry(item: &ItemView) -> Option<u64> {
         .max()
 }
 
-/// Whether the console shows any value of the item as JSON, which it does for objects and arrays.
+/// Returns whether any value of the item is a JSON object or array.
 fn holds_json(item: &ItemView) -> bool {
     let mut live = item
         .values
@@ -375,7 +381,7 @@ fn editor_fields(bytes: &[u8], expires: Option<u64>, bytes_max: usize) -> Markup
                 "Download it above to keep a copy: what you type replaces it."
             }
         }
-        // A browser drops the first line end of a text area.
+        // Start with a newline, because browsers drop the first newline of a text area.
         label { "Value" textarea name="value" rows=(rows) dir="auto" spellcheck="false" { "\n" (text) } }
         div.pair {
             label { "Written as" select name="encoding" { option value="text" { "text" } option value="hex" selected[is_hex] { "hex" } } }
@@ -384,8 +390,8 @@ fn editor_fields(bytes: &[u8], expires: Option<u64>, bytes_max: usize) -> Markup
     }
 }
 
-/// A value as the text of the editor, and whether that is hex. It is text only if a browser sends
-/// it back unchanged, and shows it as it is.
+/// Converts a value to text for the editor, and returns whether that text is hex. Hex is used
+/// unless a browser would display the value faithfully and send it back unchanged.
 fn editable(bytes: &[u8]) -> (String, bool) {
     let is_plain = |c: char| {
         !stored_text::is_invisible(c)

@@ -1,5 +1,5 @@
-//! The table of a partition's items. Each value has a row. The fields of JSON objects are its
-//! columns, and any other value is shown across them.
+//! The table of a partition's items, with one row per value. The fields of JSON objects become
+//! columns, and any other value spans all columns.
 
 use super::queue;
 use crate::console::limits::{CELL_BYTES_MAX, LISTED_SIBLINGS_MAX};
@@ -11,17 +11,18 @@ use maud::{Markup, html};
 use troupe_causality::Item;
 use troupe_quorum::message::transaction::JobKey;
 
-/// Begins the sort key of the item in which a device's `LocalCopy` notes its last batch.
+/// The sort key prefix of receipts. A receipt is the item in which a device's `LocalCopy` records
+/// its last batch.
 const RECEIPT_PREFIX: &str = "~copy/";
 
-/// What a list shows of an item.
+/// The part of an item that is shown in an item list.
 #[derive(Hash)]
 pub(super) struct ItemSummary {
-    /// Its first values; `None` for a tombstone.
+    /// Up to [`LISTED_SIBLINGS_MAX`] of the item's values. `None` represents a tombstone.
     values: Vec<Option<ValueSummary>>,
-    /// The number of all its values.
+    /// The total number of the item's values, including values that are not listed.
     siblings: usize,
-    /// When its first value expires, in milliseconds since 1970.
+    /// The earliest expiry time among the item's values, in milliseconds since 1970.
     expires: Option<u64>,
 }
 
@@ -29,13 +30,13 @@ pub(super) struct ItemSummary {
 struct ValueSummary {
     beginning: Vec<u8>,
     bytes: usize,
-    /// Its fields, if it is a JSON object.
+    /// The value's fields, if it is a JSON object.
     record: Option<Record>,
 }
 
 impl ItemSummary {
     pub(super) fn of(sort_key: &str, item: &Item<'_>) -> ItemSummary {
-        // The fields of a receipt are not the application's.
+        // A receipt's fields are not application data, so they do not become columns.
         let is_receipt = sort_key.starts_with(RECEIPT_PREFIX);
         let summarise = |bytes: &[u8]| ValueSummary {
             beginning: bytes[..bytes.len().min(CELL_BYTES_MAX + 4)].to_vec(),
@@ -61,7 +62,8 @@ impl ItemSummary {
     }
 }
 
-/// The table around [`item_rows`]. Without columns, it shows raw values.
+/// Wraps the output of [`item_rows`] in a table with headings. If `columns` is empty, the table has
+/// a single column for raw values.
 pub(super) fn item_table(columns: &[FieldColumn], rows: &Markup) -> Markup {
     html! {
         div.scrolls {
@@ -82,7 +84,7 @@ pub(super) fn item_table(columns: &[FieldColumn], rows: &Markup) -> Markup {
     }
 }
 
-/// The rows of the item at `href`.
+/// Renders one table row for each listed value of `item`. The sort key links to `href`.
 pub(super) fn item_rows(
     columns: &[FieldColumn],
     (sort_key, href): (&str, &str),
@@ -131,7 +133,7 @@ fn value_cells(columns: &[FieldColumn], value: &ValueSummary) -> Markup {
         @for (at, column) in columns.iter().enumerate() {
             td class=[column.is_numeric.then_some("num")] {
                 @if let Some(field) = record.field(&column.name) { (field_values(field)) }
-                // The first column is in view without scrolling.
+                // Put the badge in the first column, which is visible without scrolling.
                 @if at == 0 && outside > 0 { (badge(Tone::Neutral, &counted(outside as u64, "more field"))) }
             }
         }

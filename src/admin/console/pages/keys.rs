@@ -1,4 +1,5 @@
-//! Access keys. The console shows a secret once, after its key was created, and never asks for one.
+//! The pages for access keys. The console shows a key's secret only once, right after creating the
+//! key, and never fetches an existing secret.
 
 use super::grants;
 use super::snippets::shell;
@@ -186,7 +187,8 @@ fn creation_notice(visit: &Visit<'_>, key: &GetKeyInfoResponse) -> Notice {
         ("AWS_ACCESS_KEY_ID", Some(&key.access_key_id)),
         ("AWS_SECRET_ACCESS_KEY", key.secret_access_key.as_ref()),
     ];
-    // Clients would prefer the URL of another key, if the shell has one.
+    // Unset `K2V_URL`, because clients would prefer it to these variables, and it may contain
+    // another key.
     let mut lines = vec!["unset K2V_URL".to_owned()];
     for (name, value) in variables {
         lines.extend(value.map(|value| format!("export {name}={}", shell(value))));

@@ -1,4 +1,5 @@
-//! The layout: roles, staged changes with what they would move, and the version history.
+//! The Layout page: node roles, staged changes with a preview of the shards that would move, and
+//! the version history.
 
 use super::overview::{node_state, repairs};
 use crate::CallFailure;
@@ -79,7 +80,8 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         }
     };
 
-    // A preview computes an assignment, which is too much work to repeat every few seconds.
+    // Do not refresh a page with a preview, because computing the shard assignment every few
+    // seconds is too expensive.
     let updates = if is_staged {
         Updates::Never
     } else {
@@ -134,7 +136,7 @@ fn staged(
     }
 }
 
-/// The lines of the admin API's description of a change, with node ids as the tables show them.
+/// Renders the admin API's description of a layout change as a list, with shortened node ids.
 fn lines(message: &[String]) -> Markup {
     let (items, left_out) = fit(message, (usize::MAX, SIDE_LIST_BYTES_MAX / 2), |text| {
         html! { li { (sentence(&with_short_ids(text))) } }
@@ -384,8 +386,8 @@ async fn stage(
     ))
 }
 
-/// Like `troupe layout apply`, it refuses a version with nodes that are down unless the operator
-/// accepts that.
+/// Applies the staged layout changes. Like `troupe layout apply`, fails if storage nodes of the new
+/// version are down, unless the operator has selected the `allow_down_nodes` checkbox.
 pub(super) async fn apply(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
     let version = version(visit)?;
     if !form.has("allow_down_nodes")

@@ -1,4 +1,4 @@
-//! The pages and their forms, by path.
+//! Routes console requests to pages and form handlers by path.
 
 mod activity;
 mod browse;
@@ -20,7 +20,7 @@ use crate::CallFailure;
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 
-/// Answers a GET. It changes nothing.
+/// Serves a `GET` request for the console page at `path`. Never changes any data.
 pub(super) async fn show(visit: &Visit<'_>, path: &str) -> Result<HttpResponse, CallFailure> {
     let page = match path {
         "" => overview::page(visit).await,
@@ -44,7 +44,7 @@ pub(super) async fn show(visit: &Visit<'_>, path: &str) -> Result<HttpResponse, 
     Ok(page.respond(visit))
 }
 
-/// Carries out a form whose token was checked.
+/// Executes the form that was posted to `path`. The caller must have checked the form's CSRF token.
 pub(super) async fn act(visit: &Visit<'_>, path: &str, form: &Fields) -> Result<Done, CallFailure> {
     match path {
         "/layout/assign" => layout::assign(visit, form).await,

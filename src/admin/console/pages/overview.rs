@@ -1,5 +1,4 @@
-//! The first page: whether everything is served, what to do if not, the traffic, the nodes, and the
-//! repairs.
+//! The Overview page: cluster health, alarms, traffic, nodes, backup and repairs.
 
 use crate::CallFailure;
 use crate::console::frame::{Page, Updates};
@@ -50,7 +49,8 @@ pub(super) async fn page(visit: &Visit<'_>) -> Page {
     }
 }
 
-/// Nothing if no node has a repository.
+/// Renders the card with the progress of the continuous backup, or nothing if no node reports a
+/// backup.
 fn backup(workers: &MultiResponse<Vec<WorkerInfoResp>>) -> Markup {
     let lines = workers.success.iter().filter_map(|(node, workers)| {
         Some((
@@ -100,7 +100,8 @@ fn decision(health: &GetClusterHealthResponse) -> Markup {
     }
 }
 
-/// The alarms of all nodes, or else those of this one. Each ends with the next step.
+/// Renders the card with the alarms of all nodes. If `ListAlarms` failed, shows only this node's
+/// alarms from `status`. Renders nothing if there are no alarms.
 fn alarms(
     all: Result<MultiResponse<Vec<AlarmResp>>, CallFailure>,
     status: Option<&GetClusterStatusResponse>,
@@ -154,7 +155,7 @@ fn alarms(
 
 fn nodes(status: &GetClusterStatusResponse) -> Markup {
     let mut zones: BTreeMap<Option<&str>, Vec<&NodeResp>> = BTreeMap::new();
-    // If the list is cut, nodes that are down must be in it.
+    // Sort nodes that are down first, so that they are shown even if the list is truncated.
     let mut nodes: Vec<_> = status.nodes.iter().collect();
     nodes.sort_by_key(|node| node.is_up);
     let (_, left_out) = fit(
@@ -256,23 +257,23 @@ pub(super) fn repairs(workers: &MultiResponse<Vec<WorkerInfoResp>>) -> Markup {
     card("Repairs", &table)
 }
 
-/// The numbers in a worker's progress, such as `12/1024 shards`.
+/// Extracts the completed and total counts from a worker's progress text, such as `12/1024 shards`.
 fn fraction(progress: &str) -> Option<(u64, u64)> {
     let (done, all) = progress.split(' ').find_map(|word| word.split_once('/'))?;
     done.parse().ok().zip(all.parse().ok())
 }
 
-/// The width of a minute and the height of a plot, in the units of its `viewBox`.
+/// The width of one minute in a traffic plot, in the units of the SVG `viewBox`.
 const STEP: usize = 5;
 const HEIGHT: f64 = 60.0;
 
-/// The plots of all nodes together.
+/// Renders the plots of requests, latency and errors in the last hour, summed over all nodes.
 fn traffic_plot(nodes: &MultiResponse<TrafficResp>) -> Markup {
     let now = wall_now().0 / 60_000;
     let mut minutes = vec![TrafficMinute::default(); TRAFFIC_MINUTES as usize];
     let mut hour = TrafficMinute::default();
     for minute in nodes.success.values().flat_map(|node| &node.minutes) {
-        // A node whose clock is ahead counts towards the current minute.
+        // Count traffic from a node whose clock is ahead towards the current minute.
         let age = now
             .saturating_sub(minute.start / 60)
             .min(TRAFFIC_MINUTES - 1);

@@ -1,4 +1,5 @@
-//! The jobs of a partition, by their states.
+//! Shows a partition that is used as a job queue: the number of jobs in each state, and a label for
+//! each job.
 
 use crate::CallFailure;
 use crate::console::limits::JOBS_COUNTED_MAX;
@@ -14,8 +15,11 @@ use troupe_gateway::http::ApiError;
 use troupe_gateway::http::k2v::Listing;
 use troupe_quorum::message::transaction::JobKey;
 
-/// The counts of a queue; `None` for a partition without jobs. Only workers know where its dead
-/// letters are, so the query's `dead` names that partition.
+/// Renders the number of jobs in each state. Returns `None` if the partition has no jobs and the
+/// query has no field `dead`.
+///
+/// Only the queue's workers know which partition has its dead letters, so the user supplies that
+/// partition key in the field `dead`.
 pub(super) async fn summary(
     visit: &Visit<'_>,
     partition: &Partition,
@@ -45,7 +49,8 @@ pub(super) async fn summary(
     }))
 }
 
-/// A job's name, which links to `href`, and its state.
+/// Renders a job's name as a link to `href`, followed by its state, due time and number of
+/// attempts.
 pub(super) fn label(job: &JobKey<'_>, href: &str) -> Markup {
     html! {
         a.key href=(href) { (cell(job.name)) } " " (badge(Tone::Neutral, state(job))) " "
@@ -61,7 +66,8 @@ fn state(job: &JobKey<'_>) -> &'static str {
     }
 }
 
-/// The keys of the first jobs, and whether there are more.
+/// Returns the sort keys of up to [`JOBS_COUNTED_MAX`] jobs in `partition`, and whether there may
+/// be more.
 async fn job_keys(
     visit: &Visit<'_>,
     partition: &Partition,

@@ -1,5 +1,5 @@
-//! "Copy as": the read that a page shows, for curl, `k2v-cli` and Python. The snippets use the
-//! variables that `troupe dev` prints, and hold no secret.
+//! The "Copy as" snippets, which repeat a page's read with curl, `k2v-cli` or Python. The snippets
+//! use the environment variables that `troupe dev` prints, and contain no secret.
 
 use crate::console::limits::SNIPPETS_BYTES_MAX;
 use crate::console::stored_text::is_invisible;
@@ -24,8 +24,8 @@ const FIRST_ENDPOINT: &str = "${K2V_ENDPOINT%%,*}";
 
 pub(super) fn of_item(visit: &Visit<'_>) -> Markup {
     let [bucket, pk, sk] = ["bucket", "pk", "sk"].map(|name| visit.query.text(name));
-    // A ReadBatch takes any key. Versions of curl differ in how they sign a path or a query with
-    // reserved characters.
+    // Use `ReadBatch` for keys with reserved characters, because versions of curl differ in how
+    // they sign such characters in a path or query.
     let is_simple =
         |key: &str| !key.starts_with('.') && utf8_percent_encode(key, RESERVED).to_string() == key;
     let curl = match is_simple(pk) && is_simple(sk) {
@@ -117,8 +117,8 @@ fn python_start(bucket: &str) -> String {
     )
 }
 
-/// One word for bash or zsh. Invisible characters are written as bytes, so what is pasted is what
-/// was seen.
+/// Quotes `text` as a single word for bash or zsh. Invisible characters are written as byte
+/// escapes, so that the pasted command contains nothing that the user could not see.
 pub(super) fn shell(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@".contains(c);
     if !text.is_empty() && text.chars().all(is_plain) {
