@@ -28,7 +28,10 @@ use troupe_store::Write;
 use troupe_store::committer::{CommitterHandle, Owner, PersistError};
 use troupe_transport::{PeerService, Peers, Refusal, Subsystem};
 
-/// Persists control plane rows as one batch in the committer that the shards use.
+/// Writes control-plane rows atomically through the committer that the shards also use.
+///
+/// `grows` tells the store that the rows need more space, so that a full store can reject them. If
+/// `raise_to` is set, the same commit raises the store's format version.
 pub(super) async fn write_rows(
     committer: CommitterHandle,
     rows: Vec<Row>,
@@ -47,25 +50,28 @@ pub(super) async fn write_rows(
         .await
 }
 
-/// The shell of a [`ControlCore`]: it persists rows, publishes snapshots, answers callers and sends
-/// messages.
+/// The actor that performs the I/O for a [`ControlCore`]: it persists rows, publishes snapshots,
+/// responds to callers and sends messages to peers.
 struct ControlActor {
     core: ControlCore,
     committer: CommitterHandle,
     shared: Arc<PublishedState>,
     start: Option<Event>,
-    /// The caller that starts the node, until the first snapshot is published.
+    /// Reports the result of startup to `Control::start`. `None` once the first snapshot is
+    /// published or a write has failed.
     starter: Option<oneshot::Sender<Result<(), PersistError>>>,
     callers: BTreeMap<RequestId, oneshot::Sender<Result<(), ControlError>>>,
     next_request: u64,
-    /// The next tick, if it was put off because the core was quiet.
+    /// The timer of the next tick, if it was scheduled at the longer interval because the core was
+    /// idle. It is replaced with a shorter timer when activity resumes.
     quiet_tick: Option<SpawnHandle>,
     peers: Peers,
     on_snapshot: OnSnapshot,
     layouts: PublishedLayouts,
 }
 
-/// The state that handles read without a message to the actor.
+/// The state that the actor shares with `Control` handles, so that they can read it without sending
+/// a message.
 struct PublishedState {
     snapshot: ArcSwap<ControlSnapshot>,
     layout_changed: ChangeSignal,
@@ -94,10 +100,10 @@ impl PublishedState {
     }
 }
 
-/// A callback that receives each snapshot before any request can use it.
+/// A callback that receives each new control-plane snapshot before any request can use it.
 pub type OnSnapshot = Box<dyn Fn(&ControlSnapshot) + Send>;
 
-/// The control plane of a running node. Cheap to clone.
+/// A handle to the control plane of a running node. Cheap to clone.
 #[derive(Clone)]
 pub struct Control {
     actor: Addr<ControlActor>,
@@ -105,8 +111,11 @@ pub struct Control {
 }
 
 impl Control {
-    /// Starts the actor on the current arbiter. `rows` are the stored control rows. `committer`
-    /// commits to the same store, in the same transactions as the shards' batches.
+    /// Starts the control-plane actor on the current arbiter, and waits until it has published its
+    /// first snapshot.
+    ///
+    /// `rows` are the control-plane rows that were read from the store. `committer` writes to the
+    /// same store, in the same LMDB transactions as the shards.
     pub async fn start(
         rows: &[Row],
         committer: CommitterHandle,
@@ -164,27 +173,31 @@ impl Control {
         Ok(Control { actor, shared })
     }
 
-    /// The newest snapshot. Hold it for exactly one request: the request then sees one consistent
-    /// state, and a layout change waits for requests that hold an older snapshot.
+    /// Returns the newest control-plane snapshot.
+    ///
+    /// Keep the snapshot for the duration of exactly one request. The request then sees one
+    /// consistent state, and a layout change waits for requests that still use an older snapshot.
     pub fn snapshot(&self) -> Arc<ControlSnapshot> {
         self.shared.snapshot.load_full()
     }
 
-    /// Looks at the newest snapshot without touching its reference count, which all threads share.
-    /// `look` must not wait.
+    /// Calls `look` with the newest snapshot, and returns its result. Unlike [`Control::snapshot`],
+    /// this does not update the reference count that all threads share. `look` must not block.
     pub fn with_snapshot<T>(&self, look: impl FnOnce(&ControlSnapshot) -> T) -> T {
         look(&self.shared.snapshot.load())
     }
 
-    /// Whether `node` may read and write items and make operators' calls: see
+    /// Returns whether `node` may read and write items and make admin calls. See
     /// [`Trusted`](super::Trusted).
     pub fn trusts(&self, node: NodeId) -> bool {
         self.shared.snapshot.load().trusted.contains(node)
     }
 
-    /// Whether the bucket exists, and this node has not heard that its deletion has begun.
+    /// Returns whether `bucket` exists and accepts writes. Returns `false` as soon as this node
+    /// learns that the bucket was closed for deletion, even if that change is not stored yet.
     pub fn is_open(&self, bucket: BucketId) -> bool {
-        // The status is read first, because a closing leaves it only after the snapshot has it.
+        // Read the status first. A closed bucket is removed from the status only after the snapshot
+        // shows it as closed, so this order cannot miss it.
         if self.shared.status.load().closed_buckets.contains(&bucket) {
             return false;
         }
@@ -193,7 +206,7 @@ impl Control {
         bucket.is_some_and(|bucket| bucket.closed.is_none())
     }
 
-    /// Whether this node has a link with `peer`.
+    /// Returns whether this node is connected to `peer`.
     pub fn is_linked(&self, peer: NodeId) -> bool {
         self.shared.linked.load().contains(&peer)
     }
@@ -208,30 +221,38 @@ impl Control {
         self.shared.layout_changed.subscribe()
     }
 
-    /// This node's readiness, and the problems that it sees with its peers.
+    /// Returns this node's readiness to serve requests, and the problems that it has detected with
+    /// its peers.
     pub fn status(&self) -> Arc<ControlStatus> {
         self.shared.status.load_full()
     }
 
-    /// Whether requests may be served: this node [is current](Control::is_current), or its
-    /// consistency mode lets it serve while it is cut off.
+    /// Returns whether this node may serve requests. It may if its control-plane state
+    /// [is current](Control::is_current), or if the consistency mode allows serving during a
+    /// network partition.
     pub fn serves(&self) -> bool {
         self.shared.status.load().serves_when_cut_off || self.is_current()
     }
 
-    /// Whether this node has joined the cluster and recently agreed with enough voters.
+    /// Returns whether this node's control-plane state is recent enough to serve requests: the node
+    /// has joined the cluster, and has synced with enough voters (storage nodes) within
+    /// `CUT_OFF_AFTER_MS` or needs no such sync.
     pub fn is_current(&self) -> bool {
         self.shared.is_current()
     }
 
-    /// Whether this node would be current, had its clock not just leapt ahead. It cannot tell a
-    /// correction from a sleep during which a key was deleted, so it is asking its peers.
+    /// Returns whether this node's control-plane state counts as stale only because its clock has
+    /// just jumped forward.
+    ///
+    /// The node cannot tell a clock correction from a suspend of the machine, during which an
+    /// access key may have been deleted. It therefore syncs with its peers before it counts as
+    /// current again.
     pub fn is_waking(&self) -> bool {
         self.shared.is_waking()
     }
 
-    /// Waits while the node [is waking](Control::is_waking) and so cannot serve, for at most
-    /// [`CONTROL_WAKING_MS`] after the leap.
+    /// Waits while the node cannot serve requests because its clock has just jumped forward (see
+    /// [`Control::is_waking`]). The wait ends at most [`CONTROL_WAKING_MS`] after the jump.
     pub async fn until_awake(&self) {
         while !self.serves() && self.is_waking() {
             // Boxed, so that the future of every request stays small.
@@ -239,9 +260,13 @@ impl Control {
         }
     }
 
-    /// Applies a command. On `Ok` the change is durable, every later [`Control::snapshot`] contains
-    /// it, and a majority of the voters hold it. So does every linked node with a role, unless it
-    /// is about a second slower than they are.
+    /// Applies a command to the cluster's control-plane state.
+    ///
+    /// On `Ok`, the change is durable, every later [`Control::snapshot`] contains it, and a
+    /// majority of the voters (the storage nodes) have stored it. Every connected node with a role
+    /// has stored it too, unless that node is about a second slower than the majority. Changes that
+    /// need no consensus, such as revoking the temporary credentials of all keys, do not wait for a
+    /// majority.
     ///
     /// # Errors
     /// [`ControlError`] gives the reason why the change was not made or not confirmed.
@@ -252,45 +277,49 @@ impl Control {
             .unwrap_or(Err(ControlError::Stopped))
     }
 
-    /// Reports that this node holds all data of `shards` that the replicas of older layout versions
-    /// hold. `version` is the layout's `sync_version` at the time of the comparison.
+    /// Reports that this node has fetched all data of `shards` from the replicas in older layout
+    /// versions. `version` is the layout's `sync_version` for which the shards were synced.
     pub async fn synced(&self, version: u64, shards: ShardSet) {
-        // A node that stops compares again after its next start.
+        // Sending fails only if the node is stopping. It then syncs again after the restart.
         let _ = self
             .actor
             .send(CoreEvent(Event::Synced { version, shards }))
             .await;
     }
 
-    /// Reports whether this node still has everything that it ever stored. The default is `true`.
+    /// Tells the control plane whether this node still has all data that it ever stored, that is,
+    /// whether no data loss is suspected. The initial value is `true`.
     pub async fn set_data_intact(&self, is_intact: bool) {
-        // A node that stops checks again after its next start.
+        // Sending fails only if the node is stopping. It then checks again after the restart.
         let _ = self
             .actor
             .send(CoreEvent(Event::DataIntact(is_intact)))
             .await;
     }
 
-    /// Reports that every configured peer is this node itself.
+    /// Reports that every configured peer address leads to this node itself, so that the node stops
+    /// waiting for peers.
     pub async fn peers_are_self(&self) {
-        // A node that stops finds that out again after its next start.
+        // Sending fails only if the node is stopping. It then detects this again after the restart.
         let _ = self.actor.send(CoreEvent(Event::PeersAreSelf)).await;
     }
 
-    /// Reports that a peer has refused this node because it was removed from the layout.
+    /// Reports that a peer has rejected this node because this node was removed from the layout.
     pub async fn turned_away(&self) {
-        // A node that stops is refused again after its next start.
+        // Sending fails only if the node is stopping. It is then rejected again after the restart.
         let _ = self.actor.send(CoreEvent(Event::TurnedAway)).await;
     }
 
-    /// Lets this node vote again although too few voters answered the recovery of its lost
-    /// promises.
+    /// Ends the recovery of the Paxos promises that this node lost with its disk, although too few
+    /// voters have replied, so that the node can vote again. A change that only the missing voters
+    /// had accepted may be lost.
     pub async fn accept_lost_promises(&self) {
-        // If the node stops, the operator repeats the command.
+        // Sending fails only if the node is stopping. The operator then retries the command.
         let _ = self.actor.send(CoreEvent(Event::PromisesLost)).await;
     }
 
-    /// The service for peers' messages, to be registered as [`Subsystem::Control`].
+    /// Returns the service that handles control-plane messages from peers. Register it as
+    /// [`Subsystem::Control`].
     pub fn service(&self) -> Arc<dyn PeerService> {
         Arc::new(ControlService {
             actor: self.actor.clone(),
@@ -304,8 +333,8 @@ impl std::fmt::Debug for Control {
     }
 }
 
-/// Receives peers' messages. A message that does not fit in the mailbox is dropped, and the next
-/// exchange makes up for it.
+/// Forwards messages from peers to the control-plane actor. If the mailbox is full, the message is
+/// dropped, and the next digest exchange repairs the loss.
 struct ControlService {
     actor: Addr<ControlActor>,
 }
@@ -420,14 +449,14 @@ impl ControlActor {
                     self.shared.published.send_replace(());
                 }
                 Effect::Answer { request, result } => {
-                    // A caller that has hung up needs no answer.
+                    // Sending fails only if the caller has stopped waiting.
                     let _ = self
                         .callers
                         .remove(&request)
                         .map(|caller| caller.send(result));
                 }
                 Effect::Send { to, envelope } => {
-                    // The next exchange makes up for a message that is not sent.
+                    // If the message cannot be sent, the next digest exchange repairs the loss.
                     let _ = self.peers.tell(to, Subsystem::Control, envelope.encode());
                 }
                 Effect::Report(status) => self.report(status),
@@ -465,8 +494,9 @@ impl ControlActor {
         self.shared.status.store(Arc::new(status));
     }
 
-    /// Compares the transport's links with the known ones, because link events can be lost in a
-    /// full mailbox.
+    /// Reads the transport's current connections, and sends the core an event for each peer that
+    /// has connected or disconnected since the last call. Polling is needed because a full mailbox
+    /// drops connection events.
     fn sync_links(&mut self, context: &mut Context<Self>) {
         let links = self.peers.links();
         let up: BTreeSet<NodeId> = links
@@ -510,12 +540,13 @@ impl ControlActor {
     }
 }
 
-/// The published layout, and the earlier ones that requests still hold.
+/// Tracks the newest published layout, and the earlier layouts that in-flight requests still use.
 #[derive(Debug, Default)]
 pub struct PublishedLayouts {
-    /// The newest last.
+    /// The tracked layouts, oldest first.
     layouts: Vec<LayoutUse>,
-    /// The last report to the core. `None` after a new layout was published.
+    /// The last value that `in_use_update` returned. Reset to `None` when a new layout is
+    /// published.
     reported: Option<LayoutsInUse>,
 }
 
@@ -536,8 +567,10 @@ impl PublishedLayouts {
         self.layouts.last()
     }
 
-    /// The earlier layouts that requests hold, if that changed since the last call. Until then the
-    /// core assumes that the previous layout is in use.
+    /// Returns the lowest version numbers among the earlier layouts that requests still use, or
+    /// `None` if they are unchanged since the last call. Forgets layouts that are no longer used.
+    ///
+    /// Until the core receives this update, it assumes that the previous layout is still in use.
     pub fn in_use_update(&mut self) -> Option<LayoutsInUse> {
         let newest = self.layouts.pop();
         self.layouts.retain(LayoutUse::is_held);
@@ -550,26 +583,29 @@ impl PublishedLayouts {
     }
 }
 
-/// The node that the control plane runs on.
+/// The identity and startup settings of the node that the control plane runs on.
 #[derive(Clone)]
 pub struct ControlOptions {
     pub node: NodeId,
-    /// The secret key to its id, which signs the layout versions that are applied here.
+    /// The node's Ed25519 private key, whose public key is the node id. It signs the layout
+    /// versions that this node applies.
     pub node_key: [u8; 32],
     /// The configured parameters of the first layout version. Each later version inherits those of
     /// its parent.
     pub first_parameters: LayoutParameters,
-    /// A new random key, which becomes the cluster's token key if there is none yet.
+    /// A newly generated random key. If the cluster has no key for sealing causality tokens yet,
+    /// this key is used.
     pub token_key: [u8; 32],
     pub incarnation: Incarnation,
-    /// Whether a new node must ask peers before it may assume that there is no cluster yet.
+    /// Whether peers are configured. If so, a new node must contact them before it may assume that
+    /// no cluster exists yet.
     pub has_peers: bool,
 }
 
-/// The control plane cannot start. Nothing was changed.
+/// An error that prevents the control plane from starting. The stored state is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// A row cannot be decoded.
+    /// A stored control-plane row cannot be decoded.
     #[error(transparent)]
     Row(#[from] RowError),
     #[error("the cluster's secret could not be made durable: {0}")]

@@ -1,25 +1,33 @@
-//! Keeps a revocation that a wrong clock has dated in the future from locking its users out.
+//! Prevents a revocation that a wrong clock has dated in the future from locking users out.
 //!
-//! The cluster numbers the occasions on which its clocks were set right, and each revocation
-//! records how many there had been. So a revocation was certainly made before the next correction,
-//! whatever its date says. No revocation is ever rewritten: see `docs/design/time.md`.
+//! A revocation rejects the temporary credentials that were issued up to its date. The cluster
+//! records each *clock correction*, an occasion on which its clocks were set to the right time, and
+//! each revocation stores the number of earlier corrections. A revocation is therefore known to
+//! precede the next correction, whatever its date says. Stored revocations are never rewritten. See
+//! `docs/design/time.md`.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use troupe_base::clock::WallMs;
 use troupe_base::limits::{CLOCK_OFF_MS, ISSUED_AHEAD_MS_MAX};
 
-/// Set in the time of a revocation that was made while the clocks seemed to be behind. The other
-/// bits are its *mark*, a time that had come by then. The next correction gives it its date.
+/// A flag bit in a revocation's time, which means that the clocks seemed to be behind when the
+/// revocation was made. The remaining bits are the *mark*, a time that is known to have passed by
+/// then. The next clock correction determines the revocation's actual date.
 ///
-/// As a high bit, it lets such a revocation win the merge with every dated one.
+/// The flag is the highest bit, so that an undated revocation wins a merge with any dated
+/// revocation.
 pub(super) const UNDATED: u64 = 1 << 63;
 
-/// A correction may itself be too early, as by a wrong time zone. So one that is at most this much
-/// later replaces it. Any other is a new occasion, and signs nobody out again.
+/// The longest interval, in milliseconds, within which a second clock correction replaces the first
+/// as the date of a revocation.
+///
+/// The first correction may have set too early a time, for example because of a wrong time zone. A
+/// correction after this interval is treated as unrelated, and does not revoke more credentials.
 const AMENDMENT_MS_MAX: u64 = 24 * 3_600_000;
 
-/// What a revocation stores that cannot wait, and is made while the clocks show `now_ms`.
+/// Returns the time to store for a revocation that must be made now, when the clocks show `now_ms`.
+/// Sets the `UNDATED` flag if `is_time_known` is false.
 pub(super) fn revocation_time(now_ms: u64, is_time_known: bool) -> u64 {
     if is_time_known {
         now_ms
@@ -28,45 +36,52 @@ pub(super) fn revocation_time(now_ms: u64, is_time_known: bool) -> u64 {
     }
 }
 
-/// When a revocation was made.
+/// The time at which temporary credentials were revoked, in a form that can be reinterpreted after
+/// a clock correction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RevocationDate {
-    /// The time by the clocks of that moment, in milliseconds since 1970.
+    /// The time that the clocks showed at the revocation, in milliseconds since 1970. The highest
+    /// bit is set if the clocks seemed to be behind.
     pub unix_ms: u64,
-    /// How many corrections came before it.
+    /// The number of clock corrections that the cluster had recorded before the revocation.
     pub corrections: u64,
 }
 
-/// The time just after each correction of the clocks, by its number. The first has number 0.
+/// The recorded corrections of the cluster's clocks. Maps each correction's number, counted from 0,
+/// to the time just after the correction, in milliseconds since 1970.
 #[derive(Clone, Debug, Default)]
 pub struct ClockCorrections(pub(super) BTreeMap<u64, u64>);
 
 impl RevocationDate {
-    /// The mark, if it is [`UNDATED`].
+    /// Returns the time without the [`UNDATED`] flag, which is a lower bound of the real time of
+    /// the revocation. Returns `None` if the flag is not set.
     fn mark_ms(self) -> Option<u64> {
         self.unix_ms.checked_sub(UNDATED)
     }
 
-    /// Whether it revokes all that `other` does, so that `other` need not be kept.
+    /// Returns whether a revocation with this date rejects all credentials that a revocation with
+    /// the date `other` rejects, so that `other` need not be kept.
     pub(super) fn includes(self, other: RevocationDate) -> bool {
         self.unix_ms >= other.unix_ms && self.corrections >= other.corrections
     }
 }
 
 impl ClockCorrections {
-    /// How many there have been.
+    /// Returns the number of recorded clock corrections.
     pub fn count(&self) -> u64 {
         self.0.len() as u64
     }
 
-    /// Whether a correction to about `now_ms` has followed the first `known` ones.
+    /// Returns whether a correction to within `CLOCK_OFF_MS` of `now_ms` is already recorded,
+    /// ignoring the first `known` corrections.
     pub fn has_recorded(&self, known: u64, now_ms: u64) -> bool {
         self.0
             .range(known..)
             .any(|(_, ms)| ms.abs_diff(now_ms) <= CLOCK_OFF_MS)
     }
 
-    /// The date of a revocation that is made now, when the clocks show `unix_ms`.
+    /// Returns the date for a new revocation: the current time `unix_ms`, together with the number
+    /// of clock corrections so far.
     pub fn date(&self, unix_ms: u64) -> RevocationDate {
         RevocationDate {
             unix_ms,
@@ -74,7 +89,12 @@ impl ClockCorrections {
         }
     }
 
-    /// The latest time of issue that a revocation of this `date` refuses at `now`.
+    /// Returns the cutoff of a revocation made at `date`, as evaluated at `now`. Credentials issued
+    /// up to the cutoff, in milliseconds since 1970, are rejected.
+    ///
+    /// If `date` is in the future and a later clock correction shows it to be wrong, the time of
+    /// that correction is the cutoff. An undated revocation rejects all credentials until a
+    /// correction dates it.
     pub fn revoked_up_to_ms(&self, date: RevocationDate, now: WallMs) -> u64 {
         if let Some(mark_ms) = date.mark_ms() {
             return match self.correction_of(date, now) {
@@ -84,25 +104,30 @@ impl ClockCorrections {
             };
         }
 
-        // A date in the past locks nobody out. It counts in full, because the correction may have
-        // been the error.
+        // A date in the past does not block new credentials. Use it unchanged, because the
+        // correction may itself have been wrong.
         if date.unix_ms <= now.0 {
             return date.unix_ms;
         }
         self.correction_of(date, now).unwrap_or(date.unix_ms)
     }
 
-    /// Whether `date` is still [`UNDATED`], although the clocks have passed its mark.
+    /// Returns whether recording a clock correction at `now` would date this revocation: `date` is
+    /// [`UNDATED`], the clocks have passed the time stored in it, and no correction applies to it
+    /// yet.
     pub(super) fn can_be_dated(&self, date: RevocationDate, now: WallMs) -> bool {
         let has_passed_mark = date.mark_ms().is_some_and(|mark_ms| mark_ms <= now.0);
         has_passed_mark && self.correction_of(date, now).is_none()
     }
 
-    /// The time of the first later correction that shows `date` to be wrong, or of its amendment.
+    /// Returns the time of the first clock correction after the revocation that shows `date` to be
+    /// too far in the future, or `None` if there is no such correction. If further corrections
+    /// follow within `AMENDMENT_MS_MAX`, returns the latest of their times.
     fn correction_of(&self, date: RevocationDate, now: WallMs) -> Option<u64> {
         let refutes_the_date = |corrected_ms: &u64| {
             let has_come = *corrected_ms <= now.0 + CLOCK_OFF_MS;
-            // A backend whose clock is fast may date a revocation this far ahead.
+            // An application backend with a fast clock may legitimately date a revocation this far
+            // ahead.
             has_come && corrected_ms + ISSUED_AHEAD_MS_MAX < date.unix_ms
         };
         let later = self.0.range(date.corrections..).map(|(_, ms)| *ms);

@@ -18,10 +18,11 @@ use troupe_base::limits::{
 use troupe_store::CommitError;
 use troupe_store::committer::PersistError;
 
-/// One atomic change.
+/// A change to the control-plane state, which is applied atomically.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Command {
-    /// Creates a bucket with up to two aliases.
+    /// Creates a bucket, optionally with a global alias and with an alias that is local to one
+    /// access key.
     CreateBucket {
         /// A new random id.
         id: BucketId,
@@ -31,20 +32,22 @@ pub enum Command {
     /// Deletes a bucket with its aliases and permissions. The caller has checked that it is empty.
     DeleteBucket {
         id: BucketId,
-        /// The timestamp of the close that preceded the caller's check. If the bucket was reopened
-        /// since, it is not deleted.
+        /// The timestamp of the `CloseBucket` that preceded the caller's check that the bucket is
+        /// empty. The command fails if the bucket has been reopened or closed again since. `None`
+        /// skips this check.
         closed: Option<Timestamp>,
     },
-    /// Brings back a bucket within a day of its deletion, with its permissions, quotas, CORS rules
-    /// and aliases.
+    /// Restores a bucket within a day of its deletion, with its permissions, quotas, CORS rules and
+    /// aliases.
     UndeleteBucket {
         id: BucketId,
-        /// A new global alias. Without it, an old alias that another bucket has taken is an error;
-        /// with it, it is left out.
+        /// An additional global alias for the restored bucket. If it is given, former aliases that
+        /// now belong to another bucket are skipped. Otherwise such an alias makes the command
+        /// fail.
         alias: Option<Alias>,
     },
-    /// Closes a bucket to writes, so that an empty bucket stays empty. Answered once every
-    /// reachable node holds the change, or else after
+    /// Closes a bucket to writes before its deletion, so that an empty bucket stays empty. The
+    /// command returns once every reachable node has stored the change, or at the latest after
     /// [`CONTROL_CONFIRM_S`](troupe_base::limits::CONTROL_CONFIRM_S).
     CloseBucket {
         id: BucketId,
@@ -52,22 +55,25 @@ pub enum Command {
     /// Reopens a closed bucket for writes.
     ReopenBucket {
         id: BucketId,
-        /// The timestamp of the close to undo. If the bucket was closed again since, it stays
-        /// closed.
+        /// The timestamp of the `CloseBucket` to undo. If the bucket has been closed again since,
+        /// the command fails and the bucket stays closed.
         closed: Timestamp,
     },
-    /// Creates a bucket and a key, and grants the key all permissions on the bucket. Each of the
-    /// three happens once per cluster, so later changes and deletions by operators are kept.
+    /// Creates an initial bucket and access key, and grants the key all permissions on the bucket.
+    /// Each of these three steps happens at most once for a given bucket name and key id, so
+    /// repeating the command does not undo an operator's later changes or deletions.
     Provision {
         /// The bucket's name, and the id that it gets if there is no bucket of this name.
         bucket: Option<(Alias, BucketId)>,
         /// The key's id, secret and display name.
         key: Option<(KeyId, SecretKey, FreeText)>,
     },
-    /// Makes keys and buckets as another server has them, and raises the import revision by one.
+    /// Applies changes that mirror the access keys and buckets of another server (Garage), and
+    /// increments the import revision.
     Import {
-        /// The revision before the other server was read. An older reading thus never overwrites a
-        /// newer one.
+        /// The import revision that the caller saw before it read the other server. The command
+        /// fails if the revision has changed, so that an older import never overwrites a newer
+        /// import.
         revision: u64,
         /// The changes, in order.
         changes: Vec<ImportChange>,
@@ -90,32 +96,35 @@ pub enum Command {
         id: BucketId,
         alias: Alias,
     },
-    /// Adds an alias that is valid for one key.
+    /// Adds a bucket alias that only the access key `key` can use.
     AddLocalAlias {
         id: BucketId,
         key: KeyId,
         alias: Alias,
     },
-    /// Removes an alias that is valid for one key.
+    /// Removes a bucket alias that only the access key `key` can use.
     RemoveLocalAlias {
         id: BucketId,
         key: KeyId,
         alias: Alias,
     },
-    /// Grants a key the permissions that are set in `permissions`, and lifts no restriction. A
-    /// permission that the key holds stays as it is. Another gets the prefix that it had last, or
-    /// else the prefix of the other permission.
+    /// Grants an access key the permissions that are set in `permissions`, without removing any
+    /// restriction to a partition-key prefix.
+    ///
+    /// A permission that the key already has keeps its prefix. A newly granted read or write
+    /// permission gets the prefix that it had before it was revoked. If it had none, read inherits
+    /// the prefix of write, and write the prefix of read.
     Allow {
         key: KeyId,
         id: BucketId,
-        /// The permissions to grant. The others are unchanged.
+        /// The permissions to grant. Permissions that are `false` here stay unchanged.
         permissions: Permissions,
     },
     /// Revokes the permissions of a key that are set in `permissions`.
     Deny {
         key: KeyId,
         id: BucketId,
-        /// The permissions to revoke. The others are unchanged.
+        /// The permissions to revoke. Permissions that are `false` here stay unchanged.
         permissions: Permissions,
     },
     /// Creates or imports an access key.
@@ -129,33 +138,41 @@ pub enum Command {
         may_create_buckets: bool,
         limits: Limits,
     },
-    /// Updates the fields that are `Some`.
+    /// Updates an access key. Fields that are `None` stay unchanged.
     UpdateKey {
         id: KeyId,
         name: Option<FreeText>,
-        /// A new expiration; `Some(None)` for never.
+        /// The new expiration time, in milliseconds since 1970. `Some(None)` removes the
+        /// expiration.
         expires_ms: Option<Option<u64>>,
         may_create_buckets: Option<bool>,
         limits: LimitChanges,
     },
-    /// Revokes all temporary credentials that were issued up to a time, because users' revocations
-    /// may be lost.
+    /// Revokes all temporary credentials that were issued up to `up_to_ms`. Used when the
+    /// revocations of individual users may have been lost.
     RevokeAll {
-        /// `None` for every key. That spreads by gossip, because a node that lost data may have no
-        /// majority.
+        /// The access key whose temporary credentials are revoked, or `None` for all keys. A
+        /// revocation for all keys spreads by gossip instead of consensus, because a node that lost
+        /// data may be unable to reach a majority.
         key: Option<KeyId>,
         up_to_ms: u64,
     },
-    /// Revokes all temporary credentials of a key, while the clocks seem to be behind. It counts as
-    /// made at the next correction of the clocks, and refuses new credentials too until then.
+    /// Revokes all temporary credentials of an access key while the cluster's clocks seem to be
+    /// behind.
+    ///
+    /// The revocation takes the time of the next clock correction as its date. Until that
+    /// correction, newly issued credentials are rejected too.
     RevokeAllUndated {
         key: KeyId,
-        /// A time that has come, although the clocks do not show it yet.
+        /// A time that is known to have passed, although the clocks do not show it yet, in
+        /// milliseconds since 1970.
         mark_ms: u64,
     },
-    /// Records that the clocks were set right: see [`ClockCorrections`](super::ClockCorrections).
+    /// Records that the cluster's clocks were corrected to `now_ms`. See
+    /// [`ClockCorrections`](super::ClockCorrections).
     RecordClockCorrection {
-        /// How many corrections the node knew. Nodes that notice the same one share a decree.
+        /// The number of corrections that the submitting node knew of. It is used to record a
+        /// correction only once if several nodes report it.
         known: u64,
         now_ms: u64,
     },
@@ -164,7 +181,7 @@ pub enum Command {
         id: KeyId,
     },
     CreateAdminToken {
-        /// The part before the dot: a new random id.
+        /// A new random id, which is the part of the bearer token before the dot.
         id: AdminTokenId,
         /// SHA-256 of the whole token.
         secret_sha256: [u8; 32],
@@ -172,21 +189,22 @@ pub enum Command {
         name: FreeText,
         /// The expiration time, in milliseconds since 1970.
         expires_ms: Option<u64>,
-        /// Endpoints that it may call.
+        /// The names of the admin API endpoints that the token may call, or `*` for all.
         scope: Vec<String>,
     },
-    /// Updates the fields that are `Some`.
+    /// Updates an admin token. Fields that are `None` stay unchanged.
     UpdateAdminToken {
         id: AdminTokenId,
         name: Option<FreeText>,
-        /// A new expiration; `Some(None)` for never.
+        /// The new expiration time, in milliseconds since 1970. `Some(None)` removes the
+        /// expiration.
         expires_ms: Option<Option<u64>>,
         scope: Option<Vec<String>>,
     },
     /// Deletes a token of the admin API; its id cannot be used again.
     DeleteAdminToken {
         id: AdminTokenId,
-        /// Also deletes the tokens that it created, directly or through others.
+        /// Whether to also delete the tokens that this token created, directly or indirectly.
         with_descendants: bool,
     },
     /// Stages changes for the next layout version. Other staged changes are kept.
@@ -198,84 +216,100 @@ pub enum Command {
     },
     /// Applies the staged changes as the next layout version.
     ApplyLayout {
-        /// The number of the new version: the current one plus one, so that an operator applies
-        /// only what they have seen.
+        /// The number of the new version. It must be the current version plus one, so that the
+        /// command fails if the layout has changed since the operator looked at it.
         version: u64,
     },
-    /// Withdraws the versions that are not read yet: the next version repeats the one that is read.
-    /// Staged changes are kept.
+    /// Cancels the layout versions that reads have not switched to yet, by adding a new version
+    /// that is a copy of the current read version. Staged changes are kept.
     CancelLayout {
-        /// The newest version, so that an operator withdraws only what they have seen.
+        /// The number of the newest layout version. The command fails if it is outdated, so that an
+        /// operator cancels only a change that they have seen.
         version: u64,
-        /// The version that is read.
+        /// The number of the layout version to return to. It must be the version that currently
+        /// serves reads.
         back_to: u64,
-        /// Nodes that are dead. The change does not wait for those of them that lose their role.
+        /// Nodes that the operator declares dead. The cancellation does not wait for a listed node
+        /// if the node has no role in the restored version.
         dead: Vec<NodeId>,
     },
-    /// Like [`Command::CancelLayout`] without dead nodes, and records the version for an alarm.
-    /// Nodes issue it themselves when writes wait for new nodes that are absent.
+    /// Like [`Command::CancelLayout`] with no dead nodes, but also records the cancelled version so
+    /// that an alarm is raised. Nodes submit this command automatically when writes are blocked by
+    /// unreachable joining nodes.
     CancelStalledLayout {
         version: u64,
-        /// The version that is read.
+        /// The number of the layout version to return to. It must be the version that currently
+        /// serves reads.
         back_to: u64,
     },
-    /// Discards the staged changes, and the record of a [`Command::CancelStalledLayout`].
+    /// Discards the staged layout changes, and clears the record that a
+    /// [`Command::CancelStalledLayout`] has left.
     RevertLayout,
     /// Stops layout changes from waiting for dead nodes.
     SkipDeadNodes {
         /// The dead nodes.
         nodes: Vec<NodeId>,
-        /// The newest version that does not wait for them.
+        /// The newest layout version that may proceed without `nodes`.
         version: u64,
-        /// Whether to continue even if only these nodes may hold some data, which is then lost.
+        /// Whether to proceed even if some data may exist only on the dead nodes. Such data is
+        /// lost. Setting this also revokes all temporary credentials, because the lost data may
+        /// include revocations.
         may_miss_data: bool,
     },
-    /// Makes the storage nodes of this layout version the voters. Nodes issue it themselves once
-    /// every older version has retired.
+    /// Makes the storage nodes of layout version `version` the voters, which decide control-plane
+    /// changes. Nodes submit this command automatically once every older version has retired and
+    /// drained.
     MoveVoterVersion {
         version: u64,
     },
-    /// Has every node raise its store, after which the cluster uses the new format version. No
-    /// command undoes it.
+    /// Finalises an upgrade: every node raises the format version of its store, and then the
+    /// cluster starts to use the new format version. This cannot be undone.
     FinalizeUpgrade {
-        /// The version after the active one. The caller has checked that the nodes support it.
+        /// The format version that follows the active version. The caller has checked that the
+        /// nodes support it.
         version: FormatVersion,
     },
-    /// Makes the finalised format version the active one. Nodes issue it themselves.
+    /// Activates the finalised format version. A node submits this command automatically once all
+    /// nodes have upgraded their stores.
     ActivateFormat {
         version: FormatVersion,
-        /// The nodes whose stores have it.
+        /// The nodes that have reported that their stores are at `version`.
         raised: BTreeSet<NodeId>,
     },
-    /// Records whether a node is configured for the continuous backup. Nodes issue it themselves.
+    /// Records whether a node is configured with a repository for continuous backup. Nodes submit
+    /// this command automatically.
     SetBackupNode {
         node: NodeId,
         has_repository: bool,
     },
-    /// Expects no continuous backup any more, until a node is configured for one again.
+    /// Records that the cluster no longer expects a continuous backup, until a node is configured
+    /// with a backup repository again.
     RetireBackup,
-    /// A command of an admin token. The token is checked against the state that the command
-    /// changes, so no change is decided after the token's revocation.
+    /// Runs `command` on behalf of an admin token. The token is checked against the same state that
+    /// the command changes, so the command cannot take effect after the token was revoked.
     ByToken {
-        /// The caller.
+        /// The id of the admin token that made the call.
         token: AdminTokenId,
-        /// The endpoint that its scope must cover.
+        /// The name of the admin API endpoint that was called. The token's scope must include it.
         endpoint: &'static str,
         command: Box<Command>,
     },
-    /// Grants a key the permissions that are set in `permissions`, and replaces their prefix.
+    /// Grants an access key the permissions that are set in `permissions`, and restricts them to
+    /// `prefix`, which replaces any previous prefix.
     AllowWithin {
         key: KeyId,
         id: BucketId,
-        /// The permissions to grant. The others are unchanged. `owner` takes no prefix.
+        /// The permissions to grant. Permissions that are `false` here stay unchanged. `owner`
+        /// cannot be combined with a prefix.
         permissions: Permissions,
-        /// The prefix of the partition keys; `None` for the whole bucket.
+        /// The partition-key prefix to which the permissions are restricted, or `None` for the
+        /// whole bucket.
         prefix: Option<PartitionKey>,
     },
 }
 
 impl Command {
-    /// The change itself, without its caller.
+    /// Returns the inner command of a `ByToken`, or `self` for any other command.
     pub(super) fn change(&self) -> &Command {
         if let Command::ByToken { command, .. } = self {
             command
@@ -294,12 +328,14 @@ pub enum ControlError {
     NoSuchKey(Box<KeyId>),
     #[error("there is no admin token {0}")]
     NoSuchAdminToken(AdminTokenId),
-    /// The caller's admin token was revoked while the command waited.
+    /// The caller's admin token was deleted, expired or lost the required scope while the command
+    /// was waiting.
     #[error(
         "the admin token was deleted, has expired, or no longer covers this call: nothing was changed"
     )]
     TokenRevoked,
-    /// The command creates, changes or deletes an admin token that is stronger than the caller's.
+    /// The command creates, changes or deletes an admin token that has a wider scope or a later
+    /// expiration than the caller's token.
     #[error(
         "an admin token manages only tokens within its own scope and expiration: use a stronger one"
     )]
@@ -309,7 +345,7 @@ pub enum ControlError {
     /// The alias belongs to another bucket.
     #[error("the name `{0}` is already taken by another bucket")]
     AliasTaken(Alias),
-    /// Removing the alias would leave the bucket with only its id.
+    /// The alias cannot be removed because it is the bucket's last alias.
     #[error("`{0}` is the bucket's last name: give it another one first, or delete the bucket")]
     LastAlias(Alias),
     /// The bucket id is or was in use.
@@ -333,12 +369,14 @@ pub enum ControlError {
         "the owner permission concerns the whole bucket and takes no prefix: grant it separately"
     )]
     OwnerWithPrefix,
-    /// The scope is out of bounds.
+    /// The scope of an admin token is empty, has too many entries, or contains a name of invalid
+    /// length.
     #[error(
         "the scope of an admin token is a list of 1 to {ADMIN_SCOPE_MAX} endpoint names, or `*`"
     )]
     Scope,
-    /// The chain of a new token's creators is too long.
+    /// The new admin token would have more than `TOKEN_CREATORS_MAX` ancestors (its creator, the
+    /// creator's creator, and so on).
     #[error(
         "a token may descend from at most {TOKEN_CREATORS_MAX} others: delete those that are no longer used"
     )]
@@ -346,13 +384,13 @@ pub enum ControlError {
     #[error("node {node}: {reason}")]
     Role {
         node: NodeId,
-        /// The violated bound.
+        /// The limit that the role violates.
         reason: RoleError,
     },
     /// The replication factor is out of bounds.
     #[error("the replication factor is a number from 1 to {REPLICATION_FACTOR_MAX}")]
     ReplicationFactor,
-    /// There are too many leader zones, or a name is out of bounds.
+    /// There are too many leader zones, or a zone name is empty or too long.
     #[error(
         "at most {REPLICATION_FACTOR_MAX} zones lead, and each has a name of 1 to {CONTROL_TEXT_BYTES_MAX} bytes"
     )]
@@ -363,7 +401,7 @@ pub enum ControlError {
         given: u64,
         current: u64,
     },
-    /// The format version is neither the active one nor the next.
+    /// The format version to finalise is neither the active version nor its successor.
     #[error(
         "format version {given} cannot be finalised: the cluster uses {active}, and rises by one at a time. See `troupe upgrade status`"
     )]
@@ -388,7 +426,8 @@ pub enum ControlError {
     NotClosed(BucketId),
     #[error("access key {0} exists with another secret: keys keep their secrets; give another id")]
     OtherSecret(Box<KeyId>),
-    /// Another import came first, or the import would touch a key or a bucket that is not imported.
+    /// Another import was applied after this import was planned, or this import would change a key
+    /// or bucket that is not marked as imported.
     #[error("keys or buckets have changed since the import was planned: plan it again")]
     ImportOutdated,
     #[error(
@@ -396,60 +435,64 @@ pub enum ControlError {
          then `troupe layout apply`"
     )]
     NoLayout,
-    /// The node that was asked has no role, or is losing it.
+    /// The node that received the command has no role in the layout, or is about to lose its role.
     #[error(
         "this node has no role in the current layout, and only nodes with a role make changes: run the command on one of them"
     )]
     NoRole,
-    /// The node has configured peers and has not reached any of them.
+    /// The first layout cannot be applied, because the node has not reached any of its configured
+    /// peers, which may already have a layout.
     #[error(
         "this node knows of other nodes and has not reached any of them: they may have a layout already. Start them, or remove \
          them from `bootstrap_peers`"
     )]
     Unacquainted,
-    /// No quorum was gathered in time, and nothing was proposed.
+    /// The command timed out before a quorum responded. It was never proposed, so it has no effect.
     #[error("nothing was changed: {}", why_no_majority(.needed, .missing))]
     NoMajority {
         /// A description of the required quorum.
         needed: &'static str,
-        /// The nodes that did not answer. Empty if the command only waited for its turn.
+        /// The nodes that did not respond. Empty if the command timed out while it waited for other
+        /// commands.
         missing: Vec<NodeId>,
     },
-    /// The change was proposed and too few nodes answered, so its outcome is unknown.
+    /// The change was proposed, but was not confirmed as chosen in time. It may or may not take
+    /// effect.
     #[error(
         "it is not known whether the change is made: {}. Check the state before you repeat the \
          command",
         why_undecided(.missing)
     )]
     Undecided {
-        /// The nodes that did not answer. Empty if other commands have delayed it.
+        /// The nodes that did not respond. Empty if the command was delayed by other commands.
         missing: Vec<NodeId>,
     },
-    /// The change is made, but too few nodes confirmed that they hold it.
+    /// The change was made, but fewer than a majority of the voters confirmed in time that they
+    /// have stored it.
     #[error(
         "the change is made, but only {held} of the {needed} nodes that make a majority confirmed within {CONTROL_CONFIRM_S} s \
          that they applied it. The others follow when they are connected"
     )]
     Unconfirmed {
-        /// Voters that hold it.
+        /// The number of voters (storage nodes) that confirmed the change.
         held: usize,
-        /// The size of a majority.
+        /// The number of voters that form a majority.
         needed: usize,
     },
-    /// Applying would change nothing.
+    /// There are no staged layout changes to apply.
     #[error("there are no staged changes to apply")]
     NothingStaged,
-    /// The roles allow no assignment.
+    /// The shards cannot be assigned to nodes with the staged roles and parameters.
     #[error(transparent)]
     Assignment(#[from] AssignmentError),
-    /// Too many changes are waiting.
+    /// The node's command queue is full (`CONTROL_QUEUE_MAX`).
     #[error("{CONTROL_QUEUE_MAX} changes are already waiting: try again")]
     Busy,
     /// The store is full. Nothing was changed.
     #[error("the change was not made: {0}")]
     NotStored(#[source] CommitError),
-    /// The store failed while it wrote the change. The node stops serving, and the outcome is known
-    /// after its next start.
+    /// The store failed while writing the change. The node stops serving, and whether the change
+    /// was made is known only after a restart.
     #[error(
         "the change may or may not have been made: {0}. Check the state before you repeat the \
          command"
@@ -463,7 +506,8 @@ pub enum ControlError {
     Stopped,
 }
 
-/// The cluster chooses one change at a time, no matter which nodes receive the commands.
+/// Advice for errors caused by contention. The cluster decides one change at a time, so sending
+/// commands to different nodes does not help.
 const CONTENTION_ADVICE: &str = "Send fewer changes at once";
 
 fn why_no_majority(needed: &str, missing: &[NodeId]) -> String {
@@ -504,7 +548,8 @@ impl From<PersistError> for ControlError {
     fn from(error: PersistError) -> ControlError {
         match error {
             PersistError::Full(cause) => ControlError::NotStored(cause),
-            // `Fenced` does not happen: no batch of the control plane builds on a refused one.
+            // `Fenced` cannot occur, because no control-plane write depends on an earlier rejected
+            // write.
             error @ (PersistError::Fenced | PersistError::Broken(_) | PersistError::Stopping) => {
                 ControlError::Unknown(error)
             }
@@ -512,10 +557,12 @@ impl From<PersistError> for ControlError {
     }
 }
 
-/// A part of a [`Command::Import`]. None deletes a key or a bucket, so a later one can undo it.
+/// One step of a [`Command::Import`]. No step deletes a key or a bucket, so a later import can undo
+/// any step.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ImportChange {
-    /// Creates or updates a key, and marks it. A key that exists must have this secret.
+    /// Creates or updates an access key, and marks it as imported. Fails if the key exists with a
+    /// different secret.
     Key {
         id: KeyId,
         secret: SecretKey,
@@ -527,15 +574,16 @@ pub enum ImportChange {
     },
     /// Sets the expiration time of a key, in milliseconds since 1970.
     Expire(KeyId, u64),
-    /// Creates a bucket unless it exists, and marks it.
+    /// Creates a bucket unless it exists, and marks it as imported.
     Bucket(BucketId),
     /// Replaces the CORS rules of a bucket.
     Cors(BucketId, Vec<CorsRule>),
-    /// Adds, moves or removes an alias, which is local if a key is given. A bucket may lose its
-    /// last name.
+    /// Points an alias at a bucket, or removes the alias if the bucket is `None`. The alias is
+    /// local to the key if a key is given, and global otherwise. This may remove a bucket's last
+    /// alias.
     Alias(Option<KeyId>, Alias, Option<BucketId>),
-    /// Like [`Command::Allow`].
+    /// Grants a key permissions on a bucket, like [`Command::Allow`].
     Allow(KeyId, BucketId, Permissions),
-    /// Like [`Command::Deny`].
+    /// Revokes permissions of a key on a bucket, like [`Command::Deny`].
     Deny(KeyId, BucketId, Permissions),
 }

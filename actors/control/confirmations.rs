@@ -1,7 +1,8 @@
-//! The way of a change from this node's disk to the answer.
+//! Waits for peers to confirm a change that this node has stored, and then responds to the caller.
 //!
-//! A decree needs a majority of the voters. Every change also waits briefly for all other linked
-//! nodes, because the caller's next request may go to any of them. That wait fails no change.
+//! A decree (a change agreed by Paxos) must be confirmed by a majority of the voters. Every change
+//! also waits briefly for all other connected nodes, because the caller's next request may go to
+//! any of them. That additional wait never makes a change fail.
 
 use super::command::{Command, ControlError};
 use super::decree::Decree;
@@ -16,31 +17,34 @@ use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::CONTROL_CONFIRM_S;
 
-/// The changes that this node has made and applied, while their callers wait.
+/// The changes that this node has stored locally and that are waiting for confirmations from peers.
 #[derive(Debug, Default)]
 pub(super) struct Confirmations {
-    /// By change number.
+    /// The waiting changes, keyed by a node-local change number that peers echo in their
+    /// confirmations.
     unconfirmed: BTreeMap<u64, UnconfirmedChange>,
     next_change: u64,
 }
 
 #[derive(Debug)]
 struct UnconfirmedChange {
-    /// `None` for a command that the node has issued itself.
+    /// The request to respond to. `None` if the node submitted the command itself.
     request: Option<RequestId>,
-    /// `None` for a change that needs no majority.
+    /// The chosen decree, which is resent to peers that have not confirmed it. `None` for a change
+    /// that spreads by gossip and needs no majority.
     decree: Option<Decree>,
     held_by: BTreeSet<NodeId>,
     since_ms: u64,
-    /// Ticks to skip before the decree is sent again.
+    /// The number of ticks to skip before the decree is resent.
     backoff_ticks: u32,
-    /// For how many more ticks the other linked nodes are awaited once a majority holds it.
+    /// The remaining number of ticks to wait for the other connected nodes after a majority has
+    /// confirmed the change.
     straggler_ticks: u32,
 }
 
 impl Confirmations {
-    /// Announces a decree to all peers, and begins to count their confirmations if there is a
-    /// command.
+    /// Returns the actions that send a chosen decree to all connected peers. If `pending` is the
+    /// local command behind the decree, also starts to count the peers' confirmations.
     pub(super) fn announce(
         &mut self,
         durable: &DurableState,
@@ -49,7 +53,7 @@ impl Confirmations {
         pending: Option<PendingCommand>,
         uptime_ms: u64,
     ) -> Vec<Action> {
-        // A rival's decree comes from a peer's promise, so it may have any number.
+        // A competing proposer's decree comes from a peer's promise, so it may have any number.
         debug_assert!(
             pending.is_none() || decree.number <= durable.decided(),
             "a command's decree is durable before it is announced"
@@ -59,8 +63,9 @@ impl Confirmations {
         let mut actions = send_decree(&decree, number, peers.linked().iter());
 
         if let Some(pending) = pending {
-            // A node that has not received the closing of a bucket may acknowledge a write after
-            // the caller has found it empty. So that change is resent for as long as any may take.
+            // A node that has not learned that a bucket is closed may acknowledge a write after the
+            // caller has found the bucket empty. `CloseBucket` therefore waits for all connected
+            // nodes until the confirmation timeout.
             let straggler_ticks = match pending.command().change() {
                 Command::CloseBucket { .. } => u32::MAX,
                 _ => STRAGGLER_TICKS_MAX,
@@ -78,8 +83,8 @@ impl Confirmations {
         actions
     }
 
-    /// Begins to count the confirmations of a change without a decree, whose rows were just
-    /// broadcast.
+    /// Starts to count confirmations for a change that was just broadcast as rows, without
+    /// consensus. Returns the `Barrier` messages that ask the connected peers to confirm.
     pub(super) fn follow_broadcast(
         &mut self,
         durable: &DurableState,
@@ -103,7 +108,8 @@ impl Confirmations {
         actions
     }
 
-    /// Records that `replica` has applied a change, and answers the caller if that is enough.
+    /// Records that the node `replica` has stored the change `number`. Returns the response for the
+    /// caller if a majority has now confirmed and no connected peer is still awaited.
     pub(super) fn on_held(
         &mut self,
         durable: &DurableState,
@@ -123,7 +129,8 @@ impl Confirmations {
         self.unconfirmed.remove(&number)?.answer(Ok(()))
     }
 
-    /// Resends unconfirmed decrees, and answers the changes that have waited long enough.
+    /// Resends decrees to the peers that have not confirmed them, and responds to the callers whose
+    /// changes are confirmed or have timed out.
     pub(super) fn tick(
         &mut self,
         durable: &DurableState,

@@ -23,13 +23,14 @@ pub struct CorsRule {
 pub enum CorsError {
     #[error("a bucket has at most {CORS_RULES_MAX} CORS rules")]
     TooMany,
-    /// A rule that never matches.
+    /// A rule has no origin or no method, so it can never match.
     #[error("CORS rule {rule}: it names no origin or no method")]
     Empty {
         /// The number of the rule, counted from 1.
         rule: usize,
     },
-    /// A list is out of bounds, or a text is not valid in a header.
+    /// A list or the rule's id is too long, or an entry is empty, too long or not valid in an HTTP
+    /// header.
     #[error(
         "CORS rule {rule}: each list has at most {CORS_LIST_MAX} entries of 1 to {CONTROL_TEXT_BYTES_MAX} visible ASCII \
          characters"
@@ -38,7 +39,7 @@ pub enum CorsError {
         /// The number of the rule, counted from 1.
         rule: usize,
     },
-    /// A pattern with several wildcards.
+    /// An origin or header pattern contains more than one `*`.
     #[error("CORS rule {rule}: `{pattern}` has more than one `*`")]
     Wildcards {
         /// The number of the rule, counted from 1.

@@ -1,5 +1,8 @@
-//! What a node has on its disk, and the changes that can be written there. A change counts only
-//! after its [`DurableState::commit`], so whatever is read here may be published and sent.
+//! The in-memory view of the control-plane rows on this node's disk, and the changes that can be
+//! written to them.
+//!
+//! A change becomes visible only through [`DurableState::commit`], after it is durable. Everything
+//! that is read from this state may therefore be published and sent to peers.
 
 use super::decree::{Acceptor, Decree};
 use super::exchange::RowDigests;
@@ -14,7 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::format::{FormatRange, FormatVersion, SUPPORTED};
 use troupe_base::ids::{ClusterId, NodeId};
 
-/// One node's durable rows, and what is derived from them.
+/// The control-plane state that this node has stored durably, with the layout and the digests that
+/// are derived from it.
 #[derive(Debug)]
 pub(super) struct DurableState {
     node: NodeId,
@@ -23,15 +27,16 @@ pub(super) struct DurableState {
     position: DecreePosition,
     acceptor: Acceptor,
     digests: RowDigests,
-    /// The length of each row, by key.
+    /// The length in bytes of each stored row's value, by row key. Used to tell whether a write
+    /// needs more space.
     row_bytes: BTreeMap<Vec<u8>, usize>,
-    /// The format versions that this program supports.
+    /// The format versions that this build supports.
     build: FormatRange,
-    /// The store has at least this format version.
+    /// A lower bound of the format version of the local store.
     store_format: FormatVersion,
 }
 
-/// What one transaction writes.
+/// A set of control-plane updates that is written to disk atomically.
 #[derive(Debug, Default)]
 pub(super) struct Change {
     pub(super) delta: ControlState,
@@ -42,7 +47,8 @@ pub(super) struct Change {
 }
 
 impl Change {
-    /// Whether it changes rows that are shared with peers.
+    /// Returns whether the change adds, updates or deletes replicated rows, as opposed to only the
+    /// node-local acceptor state and decree position.
     pub(super) fn alters_state(&self) -> bool {
         self.delta != ControlState::default() || !self.dropped.is_empty()
     }
@@ -101,7 +107,8 @@ impl DurableState {
         self.position.cluster
     }
 
-    /// The node holds the rows of all decrees up to this number.
+    /// Returns the number of the last applied decree (a change agreed by Paxos). The node has
+    /// stored the rows of all decrees up to this number.
     pub(super) fn decided(&self) -> u64 {
         self.position.decided
     }
@@ -122,7 +129,9 @@ impl DurableState {
         self.store_format
     }
 
-    /// The first decree that this node accepted and its cluster id, while the outcome is unknown.
+    /// Returns the proposal for decree 1, which founds a cluster, together with the id of that
+    /// cluster. Returns `None` unless this node has accepted such a proposal and has not applied
+    /// any decree yet.
     pub(super) fn accepted_first_decree(&self) -> Option<(ClusterId, &Decree)> {
         let accepted = self
             .acceptor
@@ -132,15 +141,16 @@ impl DurableState {
         Some((cluster, &accepted.decree))
     }
 
-    /// The rows of a hash bucket.
+    /// Returns all rows whose keys hash to `bucket`, for a digest exchange.
     pub(super) fn rows_in(&self, bucket: u8) -> Vec<Row> {
         let keys = self.digests.keys(bucket);
         keys.filter_map(|key| Some((key.to_vec(), self.state.to_row(key)?)))
             .collect()
     }
 
-    /// The change that applies the next decree: its rows and its number. The first decree also
-    /// drops what was staged.
+    /// Returns the change that stores the rows of `decree` and records its number. `decree` must be
+    /// the next in sequence. The first decree also sets the cluster id and drops the staged layout
+    /// changes.
     pub(super) fn applying(&self, decree: &Decree) -> Change {
         debug_assert_eq!(
             decree.number,
@@ -166,8 +176,9 @@ impl DurableState {
         }
     }
 
-    /// The change that records the decrees up to `decided`, whose rows came by gossip. `None` if
-    /// they are recorded.
+    /// Returns the change that records `decided` as the last applied decree number, after the
+    /// decrees' rows have arrived by gossip. Returns `None` if the recorded number is already at
+    /// least `decided`.
     pub(super) fn advancing(&self, decided: u64) -> Option<Change> {
         let position = Some(DecreePosition {
             decided,
@@ -179,8 +190,9 @@ impl DurableState {
         })
     }
 
-    /// The change that joins `cluster` and drops all rows. `None` if the node has a cluster, or may
-    /// have founded one.
+    /// Returns the change that makes this node a member of `cluster` and drops all its replicated
+    /// rows. Returns `None` if the node already has a cluster, or has accepted a proposal that may
+    /// have founded a cluster.
     pub(super) fn joining(&self, cluster: ClusterId) -> Option<Change> {
         let is_free = self.position.cluster.is_none() && self.accepted_first_decree().is_none();
         let position = Some(DecreePosition {
@@ -194,8 +206,8 @@ impl DurableState {
         })
     }
 
-    /// The rows to write for a change. An empty change, which only raises the store, repeats the
-    /// position.
+    /// Returns the rows to write for `change`. A deleted row has an empty value. An empty change,
+    /// which is used only to raise the store's format version, rewrites the decree position row.
     pub(super) fn rows_of(&self, change: &Change) -> Vec<Row> {
         let mut rows = change.delta.to_rows();
         rows.extend(change.dropped.iter().map(|key| (key.clone(), Vec::new())));
@@ -206,7 +218,9 @@ impl DurableState {
         rows
     }
 
-    /// Local rows never count as growth: they are small, and the store reserves space for them.
+    /// Returns whether writing `rows` needs more space, because a row is new or longer than the
+    /// stored row. Node-local rows are ignored, because they are small and the store reserves space
+    /// for them.
     pub(super) fn grows_by(&self, rows: &[Row]) -> bool {
         rows.iter().any(|(key, value)| {
             !is_local(key)
@@ -217,8 +231,11 @@ impl DurableState {
         })
     }
 
-    /// The version to which the store is raised before `change` is written. A target counts only
-    /// once it is durable, because a sole voter has decided nothing before that.
+    /// Returns the format version to which the store must be raised when `change` is written, or
+    /// `None` if the store already has that version.
+    ///
+    /// A new target version in `change` is ignored until it is durable, because with a single voter
+    /// the upgrade is not decided before then.
     pub(super) fn due_raise(&self, change: &Change) -> Option<FormatVersion> {
         let due = change
             .delta
@@ -228,8 +245,8 @@ impl DurableState {
         (due > self.store_format).then_some(due)
     }
 
-    /// Takes in a change that has become durable. Returns the rows of its delta, and the previous
-    /// layout if the layout was computed again.
+    /// Applies a change that has become durable to the in-memory state. Returns the rows that the
+    /// change added or updated, and the previous layout if the layout was recomputed.
     pub(super) fn commit(&mut self, change: &Change) -> (Vec<Row>, Option<Layout>) {
         let Change {
             delta,

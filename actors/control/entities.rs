@@ -12,11 +12,13 @@ use troupe_base::format::{FormatRange, FormatVersion};
 use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_base::limits::TOKEN_KEYS_MAX;
 
-/// A cluster secret, generated at a node's first start. If several nodes generated one before they
-/// met, the oldest seals new tokens, and tokens sealed with the others stay valid.
+/// A secret key of the cluster, generated at a node's first start.
+///
+/// If several nodes generated a secret before they connected, the oldest secret seals new causality
+/// tokens, and tokens sealed with the other secrets stay valid.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClusterSecret {
-    /// When and where it was generated.
+    /// The time at which the secret was generated, and the node that generated it.
     pub drawn: Timestamp,
     /// The key that seals causality tokens and seen markers.
     pub token_key: [u8; 32],
@@ -35,7 +37,8 @@ impl std::fmt::Debug for ClusterSecret {
 pub struct Secrets(BTreeSet<ClusterSecret>);
 
 impl Secrets {
-    /// The secret that seals new tokens.
+    /// Returns the oldest secret, which seals new causality tokens, or `None` if there is no secret
+    /// yet.
     pub fn oldest(&self) -> Option<&ClusterSecret> {
         self.0.first()
     }
@@ -45,7 +48,7 @@ impl Secrets {
         self.0.iter()
     }
 
-    /// The secrets that `other` does not hold.
+    /// Returns the secrets that are in `self` but not in `other`.
     pub fn without(&self, other: &Secrets) -> Secrets {
         Secrets(self.0.difference(&other.0).copied().collect())
     }
@@ -81,43 +84,48 @@ impl Merge for BucketState {
     }
 }
 
-/// How far the deletion of a bucket has come.
+/// The stage of a bucket's deletion.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Closing {
     /// The bucket is in use.
     Open,
-    /// It takes no writes, while a node checks that it is empty.
+    /// The bucket rejects writes while a node checks that it is empty.
     Closed,
-    /// It does not exist for clients. Its permissions, quotas and rules are kept, so that it can be
-    /// brought back.
+    /// The bucket is deleted and invisible to clients. Its former aliases, permissions, quotas and
+    /// CORS rules are kept, so that it can be undeleted.
     Deleted(BucketNames),
 }
 
 /// The aliases that a bucket had when it was deleted.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct BucketNames {
-    /// Its global aliases.
+    /// The bucket's former global aliases.
     pub global: Vec<Alias>,
-    /// Its aliases that were valid for one key.
+    /// The bucket's former local aliases, each with the access key that it belonged to.
     pub local: Vec<(KeyId, Alias)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Quotas {
-    /// Bytes of keys, values and overhead.
+    /// The maximum size of the bucket in bytes, including keys, values and overhead. `None` means
+    /// unlimited.
     pub bytes_max: Option<u64>,
-    /// Items, including deleted ones until their tombstones are collected.
+    /// The maximum number of items in the bucket. Deleted items count until their tombstones are
+    /// collected. `None` means unlimited.
     pub items_max: Option<u64>,
 }
 
-/// What an access key together with its users, or one of these users, may use. `None` is no limit.
+/// Rate and storage limits, either for an access key together with all users of its temporary
+/// credentials, or for a single user. `None` means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Limits {
-    /// Requests a second, at each node.
+    /// The maximum number of requests per second, enforced separately on each node.
     pub requests_per_second: Option<NonZeroU64>,
-    /// Bytes a second in the bodies of requests and responses, at each node.
+    /// The maximum number of bytes per second in request and response bodies, enforced separately
+    /// on each node.
     pub bytes_per_second: Option<NonZeroU64>,
-    /// Bytes that are stored where it may write, counted as for [`Quotas`].
+    /// The maximum number of bytes stored in the partitions that the key or user may write to,
+    /// counted in the same way as for [`Quotas`].
     pub stored_bytes: Option<NonZeroU64>,
 }
 
@@ -133,7 +141,7 @@ pub struct LimitChanges {
 }
 
 impl Limits {
-    /// These limits after the changes.
+    /// Returns these limits with `changes` applied.
     #[must_use]
     pub fn with(self, changes: LimitChanges) -> Limits {
         Limits {
@@ -149,7 +157,7 @@ impl Limits {
 /// An access key. Its bucket permissions and limits are separate rows.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyState {
-    /// The secret that signs its requests.
+    /// The secret with which clients sign requests for this key.
     pub secret: Latest<SecretKey>,
     /// The creation time, in milliseconds since 1970.
     pub created_ms: u64,
@@ -157,7 +165,8 @@ pub struct KeyState {
     pub name: Latest<FreeText>,
     /// The expiration time, in milliseconds since 1970.
     pub expires_ms: Latest<Option<u64>>,
-    /// Whether it may create buckets. Only S3 lets a key do so; kept for the admin API.
+    /// Whether the key may create buckets. Only the S3 API has such an operation, so the flag is
+    /// merely stored and reported by the admin API.
     pub may_create_buckets: Latest<bool>,
 }
 
@@ -172,8 +181,9 @@ impl Merge for KeyState {
     }
 }
 
-/// The permission to read or to write, together with its prefix of partition keys. Both are one
-/// value, so no merge pairs a permission with a prefix that was given for another.
+/// A read or write permission, together with the partition-key prefix to which it is restricted.
+/// Both are stored as one value, so that a merge cannot combine a permission from one change with
+/// the prefix from a different change.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum ItemPermission {
     /// Not allowed.
@@ -182,7 +192,8 @@ pub enum ItemPermission {
     Allowed,
     /// Allowed in the partitions whose keys begin with this prefix.
     AllowedWithin(PartitionKey),
-    /// Not allowed. The prefix applies again if the permission is granted without one.
+    /// Not allowed. The prefix is remembered, and applies again if the permission is granted
+    /// without specifying a prefix.
     DeniedWithin(PartitionKey),
 }
 
@@ -213,15 +224,15 @@ impl ItemPermission {
     }
 }
 
-/// The permissions of one key on one bucket. Each is a register, so concurrent grants of different
-/// permissions all survive.
+/// The permissions of one access key on one bucket. Each permission is a separate last-writer-wins
+/// register, so concurrent changes to different permissions are all kept.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PermissionState {
-    /// Read items, list partitions, poll.
+    /// The permission to read items, list partitions and poll.
     pub read: Latest<ItemPermission>,
-    /// Insert and delete items.
+    /// The permission to insert and delete items.
     pub write: Latest<ItemPermission>,
-    /// Change the bucket itself.
+    /// The permission to change the bucket itself.
     pub owner: Latest<bool>,
 }
 
@@ -233,7 +244,7 @@ impl Merge for PermissionState {
     }
 }
 
-/// The mark of an entity that came from another server: see
+/// Identifies a bucket or access key that was imported from another server. See
 /// [`Command::Import`](crate::Command::Import).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Imported {
@@ -244,8 +255,8 @@ pub enum Imported {
 /// A bearer token of the admin API. Only a hash of its secret is kept.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AdminTokenState {
-    /// SHA-256 of the whole token. The token holds 256 random bits, so a fast hash is as good as a
-    /// slow one.
+    /// The SHA-256 hash of the whole token. The token contains 256 random bits, so a slow password
+    /// hash is not needed.
     pub secret_sha256: [u8; 32],
     /// The creation time, in milliseconds since 1970.
     pub created_ms: u64,
@@ -253,17 +264,17 @@ pub struct AdminTokenState {
     pub name: Latest<FreeText>,
     /// The expiration time, in milliseconds since 1970.
     pub expires_ms: Latest<Option<u64>>,
-    /// Names of endpoints that it may call; `*` for all of them.
+    /// The names of the admin API endpoints that the token may call, or `*` for all.
     pub scope: Latest<Vec<String>>,
-    /// The token that created it, then that token's creator, and so on. Empty if an operator
-    /// created it. Tokens that were already deleted at its creation are left out.
+    /// The token's ancestors: the admin token that created it, then that token's creator, and so
+    /// on. Empty if it was not created with a stored admin token. Ancestors that were already
+    /// deleted at its creation are omitted.
     pub creators: Vec<AdminTokenId>,
 }
 
 impl Merge for AdminTokenState {
     fn merge_with(&mut self, other: &AdminTokenState) {
-        // These three are set once, together with a random id; the choice only has to be the same
-        // everywhere.
+        // These three fields never change after creation, so any deterministic choice will do.
         self.creators = (&self.creators).min(&other.creators).clone();
         self.secret_sha256 = self.secret_sha256.min(other.secret_sha256);
         self.created_ms = self.created_ms.min(other.created_ms);
@@ -273,14 +284,14 @@ impl Merge for AdminTokenState {
     }
 }
 
-/// A cluster's format version. Both fields only rise.
+/// The active and the target format version of a cluster. Neither version ever decreases.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClusterFormat {
-    /// The version of everything that another node may read: messages, control rows, tokens and
-    /// backups.
+    /// The format version in use for everything that another node may read: messages, control-plane
+    /// rows, tokens and backups.
     pub active: FormatVersion,
-    /// The version that was finalised. It is above `active` until every node with a role has raised
-    /// its store.
+    /// The format version that the last finalised upgrade leads to. It is greater than `active`
+    /// until every node with a role has upgraded its store.
     pub target: FormatVersion,
 }
 
@@ -301,8 +312,10 @@ impl Merge for ClusterFormat {
 }
 
 impl ClusterFormat {
-    /// The format of a new cluster. It reaches the newest version like any other, because its
-    /// founders' programs may differ.
+    /// Returns the format of a new cluster that is founded by a node with the format range `build`.
+    ///
+    /// The cluster starts at the oldest supported version and reaches the newest version by a
+    /// normal upgrade, because the founding nodes may run different builds.
     pub(super) fn founded_by(build: FormatRange) -> ClusterFormat {
         ClusterFormat {
             active: build.oldest,
@@ -310,8 +323,9 @@ impl ClusterFormat {
         }
     }
 
-    /// The format that `build` works with. A node that lacks the cluster's row writes the oldest
-    /// version that it can.
+    /// Returns this format with both versions raised to at least the oldest version that `build`
+    /// supports. A node that has not received the cluster's format yet therefore writes the oldest
+    /// format that it can.
     pub(super) fn seen_by(mut self, build: FormatRange) -> ClusterFormat {
         self.merge_with(&ClusterFormat {
             active: build.oldest,
@@ -320,7 +334,8 @@ impl ClusterFormat {
         self
     }
 
-    /// The version to which `build` raises its store.
+    /// Returns the format version that the local store should have: the target version, clamped to
+    /// the range that `build` supports.
     pub(super) fn of_store(self, build: FormatRange) -> FormatVersion {
         self.target.clamp(build.oldest, build.newest)
     }

@@ -9,22 +9,24 @@ use troupe_base::format::FormatVersion;
 use troupe_base::ids::NodeId;
 use troupe_store::committer::PersistError;
 
-/// Identifies one command between the core and the caller that waits for its answer.
+/// A node-local id that matches the core's response to the caller that submitted a command.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct RequestId(pub u64);
 
-/// An input of the control plane.
+/// An input to the control plane's state machine, `ControlCore`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
     Start {
-        /// 32 random bytes, used as the token key if the cluster has none yet.
+        /// 32 random bytes, used as the key that seals causality tokens if the cluster has no such
+        /// key yet.
         token_key: [u8; 32],
         /// The node's incarnation, which changes after a data loss.
         incarnation: Incarnation,
-        /// Whether the node must ask peers before it may assume that there is no cluster yet.
+        /// Whether peers are configured. If so, a new node must contact them before it may assume
+        /// that no cluster exists yet.
         has_peers: bool,
     },
-    /// Every configured peer has turned out to be this node itself, so it has no peers to ask.
+    /// Every configured peer address leads to this node itself, so there are no peers to wait for.
     PeersAreSelf,
     /// A caller submits a command.
     Command {
@@ -33,61 +35,67 @@ pub enum Event {
     },
     /// The rows of the last [`Effect::Persist`] are durable.
     Persisted,
-    /// The rows of the last [`Effect::Persist`] are not known to be stored.
+    /// The last [`Effect::Persist`] failed. Depending on the error, its rows may or may not be
+    /// stored.
     PersistFailed(PersistError),
     /// A message from a peer arrived.
     Received { from: NodeId, envelope: Envelope },
-    /// A link came up or went down.
+    /// The connection to a peer came up or went down.
     Link {
         /// The peer at the other end.
         peer: NodeId,
-        /// The link's new state.
+        /// Whether the connection is now up.
         is_up: bool,
     },
-    /// Time passes.
+    /// A periodic timer tick, which drives retries, timeouts and digest exchanges.
     Tick {
-        /// Milliseconds since the node started, by a clock that never goes back.
+        /// Milliseconds since the node started, by a monotonic clock.
         uptime_ms: u64,
     },
     /// The older layouts that this node's requests still use.
     LayoutsInUse(LayoutsInUse),
-    /// Whether this node still has everything that it ever stored. The default is `true`.
+    /// Reports whether this node still has all data that it ever stored, that is, whether no data
+    /// loss is suspected. The core assumes `true` until told otherwise.
     DataIntact(bool),
-    /// A peer has refused this node because it was removed from the layout.
+    /// A peer has rejected this node because this node was removed from the layout.
     TurnedAway,
-    /// An operator ends the recovery of promises that this node lost with its disk.
+    /// An operator has told this node to stop recovering the Paxos promises that it lost with its
+    /// disk, and to vote again with the replies received so far.
     PromisesLost,
-    /// This node holds all data of these shards that the replicas of older layout versions hold.
+    /// This node has fetched all data of `shards` from the replicas in older layout versions.
     Synced {
-        /// The [`crate::layout::Layout::sync_version`] for which they were compared.
+        /// The [`crate::layout::Layout::sync_version`] for which the shards were synced.
         version: u64,
         shards: ShardSet,
     },
 }
 
-/// An action for the shell. Effects run in order.
+/// An I/O action that the state machine asks the control-plane actor to perform. Effects must be
+/// run in order.
 #[derive(Clone, Debug)]
 pub enum Effect {
-    /// Make these rows durable in one transaction, then report [`Event::Persisted`] or
-    /// [`Event::PersistFailed`]. Until then there is no other `Persist`.
+    /// Write these rows durably and atomically, then report [`Event::Persisted`] or
+    /// [`Event::PersistFailed`]. The core emits no further `Persist` until it receives that report.
     Persist {
         /// The new rows, each replacing the row with the same key.
         rows: Vec<Row>,
-        /// Whether a row is new or longer than the one it replaces. A full store refuses only such
-        /// changes.
+        /// Whether any row is new or longer than the row that it replaces. A full store rejects
+        /// only such writes.
         grows: bool,
-        /// The format version to which the store must be raised first, if it may have an older one.
+        /// The format version to which the store must be raised for this write. `None` if the store
+        /// is known to have the required version.
         raise_to: Option<FormatVersion>,
     },
     /// Use this snapshot for all later requests. Everything in it is durable.
     Publish(Arc<ControlSnapshot>),
-    /// Answer the caller. `Ok` means that the change is durable and published here and on a
-    /// majority of the voters.
+    /// Respond to the caller of a command. `Ok` means that the change is durable and published on
+    /// this node and, if it needed consensus, on a majority of the voters.
     Answer {
         request: RequestId,
         result: Result<(), ControlError>,
     },
-    /// Send a message, which may be lost. Any local rows that it describes are durable.
+    /// Send a message to a peer, without any guarantee of delivery. All local state that the
+    /// message reports is already durable.
     Send { to: NodeId, envelope: Envelope },
     /// Publish this node's status.
     Report(ControlStatus),

@@ -1,16 +1,18 @@
-//! How peers converge on the same rows. Each change is broadcast at once, and digest exchanges find
-//! what was lost.
+//! Anti-entropy for control-plane rows. Each change is broadcast immediately, and periodic digest
+//! exchanges repair lost messages. Rows are grouped into hash buckets by key, which are unrelated
+//! to K2V buckets.
 //!
 //! ```text
-//! A ── Summary ──▶ B      equal digests: B answers Same
+//! A ── Summary ──▶ B      equal digests: B replies Same
 //! A ◀── Buckets ── B      different digests; if they are equal by now, A sends another summary
-//! A ── Rows, Wanted ─▶ B  for the buckets that differ
+//! A ── Rows, Wanted ─▶ B  for the hash buckets that differ
 //! A ◀── Rows ──── B
 //! A ◀─ Summary ─▶ B       once the rows are durable, at most one per tick
 //! ```
 //!
-//! While decrees keep coming, the digests may never be equal. A still learns that it holds all that
-//! B held when it asked: each bucket has an equal digest, or arrives whole.
+//! While changes keep arriving, the overall digests may never be equal. A can still conclude that
+//! it has everything that B had when A sent its summary, because each hash bucket either had an
+//! equal digest or was received in full.
 
 use super::rows::{Row, is_decreed};
 use sha2::{Digest, Sha256};
@@ -22,12 +24,13 @@ use troupe_base::limits::{
     CONTROL_PEERS_PER_EXCHANGE, CONTROL_QUIET_MS,
 };
 
-/// Decides when to begin an exchange with which peer.
+/// Decides when to start a digest exchange, and with which peer.
 ///
-/// A peer's rows are answered with a summary at once, but with at most one per tick. Otherwise an
-/// exchange whose rows span several messages, or that overlaps other changes, would begin another
-/// exchange per message. These would multiply until the actor only receives, never learns that a
-/// write is durable, and never converges.
+/// When a peer sends rows, this node follows up with a new exchange immediately, but at most once
+/// per peer and tick. Otherwise an exchange whose rows span several messages, or that overlaps
+/// other changes, would start a new exchange for every message. The exchanges would multiply until
+/// the actor did nothing but receive messages, never processed the completion of a write, and never
+/// converged.
 #[derive(Debug)]
 pub(super) struct ExchangeSchedule {
     begun_in_this_tick: BTreeSet<NodeId>,
@@ -36,7 +39,7 @@ pub(super) struct ExchangeSchedule {
     last_peer: NodeId,
     /// The uptime at the last periodic exchange.
     last_ms: u64,
-    /// The uptime at which the nodes may last have differed.
+    /// The uptime in milliseconds at the last event which suggested that a peer may be out of sync.
     news_ms: u64,
 }
 
@@ -52,7 +55,8 @@ impl ExchangeSchedule {
         }
     }
 
-    /// Whether an exchange with `peer` may begin now. If not, it is deferred to the next tick.
+    /// Returns `true` and records the exchange if no exchange with `peer` was recorded in this
+    /// tick. Otherwise defers the exchange to the next tick and returns `false`.
     pub(super) fn begin_or_defer(&mut self, peer: NodeId) -> bool {
         let may_begin = self.begun_in_this_tick.insert(peer);
         if !may_begin {
@@ -67,7 +71,8 @@ impl ExchangeSchedule {
         self.begun_in_this_tick.iter().copied().collect()
     }
 
-    /// Records a reason why a peer may hold other rows than this node.
+    /// Records that a peer may be out of sync with this node, which keeps digest exchanges at the
+    /// normal rate for the next `CONTROL_QUIET_MS`.
     pub(super) fn record_news(&mut self, uptime_ms: u64) {
         self.news_ms = uptime_ms;
     }
@@ -76,7 +81,8 @@ impl ExchangeSchedule {
         uptime_ms.saturating_sub(self.news_ms) > CONTROL_QUIET_MS
     }
 
-    /// The next peers in the round robin over `linked`, if a periodic exchange is due.
+    /// Returns the peers to start a periodic digest exchange with, chosen round-robin from
+    /// `linked`, and advances the schedule. Returns an empty list if no exchange is due.
     pub(super) fn periodic(&mut self, uptime_ms: u64, linked: &BTreeSet<NodeId>) -> Vec<NodeId> {
         let quiet_ms = if self.is_quiet(uptime_ms) {
             CONTROL_QUIET_MS / linked.len().max(1) as u64
@@ -95,8 +101,11 @@ impl ExchangeSchedule {
     }
 }
 
-/// Packs whole buckets into messages, so that they converge one by one if one exchange cannot carry
-/// them all.
+/// Packs the rows of hash buckets into messages, and returns the bucket numbers and the rows of
+/// each message.
+///
+/// Buckets that do not fit into `CONTROL_MESSAGES_PER_EXCHANGE` messages are left for a later
+/// exchange. A bucket is never split, so each exchange brings some buckets fully in sync.
 pub(super) fn in_messages(
     buckets: impl Iterator<Item = (u8, Vec<Row>)>,
 ) -> Vec<(Vec<u8>, Vec<Row>)> {
@@ -131,11 +140,11 @@ pub(super) const BUCKETS: usize = 256;
 /// Hashes of all rows, with which two nodes cheaply find the rows that differ.
 #[derive(Clone, Debug)]
 pub(super) struct RowDigests {
-    /// The hash of each row, by its bucket and its key.
+    /// The hash of each row, keyed by the row's hash bucket and key.
     rows: BTreeMap<(u8, Vec<u8>), u64>,
-    /// XOR over the hashes of each bucket's rows.
+    /// The digest of each hash bucket: the XOR of the hashes of its rows.
     buckets: [u64; BUCKETS],
-    /// XOR over the hashes of the rows that decrees write.
+    /// The XOR of the hashes of all rows that are changed only by consensus (decrees).
     decreed: u64,
 }
 
@@ -150,7 +159,7 @@ impl RowDigests {
         digests
     }
 
-    /// Adds rows, each replacing the row with the same key.
+    /// Updates the digests for `rows`. Each row replaces any earlier row with the same key.
     pub(super) fn put(&mut self, rows: &[Row]) {
         for (key, value) in rows {
             let hash = row_hash(key, value);
@@ -161,7 +170,7 @@ impl RowDigests {
         }
     }
 
-    /// The keys of all rows in a bucket.
+    /// Returns the keys of all rows in the hash bucket `bucket`.
     pub(super) fn keys(&self, bucket: u8) -> impl Iterator<Item = &[u8]> {
         let rows = self.rows.range((bucket, Vec::new())..);
         rows.map(|((of, key), _)| (*of, key.as_slice()))
@@ -181,7 +190,8 @@ impl RowDigests {
         &self.buckets
     }
 
-    /// The buckets that differ from a peer's, and the others.
+    /// Compares the local digest of each hash bucket with a peer's digests `theirs`. Returns the
+    /// buckets that differ, and the buckets that are equal.
     pub(super) fn compare(&self, theirs: &[u64]) -> (Vec<u8>, Vec<u8>) {
         (0..=u8::MAX).partition(|bucket| {
             theirs.get(usize::from(*bucket)) != self.buckets.get(usize::from(*bucket))
@@ -189,7 +199,7 @@ impl RowDigests {
     }
 }
 
-/// The bucket of a row's key.
+/// Returns the hash bucket that the row with this key belongs to.
 fn bucket_of(key: &[u8]) -> u8 {
     Sha256::digest(key)[0]
 }

@@ -1,14 +1,14 @@
-//! A hybrid logical clock that follows the cluster time, so that every timestamp can be exceeded by
-//! a later one.
+//! A hybrid logical clock that stays close to the cluster time, so that a later change can always
+//! overwrite an earlier change.
 //!
-//! The cluster time is the [`majority_time`] of the voters' clocks, as their messages report them.
-//! Three rules use it:
+//! The *cluster time* is the [`majority_time`] of the voters' clocks, as reported in their
+//! messages. It is used in three rules:
 //!
-//! 1. A node whose clock is far from it takes its timestamps from the cluster time.
-//! 2. Voters refuse a proposal that is timestamped far ahead of it.
-//! 3. No node accepts a timestamp above a ceiling that rises with it. The ceiling is beyond every
-//!    clock, because rows that were decided while most clocks were wrong must still reach every
-//!    node.
+//! 1. A node whose clock is far from the cluster time takes its timestamps from the cluster time.
+//! 2. Voters ignore a proposal whose timestamps are far ahead of the cluster time.
+//! 3. No node accepts a timestamp above a ceiling that rises with the cluster time. The ceiling is
+//!    higher than any clock reading, because rows that were decided while most clocks were wrong
+//!    must still reach every node.
 
 use super::decree::Decree;
 use super::merge::Timestamp;
@@ -21,20 +21,22 @@ use troupe_base::limits::{
     CLOCK_OFF_MS, CLOCK_PULL_MAX_MS, TIMESTAMP_AHEAD_MS_MAX, TIMESTAMP_CEILING_MS, WALL_MS_MAX,
 };
 
-/// One node's source of timestamps. In every method `state` is the node's durable state, which
-/// names the voters.
+/// The hybrid logical clock that generates this node's timestamps. The `state` parameter of its
+/// methods is the node's durable state, which determines the voters whose clocks count.
 #[derive(Debug)]
 pub(super) struct HybridClock {
     node: NodeId,
     /// The node's wall clock at the current step.
     wall: WallMs,
     is_time_known: bool,
-    /// The time of the newest timestamp that was made or seen.
+    /// The time of the newest timestamp that this node has generated or stored, in milliseconds
+    /// since 1970.
     clock_ms: u64,
-    /// The time in the last proposal's ballot. Unlike `clock_ms`, it never steps back while the
-    /// node runs.
+    /// The time from which the attempt number of the last Paxos proposal was derived. Unlike
+    /// `clock_ms`, it never moves backwards while the node runs.
     attempt_ms: u64,
-    /// The last reading of each trusted peer's wall clock, while the peer is linked.
+    /// The wall-clock time that each connected, trusted peer last reported, in milliseconds
+    /// since 1970.
     peer_clocks_ms: BTreeMap<NodeId, u64>,
 }
 
@@ -56,7 +58,8 @@ impl HybridClock {
         self.is_time_known = now.current().is_ok();
     }
 
-    /// If not, the timestamps of this step may be far too early.
+    /// Returns whether the current time is considered reliable. If it is not, timestamps generated
+    /// now may be far too early.
     pub(super) fn is_time_known(&self) -> bool {
         self.is_time_known
     }
@@ -78,8 +81,9 @@ impl HybridClock {
         self.peer_clocks_ms.remove(&peer);
     }
 
-    /// A timestamp above those seen so far, as long as that is near the cluster time. A register
-    /// that is further ahead is still overwritten: see [`Latest::after`](super::Latest::after).
+    /// Generates a new timestamp. It is greater than all timestamps seen so far, but at most
+    /// `CLOCK_PULL_MAX_MS` ahead of the current time. A register with an even later timestamp can
+    /// still be overwritten: see [`Latest::after`](super::Latest::after).
     pub(super) fn next_timestamp(&mut self, state: &ControlState) -> Timestamp {
         let time_ms = self.time_ms(state);
         self.clock_ms = self
@@ -92,8 +96,9 @@ impl HybridClock {
         }
     }
 
-    /// The attempt number for a new proposer: the low 32 bits of an ascending time, which repeat
-    /// after seven weeks.
+    /// Returns the attempt number that distinguishes a new Paxos proposal from this node's earlier
+    /// proposals. It is the low 32 bits of a strictly increasing time in milliseconds, so it
+    /// repeats after seven weeks.
     pub(super) fn next_attempt(&mut self, state: &ControlState) -> u32 {
         self.attempt_ms = self
             .attempt_ms
@@ -102,8 +107,12 @@ impl HybridClock {
         (self.attempt_ms & u64::from(u32::MAX)) as u32
     }
 
-    /// Whether `proposer` timestamped a decree too far ahead. A decree that another node
-    /// timestamped may have been chosen already, so it must not be refused.
+    /// Returns whether `decree` contains a timestamp from `proposer` that is more than
+    /// `TIMESTAMP_AHEAD_MS_MAX` ahead of the local clock, the cluster time and all stored
+    /// timestamps.
+    ///
+    /// Timestamps from other nodes are ignored. A decree that the proposer adopted from another
+    /// node may already be chosen, so it must not be rejected.
     pub(super) fn is_timestamped_ahead(
         &self,
         state: &ControlState,
@@ -121,14 +130,16 @@ impl HybridClock {
         earliest_ms > self.wall.0.max(self.time_ms(state)) && earliest_ms > state.newest_ms()
     }
 
-    /// Whether later changes can be timestamped above everything in `offered`.
+    /// Returns whether all timestamps in `offered` are below the accepted ceiling, so that later
+    /// changes can still get greater timestamps and overwrite them.
     pub(super) fn can_overwrite(&self, state: &ControlState, offered: &ControlState) -> bool {
         let newest_ms = offered.newest_ms();
         newest_ms <= TIMESTAMP_CEILING_MS || newest_ms <= TIMESTAMP_CEILING_MS + self.time_ms(state)
     }
 
-    /// This node's clock, or the cluster time if that is known and far from it. At most
-    /// [`WALL_MS_MAX`].
+    /// Returns the time to base timestamps on, capped at [`WALL_MS_MAX`]. This is the local wall
+    /// clock, unless the time of a majority of the voters is known and differs from it by more than
+    /// `CLOCK_OFF_MS`.
     fn time_ms(&self, state: &ControlState) -> u64 {
         let voters = state.voters();
         let peers = voters.iter().filter(|voter| **voter != self.node);

@@ -1,14 +1,16 @@
-//! Ends a layout change whose new nodes have died, so that writes no longer wait for them.
+//! Automatically cancels a layout change whose joining nodes have died, so that writes no longer
+//! wait for them.
 //!
-//! It takes two decrees. Each needs a majority of the voters to report that the nodes have been
-//! *absent*: without any contact for [`JOINING_NODE_ABSENT_MS`].
+//! This takes two decrees. For each decree, a majority of the voters must report that the nodes are
+//! *absent*, which means that there has been no contact for [`JOINING_NODE_ABSENT_MS`].
 //!
-//! 1. The version is withdrawn. That is always safe, because the next version takes over by the
-//!    usual steps.
-//! 2. Those steps stop waiting for the absent new nodes. This counts only reports of voters that
-//!    hold the withdrawal. A new node serves only while it has recently agreed with a majority of
-//!    the voters, and so with one of these. It has therefore stopped serving, and learns of the
-//!    withdrawal before it serves again.
+//! 1. The first decree cancels the layout version. This is always safe, because the replacement
+//!    version takes over by the usual steps of a layout change.
+//! 2. The second decree stops those steps from waiting for the absent joining nodes. Only reports
+//!    from voters that have stored the cancellation count. A joining node serves requests only
+//!    while it has recently synced with a majority of the voters, which includes one of the
+//!    reporting voters. The node has therefore stopped serving, and learns of the cancellation
+//!    before it serves again.
 
 use super::command::Command;
 use super::durable::DurableState;
@@ -20,20 +22,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::JOINING_NODE_ABSENT_MS;
 
-/// What one voter knows of absent nodes.
+/// Tracks which nodes have been unreachable from this voter, and which nodes the other voters
+/// report as unreachable.
 #[derive(Debug, Default)]
 pub(super) struct Absences {
-    /// For each node with a role and without a link: this node's uptime since which there was no
-    /// contact.
+    /// For each disconnected node with a role: the local uptime in milliseconds since which there
+    /// has been no contact.
     since_ms: BTreeMap<NodeId, u64>,
-    /// The last report of each other voter: its newest layout version, and the nodes that are
-    /// absent for it.
+    /// The last report from each other voter: that voter's newest layout version, and the nodes
+    /// that it considers absent.
     reports: BTreeMap<NodeId, (u64, BTreeSet<NodeId>)>,
 }
 
 impl Absences {
-    /// Reports absent new nodes to the other voters. Once a majority agrees, a node that has no
-    /// command under way (`is_idle`) proposes to go on without them.
+    /// Reports to the other voters which joining nodes have been unreachable for too long, if these
+    /// nodes block a layout change. Once a majority agrees, also submits the command that proceeds
+    /// without the nodes, provided that this node has no command in progress (`is_idle`).
     pub(super) fn tick(
         &mut self,
         durable: &DurableState,
@@ -56,8 +60,8 @@ impl Absences {
             return Vec::new();
         }
 
-        // Only a node with a role in the newest version, or in the one that repeats an older one,
-        // can sign that.
+        // The cancellation can be signed only by a node with a role in the newest version or in the
+        // version that is restored.
         let may_sign = layout.version().roles.contains_key(&node)
             || layout
                 .cancellation(version)
@@ -81,7 +85,8 @@ impl Absences {
         actions
     }
 
-    /// Takes the nodes with a role and without a link, and returns those that are absent.
+    /// Updates the set of disconnected nodes to `unlinked`, and returns the nodes that have had no
+    /// contact for at least `JOINING_NODE_ABSENT_MS`.
     fn absent(
         &mut self,
         uptime_ms: u64,
@@ -96,7 +101,8 @@ impl Absences {
         absent.map(|(node, _)| *node).collect()
     }
 
-    /// A message of `peer` has arrived.
+    /// Records that a message from `peer` has arrived. If the peer was tracked as disconnected,
+    /// resets its timer and discards the other voters' reports.
     pub(super) fn record_contact(&mut self, peer: NodeId) {
         if self.since_ms.remove(&peer).is_some() {
             self.reports.clear();
@@ -107,8 +113,8 @@ impl Absences {
         self.reports.insert(voter, (version, absent));
     }
 
-    /// Those of `own`, this voter's absent nodes, that a majority of the voters report at this
-    /// layout version.
+    /// Returns the nodes in `own`, the nodes that this voter considers absent, that a majority of
+    /// `voters` (including this voter) report as absent at layout version `version`.
     fn agreed(
         &self,
         own: &BTreeSet<NodeId>,
@@ -129,7 +135,9 @@ impl Absences {
     }
 }
 
-/// The next step that lets writes go on without the `absent` nodes, if there is one.
+/// Returns the next command that lets writes proceed without the unreachable nodes in `absent`:
+/// first the cancellation of the layout change, and then skipping the nodes. Returns `None` if
+/// neither step is needed and safe.
 fn next_step(
     layout: &Layout,
     voters: &BTreeSet<NodeId>,
@@ -146,7 +154,7 @@ fn next_step(
         !voters.contains(node) && !older.any(|older| older.roles.contains_key(node))
     };
 
-    // The newest version is a withdrawal already. It must not wait for the absent new nodes.
+    // The newest version is already a cancellation. It must not wait for the absent joining nodes.
     if let Some(repeated) = repeated_version(layout) {
         let is_awaited = |node: &NodeId| {
             layout
@@ -165,12 +173,12 @@ fn next_step(
     }
 
     let back_to = layout.reads_by();
-    // A withdrawal would wait for an absent node of the older version, and writes with it. Going on
-    // without that node would count it as synced although it may lack acknowledged writes, which
-    // only an operator may risk.
+    // If a node of the older version is absent, the cancellation would wait for it, and writes
+    // would stay blocked. Skipping that node would count it as synced although it may lack
+    // acknowledged writes. Only an operator may take that risk.
     let would_end = absent.iter().all(|node| is_new_since(back_to, node));
 
-    // Conditional writes need a majority in every consistency mode.
+    // Transactions need a majority in every consistency mode.
     let is_blocked = |set: &ReplicaSet| {
         set.nodes.len() - set.count(absent) < set.write_quorum.max(set.majority())
     };
@@ -180,7 +188,8 @@ fn next_step(
     is_needed.then_some(Command::CancelStalledLayout { version, back_to })
 }
 
-/// If the newest version is a withdrawal, the number of the live version that it repeats.
+/// If the newest layout version is a cancellation, that is, a copy of an older live version,
+/// returns the number of that older version.
 fn repeated_version(layout: &Layout) -> Option<u64> {
     let newest = layout.version();
     let is_repeated = |older: &LayoutVersion| {

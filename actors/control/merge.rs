@@ -14,14 +14,15 @@ pub trait Merge {
 /// When and where a register was last set. The newer timestamp wins, and the node id breaks ties.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Timestamp {
-    /// Wall clock of the node that set it, moved past every timestamp that it had seen.
+    /// A hybrid logical time in milliseconds since 1970: the wall clock of the writing node,
+    /// advanced past the timestamps that the node had seen.
     pub time_ms: u64,
-    /// The node that set it.
+    /// The node that wrote the value.
     pub node: NodeId,
 }
 
 impl Timestamp {
-    /// A timestamp below all others. No node has this id and no clock this time.
+    /// A timestamp that is smaller than every real timestamp.
     pub const ZERO: Timestamp = Timestamp {
         time_ms: 0,
         node: NodeId([0; 32]),
@@ -43,12 +44,12 @@ pub struct Latest<T> {
 }
 
 impl<T: Clone + Ord> Latest<T> {
-    /// `value`, set at `timestamp`.
+    /// Creates a register that contains `value`, written at `timestamp`.
     pub fn new(timestamp: Timestamp, value: T) -> Latest<T> {
         Latest { timestamp, value }
     }
 
-    /// A default value that is older than every value that is set.
+    /// Creates a register with a default value that loses a merge against any explicitly set value.
     pub fn unset(value: T) -> Latest<T> {
         Latest {
             timestamp: Timestamp::ZERO,
@@ -61,14 +62,16 @@ impl<T: Clone + Ord> Latest<T> {
         &self.value
     }
 
-    /// When it was set.
+    /// Returns the timestamp of the last write to the register.
     pub fn timestamp(&self) -> Timestamp {
         self.timestamp
     }
 
-    /// A register that overwrites `before` with `value`. Its timestamp is above that of `before`,
-    /// even if `timestamp` is not. An unchanged value is timestamped again, because another node
-    /// may have set a different one meanwhile.
+    /// Creates a register with `value` that wins a merge against `before`. If necessary,
+    /// `timestamp` is raised to just above the timestamp of `before`.
+    ///
+    /// An unchanged value gets a new timestamp too, because another node may have set a different
+    /// value concurrently.
     pub fn after(before: Option<&Latest<T>>, timestamp: Timestamp, value: T) -> Latest<T> {
         // This never saturates: no timestamp near the end of 64 bits is created or accepted
         // (`hybrid_clock.rs`).
@@ -90,20 +93,21 @@ impl<T: Clone + Ord> Latest<T> {
 
 impl<T: Clone + Ord> Merge for Latest<T> {
     fn merge_with(&mut self, other: &Latest<T>) {
-        // A timestamp is minted once. Comparing the values too keeps merging commutative after a
-        // backup was restored.
+        // Timestamps are normally unique, but may repeat after a backup was restored. Comparing the
+        // values too keeps merging commutative in that case.
         if (other.timestamp, &other.value) > (self.timestamp, &self.value) {
             *self = other.clone();
         }
     }
 }
 
-/// An entity whose id is never reused. Deletion wins over every concurrent change.
+/// An entity that either exists or is permanently deleted. In a merge, deletion wins over every
+/// concurrent change, so the entity's id can never be reused.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Lifetime<T> {
     /// The entity exists.
     Live(T),
-    /// The entity was deleted. Only this marker is kept.
+    /// The entity was deleted. Only this tombstone is kept.
     Deleted,
 }
 

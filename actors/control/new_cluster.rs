@@ -1,5 +1,5 @@
-//! Turns one node's data into a cluster of its own, after the permanent loss of a majority or to
-//! experiment on a copy.
+//! Turns one node's data into a new single-node cluster, after the permanent loss of a majority or
+//! to experiment on a clone.
 
 use super::actor::{StartError, write_rows};
 use super::clock_corrections::revocation_time;
@@ -18,22 +18,23 @@ use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::SHARD_COUNT;
 use troupe_store::committer::CommitterHandle;
 
-/// A planned single-node cluster. Buckets, aliases, keys, grants and tokens are kept, temporary
-/// credentials are revoked, and the layout names only this node.
+/// A plan for turning one node's data into a new single-node cluster. Buckets, aliases, access
+/// keys, permissions and admin tokens are kept, temporary credentials are revoked, and the layout
+/// contains only this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewCluster {
     /// The node's current layout version, or 0 if it has none.
     pub version: u64,
-    /// The other storage nodes of that version.
+    /// The other storage nodes in the old cluster's current layout version.
     pub others: BTreeSet<NodeId>,
-    /// The number of shards that the version gives this node. The new cluster has no data of the
-    /// other shards.
+    /// The number of shards that the old cluster's layout assigns to this node. The new cluster has
+    /// no data for the remaining shards.
     pub shards_held: usize,
-    /// The rows to write in one transaction.
+    /// The control-plane rows to write atomically.
     pub(super) rows: Vec<Row>,
 }
 
-/// Why no new cluster can be made.
+/// An error that prevents creating a new cluster from a node's data.
 #[derive(Debug, thiserror::Error)]
 pub enum NewClusterError {
     /// The control rows cannot be read or written.
@@ -41,13 +42,14 @@ pub enum NewClusterError {
     Store(#[from] StartError),
     #[error("this node holds nothing of a cluster: there is no layout that gives it shards")]
     NothingHeld,
-    /// The node's role allows no layout.
+    /// No valid single-node layout can be computed from the node's role.
     #[error(transparent)]
     Assignment(#[from] AssignmentError),
 }
 
 impl NewCluster {
-    /// Plans a cluster from the rows of node `old`, which continues under the id `node`.
+    /// Plans a single-node cluster from the control-plane `rows` of the node `old`, which gets the
+    /// new id `node`. Nothing is written until [`NewCluster::make`] is called.
     pub fn of(
         rows: &[Row],
         old: NodeId,
@@ -78,7 +80,7 @@ impl NewCluster {
             decided: position.decided + 1,
         };
 
-        // Buckets and keys stay. All that describes the old cluster's nodes goes.
+        // Keep buckets and keys, and drop everything that describes the old cluster's nodes.
         let mut after = ControlState {
             voter_version: layout.number,
             layouts: [(layout.number, Arc::new(layout))].into(),
@@ -121,7 +123,8 @@ impl NewCluster {
     }
 }
 
-/// A layout with one node and one replica. Its id is unique to the new cluster.
+/// Returns a layout version with `node` as its only node and a replication factor of 1. Its id,
+/// which becomes the cluster id, is derived from `timestamp` so that it is unique.
 fn alone(
     node: NodeId,
     role: NodeRole,

@@ -1,5 +1,5 @@
-//! The rows that a node writes without a decree: the cluster's first secret, its incarnation, and
-//! its progress through layout changes.
+//! The rows that a node writes without consensus: the initial cluster secret, the node's
+//! incarnation, and its progress through layout changes.
 
 use super::clock_corrections::revocation_time;
 use super::durable::DurableState;
@@ -10,7 +10,8 @@ use super::state::ControlState;
 use crate::layout::{Incarnation, Layout, LayoutsInUse, ShardSet, Tracker};
 use std::collections::BTreeMap;
 
-/// An update of these rows. Its content is computed when the disk is free for it.
+/// A pending update of a row that this node writes without consensus. The row's content is computed
+/// only when the write is about to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OwnUpdate {
     Secret,
@@ -19,7 +20,8 @@ pub(super) enum OwnUpdate {
     Synced { version: u64, shards: ShardSet },
 }
 
-/// What the shell has told the core about this run of the node.
+/// The inputs from which this node computes the rows that it writes without consensus. The actor
+/// supplies them, and they are not persisted.
 #[derive(Debug)]
 pub(super) struct OwnRows {
     token_key: [u8; 32],
@@ -39,7 +41,7 @@ impl OwnRows {
         self.incarnation = incarnation;
     }
 
-    /// The token key to use while the cluster has no secret.
+    /// Returns the random key that seals causality tokens until the cluster has a stored secret.
     pub(super) fn token_key(&self) -> &[u8; 32] {
         &self.token_key
     }
@@ -48,14 +50,15 @@ impl OwnRows {
         self.in_use = in_use;
     }
 
-    /// Records that requests may still use a layout that was replaced. The shell reports later when
-    /// they have ended.
+    /// Records that requests may still use the layout `replaced`. The actor reports later when
+    /// those requests have finished.
     pub(super) fn keep_in_use(&mut self, replaced: &Layout) {
         self.in_use = self.in_use.with(replaced.watch().versions);
     }
 
-    /// The delta of an update. A node that has joined adds its incarnation, if that is new and
-    /// peers need it.
+    /// Computes the state change for `update`. If the node has joined the cluster and its
+    /// incarnation is not recorded yet, also adds the incarnation row, provided that the node has a
+    /// role or reports layout progress.
     pub(super) fn delta(
         &self,
         durable: &DurableState,
@@ -100,7 +103,8 @@ impl OwnRows {
                     },
                 );
             }
-            // The layout has moved on. The shards are compared again for the current version.
+            // The sync was for an outdated layout version. The shards are synced again for the
+            // current version.
             OwnUpdate::Synced { .. } => {}
         }
 
@@ -116,6 +120,9 @@ impl OwnRows {
     }
 
     /// Adds this node's incarnation row to `delta`, with a new timestamp.
+    ///
+    /// If the incarnation has changed and this node is the only replica of some shard, also revokes
+    /// all temporary credentials, because revocations stored in that shard may be lost.
     pub(super) fn timestamp_incarnation(
         &self,
         durable: &DurableState,

@@ -1,5 +1,5 @@
-//! The revocation of one user's temporary credentials. It is stored as an item, and sent to the
-//! other nodes.
+//! The revocation of one user's temporary credentials. It is stored as a K2V item, and also sent
+//! directly to the other nodes.
 
 use super::clock_corrections::RevocationDate;
 use super::names::{Alias, KeyId};
@@ -9,17 +9,19 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use troupe_base::ids::BucketId;
 
-/// Ends a key's temporary credentials for exactly one prefix or subject of one bucket.
+/// A revocation of the temporary credentials that were issued with one access key, for one bucket
+/// and one user (a prefix or a subject).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Revocation {
     pub key: KeyId,
-    /// Whose credentials it ends. A prefix includes those that also have a subject.
+    /// The user whose credentials are revoked. Revoking a prefix also revokes the credentials for
+    /// that prefix that have a subject.
     pub user: User,
     pub bucket: BucketId,
-    /// The names that it had. Credentials with one of them stay revoked if the name goes to another
-    /// bucket.
+    /// The aliases that the bucket had at the time of the revocation. Credentials that name one of
+    /// these aliases stay revoked even if the alias is moved to another bucket.
     pub aliases: BTreeSet<Alias>,
-    /// Credentials that were issued until then are refused.
+    /// The time of the revocation. Credentials that were issued up to this time are rejected.
     pub date: RevocationDate,
 }
 
@@ -40,14 +42,18 @@ impl Revocation {
         }
     }
 
-    /// Whether it applies to credentials of its key and user that call their bucket `name`, which
-    /// now means `bucket`.
+    /// Returns whether this revocation covers credentials that refer to their bucket as `name`,
+    /// where `bucket` is the bucket that `name` currently resolves to. The caller must check that
+    /// the key and the user match.
     pub fn applies_to(&self, name: &str, bucket: Option<BucketId>) -> bool {
         Some(self.bucket) == bucket || self.aliases.iter().any(|alias| alias.as_str() == name)
     }
 
-    /// Adds it to the others of its key and user. They have one for each bucket, and one more
-    /// after a correction of the clocks has left that one in the future.
+    /// Adds this revocation to `others`, the existing revocations for the same key and user.
+    ///
+    /// It is merged with an entry for the same bucket if one of the two dates covers the other. A
+    /// bucket therefore normally has one entry, and gets a second entry if a clock correction has
+    /// left the first dated in the future.
     pub fn add_to(mut self, others: &mut Vec<Revocation>) {
         let can_merge = |other: &&mut Revocation| {
             let are_ordered = self.date.includes(other.date) || other.date.includes(self.date);

@@ -1,16 +1,16 @@
-//! How the control plane is persisted: one row per entity.
+//! The storage format of the control plane, which has one row per entity.
 //!
 //! ```text
 //! key                                value: format (1) ‖ postcard of
 //! kind ‖ postcard of the id          the entity: `kinds!` below names the field of `ControlState` for each kind
 //! 0e ‖ SHA-256 of the secret[8]      ClusterSecret
 //! 80                                 Acceptor: local, never sent
-//! 81                                 cluster id[32] or zeros ‖ u64 BE: the cluster, and the last decree that this node holds
+//! 81                                 cluster id[32] or zeros ‖ u64 BE: the cluster, and the last decree that this node applied
 //! ```
 //!
-//! A member of a set has no entity. A single value has no id, and no row while it is the default.
-//! `names.rs` has the form of a key id. A row whose value is empty was dropped: it counts as
-//! missing.
+//! The row of a set member contains only the format byte. The row of a single-valued field has no
+//! id, and is omitted while the field has its default value. `names/key_id.rs` describes the
+//! encoding of an access key id. A row with an empty value was deleted, and is treated as missing.
 
 use super::decree::Acceptor;
 use super::entities::{ClusterFormat, ClusterSecret, Secrets};
@@ -27,28 +27,29 @@ use troupe_store::DAMAGE_ADVICE;
 /// A row's key and value.
 pub type Row = (Vec<u8>, Vec<u8>);
 
-/// A persisted row cannot be decoded. The node must not start, as it would answer as if the entity
-/// had never existed.
+/// A stored control-plane row cannot be decoded. The node must not start, because it would behave
+/// as if the row's entity had never existed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RowError {
     #[error("row {key_hex} of the control plane was written by a newer version of Troupe")]
     Newer { key_hex: String },
-    /// The row does not match the format above.
+    /// The row's key or value is malformed.
     #[error("row {key_hex} of the control plane is corrupt: {DAMAGE_ADVICE}")]
     Corrupt { key_hex: String },
 }
 
-/// The format of every row's value so far.
+/// The format byte at the start of every row's value. There is only one format so far.
 const FORMAT: u8 = 1;
 
-/// Defines the kinds of rows, and all that is done for each field of [`ControlState`].
+/// Defines a row kind constant for each field of [`ControlState`], and generates the code that
+/// merges, compares, encodes and decodes all fields.
 macro_rules! kinds {
     ($($name:ident = $kind:literal: $field:ident,)*) => {
         $(const $name: u8 = $kind;)*
 
         impl ControlState {
-            /// The entities that merging `other` would change, with their merged values. Their rows
-            /// are the ones to persist.
+            /// Returns a delta with the entities that merging `other` into `self` would change,
+            /// with their merged values. Only the rows of this delta need to be persisted.
             pub fn gain(&self, other: &ControlState) -> ControlState {
                 ControlState { $($field: self.$field.gain(&other.$field),)* }
             }
@@ -60,7 +61,8 @@ macro_rules! kinds {
                 rows
             }
 
-            /// The value of one row; `None` if this state does not have its entity.
+            /// Returns the encoded value of the row with `key`, or `None` if this state does not
+            /// contain that entity.
             pub(super) fn to_row(&self, key: &[u8]) -> Option<Vec<u8>> {
                 match key {
                     $([$name, id @ ..] => self.$field.row(id),)*
@@ -113,20 +115,20 @@ kinds! {
     BACKUP_NODES = 0x1b: backup_nodes,
 }
 
-/// The last kind that this version knows.
+/// The highest kind of replicated row that this build knows.
 const KIND_MAX: u8 = BACKUP_NODES;
 
-/// Row kinds from here on are local to this node.
+/// The first kind of node-local row. Rows of this kind and above are never sent to peers.
 const LOCAL: u8 = 0x80;
 const ACCEPTOR: u8 = LOCAL;
 const POSITION: u8 = 0x81;
 
-/// The row of what this node promised and accepted.
+/// Encodes the node-local row that stores this node's Paxos promise and accepted proposal.
 pub(super) fn acceptor_row(acceptor: &Acceptor) -> Row {
     (vec![ACCEPTOR], value(acceptor))
 }
 
-/// The row that records which decrees this node holds.
+/// Encodes the node-local row that stores the cluster id and the number of the last applied decree.
 pub(super) fn position_row(position: DecreePosition) -> Row {
     (vec![POSITION], [&[FORMAT][..], &position.encode()].concat())
 }
@@ -136,8 +138,8 @@ pub(super) fn is_local(key: &[u8]) -> bool {
     key.first().is_some_and(|kind| *kind >= LOCAL)
 }
 
-/// Whether only decrees write a row. Nodes write the other rows themselves and spread them by
-/// gossip.
+/// Returns whether the row with `key` is changed only by consensus (decrees). Nodes write the other
+/// rows on their own, and either gossip them or keep them local.
 pub(super) fn is_decreed(key: &[u8]) -> bool {
     !matches!(
         key,
@@ -162,7 +164,8 @@ pub(super) fn is_public(key: &[u8]) -> bool {
     key.first().is_some_and(|kind| PUBLIC.contains(kind))
 }
 
-/// Whether a row can exist before the first layout.
+/// Returns whether the row with `key` may exist before the first layout is applied. Only staged
+/// layout changes and cluster secrets may.
 pub(super) fn is_kept_before_layout(key: &[u8]) -> bool {
     matches!(
         key.first(),
@@ -231,7 +234,8 @@ impl ControlState {
     }
 }
 
-/// A field of [`ControlState`], as rows. Their keys lack the kind here.
+/// The conversion between a field of [`ControlState`] and its rows. The row keys in this trait do
+/// not include the leading kind byte.
 trait Field {
     fn rows(&self) -> impl Iterator<Item = Row>;
 
@@ -243,7 +247,8 @@ trait Field {
 
     fn read(&mut self, id: &[u8], body: &[u8]) -> Option<()>;
 
-    /// See [`ControlState::gain`].
+    /// Returns the entries that merging `other` into this field would change, with their merged
+    /// values. See [`ControlState::gain`].
     fn gain(&self, other: &Self) -> Self;
 }
 
@@ -334,7 +339,7 @@ impl Field for Secrets {
     }
 }
 
-/// The merge of the two, unless that is `mine`.
+/// Returns the result of merging `mine` and `theirs`, or `None` if the result equals `mine`.
 fn changed<T: Clone + Merge + PartialEq>(mine: &T, theirs: &T) -> Option<T> {
     let mut merged = theirs.clone();
     merged.merge_with(mine);
@@ -361,10 +366,11 @@ pub(super) fn read_acceptor(rows: &[Row]) -> Result<Acceptor, RowError> {
     local_row(rows, ACCEPTOR, read).map(Option::unwrap_or_default)
 }
 
-/// Finds and decodes the row that records which decrees this node holds.
+/// Finds and decodes the row that stores the cluster id and the number of the last applied decree.
+/// Returns the default position if there is no such row.
 ///
 /// # Errors
-/// [`RowError`] if it cannot be decoded.
+/// [`RowError`] if the row cannot be decoded.
 pub(super) fn read_position(rows: &[Row]) -> Result<DecreePosition, RowError> {
     local_row(rows, POSITION, DecreePosition::decode).map(Option::unwrap_or_default)
 }
@@ -405,7 +411,8 @@ fn read<T: DeserializeOwned>(body: &[u8]) -> Option<T> {
     }
 }
 
-/// A node's cluster and last decree. Persisted in the same transaction as the decree's rows.
+/// The cluster that a node belongs to, and the number of the last decree (a change agreed by Paxos)
+/// that it has applied. Persisted atomically with the decree's rows.
 ///
 /// ```text
 /// cluster id[32], zeros for none ‖ decided u64 BE        always 40 bytes: fits in a full store
@@ -414,7 +421,8 @@ fn read<T: DeserializeOwned>(body: &[u8]) -> Option<T> {
 pub(super) struct DecreePosition {
     /// The cluster that the node belongs to.
     pub(super) cluster: Option<ClusterId>,
-    /// The node holds the rows of all decrees up to this number.
+    /// The number of the last applied decree. The node has stored the rows of all decrees up to
+    /// this number.
     pub(super) decided: u64,
 }
 

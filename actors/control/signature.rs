@@ -1,8 +1,9 @@
 //! Signature chains, with which a lagging node verifies newer layout versions from any peer.
 //!
-//! The first version's hash is the cluster id. Each later one names the hash of its parent and is
-//! signed by a node that has a role in that parent, or gets its role back by a withdrawal. So a
-//! node that was restored from an old snapshot can trust peers that joined since.
+//! The hash of the first version is the cluster id. Each later version contains the hash of its
+//! parent, and is signed by a node that has a role in the parent, or that regains its role because
+//! the version is a cancellation. A node that was restored from an old disk snapshot can therefore
+//! trust peers that have joined since.
 
 use super::layout::LayoutVersion;
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
@@ -45,7 +46,8 @@ impl LayoutSignature {
     }
 }
 
-/// The prefix separates these signatures from those that the same key makes for TLS.
+/// Returns the bytes that are signed for `version`: a fixed prefix and the version's id. The prefix
+/// distinguishes these signatures from the TLS signatures that the same key makes.
 fn signed_bytes(version: &LayoutVersion) -> Vec<u8> {
     [&b"troupe layout version"[..], &version.id().0].concat()
 }

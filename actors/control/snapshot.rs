@@ -21,11 +21,11 @@ use troupe_causality::TokenKey;
 /// What a key may do with a bucket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Permissions {
-    /// Read items, list partitions, poll.
+    /// The permission to read items, list partitions and poll.
     pub read: bool,
-    /// Insert and delete items.
+    /// The permission to insert and delete items.
     pub write: bool,
-    /// Change the bucket itself.
+    /// The permission to change the bucket itself.
     pub owner: bool,
 }
 
@@ -42,33 +42,34 @@ impl Permissions {
     }
 }
 
-/// The prefixes of partition keys to which a key's permissions on a bucket are restricted. `None`
-/// if the permission covers the whole bucket, or is not granted.
+/// The partition-key prefixes to which an access key's read and write permissions on a bucket are
+/// restricted. A field is `None` if its permission covers the whole bucket or is not granted.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Prefixes {
     pub read: Option<PartitionKey>,
     pub write: Option<PartitionKey>,
 }
 
-/// A bucket that exists.
+/// A bucket that has not been deleted, with its aliases and settings.
 #[derive(Clone, Debug)]
 pub struct Bucket {
     pub id: BucketId,
     /// The creation time, in milliseconds since 1970.
     pub created_ms: u64,
     pub global_aliases: Vec<Alias>,
-    /// Aliases of this bucket that are valid for one key.
+    /// The bucket's local aliases, each with the access key that can use it.
     pub local_aliases: Vec<(KeyId, Alias)>,
-    /// The keys that have a permission on it.
+    /// The access keys that have at least one permission on the bucket.
     pub keys: Vec<KeyId>,
     pub cors_rules: Vec<CorsRule>,
     pub quotas: Quotas,
-    /// When it was closed to writes in preparation for deletion, if it is closed.
+    /// The timestamp at which the bucket was closed to writes in preparation for deletion. `None`
+    /// if the bucket is open.
     pub closed: Option<Timestamp>,
 }
 
 impl Bucket {
-    /// Its first global alias, or else its id.
+    /// Returns the bucket's first global alias, or its id if it has no global alias.
     pub fn name(&self) -> String {
         self.global_aliases
             .first()
@@ -79,14 +80,15 @@ impl Bucket {
 #[derive(Clone, Debug)]
 pub struct DeletedBucket {
     pub id: BucketId,
-    /// The time of its deletion, in milliseconds since 1970.
+    /// The time at which the bucket was deleted, in milliseconds since 1970.
     pub deleted_ms: u64,
-    /// The aliases that it had.
+    /// The aliases that the bucket had when it was deleted.
     pub names: BucketNames,
 }
 
 impl DeletedBucket {
-    /// Whether it can be undeleted at `now_ms`: for a day.
+    /// Returns whether the bucket can still be undeleted at `now_ms`, which is possible for 24
+    /// hours after its deletion.
     pub fn can_return(&self, now_ms: u64) -> bool {
         now_ms.saturating_sub(self.deleted_ms) <= 24 * 3_600_000
     }
@@ -96,7 +98,7 @@ impl DeletedBucket {
 #[derive(Clone, Debug)]
 pub struct AccessKey {
     pub id: KeyId,
-    /// The secret that signs its requests.
+    /// The secret with which clients sign requests for this key.
     pub secret: SecretKey,
     /// The display name.
     pub name: FreeText,
@@ -105,21 +107,23 @@ pub struct AccessKey {
     /// The expiration time, in milliseconds since 1970.
     pub expires_ms: Option<u64>,
     pub may_create_buckets: bool,
-    /// The limits of the key and its temporary credentials together.
+    /// The rate and storage limits that the key shares with all its temporary credentials.
     pub limits: Limits,
-    /// When all of its temporary credentials were revoked.
+    /// The dates of the revocations that cover all of this key's temporary credentials, including
+    /// revocations for all keys.
     all_revoked: Vec<RevocationDate>,
     permissions: HashMap<BucketId, (Permissions, Prefixes)>,
     local_aliases: HashMap<String, BucketId>,
 }
 
 impl AccessKey {
-    /// Whether the key is refused at `now_ms`.
+    /// Returns whether the key has expired at `now_ms`.
     pub fn is_expired(&self, now_ms: u64) -> bool {
         self.expires_ms.is_some_and(|expires| expires <= now_ms)
     }
 
-    /// Its permissions on `bucket`, or on a part of it: see [`AccessKey::prefixes`].
+    /// Returns the key's permissions on `bucket`. They may be restricted to a partition-key prefix,
+    /// so check [`AccessKey::prefixes`] too.
     pub fn permissions(&self, bucket: BucketId) -> Permissions {
         self.permissions
             .get(&bucket)
@@ -127,7 +131,8 @@ impl AccessKey {
             .unwrap_or_default()
     }
 
-    /// The prefixes to which its permissions on `bucket` are restricted.
+    /// Returns the partition-key prefixes to which the key's permissions on `bucket` are
+    /// restricted.
     pub fn prefixes(&self, bucket: BucketId) -> &Prefixes {
         const NONE: &Prefixes = &Prefixes {
             read: None,
@@ -136,13 +141,13 @@ impl AccessKey {
         self.grant(bucket).map_or(NONE, |(_, prefixes)| prefixes)
     }
 
-    /// [`AccessKey::permissions`] and [`AccessKey::prefixes`] in one lookup; `None` without a
-    /// permission.
+    /// Returns both [`AccessKey::permissions`] and [`AccessKey::prefixes`] for `bucket` in one
+    /// lookup, or `None` if the key has no permission on the bucket.
     pub fn grant(&self, bucket: BucketId) -> Option<&(Permissions, Prefixes)> {
         self.permissions.get(&bucket)
     }
 
-    /// The buckets on which it has a permission, in no particular order.
+    /// Returns the buckets on which the key has at least one permission, in no particular order.
     pub fn buckets(&self) -> impl Iterator<Item = BucketId> {
         self.permissions.keys().copied()
     }
@@ -158,7 +163,7 @@ impl AccessKey {
 /// A token of the admin API that exists. It may have expired.
 #[derive(Clone, Debug)]
 pub struct AdminToken {
-    /// The part before the dot.
+    /// The token's public id, which is the part of the bearer token before the dot.
     pub id: AdminTokenId,
     /// SHA-256 of the whole token.
     pub secret_sha256: [u8; 32],
@@ -168,69 +173,76 @@ pub struct AdminToken {
     pub created_ms: u64,
     /// The expiration time, in milliseconds since 1970.
     pub expires_ms: Option<u64>,
-    /// Endpoints that it may call; `*` for all of them.
+    /// The names of the admin API endpoints that the token may call, or `*` for all.
     pub scope: Vec<String>,
-    /// See [`AdminTokenState::creators`](crate::AdminTokenState::creators).
+    /// The admin token that created this token, then that token's creator, and so on. See
+    /// [`AdminTokenState::creators`](crate::AdminTokenState::creators).
     pub creators: Vec<AdminTokenId>,
 }
 
 impl AdminToken {
-    /// Whether the token is refused at `now_ms`.
+    /// Returns whether the token has expired at `now_ms`.
     pub fn is_expired(&self, now_ms: u64) -> bool {
         self.expires_ms.is_some_and(|expires| expires <= now_ms)
     }
 }
 
-/// The control plane at one moment.
+/// An immutable view of the control-plane state (buckets, keys, admin tokens and the layout),
+/// indexed for lookups by requests.
 #[derive(Clone, Debug)]
 pub struct ControlSnapshot {
     pub clock_corrections: ClockCorrections,
     /// The layout that requests are routed by.
     pub layout: Layout,
-    /// Seals causality tokens and seen markers.
+    /// The key that seals and opens causality tokens and seen markers.
     pub token_key: TokenKey,
-    /// Role changes that the next version will make.
+    /// The role changes that are staged for the next layout version.
     pub staged_roles: BTreeMap<NodeId, StagedRole>,
-    /// Parameters of the next version, if they are to change.
+    /// The parameter changes that are staged for the next layout version.
     pub staged_parameters: ParameterChanges,
     /// The cluster's identity, once it has a layout.
     pub cluster: Option<ClusterId>,
     /// Every layout version that was applied, the oldest first.
     pub layout_history: Vec<Arc<LayoutVersion>>,
-    /// The version that the nodes withdrew because its new nodes were absent, until an operator
-    /// applies or reverts a change.
+    /// The layout version that was cancelled automatically because its joining nodes were
+    /// unreachable. Cleared when an operator applies or reverts a layout change.
     pub cancelled_version: Option<u64>,
     /// The storage nodes that vote on changes of the control plane.
     pub voters: BTreeSet<NodeId>,
-    /// The layout version whose storage nodes are the voters. Versions from this one on are still
-    /// needed.
+    /// The layout version whose storage nodes vote on control-plane changes. This version and all
+    /// later versions are still in use.
     pub voter_version: u64,
     pub format: ClusterFormat,
-    /// The nodes that may read and write items and make operators' calls.
+    /// The nodes that may read and write items and make admin calls.
     pub trusted: Trusted,
-    /// See [`DeletedBucket::can_return`].
+    /// The deleted buckets whose settings are still stored. [`DeletedBucket::can_return`] tells
+    /// whether such a bucket can still be undeleted.
     pub deleted_buckets: Vec<DeletedBucket>,
-    /// The permissions that existing keys had on each deleted bucket. They allow nothing.
+    /// The permissions that existing keys had on each deleted bucket. They do not grant any access.
     pub former_grants: BTreeMap<BucketId, BTreeMap<KeyId, (Permissions, Prefixes)>>,
-    /// For each bucket, the permissions that a command has denied to existing keys, and that none
-    /// has granted since. A restore must not give them back.
+    /// For each bucket, the permissions that were explicitly revoked from existing keys and have
+    /// not been granted again. Restoring a backup must not grant them.
     pub denied: BTreeMap<BucketId, BTreeMap<KeyId, Permissions>>,
-    /// The ids of all buckets, including deleted ones. None is used again.
+    /// The ids of all buckets, including deleted buckets. Ids are never reused.
     pub bucket_ids: BTreeSet<BucketId>,
-    /// The ids of deleted keys. None is used again.
+    /// The ids of deleted access keys. Ids are never reused.
     pub deleted_keys: BTreeSet<KeyId>,
-    /// The keys and buckets that imports may change, including deleted ones.
+    /// The keys and buckets that are marked as imported from another server, even if they have been
+    /// deleted since. Later imports may change them.
     pub imported: BTreeSet<Imported>,
-    /// See [`Command::Import`](crate::Command::Import).
+    /// The number of imports applied so far, which is used to detect concurrent imports. See
+    /// [`Command::Import`](crate::Command::Import).
     pub import_revision: u64,
     /// The nodes that had a backup repository in their configuration when they last ran. `None` if
-    /// no continuous backup is expected: there never was one, or an operator has retired it.
+    /// no continuous backup is expected, because none was ever configured or an operator has
+    /// retired it.
     pub backup_nodes: Option<BTreeSet<NodeId>>,
     buckets: HashMap<BucketId, Bucket>,
     keys: HashMap<KeyId, AccessKey>,
     admin_tokens: BTreeMap<AdminTokenId, AdminToken>,
     global_aliases: HashMap<String, BucketId>,
-    /// For each local alias, the distinct rules of the buckets that some key calls so.
+    /// For each name that is a local alias, the CORS rules of the bucket with that global alias, if
+    /// any, followed by the deduplicated rules of all buckets with that local alias.
     local_cors_rules: BTreeMap<String, Vec<CorsRule>>,
 }
 
@@ -240,23 +252,28 @@ impl ControlSnapshot {
         self.layout.is_assigned() && !self.trusted.contains(node)
     }
 
-    /// The key with this id, as a request spells it.
+    /// Looks up an access key by the id string in a request. Returns `None` if the id is malformed
+    /// or unknown.
     pub fn key(&self, id: &str) -> Option<&AccessKey> {
         self.keys.get(&id.parse().ok()?)
     }
 
-    /// The time of issue up to which all temporary credentials of `key` are refused at `now`.
+    /// Returns the cutoff of the revocations that cover all temporary credentials of `key`, as
+    /// evaluated at `now`. Credentials issued up to the cutoff are rejected. Returns `None` if
+    /// there is no such revocation.
     pub fn all_revoked_up_to_ms(&self, key: &AccessKey, now: WallMs) -> Option<u64> {
         let reach = |date: &RevocationDate| self.clock_corrections.revoked_up_to_ms(*date, now);
         key.all_revoked.iter().map(reach).max()
     }
 
-    /// Whether a revocation waits for the clocks to be set, and a correction can date it `now`.
+    /// Returns whether any access key has a revocation that was made while the clocks were behind,
+    /// and that recording a clock correction at `now` would date.
     pub fn awaits_clock_correction(&self, now: WallMs) -> bool {
         self.keys.values().any(|key| self.awaits_date(key, now))
     }
 
-    /// Whether such a revocation concerns `key`.
+    /// Returns whether `key` has a revocation that was made while the clocks were behind, and that
+    /// recording a clock correction at `now` would date.
     pub fn awaits_date(&self, key: &AccessKey, now: WallMs) -> bool {
         let mut dates = key.all_revoked.iter();
         dates.any(|date| self.clock_corrections.can_be_dated(*date, now))
@@ -282,9 +299,11 @@ impl ControlSnapshot {
         self.buckets.get(&id.or_else(|| name.parse().ok())?)
     }
 
-    /// The CORS rules for a request that no key has signed: those of
-    /// [`ControlSnapshot::resolve_global`], then of all buckets that have `name` as a local alias.
-    /// A missing bucket looks like one without rules.
+    /// Returns the CORS rules for an unsigned request to the bucket `name`.
+    ///
+    /// The rules of the bucket with that global alias come first, followed by the rules of all
+    /// buckets that have `name` as a local alias. If `name` is not a local alias, it is resolved by
+    /// [`ControlSnapshot::resolve_global`]. Returns an empty slice if no bucket matches.
     pub fn cors_rules(&self, name: &str) -> &[CorsRule] {
         let global = self.resolve_global(name).map(|bucket| &bucket.cors_rules);
         self.local_cors_rules
@@ -297,14 +316,14 @@ impl ControlSnapshot {
         self.buckets.get(&id)
     }
 
-    /// All buckets, by id.
+    /// Returns all buckets, sorted by id.
     pub fn buckets(&self) -> Vec<&Bucket> {
         let mut buckets: Vec<_> = self.buckets.values().collect();
         buckets.sort_unstable_by_key(|bucket| bucket.id);
         buckets
     }
 
-    /// All keys, by id.
+    /// Returns all access keys, sorted by id.
     pub fn keys(&self) -> Vec<&AccessKey> {
         let mut keys: Vec<_> = self.keys.values().collect();
         keys.sort_unstable_by_key(|key| key.id);
@@ -315,7 +334,7 @@ impl ControlSnapshot {
         self.admin_tokens.get(&id)
     }
 
-    /// All admin tokens, by id.
+    /// Returns all admin tokens, sorted by id.
     pub fn admin_tokens(&self) -> impl Iterator<Item = &AdminToken> {
         self.admin_tokens.values()
     }
@@ -326,7 +345,8 @@ impl ControlSnapshot {
         ControlSnapshot::of(&state, None, spare, &state.layout(), Trusted::Anyone)
     }
 
-    /// Builds the snapshot of a state. `spare` is the token key until there is a secret.
+    /// Builds a snapshot of `state`. `spare` is used as the key for causality tokens if the state
+    /// has no cluster secret yet.
     pub(super) fn of(
         state: &ControlState,
         cluster: Option<ClusterId>,
@@ -385,7 +405,8 @@ impl ControlSnapshot {
         snapshot
     }
 
-    /// An alias counts as long as its bucket (and its key) exist.
+    /// Adds the aliases in `state` to the snapshot's buckets, keys and lookup tables, and collects
+    /// the CORS rules for each local alias. Skips aliases whose bucket or key no longer exists.
     fn link_aliases(&mut self, state: &ControlState) {
         for (alias, target) in &state.global_aliases {
             if let Some(bucket) = target.get().and_then(|id| self.buckets.get_mut(&id)) {
@@ -413,8 +434,8 @@ impl ControlSnapshot {
         for (name, rules) in &mut self.local_cors_rules {
             rules.sort_unstable();
             rules.dedup();
-            // The first rule that matches answers, so no local alias changes what the global bucket
-            // allows.
+            // The first matching rule applies. The global bucket's rules go first, so that a local
+            // alias cannot override them.
             if let Some(global) = self
                 .global_aliases
                 .get(name)
@@ -530,10 +551,11 @@ fn live_admin_tokens(state: &ControlState) -> BTreeMap<AdminTokenId, AdminToken>
     .collect()
 }
 
-/// The nodes that one node trusts, by its own copy of the layout. Cheap to clone.
+/// The nodes that this node trusts, according to its local view of the layout. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Trusted {
-    /// There is no cluster yet, and so there are no keys or items to protect.
+    /// Every node is trusted, because no cluster exists yet and so there are no keys or items to
+    /// protect.
     Anyone,
     /// The nodes with a role in a layout version that is still in use.
     Nodes(Arc<BTreeSet<NodeId>>),
@@ -548,7 +570,8 @@ impl Trusted {
         }
     }
 
-    /// The nodes with a role in version `oldest` or a later one.
+    /// Returns the nodes with a role in layout version `oldest` or later. Returns `Trusted::Anyone`
+    /// if there is neither a cluster nor a layout yet.
     pub(super) fn of(state: &ControlState, cluster: Option<ClusterId>, oldest: u64) -> Trusted {
         if cluster.is_none() && state.layouts.is_empty() {
             return Trusted::Anyone;

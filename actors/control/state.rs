@@ -32,10 +32,12 @@ pub struct ControlState {
     pub keys: BTreeMap<KeyId, Lifetime<KeyState>>,
     /// Limits, by access key.
     pub key_limits: BTreeMap<KeyId, Latest<Limits>>,
-    /// See [`Command::RevokeAll`](super::Command::RevokeAll). Each key has the latest time for each
-    /// number of clock corrections that came before.
+    /// The revocations of all temporary credentials, by access key (`None` for all keys). See
+    /// [`Command::RevokeAll`](super::Command::RevokeAll). The inner map contains the latest
+    /// revocation time for each number of preceding clock corrections.
     pub revoked_up_to_ms: BTreeMap<Option<KeyId>, BTreeMap<u64, u64>>,
-    /// See [`ClockCorrections`].
+    /// The time just after each correction of the cluster's clocks, by correction number. See
+    /// [`ClockCorrections`].
     pub clock_corrections: BTreeMap<u64, u64>,
     /// Aliases that are valid for one key only.
     pub local_aliases: BTreeMap<(KeyId, Alias), Latest<Option<BucketId>>>,
@@ -44,38 +46,42 @@ pub struct ControlState {
     pub admin_tokens: BTreeMap<AdminTokenId, Lifetime<AdminTokenState>>,
     /// Every layout version that was applied, by number.
     pub layouts: BTreeMap<u64, Arc<LayoutVersion>>,
-    /// The signature of each version but the first, by number.
+    /// The signature of each layout version except the first, by version number.
     pub layout_signatures: BTreeMap<u64, LayoutSignature>,
-    /// Role changes that the next version will make.
+    /// The role changes that are staged for the next layout version.
     pub staged_roles: BTreeMap<NodeId, Latest<StagedRole>>,
-    /// What the next version will change about its parameters.
+    /// The parameter changes that are staged for the next layout version.
     pub staged_parameters: Option<Latest<ParameterChanges>>,
-    /// The current incarnation of each node, as reported by that node.
+    /// The current incarnation of each node, as reported by that node. A node's incarnation changes
+    /// when it loses data.
     pub incarnations: BTreeMap<NodeId, Latest<Incarnation>>,
     /// The progress of each incarnation of each node through layout changes.
     pub trackers: BTreeMap<(NodeId, Incarnation), Tracker>,
     /// Dead nodes for which a change of the layout does not wait.
     pub skipped: BTreeMap<NodeId, Skipped>,
-    /// The layout version that the nodes withdrew by themselves, until an operator applies or
-    /// reverts a change.
+    /// The layout version that was cancelled automatically because its joining nodes were
+    /// unreachable. Cleared when an operator applies or reverts a layout change.
     pub cancelled: Option<Latest<Option<u64>>>,
-    /// What has been provisioned and is never provisioned again: see
+    /// The provisioning steps that have run and must not run again, such as `bucket NAME`. See
     /// [`Command::Provision`](super::Command::Provision).
     pub provisioned: BTreeSet<String>,
-    /// The keys and buckets that imports may change.
+    /// The keys and buckets that are marked as imported from another server. Later imports may
+    /// change them.
     pub imported: BTreeSet<Imported>,
     /// The number of imports so far.
     pub import_revision: u64,
-    /// The number of the layout version whose storage nodes vote on decrees; 0 before the first
-    /// one.
+    /// The number of the layout version whose storage nodes vote on control-plane changes, or 0
+    /// before the first layout.
     pub voter_version: u64,
     pub format: ClusterFormat,
-    /// See [`ControlSnapshot::backup_nodes`](crate::ControlSnapshot::backup_nodes).
+    /// The nodes that are configured for continuous backup. See
+    /// [`ControlSnapshot::backup_nodes`](crate::ControlSnapshot::backup_nodes).
     pub backup_nodes: Option<Latest<Option<BTreeSet<NodeId>>>>,
 }
 
 impl Merge for Arc<LayoutVersion> {
-    /// Of two versions with the same number, every node chooses the same one.
+    /// Resolves a conflict between two layout versions with the same number by keeping the version
+    /// with the greater id, so that every node makes the same choice.
     fn merge_with(&mut self, other: &Arc<LayoutVersion>) {
         if self != other && (other.id(), other) > (self.id(), &*self) {
             *self = Arc::clone(other);
@@ -104,7 +110,8 @@ impl Merge for Skipped {
 }
 
 impl ControlState {
-    /// The delta that revokes all temporary credentials of `key`, or of every key.
+    /// Returns the delta that revokes all temporary credentials issued up to `up_to_ms`, for `key`
+    /// or, if `key` is `None`, for all keys.
     pub(super) fn revoking(&self, key: Option<KeyId>, up_to_ms: u64) -> ControlState {
         let corrections = self.clock_corrections.len() as u64;
         ControlState {
@@ -113,7 +120,9 @@ impl ControlState {
         }
     }
 
-    /// The delta that adds a correction of the clocks, unless another node has just added it.
+    /// Returns the delta that records a clock correction to `now_ms`. `known` is the number of
+    /// corrections that the reporting node knew of. The delta is empty if the same correction has
+    /// been recorded since.
     pub(super) fn correcting_clock(&self, known: u64, now_ms: u64) -> ControlState {
         let corrections = ClockCorrections(self.clock_corrections.clone());
         if corrections.has_recorded(known, now_ms) {
@@ -125,8 +134,9 @@ impl ControlState {
         }
     }
 
-    /// The versions of `offered` that provably follow this state's newest one, with their
-    /// signatures. A signer needs a role in some version from `oldest_trusted` on.
+    /// Returns the layout versions in `offered` that extend this state's newest version by an
+    /// unbroken chain of valid signatures, together with those signatures. Each signer must have a
+    /// role in a preceding version numbered `oldest_trusted` or higher.
     pub(super) fn proven_layouts(
         &self,
         cluster: Option<ClusterId>,
@@ -164,7 +174,8 @@ impl ControlState {
         proven
     }
 
-    /// The layout that requests are routed by: the live versions, according to the nodes' trackers.
+    /// Computes the layout that routes requests, from the stored layout versions and the progress
+    /// that the nodes have reported.
     pub fn layout(&self) -> Layout {
         self.layout_after(None)
     }
@@ -180,7 +191,8 @@ impl ControlState {
         )
     }
 
-    /// The number below which some node knows all versions to be retired.
+    /// Returns the highest `retired` value that any node has reported. All layout versions below
+    /// this number have retired.
     fn retired_below(&self) -> u64 {
         self.trackers
             .values()
@@ -196,9 +208,11 @@ impl ControlState {
             .collect()
     }
 
-    /// The nodes that vote on decrees: the storage nodes of the electorate's layout version, or
-    /// none before the first version. Nodes that a newer version adds start voting once the older
-    /// version has drained, and nodes that it removes vote until then.
+    /// Returns the nodes that vote on control-plane changes: the storage nodes of layout version
+    /// `voter_version`. The set is empty before the first layout.
+    ///
+    /// Nodes that a newer version adds start voting once the older version has drained, and nodes
+    /// that it removes vote until then.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         self.layouts
             .get(&self.voter_version)
@@ -206,8 +220,8 @@ impl ControlState {
             .unwrap_or_default()
     }
 
-    /// The cluster's identity: the id of its first layout version. Before that, a node may join any
-    /// cluster.
+    /// Returns the id of layout version 1 as the cluster id. Returns `None` if this state does not
+    /// contain that version.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.layouts.get(&1).map(|first| ClusterId(first.id().0))
     }
@@ -224,7 +238,8 @@ impl ControlState {
         }
     }
 
-    /// The newest time in any timestamp.
+    /// Returns the latest time among all register timestamps and bucket creation times in this
+    /// state, or 0 if there are none.
     pub fn newest_ms(&self) -> u64 {
         let created_ms = self
             .buckets

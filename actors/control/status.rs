@@ -1,4 +1,8 @@
-//! Whether a node may serve requests, and the problems that it sees with its peers.
+//! Determines whether a node may serve requests, and collects the problems that it has detected
+//! with its peers.
+//!
+//! A node *agrees* with a peer at a given time if a digest exchange shows that the node has every
+//! row that the peer had at that time.
 
 use super::decree::Decree;
 use super::durable::DurableState;
@@ -13,20 +17,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{BucketId, NodeId};
 use troupe_base::limits::CUT_OFF_AFTER_MS;
 
-/// Whether a node serves requests.
+/// Whether a node's control-plane state is recent enough for the node to serve requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Readiness {
     /// The node has not caught up with the cluster yet, or has no role.
     Joining,
-    /// The node agreed with enough voters at this uptime in milliseconds, and serves for
-    /// [`CUT_OFF_AFTER_MS`] from then.
+    /// The node was in sync with enough voters at this uptime, in milliseconds. It may serve
+    /// requests for [`CUT_OFF_AFTER_MS`] from then.
     AgreedAt(u64),
-    /// The node needs no agreement, because nothing can be decided without it.
+    /// The node may always serve requests, because no change can be decided without it, so that its
+    /// state cannot be stale.
     Alone,
 }
 
 impl Readiness {
-    /// Whether requests are served at this time of the node's uptime.
+    /// Returns whether this readiness allows serving requests when the node's uptime is
+    /// `uptime_ms`.
     pub fn serves(self, uptime_ms: u64) -> bool {
         match self {
             Readiness::Joining => false,
@@ -36,19 +42,20 @@ impl Readiness {
     }
 }
 
-/// A node's readiness, and the problems that it sees with its peers.
+/// A node's readiness to serve requests, and the problems that it has detected with its peers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ControlStatus {
     pub readiness: Readiness,
-    /// Whether it serves whatever its readiness, with the keys that it knows, because its
-    /// consistency mode asks for that.
+    /// Whether the node serves requests regardless of `readiness`, with possibly stale access keys.
+    /// This can be true only in the `degraded` and `dangerous` consistency modes.
     pub serves_when_cut_off: bool,
     /// Peers of another cluster, whose messages are ignored.
     pub foreign: BTreeSet<NodeId>,
-    /// Whether the node lost its promises, and votes on no decree until it has recovered them from
-    /// the other voters.
+    /// Whether the node has lost its Paxos promises and is recovering them from the other voters.
+    /// It does not vote until the recovery ends.
     pub is_recovering_promises: bool,
-    /// The buckets that are closed by a decree which this node has received, but not stored.
+    /// The buckets that are closed or deleted by a change that this node has received but not
+    /// stored yet.
     pub closed_buckets: BTreeSet<BucketId>,
 }
 
@@ -56,20 +63,24 @@ pub struct ControlStatus {
 /// computed again.
 #[derive(Debug, Default)]
 pub(super) struct StatusTracker {
-    /// Whether the local state does not count as the cluster's yet. The node must first agree with
-    /// a peer.
+    /// Whether the node still has to sync with a peer before its local state can be treated as the
+    /// cluster's state.
     is_joining: bool,
-    /// Whether this node may lack rows that it has confirmed. Agreeing with such a node proves
-    /// nothing.
+    /// Whether this node may have lost rows that it once confirmed. If so, peers must not conclude
+    /// from matching this node that they are up to date.
     may_have_lost_data: bool,
-    /// Whether a peer has refused this node as removed since it last agreed with one.
+    /// Whether a peer has rejected this node as removed from the layout. Cleared when this node
+    /// next syncs with a peer.
     is_turned_away: bool,
-    /// For each peer, the latest uptime at which it held nothing that this node lacks.
+    /// For each peer, the latest local uptime in milliseconds as of which this node is known to
+    /// have all of that peer's rows.
     agreed_ms: BTreeMap<NodeId, u64>,
-    /// The same for single hash buckets.
+    /// For each peer and hash bucket, the latest local uptime in milliseconds as of which this node
+    /// is known to have all of the peer's rows in that hash bucket.
     buckets_agreed_ms: BTreeMap<NodeId, BTreeMap<u8, u64>>,
     foreign: BTreeSet<NodeId>,
-    /// For each bucket, the last unstored decree about its deletion, and whether that closes it.
+    /// For each bucket, the number of the newest received but unstored decree that closes, deletes
+    /// or reopens it, and whether the bucket rejects writes after that decree.
     closings: BTreeMap<BucketId, (u64, bool)>,
     reported: Option<ControlStatus>,
     /// Whether an input of the status changed since the last update.
@@ -95,8 +106,9 @@ impl StatusTracker {
         self.is_stale = true;
     }
 
-    /// Records that this node holds what `peer` held in some buckets. Returns the uptime for which
-    /// that is true of all.
+    /// Records that this node has all rows that `peer` had in the hash buckets of `held`. Returns
+    /// the latest uptime as of which that is true for every hash bucket, or `None` if some hash
+    /// bucket has never been in sync.
     pub(super) fn record_buckets(&mut self, peer: NodeId, held: &BucketsAsOf) -> Option<u64> {
         let agreed_ms = self.buckets_agreed_ms.entry(peer).or_default();
         for bucket in &held.buckets {
@@ -110,8 +122,8 @@ impl StatusTracker {
             .filter(|_| agreed_ms.len() == BUCKETS)
     }
 
-    /// Records that this node holds what `peer` held at `uptime_ms`. A node that already serves
-    /// reports the later time at its next tick.
+    /// Records that this node has all rows that `peer` had at the local uptime `uptime_ms`. If the
+    /// node is already serving, the published status is updated only at the next tick.
     pub(super) fn record_agreement(&mut self, peer: NodeId, uptime_ms: u64) {
         let latest = self.agreed_ms.entry(peer).or_default();
         *latest = uptime_ms.max(*latest);
@@ -131,8 +143,8 @@ impl StatusTracker {
         self.is_stale = true;
     }
 
-    /// Drops all agreements. A node without a role misses changes, so it must agree again before it
-    /// serves.
+    /// Forgets when this node was last in sync with each peer. Called when the node has no role: it
+    /// then misses changes, so it must sync again before it serves requests.
     pub(super) fn clear_agreements(&mut self) {
         self.agreed_ms.clear();
         self.buckets_agreed_ms.clear();
@@ -148,13 +160,15 @@ impl StatusTracker {
         self.is_stale |= self.foreign.insert(peer);
     }
 
-    /// Records that a message of `peer` was admitted, so that it is not foreign.
+    /// Records that a message from `peer` was accepted, and removes the peer from the set of nodes
+    /// that belong to another cluster.
     pub(super) fn record_admitted(&mut self, peer: NodeId) {
         self.is_stale |= self.foreign.remove(&peer);
     }
 
-    /// Records a chosen decree on its arrival, because a full or slow disk may not store it before
-    /// a bucket that it closes is deleted.
+    /// Records which buckets a chosen decree closes, deletes or reopens, as soon as the decree
+    /// arrives. Writes to a closed bucket must stop immediately, because a full or slow disk may
+    /// not store the decree before the bucket is deleted.
     pub(super) fn record_decree(&mut self, decree: &Decree) {
         for (bucket, closing) in ControlState::from_peer(&decree.rows).closing {
             let last = self.closings.entry(bucket).or_default();
@@ -162,12 +176,13 @@ impl StatusTracker {
         }
     }
 
-    /// Records that the layout or this node's own state changed.
+    /// Marks the status for recomputation by the next call of `report`.
     pub(super) fn mark_stale(&mut self) {
         self.is_stale = true;
     }
 
-    /// The status, if it differs from the last one that was returned.
+    /// Recomputes the status if its inputs may have changed. Returns the status if it differs from
+    /// the last returned status, and `None` otherwise.
     pub(super) fn report(
         &mut self,
         durable: &DurableState,
@@ -202,7 +217,8 @@ impl StatusTracker {
         has_changed.then_some(status)
     }
 
-    /// The last report is still true: each change of its inputs has marked it as stale.
+    /// Checks in debug builds that the last reported status is still consistent with its inputs. A
+    /// failure means that an input changed without marking the status as stale.
     pub(super) fn assert_invariants(&self, durable: &DurableState, peers: &KnownPeers) {
         if !cfg!(debug_assertions) {
             return;
@@ -227,8 +243,11 @@ impl StatusTracker {
         );
     }
 
-    /// Whether the acceptor may answer for a decree number. The node must first agree with a
-    /// majority, which reveals lost promises. The first decree has no voters to ask.
+    /// Returns whether the local acceptor may respond to Paxos requests for decree `number`.
+    ///
+    /// The node must first have synced with a majority of the voters, because that reveals whether
+    /// it has lost promises. For the first decree there are no voters yet, so the node only needs
+    /// to have finished joining without finding a cluster.
     pub(super) fn may_promise(
         &self,
         durable: &DurableState,
@@ -241,16 +260,22 @@ impl StatusTracker {
         }
     }
 
-    /// Whether this node may serve. Every acknowledged change is on a majority, so this node and
-    /// the peers that it agreed with must intersect every majority. One of two voters therefore
-    /// needs no peer.
+    /// Computes whether this node's state is recent enough to serve requests.
+    ///
+    /// Every acknowledged change is stored on a majority of the voters, so this node and the peers
+    /// that it has synced with must together intersect every majority. In a cluster with two
+    /// voters, a voter therefore needs no peer.
     fn readiness(&self, durable: &DurableState, peers: &KnownPeers) -> Readiness {
         self.readiness_with(durable, peers, |voters| voters.div_ceil(2) - 1)
     }
 
-    /// Whether every live version has a mode that prefers availability, and this node is an
-    /// established member. A new node is none until its version votes, because the voters rely on
-    /// it to stop when it is cut off (`joining_nodes.rs`).
+    /// Returns whether this node may keep serving requests while it is partitioned from the voters.
+    /// Every live layout version must be in `degraded` or `dangerous` mode, and the node must be an
+    /// established member that has not been told of its removal.
+    ///
+    /// A joining node is not established until the nodes of its layout version have become the
+    /// voters, because automatic cancellation relies on the node to stop serving during a partition
+    /// (see `joining_nodes.rs`).
     fn may_serve_cut_off(&self, durable: &DurableState) -> bool {
         let state = durable.state();
         let is_member = state.layouts.contains_key(&state.voter_version)
@@ -269,8 +294,10 @@ impl StatusTracker {
             && modes.all(|mode| mode != Consistency::Consistent)
     }
 
-    /// `others` maps the number of voters to the number of other voters that a voter must agree
-    /// with.
+    /// Computes the readiness from the times at which this node was last in sync with each voter.
+    ///
+    /// `others` maps the total number of voters to the number of other voters that this node must
+    /// have synced with. It applies only if this node is a voter and has not lost data.
     fn readiness_with(
         &self,
         durable: &DurableState,
@@ -302,7 +329,9 @@ impl StatusTracker {
             .map_or(Readiness::Joining, Readiness::AgreedAt)
     }
 
-    /// The latest uptime since which `needed` (at least one) of the peers that count have agreed.
+    /// Returns the latest uptime as of which this node was in sync with at least `needed` of the
+    /// peers for which `counts` is true, or `None` if there are too few such peers. `needed` must
+    /// be at least 1.
     fn agreed_with(&self, needed: usize, counts: impl Fn(NodeId) -> bool) -> Option<u64> {
         if self.agreed_ms.len() < needed {
             return None;

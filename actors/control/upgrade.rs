@@ -1,12 +1,13 @@
-//! Raises the cluster's format version, in two decrees.
+//! Upgrades the cluster's format version, in two decrees (changes agreed by Paxos).
 //!
 //! ```text
 //! operator ─▶ decree: target ─▶ each node raises its store ── StoreRaised ──▶ first voter ─▶ decree: active
 //! ```
 //!
-//! One decree would not do: a node may go back to the older program after any check. That program
-//! refuses a raised store, so a node that has reported cannot go back. A node that went back
-//! earlier keeps serving, and the second decree waits for it.
+//! One decree is not enough, because a node could be downgraded to the older build after any check.
+//! The older build refuses to open an upgraded store, so a node that has reported `StoreRaised` can
+//! no longer be downgraded. A node that was downgraded earlier keeps serving, and the second decree
+//! waits for it.
 
 use super::command::{Command, ControlError};
 use super::durable::DurableState;
@@ -19,10 +20,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::format::FormatVersion;
 use troupe_base::ids::NodeId;
 
-/// The steps between the two decrees.
+/// Drives a format upgrade from its finalisation to its activation, and tracks which peers have
+/// upgraded their stores.
 #[derive(Debug, Default)]
 pub(super) struct Upgrade {
-    /// The format versions of the peers' stores, as reported over their present links.
+    /// The format version of each peer's store, as reported over the current connection to that
+    /// peer.
     peer_stores: BTreeMap<NodeId, FormatVersion>,
 }
 
@@ -36,8 +39,12 @@ impl Upgrade {
         self.peer_stores.remove(&peer);
     }
 
-    /// This node's next step towards the finalised version. `in_progress` are the commands that it
-    /// has not ended yet.
+    /// Returns this node's next action in a finalised format upgrade: upgrading its own store,
+    /// reporting that to the voter with the lowest id, or, on that voter, activating the version.
+    /// Returns `None` if there is nothing to do.
+    ///
+    /// `in_progress` are this node's queued and proposed commands, which are checked to avoid a
+    /// duplicate activation.
     pub(super) fn next_step<'c>(
         &self,
         durable: &DurableState,
@@ -77,7 +84,8 @@ impl Upgrade {
     }
 }
 
-/// The delta of the first decree.
+/// Returns the delta that sets the cluster's target format version, which is the first step of an
+/// upgrade. Fails unless `target` is the active version or its successor.
 pub(super) fn finalize(
     state: &ControlState,
     target: FormatVersion,
@@ -95,8 +103,9 @@ pub(super) fn finalize(
     })
 }
 
-/// The delta of the second decree. It is empty if a node has got a role since the reports were
-/// counted.
+/// Returns the delta that makes `version` the active format version, which is the last step of an
+/// upgrade. The delta is empty if `raised` lacks a required node, which happens if a node was given
+/// a role after the reports were collected.
 pub(super) fn activate(
     state: &ControlState,
     version: FormatVersion,
@@ -112,8 +121,8 @@ pub(super) fn activate(
     delta
 }
 
-/// Whether the stores of all nodes with a role are raised, and those of voters that have just lost
-/// theirs.
+/// Returns whether `raised`, the nodes that have upgraded their stores, includes every node with a
+/// role and every voter. A voter may have just lost its role.
 fn are_all(state: &ControlState, layout: &Layout, raised: &BTreeSet<NodeId>) -> bool {
     layout
         .nodes()

@@ -1,4 +1,5 @@
-//! The names by which a key's temporary credentials for a bucket are told apart.
+//! Identifies the users of the temporary credentials that were issued with one access key for one
+//! bucket.
 
 use super::limits::SUBJECT_BYTES_MAX;
 use super::names::NameError;
@@ -7,34 +8,39 @@ use std::str::FromStr;
 use std::sync::Arc;
 use troupe_base::ids::PartitionKey;
 
-/// A name for some of a key's temporary credentials for a bucket.
+/// A user of temporary credentials, within one access key and bucket. A user is identified by a
+/// subject or by the partition-key prefix that the credentials allow.
 ///
-/// Their work is counted under their subject, or else under their prefix. A revocation of either
-/// ends them. The order of the variants is stored.
+/// Usage is accounted to the credentials' subject, or to their prefix if they have no subject.
+/// Revoking either the subject or the prefix revokes the credentials. The order of the variants is
+/// part of the stored format.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum User {
-    /// Those that name all partitions instead of a prefix.
+    /// The temporary credentials that allow all partitions instead of a prefix.
     AllPartitions,
-    /// Those for exactly this prefix.
+    /// The temporary credentials that are restricted to exactly this partition-key prefix.
     Prefix(PartitionKey),
-    /// Those with this subject, whatever their prefix.
+    /// The temporary credentials with this subject, regardless of their prefix.
     Subject(Subject),
 }
 
-/// The person or device that a backend has issued temporary credentials to. It grants nothing.
+/// The name of the person or device to which an application backend has issued temporary
+/// credentials. It does not grant any permission.
 ///
-/// It has no control characters: with a stray line end, it would escape the revocation of the name
-/// that an operator sees.
+/// Control characters are not allowed. Otherwise a subject with a stray newline would not be
+/// covered when an operator revokes the name as it is displayed.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Subject(Arc<str>);
 
 impl User {
-    /// The credentials for this prefix, or for all partitions if there is none.
+    /// Returns the user that stands for the credentials with `prefix`, or `User::AllPartitions` if
+    /// `prefix` is `None`.
     pub fn of_prefix(prefix: Option<PartitionKey>) -> User {
         prefix.map_or(User::AllPartitions, User::Prefix)
     }
 
-    /// Its prefix, which is empty for all partitions. `None` for a subject.
+    /// Returns the user's partition-key prefix, which is empty for `AllPartitions`. Returns `None`
+    /// if the user is a subject.
     pub fn prefix(&self) -> Option<&str> {
         match self {
             User::AllPartitions => Some(""),
@@ -43,7 +49,7 @@ impl User {
         }
     }
 
-    /// Its subject, if it is one.
+    /// Returns the user's subject, or `None` if the user is not identified by a subject.
     pub fn subject(&self) -> Option<&str> {
         match self {
             User::AllPartitions | User::Prefix(_) => None,
@@ -53,7 +59,7 @@ impl User {
 }
 
 impl Subject {
-    /// The text. Subjects are equal only if their bytes are.
+    /// Returns the subject as a string. Subjects are compared byte by byte, without normalisation.
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -1,10 +1,10 @@
-//! What a voter does around its acceptor: it brings proposers up to date, and recovers promises
-//! that it has lost.
+//! A voter's duties besides the Paxos acceptor itself: bringing lagging proposers up to date, and
+//! recovering lost promises.
 //!
-//! A lost disk, or an older copy of it, looks like one on which nothing was promised. So each
-//! promise leaves a trace with the peers: the node's incarnation row, which only the node itself
-//! writes, gets a new timestamp in the same transaction and is broadcast before the reply. A node
-//! that receives a newer timestamp than it holds has lost its promises.
+//! A node cannot tell from a wiped or rolled-back disk that it has made promises. Each promise
+//! therefore leaves evidence with the peers: the node's incarnation row, which only the node itself
+//! writes, gets a new timestamp in the same commit and is broadcast before the reply. If a node
+//! receives its own row with a newer timestamp than it has stored, it has lost promises.
 
 use super::decree::{Acceptor, AcceptorRecovery, Decree, DecreeMessage};
 use super::durable::DurableState;
@@ -15,7 +15,8 @@ use std::collections::VecDeque;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{DECREES_KEPT_BYTES_MAX, DECREES_KEPT_MAX};
 
-/// The state of a voter that is not persisted.
+/// A voter's in-memory state: the recent decrees that it can send to lagging peers, and any
+/// recovery of lost Paxos promises that is in progress.
 #[derive(Debug, Default)]
 pub(super) struct Voter {
     recent: RecentDecrees,
@@ -27,9 +28,9 @@ impl Voter {
         self.recent.push(decree);
     }
 
-    /// Answers a peer that asks about another decree than the next. It gets the decrees that it
-    /// lacks. If they are no longer kept, or if this node is the one that is behind, an exchange of
-    /// digests begins.
+    /// Handles a Paxos request from `peer` for a decree `number` that is not this node's next
+    /// number. If the peer is behind, sends it the missing decrees. Starts a digest exchange
+    /// instead if those decrees are no longer cached, or if this node is behind.
     pub(super) fn catch_up(
         &self,
         durable: &DurableState,
@@ -56,7 +57,9 @@ impl Voter {
         self.recovery.is_some()
     }
 
-    /// Starts or continues the recovery while the acceptor may not vote on the next decree.
+    /// Starts or continues the recovery of lost Paxos promises, if this node is a voter and may
+    /// have lost promises for the next decree. Returns the requests to send, or the job that stores
+    /// the result.
     pub(super) fn tick(&mut self, durable: &DurableState) -> Vec<Action> {
         let next = durable.decided() + 1;
         let voters = durable.state().voters();
@@ -78,21 +81,25 @@ impl Voter {
             .collect()
     }
 
-    /// Passes a reply to the recovery. Its next requests are sent at the next tick.
+    /// Passes an acceptor's reply to the recovery of lost promises, if a recovery is in progress.
+    /// Returns the job that stores the result once the recovery is complete. Any further requests
+    /// are sent at the next tick.
     pub(super) fn on_reply(&mut self, from: NodeId, answer: &DecreeMessage) -> Option<Action> {
         let recovery = self.recovery.as_mut()?;
         let has_ended = recovery.on_reply(from, answer) && recovery.recovered().is_some();
         has_ended.then_some(Action::Queue(Job::RestoreAcceptor))
     }
 
-    /// Ends the recovery with the replies so far. A decree that only nodes with lost disks had
-    /// accepted is abandoned.
+    /// Completes the recovery of lost promises with the replies received so far, and returns the
+    /// job that stores the result. Returns `None` if no recovery is in progress. A decree that only
+    /// the voters with lost disks had accepted is abandoned.
     pub(super) fn accept_losses(&mut self) -> Option<Action> {
         self.recovery.as_mut()?.accept_losses();
         Some(Action::Queue(Job::RestoreAcceptor))
     }
 
-    /// Ends the recovery, and returns the acceptor to persist if there was a result.
+    /// Ends the recovery of lost promises, and returns the restored acceptor state to persist.
+    /// Returns `None` if no recovery was complete.
     pub(super) fn restored_acceptor(&mut self, durable: &DurableState) -> Option<Acceptor> {
         let recovered = self.recovery.take()?.recovered()?;
         let mut acceptor = durable.acceptor().clone();
@@ -101,8 +108,9 @@ impl Voter {
     }
 }
 
-/// The acceptor marked as having lost its promises, if the rows gained from a peer have a newer
-/// trace of this node.
+/// Returns a copy of the acceptor that is marked as having lost its promises, if the new rows
+/// `gained` from a peer include this node's own incarnation row. Only this node writes that row, so
+/// a newer version at a peer proves a local data loss. Returns `None` otherwise.
 pub(super) fn acceptor_after_loss(
     durable: &DurableState,
     gained: &ControlState,
@@ -114,7 +122,8 @@ pub(super) fn acceptor_after_loss(
     })
 }
 
-/// The latest decrees, with consecutive numbers.
+/// A bounded in-memory log of the most recently applied decrees, with consecutive numbers. Used to
+/// bring lagging peers up to date.
 #[derive(Debug, Default)]
 struct RecentDecrees {
     decrees: VecDeque<Decree>,
@@ -122,7 +131,8 @@ struct RecentDecrees {
 }
 
 impl RecentDecrees {
-    /// Appends a decree. After a gap in the numbers the log starts again.
+    /// Appends `decree`, and evicts the oldest decrees if the log exceeds its limits. Clears the
+    /// log first if the decree's number does not directly follow the last entry.
     fn push(&mut self, decree: Decree) {
         if self
             .decrees

@@ -74,7 +74,8 @@ pub(super) fn with_limits(
     delta
 }
 
-/// Deletes a key and its local aliases, so that they no longer count as names of a bucket.
+/// Returns the delta that deletes an access key. Its local aliases are removed too, so that they no
+/// longer count as names of a bucket.
 pub(super) fn delete(
     state: &ControlState,
     timestamp: Timestamp,
@@ -145,8 +146,11 @@ pub(super) fn allow_within(
     ))
 }
 
-/// `prefix` chooses the new prefix of reading or writing, from that permission and the other one as
-/// they were.
+/// Returns the delta that grants or revokes (`allowed`) the permissions selected in `change`, for
+/// the key and bucket in `who`.
+///
+/// `prefix` computes the new prefix of the read or write permission. Its arguments are the previous
+/// value of that permission and the previous value of its counterpart (write or read).
 fn set_registers(
     state: &ControlState,
     timestamp: Timestamp,
@@ -200,7 +204,7 @@ impl PermissionState {
         }
     }
 
-    /// The permissions that were denied by a command, unlike those that were never granted.
+    /// Returns the permissions that were explicitly revoked, as opposed to never granted.
     pub(crate) fn denied(&self) -> Permissions {
         let held = self.get();
         Permissions {
@@ -210,7 +214,8 @@ impl PermissionState {
         }
     }
 
-    /// The prefixes of the current permissions.
+    /// Returns the partition-key prefixes to which the granted read and write permissions are
+    /// restricted.
     pub fn prefixes(&self) -> Prefixes {
         let of = |permission: &ItemPermission| {
             permission

@@ -77,7 +77,8 @@ pub(super) fn delete(
     Ok(delta)
 }
 
-/// Records the caller as the creator of a token that `delta` adds.
+/// Records the calling token and its existing ancestors as the creators of each new admin token in
+/// `delta`. Fails if there would be more than `TOKEN_CREATORS_MAX` creators.
 pub(super) fn with_creator(
     state: &ControlState,
     caller_id: AdminTokenId,
@@ -102,7 +103,8 @@ pub(super) fn with_creator(
     Ok(delta)
 }
 
-/// The token, if it may call `endpoint` at the time of `timestamp`.
+/// Returns the admin token `id` if it exists, has not expired at `timestamp` and may call
+/// `endpoint`. Fails with `ControlError::TokenRevoked` otherwise.
 pub(super) fn authorise<'s>(
     state: &'s ControlState,
     timestamp: Timestamp,
@@ -121,8 +123,8 @@ pub(super) fn authorise<'s>(
     }
 }
 
-/// Refuses a command about a token that has, before or after the command, a wider scope or a later
-/// expiration than `caller`.
+/// Prevents privilege escalation. Fails if `command` creates, updates or deletes an admin token
+/// that has a wider scope or a later expiration than `caller`, before or after the command.
 pub(super) fn check_within(
     state: &ControlState,
     caller: &AdminTokenState,

@@ -1,5 +1,5 @@
-//! Which nodes are configured for the continuous backup. The set outlasts its last member, so that
-//! a cluster can tell a backup that has stopped from one that it never had.
+//! Tracks which nodes are configured for continuous backup. The set is kept when it becomes empty,
+//! so that a backup that has stopped can be distinguished from a backup that was never configured.
 
 use crate::merge::{Latest, Timestamp};
 use crate::state::ControlState;

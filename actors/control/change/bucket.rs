@@ -9,7 +9,8 @@ use crate::state::ControlState;
 use troupe_base::ids::BucketId;
 use troupe_store::BUCKET_TAG_BYTES;
 
-/// Old deletions that one deletion makes final, which bounds the size of the change.
+/// The maximum number of expired bucket deletions that one `DeleteBucket` command makes permanent.
+/// It bounds the size of the change.
 const FINAL_DELETIONS_MAX: usize = 8;
 
 pub(super) fn create(
@@ -19,7 +20,8 @@ pub(super) fn create(
     global_alias: Option<Alias>,
     local_alias: Option<(KeyId, Alias, Permissions)>,
 ) -> Result<ControlState, ControlError> {
-    // The rows of a bucket's index hold only the beginning of its id, and a restore chooses ids.
+    // A bucket's index rows contain only a prefix of its id, so that prefix must be unique. Ids are
+    // not always random, because a restore chooses them.
     let tag = |fill| {
         BucketId(std::array::from_fn(|at| {
             if at < BUCKET_TAG_BYTES {
@@ -56,7 +58,9 @@ pub(super) fn create(
     Ok(delta)
 }
 
-/// Deletes a bucket. Its aliases become free at once, and its permissions are ignored from now on.
+/// Returns the delta that deletes a bucket. Its aliases become available immediately, and its
+/// permissions no longer apply. If `closed` is given, fails unless the bucket is still closed with
+/// that timestamp.
 pub(super) fn delete(
     state: &ControlState,
     timestamp: Timestamp,
@@ -88,7 +92,8 @@ pub(super) fn delete(
     }
     delta.merge_with(&set_closing(state, timestamp, id, Closing::Deleted(names)));
 
-    // Each deletion makes a few old ones final, so their settings do not pile up.
+    // Each deletion makes a few expired deletions permanent, so that the settings of deleted
+    // buckets do not accumulate.
     for old in state
         .deleted_buckets()
         .filter(|old| !old.can_return(timestamp.time_ms))
@@ -122,9 +127,9 @@ pub(super) fn undelete(
         .map(|(key, name)| link_local(state, timestamp, id, key, name));
     for linked in global.chain(local) {
         match linked {
-            // A local alias ends with its key.
+            // Skip a local alias whose key has been deleted.
             Err(ControlError::NoSuchKey(_)) => {}
-            // The bucket gets a new name, so it can do without an old one.
+            // The bucket gets a new alias, so an old alias that is taken can be skipped.
             Err(ControlError::AliasTaken(_)) if alias.is_some() => {}
             linked => delta.merge_with(&linked?),
         }
@@ -136,8 +141,8 @@ pub(super) fn undelete(
     Ok(delta)
 }
 
-/// Closes a bucket. A closed bucket gets a new timestamp, so that a deletion that began earlier can
-/// no longer finish.
+/// Returns the delta that closes a bucket to writes. An already closed bucket gets a new timestamp,
+/// so that a deletion that began earlier can no longer finish.
 pub(super) fn close(
     state: &ControlState,
     timestamp: Timestamp,
@@ -206,7 +211,8 @@ pub(super) fn set_cors_rules(
 }
 
 impl ControlState {
-    /// When a bucket was closed, if it is.
+    /// Returns the timestamp at which the bucket was closed to writes, or `None` if it is not in
+    /// the `Closed` stage.
     pub(crate) fn closed_at(&self, id: BucketId) -> Option<Timestamp> {
         self.closing
             .get(&id)
@@ -214,7 +220,8 @@ impl ControlState {
             .map(Latest::timestamp)
     }
 
-    /// The buckets whose deletion is not final.
+    /// Returns the deleted buckets whose deletion has not been made permanent yet. This may include
+    /// buckets that are already too old to undelete.
     pub(crate) fn deleted_buckets(&self) -> impl Iterator<Item = DeletedBucket> {
         self.closing.iter().filter_map(|(id, closing)| {
             match (closing.get(), self.buckets.get(id)?) {

@@ -1,5 +1,6 @@
-//! Keys and buckets that another server manages. An import changes only those that are marked as
-//! imported.
+//! Imports access keys and buckets that another server manages. An import marks each key and bucket
+//! that it creates or adopts, and changes aliases, permissions and CORS rules only for marked
+//! entities.
 
 use super::{access_key, bucket};
 use crate::command::{ControlError, ImportChange};
@@ -37,7 +38,7 @@ pub(super) fn import(
     Ok(delta)
 }
 
-/// The entities that must be marked before the change.
+/// Returns the keys and buckets that must already be marked as imported for `change` to be allowed.
 fn touched(state: &ControlState, change: &ImportChange) -> Vec<Imported> {
     match change {
         ImportChange::Key { .. } | ImportChange::Bucket(_) => Vec::new(),

@@ -60,7 +60,8 @@ fn are_leader_zones(zones: &BTreeSet<String>) -> bool {
     zones.len() <= REPLICATION_FACTOR_MAX && zones.iter().all(is_name)
 }
 
-/// Validates a change, and drops it if it matches the current role.
+/// Validates a role change for `node`, and returns it. Returns `StagedRole::Unchanged` instead if
+/// the change would have no effect on `roles`.
 fn simplify(
     roles: &BTreeMap<NodeId, NodeRole>,
     node: NodeId,
@@ -114,7 +115,11 @@ pub(super) fn apply(
     Ok(delta)
 }
 
-/// Makes the next version a copy of `back_to`, the one that is read.
+/// Returns the delta that cancels layout version `version` by adding a copy of `back_to` as the
+/// next version. The `dead` nodes that have no role in the copy are marked as skipped.
+///
+/// Fails unless `version` is the newest version and has never served reads, and `back_to` is the
+/// current read version.
 pub(super) fn cancel(
     state: &ControlState,
     version: u64,
@@ -138,7 +143,8 @@ pub(super) fn cancel(
     Ok(delta)
 }
 
-/// Withdraws a version without an operator, and records that for one.
+/// Returns the delta that cancels layout version `version` automatically, and records the version
+/// so that operators are alerted.
 pub(super) fn cancel_stalled(
     state: &ControlState,
     timestamp: Timestamp,
@@ -197,7 +203,7 @@ pub(super) fn skip_dead_nodes(
         .skipped
         .extend(nodes.iter().map(|node| (*node, skipped)));
 
-    // The data that is given up may include revocations, so all temporary credentials end.
+    // The lost data may include revocations, so revoke all temporary credentials.
     if may_miss_data {
         delta.revoked_up_to_ms = state.revoking(None, timestamp.time_ms).revoked_up_to_ms;
     }
@@ -262,13 +268,13 @@ impl ControlState {
             .unwrap_or_else(|| Arc::new(LayoutVersion::empty()))
     }
 
-    /// The version that the nodes withdrew by themselves, until an operator applies or reverts a
-    /// change.
+    /// Returns the layout version that was cancelled automatically, or `None` if there is no such
+    /// version or an operator has applied or reverted a layout change since.
     pub(crate) fn cancelled_version(&self) -> Option<u64> {
         *self.cancelled.as_ref()?.get()
     }
 
-    /// What the next version will change about its parameters.
+    /// Returns the parameter changes that are staged for the next layout version.
     pub(crate) fn staged_parameters(&self) -> ParameterChanges {
         self.staged_parameters
             .as_ref()
@@ -276,7 +282,8 @@ impl ControlState {
             .unwrap_or_default()
     }
 
-    /// The version that the staged changes would make.
+    /// Computes the layout version that applying the staged changes would create. `first` contains
+    /// the default parameters for the first version.
     fn next_layout(&self, first: &LayoutParameters) -> Result<LayoutVersion, ControlError> {
         let staged_roles = self
             .staged_roles

@@ -16,8 +16,8 @@ use super::state::ControlState;
 use super::upgrade;
 use crate::layout::LayoutParameters;
 
-/// The delta that applies `command` to `state`, empty if nothing changes. `first` are the
-/// parameters of a first layout version.
+/// Validates `command` against `state`, and returns the delta that applies it. The delta is empty
+/// if nothing changes. `first` contains the default parameters for the first layout version.
 pub(super) fn delta_of(
     state: &ControlState,
     timestamp: Timestamp,

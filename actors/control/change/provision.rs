@@ -91,7 +91,8 @@ fn grant(state: &ControlState, timestamp: Timestamp, key: KeyId, name: &Alias) -
     delta
 }
 
-/// A delta that records `what` as provisioned. `None` if it already was.
+/// Returns a delta that records the provisioning step `what` as done, or `None` if it is already
+/// recorded.
 fn mark(state: &ControlState, what: String) -> Option<ControlState> {
     let is_new = !state.provisioned.contains(&what);
     is_new.then(|| ControlState {

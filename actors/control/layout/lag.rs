@@ -4,14 +4,16 @@
 use crate::limits::LAYOUT_LAG_BACKOFFS_MS;
 use std::time::Duration;
 
-/// The bounded wait of one request for a node whose layout may be behind.
+/// The backoff state of one request that waits for a node to catch up with a layout change. The
+/// total wait is limited to about three seconds.
 #[derive(Debug, Default)]
 pub struct LayoutLag {
     backoffs_made: usize,
 }
 
 impl LayoutLag {
-    /// Pauses before the next attempt. Returns `false` at once if the request has waited enough.
+    /// Sleeps for the next backoff delay and returns `true`. Returns `false` immediately if all
+    /// delays are used up.
     pub async fn backoff(&mut self) -> bool {
         let Some(delay_ms) = LAYOUT_LAG_BACKOFFS_MS.get(self.backoffs_made) else {
             return false;
@@ -22,7 +24,8 @@ impl LayoutLag {
         true
     }
 
-    /// Pauses until `has_arrived`. Returns `false` if the request has waited enough before that.
+    /// Polls `has_arrived` with backoff until it returns `true`. Returns `false` if the backoff
+    /// delays are used up first.
     pub async fn until(&mut self, has_arrived: impl Fn() -> bool) -> bool {
         while !has_arrived() {
             if !self.backoff().await {

@@ -1,7 +1,8 @@
 //! The parameters that apply to all shards of a layout version: replication factor, zones and
 //! quorum sizes.
 //!
-//! Of `N` replicas reads need `R = ⌈N / 2⌉` and writes `W = N + 1 − R`:
+//! In `consistent` mode with `N` replicas, reads need `R = ⌈N / 2⌉` replicas and writes need
+//! `W = N + 1 − R`:
 //!
 //! ```text
 //! N   1  2  3  4  5  6  7
@@ -17,15 +18,17 @@ use std::collections::BTreeSet;
 use std::fmt;
 use troupe_base::limits::{CONTROL_TEXT_BYTES_MAX, NODE_TAGS_MAX};
 
-/// Over how many zones the replicas of a shard are spread.
+/// The minimum number of zones over which the replicas of each shard are spread.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum ZoneRedundancy {
-    /// As many as there are, up to one per replica.
+    /// Use as many zones as possible: the number of zones with storage nodes, or the replication
+    /// factor if that is smaller.
     Maximum,
     AtLeast(u8),
 }
 
-/// How many replicas reads and writes need, the strictest first.
+/// The consistency mode, which determines the sizes of read and write quorums. The variants are
+/// ordered from strictest to weakest.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
 )]
@@ -50,7 +53,8 @@ impl fmt::Display for Consistency {
 }
 
 impl Consistency {
-    /// How many of `replicas` a read needs. At least one.
+    /// Returns the number of replicas that must respond to a read, for a shard with `replicas`
+    /// replicas. The result is at least 1.
     pub fn read_quorum(self, replicas: usize) -> usize {
         match self {
             Consistency::Consistent => replicas.div_ceil(2).max(1),
@@ -58,7 +62,8 @@ impl Consistency {
         }
     }
 
-    /// How many of `replicas` must hold a write before it is acknowledged. At least one.
+    /// Returns the number of replicas that must store a write before it is acknowledged, for a
+    /// shard with `replicas` replicas. The result is at least 1.
     pub fn write_quorum(self, replicas: usize) -> usize {
         match self {
             Consistency::Consistent | Consistency::Degraded => replicas / 2 + 1,
@@ -66,9 +71,11 @@ impl Consistency {
         }
     }
 
-    /// How many of `replicas` should hold the result of a read, if they are reachable. This is a
-    /// write quorum, so that every later read returns it too. It is one in modes where reads may
-    /// miss acknowledged writes.
+    /// Returns the number of replicas that should store the result of a read after read repair, if
+    /// they are reachable.
+    ///
+    /// In `consistent` mode this is a write quorum, so that every later read returns the result
+    /// too. In the other modes it is 1, because their reads may miss acknowledged writes anyway.
     pub fn repair_quorum(self, replicas: usize) -> usize {
         match self {
             Consistency::Consistent => self.write_quorum(replicas),
@@ -80,14 +87,14 @@ impl Consistency {
 /// The parameters that apply to all shards of a layout version.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct LayoutParameters {
-    /// Over how many zones the replicas of a shard are spread.
+    /// The minimum number of zones over which the replicas of each shard are spread.
     pub zone_redundancy: ZoneRedundancy,
     /// How many replicas each shard has.
     pub replication_factor: u8,
-    /// How many of them reads and writes need.
+    /// The consistency mode, which determines the sizes of read and write quorums.
     pub consistency: Consistency,
-    /// The zones whose replicas lead transactions while they can be reached. If it is empty, all
-    /// do.
+    /// The zones whose replicas are preferred as transaction leaders while they are reachable. If
+    /// the set is empty, no zone is preferred.
     pub leader_zones: BTreeSet<String>,
 }
 
@@ -103,7 +110,7 @@ impl LayoutParameters {
         }
     }
 
-    /// These parameters with some of them changed.
+    /// Returns these parameters with `changes` applied.
     #[must_use]
     pub fn changed(self, changes: ParameterChanges) -> LayoutParameters {
         LayoutParameters {
@@ -116,19 +123,22 @@ impl LayoutParameters {
         }
     }
 
-    /// The least number of replicas that is certain to include a holder of an acknowledged write.
+    /// Returns the smallest number of replicas that is certain to intersect every write quorum, and
+    /// therefore to include a replica with any acknowledged write.
     fn readers_of_a_write(&self) -> usize {
         let replicas = usize::from(self.replication_factor);
         replicas + 1 - self.consistency.write_quorum(replicas).min(replicas)
     }
 
-    /// Whether the replicas that stay may be too few to return every write acknowledged under
-    /// `before`. They must then be compared with all the others before reads use these parameters.
+    /// Returns whether quorums under these parameters could miss a write that was acknowledged
+    /// under `before`, even on unchanged replicas. If so, the existing replicas must sync with all
+    /// previous replicas before reads use these parameters.
     ///
-    /// Example: two of three replicas hold a write. When the factor becomes 2, one of the two
-    /// remaining replicas may lack the write, and a read asks only one.
+    /// For example, suppose that two of three replicas have stored a write. When the replication
+    /// factor is lowered to 2, one of the two remaining replicas may lack the write, and a read
+    /// asks only one replica.
     pub fn needs_more_of_each_replica(&self, before: &LayoutParameters) -> bool {
-        // Transactions go by majorities in every consistency mode.
+        // Transactions use majority quorums in every consistency mode.
         self.readers_of_a_write() < before.readers_of_a_write()
             || self.replication_factor.div_ceil(2) < before.replication_factor.div_ceil(2)
     }
@@ -152,7 +162,7 @@ impl ParameterChanges {
         *self == ParameterChanges::default()
     }
 
-    /// These changes and then `later` ones.
+    /// Combines these changes with `later`. If both set a parameter, the value in `later` wins.
     #[must_use]
     pub fn then(self, later: ParameterChanges) -> ParameterChanges {
         ParameterChanges {
@@ -163,7 +173,7 @@ impl ParameterChanges {
         }
     }
 
-    /// These changes without those that equal `current`.
+    /// Returns these changes without the values that already equal the parameters in `current`.
     #[must_use]
     pub fn beyond(self, current: &LayoutParameters) -> ParameterChanges {
         ParameterChanges {
@@ -181,15 +191,15 @@ impl ParameterChanges {
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct NodeRole {
-    /// Nodes of one zone may fail together.
+    /// The node's failure domain. Nodes in the same zone may fail together.
     pub zone: String,
-    /// Bytes that the node offers; `None` for a gateway node, which holds no shard.
+    /// The node's storage capacity in bytes. `None` for a gateway node, which stores no shards.
     pub capacity_bytes: Option<u64>,
     /// Free-form labels for operators.
     pub tags: Vec<String>,
 }
 
-/// A role that breaks a bound.
+/// The reason why a node role is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RoleError {
     /// The zone name is empty or too long.
@@ -228,7 +238,7 @@ impl NodeRole {
     }
 }
 
-/// A change of one node's role that the next version will make.
+/// A change of one node's role that is staged for the next layout version.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum StagedRole {
     /// No change. Reverting or applying resets a staged role to this.

@@ -5,31 +5,37 @@ use std::collections::BTreeMap;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::SHARD_COUNT;
 
-/// Identifies the content of a node's disks between two data losses. A node whose disk was lost or
-/// replaced by an older image continues under a new incarnation, because its earlier reports no
-/// longer describe its data.
+/// A number that identifies a node's data between two data losses. A node whose disk was wiped or
+/// rolled back gets a new incarnation, because its earlier progress reports no longer describe its
+/// data.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Incarnation(pub u64);
 
-/// The progress that one incarnation of a node reports. Every field only grows.
+/// The progress through layout changes that one incarnation of a node reports. No field ever moves
+/// backwards.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Tracker {
-    /// None of its writes uses only versions below this one any more.
+    /// The newest layout version that the node has acked: all of its in-flight and future writes
+    /// use this version or a newer version, possibly in addition to older versions.
     pub acked: u64,
-    /// None of its reads uses versions below this one any more.
+    /// The node has released all layout versions below this number: none of its in-flight or future
+    /// reads uses them.
     pub released: u64,
-    /// It knows that all versions below this one have retired.
+    /// The node knows that all layout versions below this number have retired, which means that new
+    /// requests no longer use them.
     pub retired: u64,
-    /// None of its requests sends anything to the replicas of versions below this one any more.
+    /// The node has drained all layout versions below this number: none of its in-flight requests
+    /// uses their replicas any more.
     pub drained: u64,
-    /// By version: the shards for which the node holds all data of the replicas in older live
-    /// versions. Versions up to `retired` are no longer needed and are omitted.
+    /// For each layout version, the shards for which the node has fetched all data from the
+    /// replicas in older live versions. Entries for versions up to `retired` are no longer needed
+    /// and are removed.
     pub synced: BTreeMap<u64, ShardSet>,
 }
 
 impl Tracker {
-    /// Whether the node holds all data of `shard` for `version`. A comparison for a later version
-    /// also counts.
+    /// Returns whether the node has synced `shard` for layout version `version` or for a later
+    /// version.
     pub fn has_synced(&self, shard: ShardIndex, version: u64) -> bool {
         self.synced
             .range(version..)
@@ -50,29 +56,33 @@ impl Tracker {
     }
 }
 
-/// An operator's decision not to wait for a dead node, up to a version.
+/// A decision that layout changes up to a given version do not wait for a dead node. It is made by
+/// an operator, or automatically for an unreachable joining node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Skipped {
-    /// The node counts as having acked and released this version.
+    /// The newest layout version for which the dead node counts as having acked, and as having
+    /// released and drained all older versions.
     pub acked: u64,
-    /// The node counts as synced for this version. Data that only it held may be lost.
+    /// The newest layout version for which the dead node counts as synced. Data that existed only
+    /// on that node may be lost.
     pub synced: u64,
 }
 
 impl Skipped {
-    /// Merges `other` into this decision.
+    /// Merges `other` into `self` by taking the maximum of each version number.
     pub fn join(&mut self, other: &Skipped) {
         self.acked = self.acked.max(other.acked);
         self.synced = self.synced.max(other.synced);
     }
 }
 
-/// A node's progress: the tracker of its current incarnation, and any decision to skip it.
+/// A node's progress through layout changes: the tracker of its current incarnation, and any
+/// decision to skip the node because it is dead.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NodeProgress {
-    /// The tracker of the current incarnation.
+    /// The progress that the node's current incarnation has reported.
     pub tracker: Tracker,
-    /// Set by an operator.
+    /// The layout versions that do not wait for this node, because it was declared dead.
     pub skipped: Skipped,
 }
 
@@ -92,25 +102,27 @@ impl NodeProgress {
         self.tracker.drained.max(self.skipped.acked) >= version
     }
 
-    /// Whether the node has synced `shard` for `version`, or its data was given up.
+    /// Returns whether the node has synced `shard` for `version`, or counts as synced because an
+    /// operator has accepted the loss of its data.
     pub fn has_synced(&self, shard: ShardIndex, version: u64) -> bool {
         self.skipped.synced >= version || self.tracker.has_synced(shard, version)
     }
 }
 
-/// The older layouts that a node's requests still use, as the minimum of each version number.
+/// A summary of the outdated layouts that a node's in-flight requests still use. Each field is the
+/// minimum over those layouts, and limits the progress that the node may report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LayoutsInUse {
-    /// The lowest newest version among those layouts.
+    /// The minimum, over the layouts in use, of the layout's newest version number.
     pub newest: u64,
-    /// The lowest version that one of them reads by.
+    /// The minimum, over the layouts in use, of the version number that serves reads.
     pub reads_by: u64,
-    /// The lowest version that is live in one of them.
+    /// The minimum, over the layouts in use, of the layout's oldest live version number.
     pub oldest: u64,
 }
 
 impl LayoutsInUse {
-    /// No request holds an older layout.
+    /// The value for a node on which no request uses an outdated layout.
     pub const NONE: LayoutsInUse = LayoutsInUse {
         newest: u64::MAX,
         reads_by: u64::MAX,
@@ -138,7 +150,7 @@ pub struct ShardSet([u64; SHARD_COUNT / WORD_BITS]);
 impl ShardSet {
     pub const ALL: ShardSet = ShardSet([u64::MAX; SHARD_COUNT / WORD_BITS]);
 
-    /// Its shards, ascending.
+    /// Returns the shards in the set, in ascending order.
     pub fn indexes(&self) -> impl Iterator<Item = ShardIndex> + use<> {
         let of_word = |(at, mut word): (usize, u64)| {
             std::iter::from_fn(move || {
@@ -150,13 +162,13 @@ impl ShardSet {
         self.0.into_iter().enumerate().flat_map(of_word)
     }
 
-    /// Its shards that `other` has too.
+    /// Returns the intersection of this set and `other`.
     #[must_use]
     pub fn within(&self, other: &ShardSet) -> ShardSet {
         ShardSet(std::array::from_fn(|at| self.0[at] & other.0[at]))
     }
 
-    /// Its shards that `other` lacks.
+    /// Returns the shards that are in this set but not in `other`.
     #[must_use]
     pub fn without(&self, other: &ShardSet) -> ShardSet {
         ShardSet(std::array::from_fn(|at| self.0[at] & !other.0[at]))

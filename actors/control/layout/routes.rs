@@ -1,4 +1,5 @@
-//! The layout in the form that routes requests.
+//! [`Layout`], which combines the live layout versions and the nodes' progress to route requests to
+//! replicas.
 
 use super::parameters::Consistency;
 use super::progress::{LayoutsInUse, NodeProgress, ProgressByNode, ShardSet, Skipped, Tracker};
@@ -13,19 +14,19 @@ use troupe_base::limits::SHARD_COUNT;
 pub struct ReplicaSet {
     /// The replicas, ordered by id.
     pub nodes: Arc<[NodeId]>,
-    /// This many replicas together hold every acknowledged write. Two read quorums need not
-    /// intersect.
+    /// The number of replicas that must respond to a read. In `consistent` mode, they together have
+    /// every acknowledged write. Two read quorums need not intersect.
     pub read_quorum: usize,
-    /// This many replicas must hold a write before it is acknowledged. They intersect every read
-    /// quorum.
+    /// The number of replicas that must store a write before it is acknowledged. In `consistent`
+    /// mode, every write quorum intersects every read quorum.
     pub write_quorum: usize,
-    /// This many replicas should hold the result of a read, if they are reachable. Every later read
-    /// then returns it too.
+    /// The number of replicas that should store the result of a read after read repair, if they are
+    /// reachable. In `consistent` mode, every later read then returns that result too.
     pub repair_quorum: usize,
 }
 
 impl ReplicaSet {
-    /// These replicas under a consistency mode.
+    /// Creates a replica set of `nodes`, with the quorum sizes of the mode `consistency`.
     pub fn new(nodes: &[NodeId], consistency: Consistency) -> ReplicaSet {
         let mut nodes = nodes.to_vec();
         nodes.sort_unstable();
@@ -37,12 +38,13 @@ impl ReplicaSet {
         }
     }
 
-    /// Any two sets of this many replicas intersect, whatever the consistency mode is.
+    /// Returns the size of a majority of the replicas, regardless of the consistency mode. Any two
+    /// majorities intersect.
     pub fn majority(&self) -> usize {
         self.nodes.len() / 2 + 1
     }
 
-    /// How many of these nodes are replicas of the set.
+    /// Returns how many of `nodes` belong to this replica set.
     pub fn count(&self, nodes: &BTreeSet<NodeId>) -> usize {
         self.nodes
             .iter()
@@ -51,10 +53,12 @@ impl ReplicaSet {
     }
 }
 
-/// The layout that requests are routed by. Cheap to clone.
+/// The routing table that maps each shard to its replicas in all live layout versions. Cheap to
+/// clone.
 ///
-/// Hold it (or its snapshot) while a write or read that was planned by it is in flight. A node acks
-/// a newer version, and releases older ones, only once no request holds an older layout.
+/// Keep the `Layout`, or the snapshot that contains it, alive while a read or write that it routed
+/// is in flight. A node acks a newer version, and releases older versions, only once no request
+/// references an older `Layout`.
 #[derive(Clone, Debug)]
 pub struct Layout {
     shared: Arc<Routes>,
@@ -63,19 +67,20 @@ pub struct Layout {
 #[derive(Debug)]
 struct Routes {
     live: LiveVersions,
-    /// The versions that have retired, but not drained.
+    /// The layout versions that have retired, but that in-flight requests may still use.
     draining: Vec<Arc<LayoutVersion>>,
     progress: ProgressByNode,
     sets: Arc<ReplicaSets>,
 }
 
-/// The replica sets of every shard, derived from the live versions and the version that is read.
+/// The replica sets of every shard, derived from the live layout versions and the current read
+/// version.
 ///
-/// Shards with the same replicas share one entry. Most clusters have few different ones, which then
-/// stay in the cache.
+/// Shards with the same replicas share one entry. Most clusters have few distinct entries, so the
+/// entries stay in the CPU cache.
 #[derive(Debug)]
 struct ReplicaSets {
-    /// By shard: an index into `distinct`.
+    /// For each shard, the index of its entry in `distinct`.
     places: Vec<u16>,
     distinct: Vec<ShardSets>,
 }
@@ -84,25 +89,25 @@ struct ReplicaSets {
 struct ShardSets {
     writes: Box<[ReplicaSet]>,
     read: ReplicaSet,
-    /// The replicas of `read` in the leader zones, and the others.
+    /// The replicas of `read`, split into the replicas in leader zones and the remaining replicas.
     leaders: (Vec<NodeId>, Vec<NodeId>),
 }
 
-/// A weak reference that detects whether a layout is still held.
+/// A weak reference to a [`Layout`], used to detect whether any request still uses that layout.
 #[derive(Clone, Debug)]
 pub struct LayoutUse {
     shared: Weak<Routes>,
-    /// The versions that it uses.
+    /// The newest, read and oldest live version numbers of the referenced layout.
     pub versions: LayoutsInUse,
 }
 
 impl LayoutUse {
-    /// Whether it refers to `layout`.
+    /// Returns whether this weak reference points to `layout` or to a clone of it.
     pub fn is_of(&self, layout: &Layout) -> bool {
         std::ptr::eq(self.shared.as_ptr(), Arc::as_ptr(&layout.shared))
     }
 
-    /// Whether a request may still be planned by it.
+    /// Returns whether the referenced layout is still alive, so that a request may be using it.
     pub fn is_held(&self) -> bool {
         self.shared.strong_count() > 0
     }
@@ -119,9 +124,9 @@ impl Layout {
         Layout::of([version], BTreeMap::new(), 0)
     }
 
-    /// The layout of the live ones among `versions` (ascending), given the nodes' progress. All
-    /// versions below `retired_below` are known to have retired. Without any version the layout is
-    /// empty.
+    /// Builds a layout from `versions`, in ascending order, and the nodes' `progress`, which
+    /// determines the versions that are still live. All versions below `retired_below` are known to
+    /// have retired. If `versions` is empty, the layout assigns no shards.
     pub fn of(
         versions: impl IntoIterator<Item = Arc<LayoutVersion>>,
         progress: BTreeMap<NodeId, NodeProgress>,
@@ -130,10 +135,11 @@ impl Layout {
         Layout::following(None, versions, progress, retired_below, u64::MAX)
     }
 
-    /// Like [`Layout::of`], but shares unchanged parts with `before`. A layout change takes many
-    /// small steps, and every node recomputes its layout at each.
+    /// Like [`Layout::of`], but reuses the unchanged parts of `before`. This matters because a
+    /// layout change takes many small steps, and every node recomputes its layout at each step.
     ///
-    /// The retired versions from `voter_version` on [are draining](Layout::is_draining).
+    /// Retired versions numbered `voter_version` or higher count as
+    /// [draining](Layout::is_draining).
     pub fn following(
         before: Option<&Layout>,
         versions: impl IntoIterator<Item = Arc<LayoutVersion>>,
@@ -189,7 +195,8 @@ impl Layout {
         }
     }
 
-    /// The replicas of `shard` in the newest version, none as long as nothing has been applied.
+    /// Returns the replicas of `shard` in the newest layout version. The slice is empty before the
+    /// first layout is applied.
     pub fn replicas(&self, shard: ShardIndex) -> &[NodeId] {
         self.newest().replicas(shard)
     }
@@ -201,15 +208,18 @@ impl Layout {
         &self.shared.sets.of_shard(shard).writes
     }
 
-    /// The replica set whose read quorum holds every acknowledged write to `shard`. Its quorum is
-    /// unreachable before the first version.
+    /// Returns the replica set that serves reads of `shard`. In `consistent` mode, any read quorum
+    /// of this set has every acknowledged write. Before the first layout, the set is empty and its
+    /// quorum cannot be reached.
     pub fn read_set(&self, shard: ShardIndex) -> &ReplicaSet {
         &self.shared.sets.of_shard(shard).read
     }
 
-    /// The replicas that may lead the transactions of `shard`, in the order in which every node
-    /// tries them: those in the leader zones first. Shards begin at different replicas, which
-    /// spreads the work. Two nodes that disagree about the leader only slow each other down.
+    /// Returns the candidates for leading the transactions of `shard`, in the order in which every
+    /// node tries them. Replicas in the leader zones come first.
+    ///
+    /// The order is rotated by shard, which spreads the load. If two nodes disagree about the
+    /// leader, they only slow each other down.
     pub fn leaders(&self, shard: ShardIndex) -> impl Iterator<Item = NodeId> {
         let (preferred, others) = &self.shared.sets.of_shard(shard).leaders;
         [preferred, others].into_iter().flat_map(move |nodes| {
@@ -222,9 +232,9 @@ impl Layout {
         })
     }
 
-    /// The sets of `shard` other than [`Layout::read_set`]. Read repair also writes to these. An
-    /// incomplete version has the read quorum 0, so that a read succeeds when its replicas are
-    /// unreachable.
+    /// Returns the replica sets of `shard` in the live versions, except [`Layout::read_set`]. Read
+    /// repair also writes to these sets. A version that is not in sync yet gets a read quorum of 0,
+    /// so that a read succeeds even if its replicas are unreachable.
     pub fn other_sets(&self, shard: ShardIndex) -> Vec<ReplicaSet> {
         if self.write_sets(shard).len() <= 1 {
             return Vec::new();
@@ -246,13 +256,14 @@ impl Layout {
         live.versions.iter().enumerate().filter_map(other).collect()
     }
 
-    /// The number of the version that is read: the newest complete one.
+    /// Returns the number of the layout version that serves reads, which is the newest live version
+    /// whose replicas have all synced.
     pub fn reads_by(&self) -> u64 {
         self.shared.live.reads_by()
     }
 
-    /// The live versions that no node reads by yet. Every write that they acknowledged is also in
-    /// an older version.
+    /// Returns the live layout versions to which no node is known to have switched its reads yet.
+    /// Every write to these versions was also written to an older version.
     pub fn never_read(&self) -> BTreeSet<u64> {
         let released = self
             .shared
@@ -266,9 +277,11 @@ impl Layout {
             .collect()
     }
 
-    /// Plans the withdrawal of `version`: returns the number of the version that is read, and a
-    /// copy of it as the next version. `None` unless `version` is the newest one and was never
-    /// read.
+    /// Plans the cancellation of layout version `version`.
+    ///
+    /// Returns the number of the current read version, and a copy of the read version renumbered as
+    /// `version + 1`. Returns `None` if `version` is not the newest version, or if any node is
+    /// known to have switched its reads to it.
     pub fn cancellation(&self, version: u64) -> Option<(u64, LayoutVersion)> {
         let live = &self.shared.live;
         let read = &live.versions[live.read_by].version;
@@ -285,7 +298,7 @@ impl Layout {
         })
     }
 
-    /// Every node that a live version gives `shard`, in the order of their ids.
+    /// Returns every node that is a replica of `shard` in any live layout version.
     pub fn replica_nodes(&self, shard: ShardIndex) -> BTreeSet<NodeId> {
         self.write_sets(shard)
             .iter()
@@ -297,21 +310,24 @@ impl Layout {
         &self.newest().version
     }
 
-    /// The live versions, the oldest first.
+    /// Returns the live layout versions, which are the versions that writes must go to, oldest
+    /// first.
     pub fn live_versions(&self) -> impl Iterator<Item = &Arc<LayoutVersion>> {
         self.shared.live.versions.iter().map(|live| &live.version)
     }
 
-    /// The replicas of `shard` in every live version that assigns it, with the version's number,
-    /// the oldest first.
+    /// Returns the version number and the replicas of `shard` for each live layout version, oldest
+    /// first. Omits the empty initial version.
     pub fn live_replicas(&self, shard: ShardIndex) -> Vec<(u64, &[NodeId])> {
         let versions = self.shared.live.versions.iter();
         let replicas = versions.map(|live| (live.version.number, live.replicas(shard)));
         replicas.filter(|(_, nodes)| !nodes.is_empty()).collect()
     }
 
-    /// The live versions for which the replicas that stay are compared too, because reads will ask
-    /// fewer replicas.
+    /// Returns the live versions for which existing replicas must sync too, not only new replicas.
+    ///
+    /// This is needed when a version changes the replication factor or consistency mode so that its
+    /// quorums could miss a write made under the previous parameters.
     pub fn comparing_all(&self) -> BTreeSet<u64> {
         let versions = self.shared.live.versions.windows(2);
         let versions = versions.filter(|pair| compares_all(&pair[0].version, &pair[1].version));
@@ -327,7 +343,7 @@ impl Layout {
             .map_or(0, |live| live.version.number)
     }
 
-    /// Whether shards have owners at all.
+    /// Returns whether a layout has been applied, so that shards are assigned to nodes.
     pub fn is_assigned(&self) -> bool {
         !self.write_sets(ShardIndex::FIRST).is_empty()
     }
@@ -337,12 +353,14 @@ impl Layout {
         nodes_with_roles(&self.shared.live.versions)
     }
 
-    /// A node's progress through the live versions.
+    /// Returns the progress of `node` through layout changes, or `None` if nothing is recorded for
+    /// it.
     pub fn progress(&self, node: NodeId) -> Option<&NodeProgress> {
         self.shared.progress.get(&node)
     }
 
-    /// The dead nodes that operators have skipped.
+    /// Returns the nodes that were declared dead, each with the layout versions that do not wait
+    /// for it.
     pub fn skipped(&self) -> BTreeMap<NodeId, Skipped> {
         let progress = self
             .shared
@@ -354,16 +372,18 @@ impl Layout {
             .collect()
     }
 
-    /// The version that replicas may now be compared for: the newest one that every node with a
-    /// role has acked. `None` while only one version is live, or while writes by older versions may
-    /// be in flight.
+    /// Returns the layout version for which new replicas should sync now: the newest version that
+    /// every node with a role has acked.
+    ///
+    /// Returns `None` if only one version is live, or if writes that use only the oldest live
+    /// version may still be in flight.
     pub fn sync_version(&self) -> Option<u64> {
         let LiveVersions { acked, .. } = self.shared.live;
         (acked > self.oldest_live()).then_some(acked)
     }
 
-    /// The shards that `node` has to compare for [`Layout::sync_version`] before reads may move to
-    /// it, ascending.
+    /// Returns the shards that `node` must still sync before reads can switch to
+    /// [`Layout::sync_version`], in ascending order.
     pub fn to_sync(&self, node: NodeId) -> Vec<ShardIndex> {
         let Some(version) = self.sync_version() else {
             return Vec::new();
@@ -388,8 +408,8 @@ impl Layout {
             .collect()
     }
 
-    /// The replicas of `shard` in the live versions below `version`. A new replica compares with
-    /// all of them.
+    /// Returns the replicas of `shard` in the live versions below `version`. A new replica must
+    /// sync from all of these nodes.
     pub fn sources(&self, shard: ShardIndex, version: u64) -> BTreeSet<NodeId> {
         let older = self
             .shared
@@ -402,15 +422,15 @@ impl Layout {
             .collect()
     }
 
-    /// Whether a live version gives `shard` to `node`.
+    /// Returns whether `node` is a replica of `shard` in any live layout version.
     pub fn is_replica(&self, node: NodeId, shard: ShardIndex) -> bool {
         self.write_sets(shard)
             .iter()
             .any(|set| set.nodes.binary_search(&node).is_ok())
     }
 
-    /// Whether every live version gives `shard` to `node` alone. `false` before a layout is known,
-    /// as other nodes may hold it.
+    /// Returns whether `node` is the only replica of `shard` in every live layout version. Returns
+    /// `false` if no layout is known yet, because other nodes may then have the shard.
     pub fn is_sole_replica(&self, node: NodeId, shard: ShardIndex) -> bool {
         self.is_assigned()
             && self
@@ -419,7 +439,7 @@ impl Layout {
                 .all(|set| *set.nodes == [node])
     }
 
-    /// Whether `node` is the sole holder of some shard.
+    /// Returns whether `node` is the only replica of at least one shard.
     pub fn holds_any_alone(&self, node: NodeId) -> bool {
         ShardIndex::all().any(|shard| self.is_sole_replica(node, shard))
     }
@@ -433,19 +453,24 @@ impl Layout {
             .any(|set| set.write_quorum == 1 && set.nodes.contains(&node))
     }
 
-    /// Whether `node` has `shard` in a version that has retired, but that requests may still use.
+    /// Returns whether `node` is a replica of `shard` in a retired layout version that in-flight
+    /// requests may still use.
     pub fn is_draining(&self, node: NodeId, shard: ShardIndex) -> bool {
         let mut draining = self.shared.draining.iter();
         draining.any(|version| version.assignment.holds(node, shard))
     }
 
-    /// Whether `node` stores what other nodes send it for `shard`. Otherwise it drops its rows, and
-    /// any that arrived later would stay for ever.
+    /// Returns whether `node` should store data that other nodes send for `shard`, because it is a
+    /// replica in a live or draining layout version.
+    ///
+    /// Otherwise the node deletes its data of the shard, and must not store more, because data that
+    /// arrived after the deletion would never be removed.
     pub fn keeps(&self, node: NodeId, shard: ShardIndex) -> bool {
         self.is_replica(node, shard) || self.is_draining(node, shard)
     }
 
-    /// Whether no request uses a retired version, at the nodes with a role for which `is_awaited`.
+    /// Returns whether every node with a role has reported that none of its requests uses a retired
+    /// layout version. Nodes for which `is_awaited` returns `false` are ignored.
     pub fn is_drained(&self, is_awaited: impl Fn(NodeId) -> bool) -> bool {
         let mut awaited = self.nodes().into_iter().filter(|node| is_awaited(*node));
         awaited.all(|node| {
@@ -454,8 +479,8 @@ impl Layout {
         })
     }
 
-    /// Whether `node` may plan reads and writes: only nodes with a role are waited for when the
-    /// layout changes.
+    /// Returns whether `node` has a role in any live layout version. Only such nodes may route
+    /// reads and writes, because a layout change waits only for them.
     pub fn has_role(&self, node: NodeId) -> bool {
         self.shared
             .live
@@ -464,8 +489,11 @@ impl Layout {
             .any(|live| live.version.roles.contains_key(&node))
     }
 
-    /// The tracker that `node` may report while its requests use the older layouts in `in_use`.
-    /// Empty before the second version, as no change waits for it.
+    /// Returns the layout progress that `node` may report, given that its in-flight requests still
+    /// use the older layouts in `in_use`.
+    ///
+    /// Returns an empty tracker if the node has no role, or before the second layout version,
+    /// because no layout change waits for the node then.
     pub fn own_tracker(&self, node: NodeId, in_use: LayoutsInUse) -> Tracker {
         let newest = self.version().number;
         if newest <= 1 || !self.has_role(node) {
@@ -554,7 +582,8 @@ fn sets_of(live: &LiveVersions, shard: ShardIndex) -> Box<[ReplicaSet]> {
     sets.into()
 }
 
-/// A live version with its replicas: `SHARD_COUNT × replicas` nodes, one shard after the other.
+/// A layout version with a precomputed table of replica node ids, which has
+/// `SHARD_COUNT × replicas` entries, grouped by shard.
 #[derive(Clone, Debug)]
 struct ExpandedVersion {
     version: Arc<LayoutVersion>,
@@ -576,19 +605,23 @@ impl ExpandedVersion {
 /// The live versions and the progress of the change between them.
 #[derive(Clone, Debug)]
 struct LiveVersions {
-    /// The oldest first; at least one.
+    /// The live layout versions, oldest first. Never empty.
     versions: Vec<ExpandedVersion>,
     /// The newest version that every node with a role has acked, or else the oldest live one.
     acked: u64,
-    /// For each of `versions`: the shards whose replicas in it hold every acknowledged write.
+    /// For each entry of `versions`, the shards that are in sync in that version, so that its
+    /// replicas can serve reads.
     complete: Vec<ShardSet>,
-    /// The index into `versions` of the newest complete version. All shards move together: until
-    /// then no read depends on a new replica, and the change can be withdrawn.
+    /// The index in `versions` of the version that serves reads, which is the newest version in
+    /// which all shards are in sync.
+    ///
+    /// Reads switch for all shards at once. Until then, no read depends on a new replica, so the
+    /// layout change can be cancelled.
     read_by: usize,
 }
 
-/// Whether replicas that already hold a shard in `older` must be compared before reads may use
-/// `newer`.
+/// Returns whether the existing replicas of a shard must sync too before reads switch from `older`
+/// to `newer`, because the new quorum sizes could miss an earlier write.
 fn compares_all(older: &LayoutVersion, newer: &LayoutVersion) -> bool {
     newer
         .parameters
@@ -596,8 +629,9 @@ fn compares_all(older: &LayoutVersion, newer: &LayoutVersion) -> bool {
 }
 
 impl LiveVersions {
-    /// Selects the live ones of `versions` (ascending, at least one), given that all below
-    /// `retired_below` have retired.
+    /// Determines which of `versions` are still live, given the nodes' `progress` and that all
+    /// versions below `retired_below` have retired. `versions` must be in ascending order and not
+    /// empty.
     fn of(
         versions: &[ExpandedVersion],
         progress: &ProgressByNode,
@@ -622,7 +656,8 @@ impl LiveVersions {
         }
     }
 
-    /// Whether requests go to the same nodes.
+    /// Returns whether `self` and `other` have the same live versions and the same read version, so
+    /// that they route requests identically.
     fn has_same_routes(&self, other: &LiveVersions) -> bool {
         let is_same =
             |(a, b): (&ExpandedVersion, &ExpandedVersion)| Arc::ptr_eq(&a.table, &b.table);
@@ -648,7 +683,7 @@ impl LiveVersions {
             .unwrap_or(oldest);
 
         let complete = synced_shards(&versions, progress);
-        // Reads go by the newest version in which every shard is complete.
+        // Reads use the newest version in which every shard is in sync.
         let read_by = complete
             .iter()
             .rposition(|shards| shards.len() == SHARD_COUNT)
@@ -661,12 +696,13 @@ impl LiveVersions {
         }
     }
 
-    /// Whether all shards are complete in the version with this index.
+    /// Returns whether all shards are in sync in `versions[index]`.
     fn is_in_sync(&self, index: usize) -> bool {
         self.complete[index].len() == SHARD_COUNT
     }
 
-    /// The number of oldest versions that no node reads by any more.
+    /// Returns how many of the oldest `versions` can retire, because every node with a role has
+    /// acked a newer, fully synced version and has switched its reads to it.
     fn retired(&self, progress: &ProgressByNode) -> usize {
         let readers = nodes_with_roles(&self.versions);
         let is_released = |index: &usize| {
@@ -688,7 +724,7 @@ impl LiveVersions {
     }
 }
 
-/// Every node that may plan a write by one of the versions.
+/// Returns every node with a role in any of `versions`. Only these nodes may route requests.
 fn nodes_with_roles(versions: &[ExpandedVersion]) -> BTreeSet<NodeId> {
     versions
         .iter()
@@ -696,16 +732,19 @@ fn nodes_with_roles(versions: &[ExpandedVersion]) -> BTreeSet<NodeId> {
         .collect()
 }
 
-/// The complete shards of each version. A shard is complete if all its replicas have synced. It is
-/// also complete if it was complete in the previous version, has the same replicas, and reads ask
-/// no fewer of them.
+/// Returns the shards that are in sync in each of `versions`.
 ///
-/// A dead replica whose data was given up counts as synced. But one replica must really have
-/// synced, unless all older ones were given up too: running nodes would otherwise delete the only
-/// copies.
+/// All shards are in sync in the oldest version. In a later version, a shard is in sync if all its
+/// replicas have synced. It is also in sync if it was in sync in the previous version, has the same
+/// replicas, and the new quorum sizes require no sync.
 ///
-/// Having the same replicas as an older version is not enough: a node that has not received the
-/// newest version may retire the older one and write only by the versions in between.
+/// A dead replica counts as synced if an operator has accepted the loss of its data. However, at
+/// least one replica must really have synced, unless the loss of all older replicas was accepted
+/// too. Otherwise running nodes would delete the only remaining data.
+///
+/// Having the same replicas as a version before the previous version is not enough. A node that has
+/// not received the newest version may retire that older version, and write only to the versions in
+/// between.
 fn synced_shards(versions: &[ExpandedVersion], progress: &ProgressByNode) -> Vec<ShardSet> {
     let mut complete: Vec<ShardSet> = vec![ShardIndex::all().collect()];
     for (index, pair) in versions.windows(2).enumerate() {

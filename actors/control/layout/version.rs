@@ -21,21 +21,23 @@ impl fmt::Debug for LayoutId {
 /// Persisted and hashed as postcard, fields in this order.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct LayoutVersion {
-    /// Counted from 1; 0 is the empty layout that every node starts with.
+    /// The version number, counted from 1. Version 0 is the empty layout that every node starts
+    /// with.
     pub number: u64,
-    /// The version it was made from.
+    /// The id of the previous layout version. In a cluster's first version, this is a hash of a
+    /// timestamp, which makes the cluster id unique.
     pub parent: LayoutId,
-    /// How many replicas each shard has, where they lie, and how many of them reads and writes
-    /// need.
+    /// The replication factor, zone redundancy, consistency mode and leader zones of this version.
     pub parameters: LayoutParameters,
     /// Every node that has a role.
     pub roles: BTreeMap<NodeId, NodeRole>,
-    /// Which nodes hold each shard.
+    /// The nodes that store the replicas of each shard.
     pub assignment: Assignment,
 }
 
 impl LayoutVersion {
-    /// The layout before anything was applied: no roles, no owners.
+    /// Returns version 0, the layout before anything was applied. It has no roles and assigns no
+    /// shards.
     pub fn empty() -> LayoutVersion {
         LayoutVersion {
             number: 0,
@@ -46,8 +48,8 @@ impl LayoutVersion {
         }
     }
 
-    /// The parameters of the next version: this version's (or `first`, before the first version)
-    /// with the staged changes.
+    /// Returns the parameters for the next layout version: this version's parameters with `staged`
+    /// applied. For the empty version 0, `first` is used as the base instead.
     pub fn next_parameters(
         &self,
         staged: ParameterChanges,
@@ -61,10 +63,12 @@ impl LayoutVersion {
         before.clone().changed(staged)
     }
 
-    /// The next version, with the staged roles applied and under `parameters`.
+    /// Computes the next layout version by applying `staged_roles` and reassigning the shards under
+    /// `parameters`.
     ///
     /// # Errors
-    /// [`AssignmentError`] if the roles allow no assignment.
+    /// [`AssignmentError`] if the shards cannot be assigned with the resulting roles, or if a new
+    /// leader zone has no storage node.
     pub fn next<'s>(
         &self,
         staged_roles: impl IntoIterator<Item = (&'s NodeId, &'s StagedRole)>,
@@ -80,8 +84,8 @@ impl LayoutVersion {
         }
         let assignment = Assignment::compute(&roles, &parameters, &self.assignment)?;
 
-        // A zone that leads already may lose its last node: that must not block the removal of a
-        // dead site.
+        // Check only new leader zones. An existing leader zone may lose its last node, because
+        // otherwise a dead site could not be removed.
         let has_storage = |zone: &String| {
             roles
                 .values()
@@ -104,7 +108,7 @@ impl LayoutVersion {
         })
     }
 
-    /// The nodes that hold shards: those with a capacity.
+    /// Returns the storage nodes, which are the nodes whose role has a capacity.
     pub fn storage_nodes(&self) -> BTreeSet<NodeId> {
         let storage = self
             .roles

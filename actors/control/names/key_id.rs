@@ -18,12 +18,13 @@ use std::str::FromStr;
 /// without allocating.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyId {
-    /// Padded with zeros, so that ids sort as their texts do.
+    /// The id's characters, padded with zeros so that ids sort in the same order as their strings.
     text: [u8; KEY_ID_CHARS_MAX],
     length: u8,
 }
 
-/// Stands in the place of the 12 bytes if the text follows.
+/// A marker in the serialised form of a key id. It replaces the 12 bytes of a standard `GK` id, and
+/// means that the id follows as a string.
 const TEXT_FOLLOWS: [u8; 12] = *b"imported key";
 
 impl KeyId {
@@ -45,19 +46,21 @@ impl KeyId {
         }
     }
 
-    /// The id as requests spell it.
+    /// Returns the id as the string that clients send in requests.
     pub fn as_str(&self) -> &str {
         std::str::from_utf8(self.as_bytes()).expect("an id is ASCII")
     }
 
-    /// Whether it is `GK` and at least 24 hex digits. Only such an id can be abbreviated, or told
-    /// from a secret.
+    /// Returns whether the id looks generated: `GK` followed by at least 24 hex digits. Only such
+    /// an id may be abbreviated in a search, or can be distinguished from a secret that was entered
+    /// as the id by mistake.
     pub fn looks_random(&self) -> bool {
         let digits = self.as_bytes().strip_prefix(b"GK");
         digits.is_some_and(|digits| digits.len() >= 24 && digits.iter().all(u8::is_ascii_hexdigit))
     }
 
-    /// Tells keys apart where the text is not needed. It is not for deciding permissions.
+    /// Returns a 12-byte fingerprint of the id, for telling keys apart where the full id is not
+    /// needed, such as in usage accounting. Do not use it for authorisation.
     pub fn fingerprint(&self) -> [u8; 12] {
         self.packed().unwrap_or_else(|| {
             let digest = Sha256::digest(self.as_bytes());

@@ -1,4 +1,5 @@
-//! Names of the control plane, parsed once at the edge.
+//! Validated names and identifiers of the control plane. They are parsed once, where they enter the
+//! system.
 
 mod key_id;
 
@@ -16,7 +17,7 @@ use troupe_base::limits::{ALIAS_BYTES, CONTROL_TEXT_BYTES_MAX};
 /// Why a text is not a valid name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    /// Not a bucket alias.
+    /// The text is not a valid bucket alias.
     #[error(
         "a bucket name has 3 to 63 characters: lower-case letters, digits, `-` and `.`; it begins and ends with a letter \
          or digit, has no two dots in a row and is not an IP address"
@@ -32,15 +33,16 @@ pub enum NameError {
     SecretKey,
     #[error("the id of an admin token is 24 lower-case hex digits")]
     AdminTokenId,
-    /// Free text out of bounds.
+    /// A display name is empty, is too long or contains control characters.
     #[error("a name has 1 to {CONTROL_TEXT_BYTES_MAX} bytes and no control characters")]
     FreeText,
-    /// Not the subject of temporary credentials.
+    /// The subject of temporary credentials is empty, is too long or contains control characters.
     #[error("a subject has 1 to {SUBJECT_BYTES_MAX} bytes and no control characters")]
     Subject,
 }
 
-/// A bucket's name, by S3's rules, so that a bucket of Garage keeps its name here.
+/// A bucket's name. It follows S3's naming rules, so that a bucket migrated from Garage can keep
+/// its name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Alias(String);
 
@@ -78,7 +80,7 @@ impl fmt::Display for Alias {
     }
 }
 
-/// The id of an admin token: the part of it before the dot.
+/// The public id of an admin token, which is the part of the bearer token before the dot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct AdminTokenId(pub [u8; 12]);
 
@@ -98,8 +100,9 @@ impl fmt::Display for AdminTokenId {
     }
 }
 
-/// Decodes 24 lower-case hex digits. Every request does so for its account, and the crate `hex`
-/// branches on each digit.
+/// Decodes exactly 24 lower-case hex digits, or returns `None` for any other input. This runs on
+/// every request to identify its tenant, so it avoids the `hex` crate, which branches on each
+/// digit.
 fn lower_hex(digits: &[u8]) -> Option<[u8; 12]> {
     let digits: &[u8; 24] = digits.try_into().ok()?;
     let value = |digit: u8| (digit & 0xf) + 9 * (digit >> 6);
@@ -115,12 +118,13 @@ fn lower_hex(digits: &[u8]) -> Option<[u8; 12]> {
 pub struct SecretKey(String);
 
 impl SecretKey {
-    /// 32 random bytes as a secret key.
+    /// Creates a secret key by hex-encoding 32 random bytes.
     pub fn from_random(bytes: [u8; 32]) -> SecretKey {
         SecretKey(hex::encode(bytes))
     }
 
-    /// The text, for deriving signing keys and for the one response that contains it.
+    /// Returns the secret in plaintext, for deriving signing keys or for output that must contain
+    /// the secret.
     pub fn reveal(&self) -> &str {
         &self.0
     }

@@ -109,8 +109,8 @@ impl Network {
         distances
     }
 
-    /// Steps from the source over arcs of reduced cost zero; `None` if they do not lead to the
-    /// sink.
+    /// Returns each vertex's distance in arcs from `source`, using only arcs with spare capacity
+    /// and a reduced cost of zero (Dinic's level graph). Returns `None` if `sink` is unreachable.
     fn levels(&self, source: Vertex, sink: Vertex, potentials: &[i64]) -> Option<Vec<u32>> {
         let mut levels = vec![u32::MAX; self.leaving.len()];
         levels[source.0 as usize] = 0;
@@ -131,7 +131,8 @@ impl Network {
         (levels[sink.0 as usize] != u32::MAX).then_some(levels)
     }
 
-    /// Fills every path that climbs one level with each step, until none is left.
+    /// Adds a blocking flow: saturates paths from `source` to `sink` on which each arc leads to the
+    /// next of the `levels`, until no such path remains. Returns the amount of flow added.
     fn blocking_flow(
         &mut self,
         source: Vertex,

@@ -1,18 +1,18 @@
 //! Places every shard's replicas on different nodes, in enough zones, within the nodes' capacities,
-//! and with the least movement.
+//! and with the least data movement.
 //!
 //! ```text
 //!                 ┌─▶ plus (zones) ──1──▶ zone A ──1──▶ node ─┐ fair quota: cost 0
 //! source ─▶ shard ┤                   ╲╱                      ├─▶ sink
-//!                 └─▶ minus (rest) ─────▶ zone B ──1──▶ node ─┘ up to its most: cost 1
-//!                                              new here: MOVE
+//!                 └─▶ minus (rest) ─────▶ zone B ──1──▶ node ─┘ up to its maximum: cost 1
+//!                                              new replica: MOVE_COST
 //! ```
 //!
-//! There are two steps, each optimal. The first finds how many shards a node may hold so that the
-//! cluster stores as much as possible. `flow` finds an assignment within these quotas that moves
-//! the fewest replicas, and among those one that fills nodes evenly. The network is that of
-//! Auvolat, Quelen et al., "An algorithm for the geo-distributed and redundant storage in Garage"
-//! (2022), which solves the same two problems in the same order.
+//! There are two steps, each optimal. First, `quotas` computes how many shards each node may store
+//! so that the cluster's usable capacity is as large as possible. Then `flow` finds an assignment
+//! within these quotas that moves the fewest replicas and, subject to that, fills the nodes evenly.
+//! The flow network is taken from Auvolat, Quelen et al., "An algorithm for the geo-distributed and
+//! redundant storage in Garage" (2022), which solves the same two problems in the same order.
 
 mod flow;
 mod quotas;
@@ -28,66 +28,67 @@ use std::sync::Arc;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::SHARD_COUNT;
 
-/// Which nodes hold each shard.
+/// The mapping from each shard to the nodes that store its replicas.
 ///
-/// `table` lists, shard after shard, the indices into `nodes` of the shard's replicas.
+/// `table` contains the replicas as indices into `nodes`, grouped by shard.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct Assignment {
     nodes: Vec<NodeId>,
     table: Vec<u16>,
 }
 
-/// Why the roles allow no assignment. Nothing is applied.
+/// The reason why the shards cannot be assigned with the given roles and parameters. No layout
+/// version is created.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AssignmentError {
-    /// Every shard needs that many different nodes.
+    /// There are fewer storage nodes than the replication factor.
     #[error(
         "the replication factor is {replication_factor}, but {storage_nodes} node(s) have a capacity: assign roles to \
          more nodes, or lower `replication_factor`"
     )]
     TooFewNodes {
-        /// As configured.
+        /// The requested number of replicas per shard.
         replication_factor: usize,
-        /// Nodes with a capacity.
+        /// The number of nodes whose role has a capacity.
         storage_nodes: usize,
     },
-    /// Replicas cannot be spread over more zones than there are, nor over more than there are
-    /// replicas.
+    /// The zone redundancy exceeds the number of zones or the replication factor.
     #[error(
         "replicas are to lie in at least {zones_wanted} zones, but {zones} are possible: change the zone redundancy"
     )]
     TooFewZones {
-        /// The zone redundancy of the parameters.
+        /// The requested minimum number of zones per shard.
         zones_wanted: usize,
         /// The smaller of the number of zones and the replication factor.
         zones: usize,
     },
-    /// A zone that is to lead holds no shards.
+    /// A newly configured leader zone has no storage node.
     #[error(
         "the leader zone {0:?} has no node with a capacity: name the zones that `troupe layout show` lists"
     )]
     NoSuchLeaderZone(String),
-    /// An assignment counts nodes in 16 bits.
+    /// There are more storage nodes than an assignment's 16-bit node indices can address.
     #[error(
         "{storage_nodes} nodes have a capacity, and a layout holds at most {max}: make some of them gateways"
     )]
     TooManyNodes {
-        /// Nodes with a capacity.
+        /// The number of nodes whose role has a capacity.
         storage_nodes: usize,
         max: usize,
     },
 }
 
-/// The cost of moving a replica to a new node: more than the total cost of any unevenness.
+/// The cost in the flow network of moving a replica to a new node. It exceeds the total cost of any
+/// imbalance, so that minimising data movement takes priority.
 const MOVE_COST: i64 = 1 << 32;
 
 impl Assignment {
-    /// Assigns every shard to as many storage nodes as the parameters require, and leaves as many
-    /// replicas as possible where `before` has them. The same arguments give the same assignment on
-    /// every node.
+    /// Assigns every shard to as many storage nodes as `parameters` require, moving as few replicas
+    /// as possible relative to `before`. The result is deterministic, so every node computes the
+    /// same assignment.
     ///
     /// # Errors
-    /// [`AssignmentError`] names what the roles lack.
+    /// [`AssignmentError`] if there are too few zones, or too few or too many storage nodes.
     pub fn compute(
         roles: &BTreeMap<NodeId, NodeRole>,
         parameters: &LayoutParameters,
@@ -184,7 +185,7 @@ impl Assignment {
             .count()
     }
 
-    /// How many shards (replicas counted) lie on `node`.
+    /// Returns the number of shards of which `node` stores a replica.
     pub fn shards_on(&self, node: NodeId) -> usize {
         let index = self
             .nodes
@@ -196,8 +197,8 @@ impl Assignment {
         })
     }
 
-    /// Whether it is well-formed: every index names a node, and every shard has the same number of
-    /// replicas.
+    /// Returns whether the assignment is well-formed: every index refers to a node, and every shard
+    /// has the same number of replicas.
     pub(crate) fn is_sound(&self) -> bool {
         self.table.len().is_multiple_of(SHARD_COUNT)
             && self
@@ -220,7 +221,8 @@ struct Placements {
     network: Network,
     source: Vertex,
     sink: Vertex,
-    /// Shard after shard: a node's index, and the arc that a replica there flows through.
+    /// One entry for each pair of shard and node, grouped by shard: the node's index, and the arc
+    /// that carries flow if the node gets a replica of the shard.
     arcs: Vec<(u16, ArcId)>,
 }
 
@@ -277,7 +279,8 @@ impl Placements {
         }
     }
 
-    /// One node's index for each replica, shard after shard.
+    /// Solves the flow network, and returns the node index of each chosen replica, grouped by
+    /// shard.
     fn fill(&mut self) -> Vec<u16> {
         self.network.fill(self.source, self.sink);
         self.arcs
@@ -288,7 +291,8 @@ impl Placements {
     }
 }
 
-/// Quotas are at most the number of shards.
+/// Converts a count to the `u32` capacity of an arc, saturating. Nothing is lost in practice,
+/// because counts are at most the number of shards.
 fn narrow(count: u64) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }

@@ -1,12 +1,15 @@
-//! How many shards a node may hold at most, so that the cluster can store as much as possible.
+//! Computes how many shards each node may store, so that the cluster's usable capacity is as large
+//! as possible.
 //!
-//! A cluster is full when one node is. If every shard has `s` bytes, a node of capacity `c` can
-//! hold `c / s` shards. The largest `s` for which every shard can be placed determines the
-//! cluster's usable capacity. Placement is a flow problem: each shard sends one unit to each of
-//! `zones` different zones and the rest to any zone, and each zone passes as much as its nodes can
-//! hold. All shards are alike, so their flows add up to one flow, whose minimum cut is one of the
-//! three sums in [`Demand::fits`] (max-flow min-cut). The sum is exact because shards can share a
-//! fractional flow evenly and capacities are integers.
+//! A cluster is full as soon as one node is full. If every shard has `s` bytes, a node of capacity
+//! `c` can store `c / s` shards. The largest `s` for which every shard can be placed determines the
+//! cluster's usable capacity.
+//!
+//! Placement is a flow problem: each shard sends one unit to each of `zones` different zones and
+//! the rest to any zone, and each zone passes as much as its nodes can store. All shards are alike,
+//! so their flows add up to one flow, whose minimum cut is one of the three sums in
+//! [`Demand::fits`] (max-flow min-cut). The sum is exact because shards can share a fractional flow
+//! evenly and capacities are integers.
 
 /// The placement requirements of all shards.
 #[derive(Clone, Copy, Debug)]
@@ -24,23 +27,30 @@ pub(super) struct StorageNode {
     pub(super) capacity_bytes: u64,
 }
 
-/// How many shards each node may hold, in the order of the offers.
+/// The number of shards that each storage node may store, in the order in which the nodes were
+/// passed to `Demand::quotas`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct ShardQuotas {
-    /// More than this would make the cluster's usable capacity smaller.
+    /// The hard limit of shards for each node. Exceeding it would reduce the cluster's usable
+    /// capacity.
     pub(super) most: Vec<u64>,
-    /// More than this would make a node fuller than other nodes that could take some of its shards.
+    /// The preferred limit of shards for each node. Exceeding it would make the node fuller than
+    /// other nodes that could take some of its shards.
     pub(super) fair: Vec<u64>,
-    /// Bytes that a shard may grow to before a node is full, in units of 1 / [`Demand::shards`].
+    /// The size to which each shard can grow before some node is full, in bytes multiplied by
+    /// [`Demand::shards`].
     pub(super) shard_size: u128,
 }
 
-/// Rounds that even out the nodes which do not limit the usable capacity. Each round settles at
-/// least one zone, so a cluster needs as many rounds as it has kinds of zones.
+/// The maximum number of iterations that balance the quotas of nodes which do not limit the usable
+/// capacity. Each iteration fixes the quotas of at least one zone, so a cluster needs one iteration
+/// for each group of similar zones.
 const FAIRNESS_ROUNDS_MAX: usize = 8;
 
 impl Demand {
-    /// The quotas of the largest shard size. `None` if there are too few nodes or zones for any.
+    /// Computes the quota of shards for each node in `offers` that maximises the shard size, and
+    /// thus the usable capacity. Returns `None` if there are too few nodes or zones to place the
+    /// shards at all.
     pub(super) fn quotas(&self, offers: &[StorageNode]) -> Option<ShardQuotas> {
         let zone_count = offers.iter().map(|offer| offer.zone + 1).max().unwrap_or(0);
         let largest = offers
@@ -84,7 +94,8 @@ impl Demand {
         })
     }
 
-    /// Raises the shard size of some zones' nodes, together, as far as the demand still fits.
+    /// Sets the entries of `sizes` for `zones` to the largest common shard size, at most `largest`,
+    /// at which all shards can still be placed. Uses binary search.
     fn raise(&self, offers: &[StorageNode], sizes: &mut [u128], zones: &[usize], largest: u128) {
         let with = |sizes: &[u128], size: u128| {
             let mut raised = sizes.to_vec();
@@ -104,8 +115,9 @@ impl Demand {
         zones.iter().for_each(|&zone| sizes[zone] = low);
     }
 
-    /// Capacity in units of 1 / shards of a byte, so that even the smallest node holds all shards
-    /// of some size.
+    /// Returns the node's capacity in bytes multiplied by the number of shards. Shard sizes use the
+    /// same scale, so that even the smallest node can store all shards at an integer size of at
+    /// least 1.
     fn scaled(&self, offer: &StorageNode) -> u128 {
         u128::from(offer.capacity_bytes) * u128::from(self.shards)
     }
