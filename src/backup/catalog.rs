@@ -1,5 +1,5 @@
-//! Buckets and access keys as a backup holds them. They are encoded with postcard, fields in this
-//! order.
+//! The catalog: the bucket settings and access keys that a backup stores. The types are encoded
+//! with postcard, so the order of their fields is part of the format.
 
 use crate::limits::BUCKET_IDS_MAX;
 use crate::record::encode;
@@ -14,18 +14,23 @@ use troupe_control::{
 };
 use troupe_quorum::message::HistoryEntry;
 
-/// Every backup lists all buckets and keys, also one that holds the items of only some buckets. So
-/// each shows what access was withdrawn before it.
+/// The bucket settings and access keys of a cluster at the time of a backup.
+///
+/// The catalog lists all buckets and keys, even if the backup contains the items of only some
+/// buckets. A restore can therefore learn from any later backup which access has been revoked.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Catalog {
     pub(crate) buckets: Vec<BucketEntry>,
     pub(crate) keys: Vec<KeyEntry>,
-    /// A secret. With it, a restored cluster reads the stamps that this one has issued.
+    /// The secret keys for seen markers and event ids. A restored cluster needs them to read the
+    /// history stamps that the original cluster issued. `None` if the backup omits secrets or
+    /// covers only selected buckets.
     pub(crate) marker_keys: Option<MarkerKeys>,
-    /// See [`troupe_data_plane::ClusterHistory`]. The manifest has the rest.
+    /// The rarely changing `past` entries of the [`troupe_data_plane::ClusterHistory`]. The
+    /// manifest stores the `current` entries.
     pub(crate) past_history: Vec<HistoryEntry>,
-    /// After a clock was set back, temporary credentials may be dated later than the backup: up to
-    /// this time.
+    /// The latest issue time that temporary credentials may have, in Unix milliseconds. Set only if
+    /// that time is ahead of the cluster time, which happens after a clock has moved backwards.
     pub(crate) issued_ahead_ms: Option<u64>,
 }
 
@@ -33,12 +38,13 @@ pub(crate) struct Catalog {
 pub(crate) struct BucketEntry {
     pub(crate) id: BucketId,
     pub(crate) aliases: Vec<String>,
-    /// The id of a key, and its name for the bucket.
+    /// The bucket's local aliases, as pairs of an access key id and the name that this key uses for
+    /// the bucket.
     pub(crate) local_aliases: Vec<(String, String)>,
     pub(crate) grants: Vec<GrantEntry>,
     pub(crate) quotas: Quotas,
     pub(crate) cors_rules: Vec<CorsRule>,
-    /// Whether a Garage manages it.
+    /// Whether the bucket was imported from Garage, which continues to manage its settings.
     pub(crate) is_imported: bool,
 }
 
@@ -57,7 +63,8 @@ pub(crate) struct KeyEntry {
     pub(crate) secret: Option<String>,
     pub(crate) expires_ms: Option<u64>,
     pub(crate) may_create_buckets: bool,
-    /// Whether a Garage manages it, and so can revoke it.
+    /// Whether the access key was imported from Garage, which continues to manage the key and can
+    /// revoke it.
     pub(crate) is_imported: bool,
     pub(crate) limits: Limits,
 }
@@ -86,7 +93,8 @@ impl Catalog {
         }
     }
 
-    /// The bucket with this global alias or this id.
+    /// Returns the bucket that has `name` as a global alias, or otherwise the bucket whose id is
+    /// `name`.
     pub(crate) fn named(&self, name: &str) -> Option<&BucketEntry> {
         let aliased = self
             .buckets
@@ -99,7 +107,11 @@ impl Catalog {
         self.buckets.iter().find(|bucket| bucket.id == id)
     }
 
-    /// Takes from the keys what they have lost by the time of a `later` catalog.
+    /// Applies to the access keys the restrictions that appear in the `later` catalog.
+    ///
+    /// Removes keys that `later` no longer lists. The remaining keys get the earlier of the two
+    /// expiration times, may create buckets only if both catalogs allow it, and count as imported
+    /// if either catalog says so.
     pub(crate) fn restrict_keys(&mut self, later: &Catalog) {
         let later: BTreeMap<&str, &KeyEntry> = later
             .keys
@@ -117,8 +129,8 @@ impl Catalog {
         });
     }
 
-    /// Lowers the limits of the keys to those of a `later` catalog. Returns the keys that it has
-    /// changed.
+    /// Lowers each access key's rate and storage limits to the limits in the `later` catalog, where
+    /// those are stricter. Returns the ids of the keys that changed.
     pub(crate) fn throttle_keys(&mut self, later: &Catalog) -> Vec<String> {
         let later: BTreeMap<&str, Limits> = later
             .keys
@@ -138,14 +150,16 @@ impl Catalog {
         throttled
     }
 
-    /// Keeps these buckets, and the keys that have a permission on them or a name for them.
+    /// Removes all buckets except `ids`, and all access keys that have neither a permission on a
+    /// remaining bucket nor a local alias for one.
     pub(crate) fn narrow_to(&mut self, ids: &[BucketId]) {
         self.buckets.retain(|bucket| ids.contains(&bucket.id));
         self.keys
             .retain(|key| self.buckets.iter().any(|bucket| bucket.refers_to(key)));
     }
 
-    /// Drops the secrets of the keys that a restore of these buckets does not need.
+    /// Removes the secret of every access key that has neither a permission nor a local alias for
+    /// any of the buckets `ids`. A restore of these buckets does not need such secrets.
     pub(crate) fn narrow_secrets_to(&mut self, ids: &[BucketId]) {
         let held: Vec<&BucketEntry> = self
             .buckets
@@ -170,7 +184,8 @@ impl GrantEntry {
         }
     }
 
-    /// Such as `read within "ann/", write`.
+    /// Formats the permissions and their prefixes for display, for example
+    /// `read within "ann/", write`.
     pub(crate) fn describe(&self) -> String {
         let Permissions { read, write, owner } = self.permissions;
         let parts = [
@@ -190,7 +205,8 @@ impl GrantEntry {
     }
 }
 
-/// The lower one of each limit, where `None` is no limit.
+/// Returns the stricter value of each limit in `first` and `second`. A limit of `None` means
+/// unlimited.
 fn lower_limits(first: Limits, second: Limits) -> Limits {
     let lower = |limit: fn(Limits) -> Option<NonZeroU64>| {
         [first, second].into_iter().filter_map(limit).min()
@@ -202,7 +218,8 @@ fn lower_limits(first: Limits, second: Limits) -> Limits {
     }
 }
 
-/// Narrows `prefix` to what `other` also covers. Returns whether anything is left.
+/// Narrows `prefix` to the partition keys that the prefix `other` also matches. `None` matches all
+/// keys. Returns `false` if the two prefixes have no key in common.
 fn narrow(prefix: &mut Option<PartitionKey>, other: Option<&PartitionKey>) -> bool {
     let Some(other) = other else { return true };
     if prefix
@@ -217,7 +234,8 @@ fn narrow(prefix: &mut Option<PartitionKey>, other: Option<&PartitionKey>) -> bo
 }
 
 impl KeyEntry {
-    /// Its expiry, if that is earlier than `other_ms`, where `None` is never.
+    /// Returns the access key's expiration time if it is earlier than `other_ms`, and otherwise
+    /// `None`. An `other_ms` of `None` means "never expires".
     pub(crate) fn expiry_before(&self, other_ms: Option<u64>) -> Option<u64> {
         self.expires_ms
             .filter(|own_ms| other_ms.is_none_or(|other_ms| *own_ms < other_ms))
@@ -225,7 +243,7 @@ impl KeyEntry {
 }
 
 impl BucketEntry {
-    /// A bucket that has nothing but a name.
+    /// Creates an entry for a bucket with one global alias, and no grants, quotas or CORS rules.
     pub(crate) fn new(id: BucketId, alias: String) -> BucketEntry {
         let (local_aliases, grants, quotas, cors_rules) = Default::default();
         BucketEntry {
@@ -239,7 +257,7 @@ impl BucketEntry {
         }
     }
 
-    /// Its first global alias, or else its id.
+    /// Returns the bucket's first global alias, or its id if it has no global alias.
     pub(crate) fn name(&self) -> String {
         self.aliases
             .first()
@@ -251,13 +269,16 @@ impl BucketEntry {
         self.aliases.is_empty() && self.local_aliases.is_empty()
     }
 
-    /// Whether an interrupted restore may have left it. Only an imported bucket can lose its last
-    /// name, so another one without any has never had one.
+    /// Returns whether the bucket may have been left behind by an interrupted restore.
+    ///
+    /// A restore adds the aliases last, and only an imported bucket can lose its last alias. So a
+    /// bucket that has no alias and is not imported has never had an alias.
     pub(crate) fn may_be_unfinished(&self) -> bool {
         self.is_nameless() && !self.is_imported
     }
 
-    /// The ids under which restores make it anew, in turn: a cluster never uses an id twice.
+    /// Returns the deterministic sequence of ids that a restore tries when it recreates or copies
+    /// this bucket. New ids are needed because a cluster never reuses a bucket id.
     pub(crate) fn successors(&self) -> impl Iterator<Item = BucketId> + use<> {
         let original = self.id;
         let name = self.name();
@@ -266,7 +287,8 @@ impl BucketEntry {
         })
     }
 
-    /// Keeps only the permissions that are also among `later` ones.
+    /// Intersects the bucket's grants with the `later` grants, including their prefixes. Removes
+    /// grants that have no permission left.
     pub(crate) fn restrict_grants(&mut self, later: &[GrantEntry]) {
         self.grants.retain_mut(|grant| {
             let Some(later) = later.iter().find(|later| later.key == grant.key) else {
@@ -282,7 +304,8 @@ impl BucketEntry {
         });
     }
 
-    /// Takes these permissions from the grant of `key`.
+    /// Removes the permissions `taken` from the grant of the access key `key`, and removes the
+    /// grant if no permission is left.
     pub(crate) fn take_away(&mut self, key: &str, taken: Permissions) {
         self.grants.retain_mut(|grant| {
             let held = &mut grant.permissions;

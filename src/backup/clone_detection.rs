@@ -1,9 +1,11 @@
-//! Tells a cluster's own backups from those of a copy of it, which has the same id and the same
-//! keys.
+//! Distinguishes a cluster's own backups from the backups of a clone, which has the same cluster id
+//! and the same keys.
 //!
-//! Before a run writes a manifest, it has the cluster *note* a rising number in an item. A copy has
-//! only the notes from before it was made, and so has a cluster that was set back. A manifest whose
-//! note it lacks is therefore of another history.
+//! Before a backup run writes a manifest, it records an increasing *manifest sequence number* in an
+//! internal item of the cluster. A clone has only the numbers that were recorded before it was
+//! cloned, and a cluster that was rolled back also lacks the later numbers. So if a manifest has a
+//! higher number than the cluster has recorded for that run, the manifest comes from a diverged
+//! history.
 
 use crate::cluster::Cluster;
 use crate::cluster::request::Request;
@@ -19,11 +21,14 @@ use std::collections::BTreeSet;
 use std::future::ready;
 use troupe_base::ids::{ClusterId, NodeId};
 
-/// [Claims](Repository::check_claim) a repository for the commands, or also for a node's continuous
-/// backup. The cluster notes the location, and from then on an empty one is a disk that is not
-/// mounted, unless the `rights` allow a new repository.
+/// [Claims](Repository::check_claim) a repository for the backups of the cluster `id`. `shipper` is
+/// the node that runs the continuous backup, or `None` for a command.
 ///
-/// All checks come before the first write, so a refusal leaves nothing but the mark of a fork.
+/// The cluster records that it has used the location. If the location is later found empty, its
+/// disk is assumed to be unmounted and the claim fails, unless `rights` allow a new repository.
+///
+/// All checks precede the first write, so a rejected claim writes no object except the `fork`
+/// marker, which records that a clone was detected.
 pub(crate) async fn claim(
     cluster: Cluster<'_>,
     id: ClusterId,
@@ -45,7 +50,8 @@ pub(crate) async fn claim(
         ..rights
     };
     let claimed = repository.check_claim(id, rights).await;
-    // A copy may have changed the key, and then no other key helps: the fork is reported first.
+    // A clone may have changed the repository's key. Supplying a different key would not help in
+    // that case, so report the clone instead of the key error.
     if let Ok(_) | Err(BackupError::OtherKey(_) | BackupError::WouldBePlaintext) = claimed {
         check(cluster, repository).await?;
     }
@@ -55,8 +61,8 @@ pub(crate) async fn claim(
         repository.mark().await?;
     }
     if is_unused {
-        // The backup goes on even if the note is not stored: a cluster whose disks fail needs it
-        // most.
+        // Continue even if the cluster cannot record the location, because a cluster with failing
+        // disks needs the backup most.
         for user in [None, shipper] {
             let _: bool = cluster
                 .ask(Request::RecordSequenceNumber {
@@ -69,9 +75,12 @@ pub(crate) async fn claim(
     Ok(marker)
 }
 
-/// Fails if the repository's last backups include one of another history, and then marks the
-/// repository for restores. Backups with another key count too, or a new key would hide them.
-/// Returns the newest backup.
+/// Checks the repository's recent backups for one that comes from a clone of the cluster, or from
+/// before a rollback. Returns the newest manifest, or `None` if there is no backup.
+///
+/// If such a backup exists, writes the `fork` marker so that restores can warn about it, and fails
+/// with `BackupError::Diverged`. Backups that were written with a different key are checked too,
+/// because a key change would otherwise hide them.
 pub(crate) async fn check(
     cluster: Cluster<'_>,
     repository: &Repository,
@@ -118,8 +127,9 @@ async fn mark_fork(repository: &Repository) -> Result<(), BackupError> {
     Ok(())
 }
 
-/// Whether the cluster certainly lacks the note that a manifest names, and any later one of its
-/// run.
+/// Returns whether the manifest's sequence number is higher than any that the cluster has recorded
+/// for the manifest's run, which means that the manifest comes from a clone or from before a
+/// rollback. Returns `false` if too few replicas respond to be certain.
 pub(crate) async fn is_unknown(
     cluster: Cluster<'_>,
     manifest: Manifest,

@@ -1,8 +1,9 @@
-//! The continuous backup of a node.
+//! Runs the continuous backup inside a node.
 //!
-//! A node ships unless another one that it can reach holds a lease for that. Two that ship at once
-//! only waste work, because their runs are independent. When they see each other, the one with the
-//! higher id stops.
+//! One node at a time, the *shipper*, writes the backups, and the other configured nodes stand by.
+//! A node becomes the shipper unless another node that it can reach holds a shipping lease in the
+//! repository. Two simultaneous shippers only waste work, because their runs are independent. When
+//! they see each other's leases, the node with the higher id stops.
 
 use crate::capture::{BackupOptions, BackupRun, CreatedBackup};
 use crate::clone_detection;
@@ -26,31 +27,35 @@ use troupe_base::ids::NodeId;
 use troupe_base::job;
 use troupe_base::job::Progress;
 
-/// A node's part in the continuous backup of its cluster.
+/// The background task that runs the cluster's continuous backup on this node, or stands by while
+/// another node runs it.
 pub struct ContinuousBackup {
     pub service: BackupService,
     pub location: RepositoryLocation,
     pub recipient: Option<Recipient>,
     pub options: BackupOptions,
-    /// The time from one backup to the next.
+    /// The interval between two backups.
     pub interval: Duration,
     pub status: Progress<BackupStatus>,
 }
 
-/// What a node knows about the continuous backup. Times are by its monotonic clock.
+/// The state of the continuous backup as seen by this node. All times use the node's monotonic
+/// clock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BackupStatus {
     /// When this node started.
     pub started: Instant,
-    /// The node that ships; `None` if none is known to.
+    /// The node that currently runs the continuous backup, or `None` if no such node is known.
     pub shipper: Option<NodeId>,
-    /// The time of the newest backup. A node that does not ship looks every two minutes, and an
-    /// idle cluster is backed up as often.
+    /// The time of the newest known backup. It can be a few minutes old in normal operation: a
+    /// standby node checks the repository every two minutes, and an idle cluster is backed up about
+    /// as often.
     pub newest: Option<Instant>,
-    /// If this node ships: every write that was acknowledged before this time is in the repository.
+    /// Every write that was acknowledged before this time is in the repository. `None` unless this
+    /// node runs the continuous backup and has completed a backup.
     pub complete_until: Option<Instant>,
-    /// Why this node's last attempt failed, until it completes a backup or finds that another node
-    /// ships.
+    /// The error that ended this node's last attempt to run the continuous backup. Cleared when
+    /// this node completes a backup or finds that another node runs the continuous backup.
     pub failure: Option<String>,
 }
 
@@ -65,28 +70,34 @@ impl BackupStatus {
         }
     }
 
-    /// The age of the newest backup. If none is known, the time since this node started.
+    /// Returns the age of the newest backup, or the time since this node started if no backup is
+    /// known.
     pub fn age(&self) -> Duration {
         self.newest.unwrap_or(self.started).elapsed()
     }
 
-    /// If this node ships: the age of the oldest write that the repository may lack.
+    /// Returns the age of the oldest write that may be missing from the repository. Returns `None`
+    /// unless this node runs the continuous backup and has completed a backup.
     pub fn lag(&self) -> Option<Duration> {
         self.complete_until.map(|time| time.elapsed())
     }
 
-    /// Whether an operator should look. It goes by the clock, so it also holds if the backup hangs.
+    /// Returns whether the backup is late enough for an alarm: the newest backup is older than five
+    /// minutes, or the lag exceeds two minutes. The check depends only on elapsed time, so it also
+    /// detects a backup that hangs.
     pub fn is_late(&self) -> bool {
         self.age() > LATE_AGE || self.lag().is_some_and(|lag| lag > LATE_LAG)
     }
 }
 
 impl ContinuousBackup {
-    /// Ships or stands by, until the future is dropped. It compresses and encrypts, so it needs a
-    /// thread of its own.
+    /// Runs the continuous backup, or stands by while another node runs it, until the future is
+    /// dropped. Retries after failures. Compression and encryption use much CPU time, so run the
+    /// future on a dedicated thread.
     pub fn run(self) -> LocalBoxFuture<'static, ()> {
         Box::pin(job::repeat(async move || {
-            // A node that has no role or no peers reports that elsewhere.
+            // Skip the attempt if the node has no role or cannot reach its peers. Both conditions
+            // are reported elsewhere.
             if self.service.membership().is_ok() {
                 let ended = AssertUnwindSafe(self.take_turn()).catch_unwind().await;
                 let failure = match &ended {
@@ -169,8 +180,8 @@ impl ContinuousBackup {
             };
 
             let outranked = async {
-                // Only a lease that is being renewed counts: a node that has restarted may have
-                // left one behind.
+                // Count only leases that are being renewed, because a node that has restarted may
+                // have left a stale lease behind.
                 while !is_outranked(&leases.active.take()) {
                     sleep(STANDBY_INTERVAL).await;
                 }
@@ -183,8 +194,11 @@ impl ContinuousBackup {
         leases.keep_during(ship).await
     }
 
-    /// Waits until no other node ships. Between two looks into the repository, it watches only its
-    /// link to that node.
+    /// Waits until no other reachable node holds the lease for the continuous backup.
+    ///
+    /// Checks the repository at growing intervals, and updates the backup status each time. Between
+    /// checks, only watches the connection to the node that holds the lease, and checks again early
+    /// if that node becomes unreachable.
     async fn stand_by(&self, repository: &Repository) -> Result<(), BackupError> {
         let ContinuousBackup {
             service, status, ..
@@ -193,7 +207,8 @@ impl ContinuousBackup {
         let mut pause = STANDBY_INTERVAL;
         loop {
             let newest = clone_detection::check(Cluster(service), repository).await?;
-            // A node that has missed a change of the key should say so before it is needed.
+            // A standby node that has missed a key change should report the error now, before it
+            // has to take over.
             repository.confirm_claim().await?;
             if let Some(time) = newest.and_then(|newest| self.by_own_clock(newest.complete_until)) {
                 status.lock().newest = Some(time);
@@ -206,8 +221,8 @@ impl ContinuousBackup {
             }
             let shipper = self.other_shipper(&in_force);
 
-            // The leases of this node's earlier runs would keep the other nodes and a prune
-            // waiting.
+            // Remove the leases of this node's earlier runs, which would otherwise block other
+            // nodes and prunes until they expire.
             for own in in_force
                 .iter()
                 .filter(|lease| lease.purpose == Purpose::Ship(service.node))
@@ -230,7 +245,8 @@ impl ContinuousBackup {
         }
     }
 
-    /// `leases` are in force.
+    /// Returns the lowest id of any other reachable node that holds a lease for the continuous
+    /// backup. The caller must pass only unexpired `leases`.
     fn other_shipper(&self, leases: &[Lease]) -> Option<NodeId> {
         let nodes = leases.iter().filter_map(|lease| match lease.purpose {
             Purpose::Ship(node) => Some(node),
@@ -241,13 +257,17 @@ impl ContinuousBackup {
             .min()
     }
 
-    /// `None` for a time in the future: such a backup must not pass for a fresh one until then.
+    /// Converts the cluster time `time` to an instant of this node's monotonic clock.
+    ///
+    /// Returns `None` if `time` is more than five minutes in the future, because a backup with such
+    /// a time would otherwise appear fresh until that time arrives.
     fn by_own_clock(&self, time: BackupTime) -> Option<Instant> {
         Instant::now().checked_sub(time.age_at(self.service.now())?)
     }
 }
 
-/// Varied, so that the nodes do not take over at once.
+/// Returns a random delay between half of `STANDBY_INTERVAL` and its full length, so that standby
+/// nodes do not all take over at the same moment.
 fn standby_interval() -> Duration {
     STANDBY_INTERVAL.mul_f64(rand::random_range(0.5..1.0))
 }

@@ -3,7 +3,8 @@ use std::error::Error;
 use std::io;
 use std::path::PathBuf;
 
-/// Why a backup, a restore, a verification or a prune failed. Each of them can be run again.
+/// An error from a backup, a restore, a verification or a prune. All of these operations are safe
+/// to retry.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     #[error("{0}")]
@@ -164,7 +165,8 @@ pub enum BackupError {
 }
 
 impl BackupError {
-    /// The object that cannot be used, if that is the failure.
+    /// Returns the name of the repository object that is missing, damaged or not authentic, or
+    /// `None` for any other error.
     pub(crate) fn object(&self) -> Option<&str> {
         match self {
             BackupError::Missing(name)
@@ -177,8 +179,9 @@ impl BackupError {
         }
     }
 
-    /// Returns whether an object is damaged or missing. An object that is not authentic is not
-    /// damaged: its checksum is right, so the likely cause is a wrong key.
+    /// Returns whether the error reports a damaged or missing object. An object that fails
+    /// authentication does not count as damaged: its checksum is correct, so the likely cause is a
+    /// wrong key.
     pub(crate) fn is_damage(&self) -> bool {
         matches!(self, BackupError::Missing(_) | BackupError::Damaged(_))
     }
@@ -193,7 +196,8 @@ impl BackupError {
     }
 }
 
-/// The messages of HTTP clients leave out the reason, such as a refused connection.
+/// Formats `error` together with its root cause, because the messages of HTTP clients omit the
+/// cause, such as a refused connection. Replaces control characters with spaces.
 fn with_cause(error: &io::Error) -> String {
     let text = error.to_string();
     let cause = std::iter::successors(error.source(), |&error| error.source()).last();
@@ -204,6 +208,6 @@ fn with_cause(error: &io::Error) -> String {
         Some(cause) => format!("{text}: {cause}"),
         None => text,
     };
-    // It may hold the name of any file, or the words of a server.
+    // The text can contain an arbitrary file name or a message from a server.
     text.replace(char::is_control, " ")
 }

@@ -1,5 +1,5 @@
-//! Backups of a whole cluster, in a folder or an S3 store. `docs/design/backups.md` explains the
-//! design.
+//! Backs up a whole cluster to a *repository*, which is a directory or an S3 object store, and
+//! restores from it. `docs/design/backups.md` explains the design.
 //!
 //! ```text
 //!             ┌─ capture ─▶┐
@@ -9,18 +9,18 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | `cluster` | the requests by which a backup reads and writes a cluster, and the node's side of them |
+//! | `cluster` | the requests with which backups and restores read and write a cluster, and their handlers on the node |
 //! | `repository` | objects, their names and formats, encryption and authentication, and the leases that stop a prune from deleting what a running backup needs |
-//! | `capture` | scans buckets, follows their changes, and writes manifests |
-//! | `continuous` | lets one node at a time capture without an end |
-//! | `monitor` | warns if the continuous backup has ended because no running node is configured for it |
-//! | `history` | notices that a clone of the cluster writes to the same repository |
-//! | `restore` | merges a backup's objects into one sorted stream, and writes it to a cluster |
-//! | `verify`, `prune` | work on the repository alone |
+//! | `capture` | scans buckets, follows their change logs, and writes one manifest per backup |
+//! | `continuous` | runs the continuous backup on one node at a time |
+//! | `monitor` | warns if the continuous backup has stopped because no running node is configured for it |
+//! | `clone_detection` | detects that a clone of the cluster writes to the same repository |
+//! | `restore` | merges a backup's objects into one sorted stream, and writes the stream to a cluster |
+//! | `verify`, `prune` | check a repository and delete old backups, without access to the cluster |
 //!
-//! The commands run this code in their own process, and send the requests to a node's admin API. So
-//! for these, a node needs no access to the repository, and it never needs the private key that
-//! decrypts backups. Only a continuous backup runs within a node, with the same code.
+//! The `troupe backup` commands run this code in their own process, and send the requests to a
+//! node's admin API, so the node needs no access to the repository. Only a continuous backup runs
+//! inside a node, using the same code. A node never needs the private key that decrypts backups.
 
 mod capture;
 mod catalog;

@@ -1,164 +1,195 @@
-//! The bounds of backups, with their reasons. Unit tests lower some, so that they are reached.
+//! The limits and intervals of backups, with the reasons for their values. Unit tests use lower
+//! values for some limits, so that the tests reach them.
 
 use std::ops::Range;
 use std::time::Duration;
 
-/// The mean size of a chunk before compression. One changed item costs a scan about two chunks, and
-/// each chunk costs a request to the repository.
+/// The average size of a chunk (a repository object with scanned items) before compression. This is
+/// a trade-off: one changed item makes the next scan upload about two chunks, and each chunk costs
+/// one request to the repository.
 pub(crate) const CHUNK_BYTES: u64 = if cfg!(test) { 256 } else { 256 << 10 };
 
-/// A group of partitions ends at this size, and a partition of this size is split into chunks.
+/// The maximum size of a group of consecutive partitions that a scan stores together. A single
+/// partition of at least this size is split into several chunks.
 pub(crate) const PARTITION_GROUP_BYTES_MAX: u64 = 4 * CHUNK_BYTES;
 
-/// What an item or a key is taken to need besides its known bytes.
+/// The estimated overhead of an item or a key in bytes, which size estimates add to the actual
+/// length.
 pub(crate) const ITEM_BYTES_FIXED: usize = 64;
 
-/// An object of items ends with the item that exceeds this size.
+/// The size at which a chunk is ended, or buffered changes are uploaded. The item that crosses the
+/// limit is still included.
 pub(crate) const OBJECT_BYTES: usize = 16 * CHUNK_BYTES as usize;
 
-/// The same while batches are held: they should not wait for an upload.
+/// The size at which buffered changes are uploaded while batch writes are paused. It is larger than
+/// [`OBJECT_BYTES`], so that paused batch writes rarely wait for an upload.
 pub(crate) const HELD_OBJECT_BYTES: usize = 4 * OBJECT_BYTES;
 
-/// The largest object, before and after decompression. Its items fit into a request. A backup of a
-/// larger item fails.
+/// The maximum size of a repository object, both compressed and decompressed. It is small enough
+/// for the object's items to fit into one request to a node. A backup fails if an item is larger.
 pub(crate) const OBJECT_BYTES_MAX: u64 = 128 << 20;
 
-/// An object expands at most so many times, which bounds what a forged one costs. A smaller one is
-/// padded.
+/// The maximum ratio of an object's decompressed size to its stored size, which limits the memory
+/// that a forged object can consume. An object that compresses better is padded.
 pub(crate) const EXPANSION_MAX: usize = 64;
 
-/// A request or an answer ends with the item that exceeds this size.
+/// The target size of a request or a response between a backup or restore and a node. The item that
+/// crosses the limit is still included.
 pub(crate) const MESSAGE_BYTES: usize = 2 << 20;
 
-/// The largest request to a node. At the limit: 400.
+/// The maximum size of a backup or restore request to a node. If exceeded, the request fails
+/// with 400.
 pub const REQUEST_BYTES_MAX: usize = troupe_base::limits::MESSAGE_BYTES_MAX;
 
-/// Partitions that a node reads at the same time for one request.
+/// The maximum number of partitions that a node reads concurrently for one request.
 pub(crate) const PARTITION_READS_MAX: usize = 32;
 
-/// Requests for items that a scan or a restore has in flight, and buckets whose changes are read at
-/// the same time.
+/// The maximum number of item requests that a scan or a restore has in flight. Also the maximum
+/// number of buckets whose changes are read concurrently.
 pub(crate) const REQUESTS_MAX: usize = 4;
 
-/// Objects that are downloaded at the same time.
+/// The maximum number of objects that are downloaded concurrently.
 pub(crate) const DOWNLOADS_MAX: usize = 8;
 
-/// Objects that are looked up at the same time.
+/// The maximum number of concurrent checks for the existence of objects. Also limits the concurrent
+/// uploads of change objects.
 pub(crate) const LOOKUPS_MAX: usize = 32;
 
-/// Bytes of changes that a restore sorts in memory. More go to a temporary file.
+/// The maximum size of the changes that a restore sorts in memory. If exceeded, the changes spill
+/// to a temporary file.
 pub(crate) const SORT_BYTES_MAX: usize = if cfg!(test) { 2 << 10 } else { 24 << 20 };
 
-/// How long a request is repeated while the cluster is unavailable. It covers the restart of a
-/// node.
+/// How long a request to a node is retried while the cluster is unavailable. This is long enough
+/// for a node to restart.
 pub(crate) const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a request to an S3 store is repeated.
+/// How long a failed request to an S3 object store is retried.
 pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long one request to a node or to an S3 store may take.
+/// The timeout for a single request to a node or to an S3 object store.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The pause before a request is repeated, or a lease is looked at again.
+/// The delay before a request is retried, or before a blocking lease is checked again.
 pub(crate) const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
-/// The longest pause between two reads of the change logs, which hold some 150,000 changes.
+/// The maximum interval between two reads of the change logs. It must be short, because the logs
+/// retain only about 150,000 changes.
 pub(crate) const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Pages of one bucket's changes that are read before the other buckets have their turn.
+/// The maximum number of pages that are read from one bucket's change logs before the other buckets
+/// get their turn.
 pub(crate) const CHANGE_PAGES_MAX: usize = 8;
 
-/// Holds that fail for so long count as one setback. They fail throughout the deletion of a long
-/// range.
+/// If all attempts to pause a bucket's batch writes fail for this long, they count as one failure
+/// towards [`FAILURES_MAX`]. The attempts fail for as long as the deletion of a large range is
+/// running.
 pub(crate) const BATCH_PAUSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Gaps in one bucket's changes, and other setbacks, after which a single backup fails.
+/// The number of failures that a one-off backup tolerates for one bucket before it gives up. A
+/// failure is a gap in the change log, or a [`BATCH_PAUSE_TIMEOUT`] in which batch writes could not
+/// be paused.
 pub(crate) const FAILURES_MAX: u32 = 8;
 
-/// A bucket is scanned again when its changes exceed its baseline and this size. That bounds what a
-/// restore must sort.
+/// A continuous backup rescans a bucket when the changes since the last scan exceed both the size
+/// of that scan and this number of bytes. This limits how much a restore must sort.
 pub(crate) const RESCAN_BYTES_MIN: u64 = if cfg!(test) { 4 << 10 } else { 256 << 20 };
 
-/// A bucket is scanned again when so many runs have added to its changes.
+/// A continuous backup rescans a bucket when this many earlier backup runs have stored changes
+/// since the bucket's last scan.
 pub(crate) const INHERITED_RUNS_MAX: usize = if cfg!(test) { 6 } else { 1000 };
 
-/// Objects of changes that a backup may need for one bucket: half a year at the shortest interval.
-/// More count as damage.
+/// The maximum number of change objects that one backup may reference for one bucket. This allows
+/// for half a year at the shortest backup interval. A manifest that references more is treated as
+/// damaged.
 pub(crate) const CHANGE_OBJECTS_MAX: u64 = 1 << 24;
 
-/// Backups among which a node looks for the newest continuous one, and among which a restore looks
-/// for a substitute for a damaged manifest or catalog.
+/// The maximum number of backups that are searched when a node looks for the newest continuous
+/// backup, or when a restore looks for a substitute for a damaged manifest or catalog.
 pub(crate) const PREDECESSORS_MAX: usize = 100;
 
 /// How often a continuous backup writes a manifest although nothing has changed.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(110);
 
-/// After a run has looked up all objects of its newest backup, it rests this long for each: an S3
-/// store bills lookups.
+/// The delay per object after a backup run has checked that all objects of its newest backup exist.
+/// The delay limits the cost of these checks, because S3 providers charge for each lookup.
 pub(crate) const VERIFICATION_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How far before the newest backup a writer looks for another history. It looks once in a
-/// [`HEARTBEAT`].
+/// How far back from the newest backup clone detection checks manifests. A backup run performs this
+/// check once per [`HEARTBEAT`].
 pub(crate) const HISTORY_SPAN: Duration = HEARTBEAT.saturating_mul(2);
 
-/// Backups among which it looks at most. After a clock was set back, many seem recent.
+/// The maximum number of manifests that clone detection checks. The limit is needed because many
+/// backups appear recent after a clock has moved backwards.
 pub(crate) const HISTORY_BACKUPS_MAX: usize = 1000;
 
-/// How often a manifest without changes is noted. A note is a write to the disks of an idle
-/// cluster.
+/// How often a manifest sequence number is recorded in the cluster while nothing changes. The
+/// interval is long because each number causes a disk write in an otherwise idle cluster.
 pub(crate) const IDLE_SEQUENCE_NUMBER_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// How long a manifest waits for its note. A cluster whose disks hang needs its backups most.
+/// How long a backup waits for the cluster to record its manifest sequence number. After this
+/// timeout the manifest is written anyway, because a cluster with stalled disks needs its backups
+/// most.
 pub(crate) const SEQUENCE_NUMBER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A continuous backup that is later than its interval by this much begins a new span.
+/// If a continuous backup exceeds its interval by this much, it starts a new span (a series of
+/// backups that is listed as having no gap).
 pub(crate) const SPAN_GAP: Duration = Duration::from_secs(15);
 
-/// A continuous backup that is later than its interval by this much goes on without the buckets
-/// that delay it.
+/// If a continuous backup of all buckets exceeds its interval by this much, backups are written
+/// without the buckets that cause the delay.
 pub(crate) const OMIT_AFTER: Duration = Duration::from_secs(5);
 
-/// How often a node that does not ship checks that it reaches the one that does.
+/// How often a standby node checks that it can reach the node that runs the continuous backup.
 pub(crate) const STANDBY_INTERVAL: Duration = Duration::from_secs(3);
 
-/// How often that node looks into the repository. With [`HEARTBEAT`] and an interval, it stays
-/// below [`LATE_AGE`].
+/// The maximum interval at which a standby node checks the repository. The sum of this value,
+/// [`HEARTBEAT`] and the backup interval stays below [`LATE_AGE`].
 pub(crate) const STANDBY_LOOK: Duration = Duration::from_secs(120);
 
-/// The pause before a lease is first renewed, and the longest one. Two runs that begin together
-/// soon see each other.
+/// The range of delays between lease renewals. The delay starts at the lower bound and doubles up
+/// to the upper bound. Each renewal lists the other leases, so two runs that start together soon
+/// see each other.
 pub(crate) const LEASE_RENEWAL: Range<Duration> = Duration::from_secs(4)..Duration::from_secs(60);
 
-/// A process that has not renewed its lease for so long gives up.
+/// How long a process relies on its repository lease after the last renewal. After that, the
+/// operation fails with `BackupError::LeaseLapsed`.
 pub(crate) const LEASE_VALIDITY: Duration = Duration::from_secs(115);
 
-/// Others ignore a lease of this age. It exceeds [`LEASE_VALIDITY`] by the longest request.
+/// The age at which other processes ignore a lease. It exceeds [`LEASE_VALIDITY`] by more than the
+/// request timeout, so that the holder's last request has ended by then.
 pub(crate) const LEASE_EXPIRY: Duration = Duration::from_secs(180);
 
-/// How far a node's clock may move the earlier of a backup's two times before the cluster's time.
+/// How many milliseconds a node's own clock may differ from the cluster time in a backup. A slow
+/// clock moves the backup's `complete_until` earlier by at most this much, and credentials count as
+/// issued ahead only beyond this margin.
 pub(crate) const OWN_CLOCK_MS_MAX: u64 = 2000;
 
-/// How far a time may be ahead of a clock before it counts as lying in the future.
+/// How far a timestamp may be ahead of a clock before it is treated as being in the future.
 pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);
 
-/// Ids that a restore tries for a new bucket. Each earlier restore under the same name has used
-/// one.
+/// The maximum number of ids that a restore tries when it creates a bucket. Each earlier restore of
+/// the bucket under the same name has used up one id.
 pub(crate) const BUCKET_IDS_MAX: u32 = if cfg!(test) { 100 } else { 10_000 };
 
-/// Items of each bucket that the plan of a restore names. It counts the others.
+/// The maximum number of items per bucket that a restore plan lists by key. Further items are only
+/// counted.
 pub const LISTED_ITEMS_MAX: usize = 1000;
 
-/// If there was no backup for so long before a prune's cutoff, a clock may have jumped ahead. The
-/// prune then counts from the last backup before that gap. Weekly backups leave no such gap.
+/// If no backup was made for this long before a prune's cutoff, a clock may have jumped ahead. The
+/// prune then measures the retention period from the last backup before the gap. The value exceeds
+/// a week, so that weekly backups do not trigger this rule.
 pub(crate) const PRUNE_GAP: Duration = Duration::from_secs(8 * 86_400);
 
-/// Objects that a prune deletes at the same time, between two checks of its lease.
+/// The maximum number of objects that a prune deletes concurrently. The prune checks its lease
+/// before each such group.
 pub(crate) const DELETIONS_MAX: usize = 32;
 
-/// Faults at which a verification stops looking for more missing objects.
+/// The number of faulty objects at which a verification stops searching for more missing change
+/// objects.
 pub(crate) const FAULTS_MAX: usize = 100_000;
 
-/// The lag at which the node that ships raises an alarm: a minute beyond the longest interval.
+/// The backup lag at which the node that runs the continuous backup raises an alarm. This is one
+/// minute more than the longest backup interval.
 pub(crate) const LATE_LAG: Duration = Duration::from_secs(120);
 
 /// The age of the newest backup at which every node raises an alarm.

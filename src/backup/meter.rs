@@ -2,23 +2,23 @@ use std::cell::Cell;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The progress of a command, for its display.
+/// Tracks the progress of a backup command, so that the command can display it.
 #[derive(Default)]
 pub struct Meter(Cell<Option<MeterReading>>);
 
-/// The step that a command is at.
+/// The progress of the step that a backup command is currently executing.
 #[derive(Clone, Copy, Debug)]
 pub struct MeterReading {
-    /// What it does, such as `Reading items`.
+    /// The label of the step, such as `Reading items`.
     pub step: &'static str,
     pub done: u64,
-    /// An estimate of all work of the step; zero if there is none.
+    /// The estimated total work of the step, in the same unit as `done`. Zero if unknown.
     pub total: u64,
     began: Instant,
 }
 
 impl Meter {
-    /// `None` before the first step.
+    /// Returns the progress of the current step, or `None` before the first step has begun.
     pub fn read(&self) -> Option<MeterReading> {
         self.0.get()
     }
@@ -41,7 +41,8 @@ impl Meter {
 }
 
 impl MeterReading {
-    /// The time that the step still takes at its pace so far.
+    /// Estimates the remaining time of the step from its average rate so far. Returns `None` if
+    /// nothing is done yet, or if `done` exceeds the estimated total.
     pub fn left(&self) -> Option<Duration> {
         let left = self.total.checked_sub(self.done)? as f64 / self.done as f64;
         Duration::try_from_secs_f64(self.began.elapsed().as_secs_f64() * left).ok()

@@ -1,7 +1,8 @@
-//! Notices that the continuous backup has stopped because no running node is configured for it.
+//! Detects that the continuous backup has stopped because no running node is configured for it.
 //!
-//! A node without `[backup]` knows no repository, so it cannot see the backups grow old. Instead,
-//! each node records in the control plane whether it has that section.
+//! A node without a `[backup]` section does not know the repository, so it cannot see that the
+//! backups are getting old. Instead, each node records in the control plane whether its
+//! configuration has that section.
 
 use crate::cluster::node::BackupService;
 use crate::limits::{LATE_AGE, STANDBY_INTERVAL};
@@ -11,26 +12,31 @@ use troupe_base::ids::NodeId;
 use troupe_base::job::{self, Progress};
 use troupe_control::Command;
 
-/// Runs on every node, with or without a repository. Clones share their state.
+/// Detects that no running node is configured for the continuous backup. The monitor runs on every
+/// node, whether or not the node has a repository configured. Clones of a monitor share their
+/// state.
 #[derive(Clone)]
 pub struct BackupMonitor {
     service: BackupService,
     has_repository: bool,
-    /// The last time at which no node for the backup was missing; at first, this node's start.
+    /// The last time at which this node could reach a node that is configured for the backup, or
+    /// did not depend on such a node. Initially the time at which this node started.
     attended: Progress<Instant>,
 }
 
-/// Why no node makes the continuous backup that the cluster has had.
+/// The reason why a cluster that used to have a continuous backup no longer runs it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BackupStopped {
-    /// No node with a role has a repository.
+    /// No node with a role in the layout has a backup repository configured.
     Unconfigured,
-    /// Only these nodes have one, and none of them was reached for five minutes.
+    /// Only the listed nodes have a backup repository configured, and none of them has been
+    /// reachable for five minutes.
     NodesAway(Vec<NodeId>),
 }
 
 impl BackupMonitor {
-    /// `has_repository` says whether this node's configuration has one.
+    /// Creates a monitor. `has_repository` tells whether this node's configuration names a backup
+    /// repository.
     pub fn new(service: BackupService, has_repository: bool) -> BackupMonitor {
         BackupMonitor {
             service,
@@ -39,7 +45,9 @@ impl BackupMonitor {
         }
     }
 
-    /// Keeps this node's record true and watches the other nodes, until the future is dropped.
+    /// Runs until the future is dropped. Every second, checks whether a node that is configured for
+    /// the backup is reachable, and updates the control plane if it does not reflect this node's
+    /// backup configuration.
     pub async fn run(self) {
         let is_reached = |node| self.service.replicas.reaches(node);
         loop {
@@ -54,14 +62,18 @@ impl BackupMonitor {
         }
     }
 
-    /// Always `None` on a node with a repository, whose [`BackupStatus`](crate::BackupStatus) has
-    /// the age of the backups themselves.
+    /// Returns why the continuous backup has stopped, or `None` if there is no sign that it has.
+    ///
+    /// Always returns `None` on a node with a repository, because its
+    /// [`BackupStatus`](crate::BackupStatus) reports the actual age of the backups.
     pub fn stopped(&self) -> Option<BackupStopped> {
         BackupStopped::of(self.awaited_nodes()?, self.attended.get().elapsed())
     }
 
-    /// The nodes that this one relies on for the backup. `None` if it relies on none, or if its
-    /// view of the cluster may be outdated.
+    /// Returns the other nodes that have a role and are configured for the continuous backup.
+    ///
+    /// Returns `None` if this node has a repository itself, if the cluster expects no continuous
+    /// backup, or if this node has no role or its view of the cluster may be outdated.
     fn awaited_nodes(&self) -> Option<Vec<NodeId>> {
         if self.has_repository {
             return None;
@@ -89,7 +101,7 @@ impl BackupMonitor {
             has_repository,
         };
         if let Err(error) = self.service.control.change(command).await {
-            // A missing majority and a full disk have findings of their own.
+            // Only log at debug level: a missing majority and a full disk raise their own alarms.
             log::debug!("this node's backup setting is not recorded yet: {error}");
             sleep(STANDBY_INTERVAL).await;
         }

@@ -1,16 +1,17 @@
-//! What backups use that only Linux has, and what [the portable code](troupe_base::platform) does
-//! instead.
+//! The Linux-specific features that backups use, and their fallbacks in
+//! [the portable code](troupe_base::platform).
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use troupe_base::platform::IS_PORTABLE;
 
-/// A path that leads into the folder which was `opened` at `path`, for as long as that stays open,
-/// also if another disk is mounted there meanwhile.
+/// Returns a path to the directory `opened`, which was opened at `path`. The result refers to the
+/// same directory for as long as `opened` stays open, even if another disk is mounted at `path` in
+/// the meantime.
 ///
-/// macOS has no such paths. So the portable code notices that a disk was swapped between two
-/// operations, but not during one.
+/// macOS has no such paths, so the portable code returns `path` itself. It therefore detects a disk
+/// that is swapped between two operations, but not during an operation.
 pub(crate) fn path_of_open_folder(opened: &File, path: &Path) -> PathBuf {
     if IS_PORTABLE {
         return path.to_owned();

@@ -1,5 +1,5 @@
-//! Deletes old backups, and then the objects that no backup needs. An interruption leaves unneeded
-//! objects behind, but no backup that lacks one.
+//! Deletes old backups, and then the objects that no remaining backup needs. An interrupted prune
+//! can leave unneeded objects behind, but never a backup with a missing object.
 
 use crate::error::BackupError;
 use crate::limits::{DELETIONS_MAX, PRUNE_GAP, RETRY_BACKOFF};
@@ -19,10 +19,11 @@ use troupe_base::ids::BucketId;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Retention {
-    /// How far back a restore must reach.
+    /// How far into the past a restore must remain possible.
     pub keep: Duration,
-    /// Of each UTC day that ended so long ago, only the backups that stand for its beginning and
-    /// its end are kept.
+    /// The age at which backups are thinned out. For each UTC day that ended at least this long
+    /// ago, only the backups that represent the start and the end of the day are kept. `None`
+    /// disables thinning.
     pub thin: Option<Duration>,
 }
 
@@ -30,33 +31,37 @@ pub struct Retention {
 #[serde(rename_all = "camelCase")]
 pub struct Pruned {
     pub kept_backups: u64,
-    /// The time of the oldest of them.
+    /// The time of the oldest backup that was kept.
     pub oldest: Option<BackupTime>,
     pub deleted_backups: u64,
-    /// The size of all objects that were deleted.
+    /// The total size of the deleted objects in bytes, not counting manifests.
     pub deleted_bytes: u64,
 }
 
-/// What the remaining backups need.
+/// The repository objects that a prune must keep, because a remaining backup or a running backup
+/// needs them.
 #[derive(Default)]
 struct Needed {
     items: BTreeSet<ObjectId>,
-    /// The end of each range of changes, by its start.
+    /// The needed ranges of change objects. Maps the run, the bucket and the first object number of
+    /// a range to its exclusive end.
     changes: BTreeMap<(RunId, BucketId, u64), u64>,
     contents: BTreeSet<(RunId, u64)>,
-    /// The runs in progress, each with its newest backup of every bucket. They add objects with
-    /// higher numbers.
+    /// The backup runs in progress, each with its newest backup of all buckets, if it has one.
+    /// Objects with higher numbers than that backup references are kept too, because the run's next
+    /// manifest will need them.
     running: BTreeMap<RunId, Option<Backup>>,
-    /// The backups that remain although they are not newer than the cutoff.
+    /// The backups that are kept although they are not newer than the cutoff.
     old_manifests: BTreeSet<Manifest>,
 }
 
-/// Deletes what no restore to a time within the `retention` needs. So the newest backup stays,
-/// however old it is. It waits for scans that are under way.
+/// Deletes the backups and objects that are not needed to restore to any time within `retention`.
+/// The newest backup is always kept, however old it is. Waits for running scans to finish first. If
+/// `is_dry_run` is set, only reports what would be deleted.
 ///
 /// # Errors
-/// [`BackupError`]. If it cannot tell what a remaining backup needs, or if the newest one lacks an
-/// object, it deletes nothing.
+/// Returns a [`BackupError`] on failure. Nothing is deleted if the prune cannot determine which
+/// objects a remaining backup needs, or if an object of the newest backup is missing.
 pub fn prune<'a>(
     repository: &'a Repository,
     retention: Retention,
@@ -66,13 +71,14 @@ pub fn prune<'a>(
     Box::pin(async move {
         let leases = &Leases::new(repository);
         let work = async {
-            // A run that begins later stores changes while it waits for this prune, so its folder
-            // is left alone.
+            // List the runs before taking the lease. A run that starts later stores changes while
+            // it waits for this prune, so its directory must not be touched.
             let runs = repository.folders("runs").await?;
             let (now, running) = exclude_scans(leases, meter).await?;
 
             meter.begin("Finding what is needed", 0);
-            // One clock that is ahead must not make all backups old.
+            // Use the earlier of the two clocks, so that a single clock that is ahead cannot make
+            // all backups look old.
             let now = now.min(BackupTime::now());
             let cutoff = find_cutoff(repository, now, retention.keep).await?;
             let thin_day = match retention.thin {
@@ -100,14 +106,14 @@ pub fn prune<'a>(
                 }
             }
 
-            // If the newest backup lacks an object, an older one may be the last that can be
-            // restored.
+            // If an object of the newest backup is missing, an older backup may be the last one
+            // that can be restored, so delete nothing.
             if let Some(newest) = repository.manifests().try_next().await? {
                 repository.check_complete(newest).await?;
             }
 
-            // In this order, an interruption leaves no commit marker without its manifest, and no
-            // manifest without its objects.
+            // Delete in this order, so that an interruption leaves no commit marker without its
+            // manifest, and no manifest without its objects.
             let steps = [commit_markers, old, unneeded];
             meter.begin(
                 "Deleting objects",
@@ -127,7 +133,8 @@ pub fn prune<'a>(
     })
 }
 
-/// Returns the store's time, and the runs that are in progress.
+/// Takes the prune lease, and waits until no scan and no other prune holds a lease. Returns the
+/// current time by the repository's clock, and the continuous backup runs that are in progress.
 async fn exclude_scans(
     leases: &Leases<'_>,
     meter: &Meter,
@@ -141,7 +148,8 @@ async fn exclude_scans(
             return Ok((now, others.iter().map(|lease| lease.run).collect()));
         }
 
-        // A scan goes first, and of two prunes the one with the lower id.
+        // A scan has priority over a prune. Of two prunes, the prune with the lower run id has
+        // priority.
         let must_yield = others.iter().any(|lease| {
             lease.purpose == Purpose::Scan
                 || (lease.purpose == Purpose::Prune && lease.run < leases.run)
@@ -157,8 +165,11 @@ async fn exclude_scans(
     }
 }
 
-/// The moment `keep` ago, or earlier if the time is untrusted. A backup that it does not cover is
-/// not old.
+/// Returns the prune's cutoff, which is normally `keep` before `now`. Only backups that the cutoff
+/// covers count as old.
+///
+/// If no backup was made for more than `PRUNE_GAP` before that time, the clock may have jumped
+/// ahead, and the cutoff is instead `keep` before the last backup that precedes the gap.
 async fn find_cutoff(
     repository: &Repository,
     now: BackupTime,
@@ -177,8 +188,8 @@ async fn find_cutoff(
     Ok(PointInTime::among(&matches, time))
 }
 
-/// Returns the manifests to delete, the oldest first, and what the others need. Days before
-/// `thin_day` are thinned.
+/// Decides which backups to keep. Days before `thin_day` are thinned out. Returns the statistics,
+/// the manifests to delete (oldest first), and the objects that the remaining backups need.
 async fn mark(
     repository: &Repository,
     cutoff: PointInTime,
@@ -191,7 +202,7 @@ async fn mark(
         running: running.into_iter().map(|run| (run, None)).collect(),
         ..Needed::default()
     };
-    // What a restore to the cutoff finds in the backups that were kept for it.
+    // Track the buckets in the backups that have been kept so far for a restore to the cutoff time.
     let mut has_whole = false;
     let mut buckets = BTreeSet::new();
     let mut kept_runs = BTreeSet::new();
@@ -210,14 +221,15 @@ async fn mark(
 
         for &manifest in of_day {
             let is_wanted = daily.is_empty() || daily.contains(&manifest);
-            // A run in progress builds on all since its last backup of every bucket.
+            // A run in progress depends on its last backup of all buckets, and on all of its later
+            // backups.
             let is_built_on = needed
                 .running
                 .get(&manifest.run)
                 .is_some_and(Option::is_none);
             let mut is_kept = is_built_on || (is_wanted && !cutoff.covers(manifest));
-            // A restore to the cutoff takes each bucket from the newest backup that has it, so
-            // older ones stay until one holds all buckets.
+            // A restore to the cutoff takes each bucket from the newest backup that contains it, so
+            // keep older backups until one contains all buckets.
             if is_wanted && cutoff.covers(manifest) && !has_whole {
                 let contents = repository.contents(manifest).await?;
                 let known = buckets.len();
@@ -251,11 +263,13 @@ async fn mark(
     ))
 }
 
-/// The backups that remain of a thinned day; none if all do. Both days are sorted from the newest
-/// to the oldest.
+/// Selects the backups to keep when the day with the manifests `of_day` is thinned out. An empty
+/// result means that all of them must be kept. `of_day` and `next_day` are sorted newest first.
 ///
-/// The last one stays, unless its run goes on. It needs all changes of its day, so the first one
-/// after the next day's scans then stands for it.
+/// Selects the first continuous backup of all buckets after the day's scans, and the day's last
+/// backup of all buckets. The last backup needs all changes of the day, so it is dropped if there
+/// is such a first backup and its run continues on the next day. The first backup after the next
+/// day's scans then represents the end of the day.
 async fn daily_backups(
     repository: &Repository,
     of_day: &[Manifest],
@@ -279,7 +293,8 @@ async fn daily_backups(
     Ok(daily)
 }
 
-/// The first of `manifests` that holds all buckets and `fits`.
+/// Returns the first of `manifests` whose backup contains all buckets and whose contents satisfy
+/// `fits`.
 async fn find_whole(
     repository: &Repository,
     manifests: impl Iterator<Item = &Manifest>,
@@ -296,8 +311,10 @@ async fn find_whole(
 }
 
 impl Needed {
-    /// Backups are added from the newest to the oldest. Of those with the same contents, the newest
-    /// needs the most.
+    /// Marks the objects that the backup `manifest` references as needed.
+    ///
+    /// Backups must be added newest first. Among backups that share a contents object, the newest
+    /// references all objects that the older backups do, so those are skipped.
     async fn add(
         &mut self,
         repository: &Repository,

@@ -1,4 +1,5 @@
-//! An item as a backup holds it: what a reader sees, without dots, so that it fits any cluster.
+//! The format of an item in a backup. A record contains only the values that a client would read,
+//! and no causality metadata (dots), so it can be restored into any cluster.
 //!
 //! ```text
 //! record  partition key ‖ sort key ‖ count ‖ value…           postcard; a deleted item has no value
@@ -18,7 +19,8 @@ use troupe_base::ids::{PartitionKey, SortKey};
 pub(crate) struct Record {
     pub(crate) partition: PartitionKey,
     pub(crate) sort_key: SortKey,
-    /// Distinct and sorted.
+    /// The item's concurrent values, sorted and without duplicates. `None` is a deletion that is
+    /// concurrent with other values. Empty if the item is deleted.
     pub(crate) values: Vec<Option<RecordValue>>,
 }
 
@@ -38,7 +40,7 @@ impl Record {
         self.values.iter().all(Option::is_none)
     }
 
-    /// About its size in memory, in bytes.
+    /// Returns the approximate size of the record in memory, in bytes.
     pub(crate) fn weight(&self) -> usize {
         let values: usize = self
             .values
@@ -54,36 +56,38 @@ pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
     postcard::to_allocvec(value).expect("sequences know their lengths, and a vector grows")
 }
 
-/// `None` unless `bytes` are exactly one `T`.
+/// Decodes a postcard-encoded `T`. Returns `None` if `bytes` are invalid or have trailing data.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     postcard::take_from_bytes(bytes)
         .ok()
         .and_then(|(value, rest)| rest.is_empty().then_some(value))
 }
 
-/// Milliseconds since 1970. It is shown in RFC 3339, exactly, so that a time that was printed
-/// selects its backup.
+/// A wall-clock time in milliseconds since the Unix epoch. It is displayed in RFC 3339 format with
+/// millisecond precision, so that a printed backup time selects exactly that backup.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct BackupTime(pub u64);
 
 impl BackupTime {
-    /// By this machine's clock.
+    /// Returns the current time according to the local machine's clock.
     pub fn now() -> BackupTime {
         BackupTime(wall_now().0)
     }
 
-    /// Zero if `earlier` is later.
+    /// Returns the time that has passed from `earlier` to `self`, or zero if `earlier` is the later
+    /// time.
     pub fn since(self, earlier: BackupTime) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
 
-    /// How long before `now` it was. `None` if it is more than five minutes later: one of the two
-    /// clocks was wrong.
+    /// Returns how long before `now` this time was, or zero if it is slightly later than `now`.
+    /// Returns `None` if it is more than five minutes later, which means that one of the two clocks
+    /// was wrong.
     pub fn age_at(self, now: BackupTime) -> Option<Duration> {
         (self.since(now) <= CLOCK_SKEW_MAX).then(|| now.since(self))
     }
 
-    /// The time that is `duration` earlier, but not before 1970.
+    /// Returns this time minus `duration`, saturating at the Unix epoch.
     #[must_use]
     pub fn minus(self, duration: Duration) -> BackupTime {
         BackupTime(
@@ -99,12 +103,12 @@ impl BackupTime {
         )
     }
 
-    /// The number of its day in UTC.
+    /// Returns the UTC day of this time, as the number of days since the Unix epoch.
     pub(crate) fn day(self) -> u64 {
         self.0 / 86_400_000
     }
 
-    /// Its hour, such as `2030-01-31T12`.
+    /// Formats the UTC date and hour of this time, such as `2030-01-31T12`.
     pub(crate) fn hour(self) -> String {
         self.timestamp().strftime("%Y-%m-%dT%H").to_string()
     }

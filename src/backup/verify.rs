@@ -1,5 +1,5 @@
-//! Reads every object of a repository, and finds the backups that need a damaged or a missing one.
-//! It writes nothing.
+//! Verifies a repository: reads every object, and finds the backups that need a damaged or missing
+//! object. Writes nothing.
 
 use crate::error::BackupError;
 use crate::limits::{DOWNLOADS_MAX, FAULTS_MAX};
@@ -21,50 +21,56 @@ use troupe_base::ids::BucketId;
 #[serde(rename_all = "camelCase")]
 pub struct Verification {
     pub backups: u64,
-    /// The time of the newest backup that no fault affects.
+    /// The time of the newest backup whose objects are all present and intact.
     pub newest_intact: Option<BackupTime>,
-    /// For each bucket, a restore without `--at` takes a backup of this time or later.
+    /// The time up to which all buckets are backed up: a restore without `--at` finds a backup of
+    /// this time or later for every bucket. `None` if there is no readable backup, or if some
+    /// bucket may be in no backup.
     pub all_as_of: Option<BackupTime>,
-    /// The id of a bucket for which it takes none that is later.
+    /// The id of the bucket whose newest backup is the oldest.
     pub stalest_bucket: Option<String>,
-    /// Whether a cluster has found that a copy of itself wrote backups here.
+    /// Whether the repository has a `fork` marker, which a cluster writes when it finds backups
+    /// from a clone of itself.
     pub forked: bool,
-    /// Objects that were read.
+    /// The number of objects that were read.
     pub objects: u64,
     pub bytes: u64,
-    /// Encrypted objects that were checked but not decrypted, for lack of a private key.
+    /// The number of encrypted objects whose checksum was verified, but that were not decrypted
+    /// because no private key was given.
     pub not_decrypted: u64,
     pub errors: Vec<ObjectFault>,
-    /// Whether a fault affects a backup from `since` on. Without that time, any fault counts.
+    /// Whether a faulty object affects a backup made at or after the `since` time of the
+    /// verification. If no `since` time was given, any faulty object counts.
     #[serde(skip)]
     pub has_fault_since: bool,
-    /// Whether a backup from `since` on is intact.
+    /// Whether at least one backup made at or after the `since` time of the verification is intact.
     #[serde(skip)]
     pub has_intact_since: bool,
 }
 
-/// An object that cannot be used, and the backups that need it.
+/// A repository object that verification found to be unusable, with a summary of the backups that
+/// need it.
 #[derive(Clone, Debug, Serialize)]
 pub struct ObjectFault {
-    /// Its path in the repository.
+    /// The object's path in the repository.
     pub object: String,
-    /// One of the constants of this type.
+    /// The kind of fault: `DAMAGED`, `MISSING`, `NOT_AUTHENTIC` or `OTHER_FORMAT`.
     pub fault: &'static str,
-    /// How many backups are affected.
+    /// The number of backups that need the object.
     pub backups: u64,
-    /// The time of the first of them.
+    /// The time of the oldest backup that needs the object.
     pub from: Option<BackupTime>,
-    /// The time of the last of them.
+    /// The time of the newest backup that needs the object.
     pub to: Option<BackupTime>,
 }
 
 impl ObjectFault {
-    /// Its checksum or its content is wrong.
+    /// The object's checksum is wrong, or its content cannot be decoded.
     pub const DAMAGED: &str = "damaged";
     pub const MISSING: &str = "missing";
-    /// It is intact, but was written with another key or by another cluster.
+    /// The object is intact, but was written with a different key or by a different cluster.
     pub const NOT_AUTHENTIC: &str = "not authentic";
-    /// It is intact, but was written by another version of the program.
+    /// The object is intact, but was written in a different format by another version of Troupe.
     pub const OTHER_FORMAT: &str = "other format";
 }
 
@@ -72,34 +78,43 @@ struct Verifier<'r> {
     repository: &'r Repository,
     since: Option<PointInTime>,
     result: Verification,
-    /// The hashes of the names that were read, which take less memory than those.
+    /// The objects that have been read, stored as hashes of their names to save memory.
     read: BTreeSet<ObjectId>,
     errors: BTreeMap<Name, ObjectFault>,
-    /// The faults of each baseline that was visited.
+    /// For each baseline (the result of a bucket scan) that has been checked, the faulty objects
+    /// that it needs.
     baselines: BTreeMap<ObjectId, Vec<Name>>,
-    /// How far each range of changes was looked for, by its start.
+    /// How far each range of change objects has been checked. Maps the run, the bucket and the
+    /// first object number of a range to the first unchecked number.
     ranges: BTreeMap<(RunId, BucketId, u64), u64>,
-    /// The last contents that were visited of each run.
+    /// For each backup run, the result of checking its most recently visited contents object.
     runs: BTreeMap<RunId, VisitedContents>,
-    /// The buckets of the newest backups, down to one of all buckets; `None` after that.
+    /// The buckets that the backups visited so far contain. Becomes `None` once a backup of all
+    /// buckets has been visited, because older backups do not affect `all_as_of`.
     current: Option<BTreeSet<BucketId>>,
-    /// Whether one of those is continuous and omits a bucket, which then may be in no backup at
-    /// all.
+    /// Whether a continuous backup that omits a bucket was visited before any backup of all
+    /// buckets. The omitted bucket may then be in no backup at all.
     has_omission: bool,
 }
 
 struct VisitedContents {
     number: u64,
     contents: Option<Contents>,
-    /// Their own, and those of the catalog and the baselines.
+    /// The faulty objects among the contents object itself, the catalog, and the baselines with
+    /// their chunks.
     errors: Vec<Name>,
 }
 
-/// Checks a repository. If it was opened with private keys, it also authenticates and decrypts
-/// every object. `since` is placed among the backups as the time of a restore is.
+/// Reads every object of a repository, and reports the damaged and missing objects and the backups
+/// that they affect. If the repository was opened with private keys, also authenticates and
+/// decrypts every object.
+///
+/// `since` selects the backups that `has_fault_since` and `has_intact_since` consider. It is
+/// interpreted like the `--at` time of a restore.
 ///
 /// # Errors
-/// [`BackupError::Store`]. Faults are no errors.
+/// Returns [`BackupError::Store`] if the repository cannot be accessed. Faulty objects are reported
+/// in the result, not as errors.
 pub fn verify<'a>(
     repository: &'a Repository,
     since: Option<BackupTime>,
@@ -141,7 +156,7 @@ pub fn verify<'a>(
             mut errors,
             ..
         } = verifier;
-        // A prune beside the verification has deleted these.
+        // Ignore missing objects that no backup needs: a concurrent prune has deleted them.
         errors.retain(|name, fault| {
             fault.fault != ObjectFault::MISSING || fault.backups > 0 || *name == Name::Repository
         });
@@ -166,7 +181,7 @@ impl Verifier<'_> {
         );
 
         let read = async |(name, bytes)| match name {
-            // It is read when it is visited.
+            // Manifests are read later, when their backups are visited.
             Name::Manifest(_) => Ok((name, bytes, Ok(()))),
             _ => Ok((name, bytes, repository.content(name).await.map(drop))),
         };
@@ -181,7 +196,9 @@ impl Verifier<'_> {
         Ok(())
     }
 
-    /// Records how the read of an object has ended.
+    /// Marks the object `name` as read, and records a fault if `result` shows one. Returns the
+    /// value that was read, or `None` if the object is faulty or cannot be decrypted. Other errors
+    /// are propagated.
     fn note<T>(
         &mut self,
         name: Name,
@@ -206,7 +223,8 @@ impl Verifier<'_> {
         Ok(None)
     }
 
-    /// An object that was not listed may have been written since.
+    /// Returns whether the object `name` is faulty or missing. Reads the object if it has not been
+    /// read yet, because it may have been written after the repository was listed.
     async fn is_faulty(&mut self, name: Name) -> Result<bool, BackupError> {
         if !self.read.contains(&ObjectId::of(&name.to_string())) {
             self.note(name, self.repository.content(name).await)?;
@@ -214,7 +232,8 @@ impl Verifier<'_> {
         Ok(self.errors.contains_key(&name))
     }
 
-    /// Backups are visited from the newest to the oldest.
+    /// Checks one backup and adds it to the verification result. `body` is the result of reading
+    /// its manifest. Backups must be visited newest first.
     async fn visit(
         &mut self,
         manifest: Manifest,
@@ -230,7 +249,8 @@ impl Verifier<'_> {
         } else if !self.repository.has(Name::Manifest(manifest)).await?
             && !self.repository.has(Name::CommitMarker(manifest)).await?
         {
-            // A prune has deleted both since the listing.
+            // A concurrent prune has deleted the manifest and its commit marker since they were
+            // listed.
             return Ok(());
         }
 
@@ -249,7 +269,8 @@ impl Verifier<'_> {
         Ok(())
     }
 
-    /// Looks for all that a backup needs.
+    /// Checks all objects that a backup needs, and returns the names of the faulty or missing
+    /// objects.
     async fn faults_of(
         &mut self,
         manifest: Manifest,
@@ -301,7 +322,8 @@ impl Verifier<'_> {
         Ok(errors)
     }
 
-    /// A restore takes the newest backup that has its bucket.
+    /// Updates `all_as_of` and `stalest_bucket` with the next older backup. Only the newest backup
+    /// that contains a bucket counts for that bucket, because a restore would use that backup.
     fn record_age(
         &mut self,
         Backup {

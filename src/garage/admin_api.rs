@@ -1,4 +1,4 @@
-//! A client of Garage's admin API, version 2.
+//! A client for version 2 of Garage's admin API.
 
 use crate::cors::WireRule;
 use crate::endpoint::Endpoint;
@@ -14,17 +14,17 @@ use std::time::Duration;
 use tokio::time::timeout;
 use troupe_control::{CorsRule, Permissions};
 
-/// The admin port of a Garage, with a token for it.
+/// A client for Garage's admin API, which authenticates with an admin token.
 pub struct GarageAdmin {
     endpoint: Endpoint,
     headers: HeaderMap,
 }
 
-/// What was read of one of Garage's lists.
+/// The result of reading a paginated list of keys or buckets from Garage. It may be incomplete.
 pub(crate) struct List<T> {
-    /// By id.
+    /// The entries that were read, by key id or bucket id.
     pub(crate) entries: BTreeMap<String, T>,
-    /// Why entries may be missing.
+    /// The error that interrupted the listing, or `None` if the list is complete.
     pub(crate) gap: Option<GarageError>,
 }
 
@@ -35,7 +35,8 @@ impl<T> List<T> {
 }
 
 impl GarageAdmin {
-    /// Checks the form of both arguments, and makes no call.
+    /// Creates a client for the admin API at `url`. Validates the format of `url` and `token`, but
+    /// does not contact Garage.
     pub fn new(url: &str, token: &str) -> Result<GarageAdmin, GarageError> {
         let bearer = HeaderValue::try_from(format!("Bearer {token}"))
             .ok()
@@ -50,8 +51,8 @@ impl GarageAdmin {
         })
     }
 
-    /// Whether no running node has updates of the K2V index queued. Until then, ReadIndex may omit
-    /// a new partition.
+    /// Returns whether no running Garage node has queued updates of the K2V index. While updates
+    /// are queued, `ReadIndex` may omit a new partition.
     pub async fn is_index_current(&self) -> Result<bool, GarageError> {
         const CALL: &str = "ListWorkers";
         let nodes: WorkersByNode =
@@ -86,8 +87,9 @@ impl GarageAdmin {
         self.list(CALL, PAGE_ENTRIES, time, entry).await
     }
 
-    /// Local aliases come from this list, because `GetKeyInfo` omits those of a bucket without a
-    /// grant.
+    /// Lists Garage's buckets with their global and local aliases, spending at most `time`. Local
+    /// aliases are taken from this list because `GetKeyInfo` omits the aliases of buckets on which
+    /// the key has no grant.
     pub(crate) async fn buckets(&self, time: Duration) -> List<GarageBucket> {
         let entry = |bucket: ListedBucket| {
             let local_aliases = bucket
@@ -107,7 +109,8 @@ impl GarageAdmin {
         self.list("ListBuckets", PAGE_ENTRIES, time, entry).await
     }
 
-    /// The keys with their permissions. It needs Garage 2.5.
+    /// Lists Garage's access keys with their permissions, spending at most `time`. Requires Garage
+    /// 2.5 or later.
     pub(crate) async fn keys_info(&self, time: Duration) -> List<KeySummary> {
         const CALL: &str = "ListKeysInfo";
         let entry = |key: KeyInfo| {
@@ -122,14 +125,16 @@ impl GarageAdmin {
         self.list(CALL, INFO_PAGE_ENTRIES, time, entry).await
     }
 
-    /// The permissions on each bucket. It needs Garage 2.5.
+    /// Lists the permissions on each of Garage's buckets, spending at most `time`. Requires Garage
+    /// 2.5 or later.
     pub(crate) async fn buckets_info(&self, time: Duration) -> List<Grants> {
         let entry = |bucket: BucketInfo| Ok((bucket.id, grants(bucket.keys)));
         self.list("ListBucketsInfo", INFO_PAGE_ENTRIES, time, entry)
             .await
     }
 
-    /// `None` only if Garage itself answers that there is no such key. A proxy's 404 is an error.
+    /// Reads the access key `id` from Garage, including its secret and grants. Returns `None` only
+    /// if Garage itself responds that the key does not exist. A 404 from a proxy is an error.
     pub(crate) async fn key(&self, id: &str) -> Result<Option<GarageKey>, GarageError> {
         const CALL: &str = "GetKeyInfo";
         let query = [("id", id), ("showSecretKey", "true")];
@@ -149,8 +154,8 @@ impl GarageAdmin {
         }))
     }
 
-    /// The permissions on a bucket, by key. There are none if Garage answers that there is no such
-    /// bucket.
+    /// Reads the permissions on `bucket`, by access key id. Returns an empty map if Garage responds
+    /// that the bucket does not exist.
     pub(crate) async fn grants(&self, bucket: &str) -> Result<Grants, GarageError> {
         Ok(self
             .bucket::<BucketInfo>(bucket)
@@ -159,13 +164,14 @@ impl GarageAdmin {
             .unwrap_or_default())
     }
 
-    /// Whether Garage answers that there is no bucket of this id.
+    /// Returns whether Garage confirms that no bucket has the id `bucket`. Returns `false` if the
+    /// call fails.
     pub async fn has_deleted(&self, bucket: &str) -> bool {
         matches!(self.bucket::<BucketInfo>(bucket).await, Ok(None))
     }
 
-    /// `None` if the answer lacks the field, as before Garage 2.3, or if the bucket was deleted
-    /// meanwhile.
+    /// Reads the CORS rules of `bucket` from the admin API. Returns `None` if the response lacks
+    /// the `corsRules` field, as it does before Garage 2.3, or if the bucket has been deleted.
     pub(crate) async fn cors_rules(
         &self,
         bucket: &str,
@@ -184,7 +190,8 @@ impl GarageAdmin {
             .await
     }
 
-    /// `None` if Garage refuses with the code `absent`.
+    /// Makes the admin API call `call` and parses the response. Returns `None` if Garage responds
+    /// with the error code `absent`.
     async fn find<T: DeserializeOwned>(
         &self,
         call: &'static str,
@@ -197,9 +204,13 @@ impl GarageAdmin {
         }
     }
 
-    /// Reads a list for at most `time`, in pages of `limit` entries. Each page begins with the last
-    /// entry of the one before. A Garage that knows no pages repeats its first one, so only a page
-    /// that is not full ends the list.
+    /// Reads a paginated list in pages of `limit` entries, spending at most `time`. `entry`
+    /// converts each list element to its id and value. After a failure, the result contains the
+    /// error and usually the entries read so far.
+    ///
+    /// Each page begins with the last entry of the previous page. A Garage version without
+    /// pagination returns its first page again, so only a page with fewer than `limit` entries
+    /// proves that the list is complete.
     async fn list<W: DeserializeOwned, T>(
         &self,
         call: &'static str,
@@ -219,15 +230,16 @@ impl GarageAdmin {
 
                 bytes += body.len();
                 if bytes > BODY_BYTES_MAX {
-                    // A node would refuse so many entries, and with them the round's revocations.
+                    // Drop the entries. The node would reject such a large request, including the
+                    // revocations in it.
                     entries.clear();
                     return Err(GarageError::TooLong(call));
                 }
 
                 let page: Vec<W> = parse(call, &body)?;
                 let length = page.len();
-                // Only the first entry of a page may be known already. More mean that Garage has
-                // ignored the offset.
+                // Only the first entry of a page can be a duplicate. More duplicates mean that
+                // Garage has ignored the offset.
                 let count_min = entries.len().saturating_sub(1) + length;
                 entries.extend(
                     page.into_iter()
@@ -253,7 +265,8 @@ impl GarageAdmin {
         List { entries, gap }
     }
 
-    /// Returns the body of a success.
+    /// Makes the admin API call `call`, and returns the response body. Any status other than 200
+    /// fails with `GarageError::Refused`.
     async fn send(
         &self,
         call: &'static str,
@@ -282,7 +295,7 @@ impl GarageAdmin {
 }
 
 fn parse<T: DeserializeOwned>(call: &'static str, body: &[u8]) -> Result<T, GarageError> {
-    // The parser's message may quote a secret.
+    // Discard the parser's error message, because it may quote a secret.
     serde_json::from_slice(body).map_err(|_| GarageError::Malformed(call))
 }
 
@@ -340,7 +353,8 @@ struct KeyPermissions {
     create_bucket: bool,
 }
 
-/// A bucket of a key, or a key of a bucket.
+/// A permission entry in a response from Garage. `id` is a bucket id in a response about a key, and
+/// an access key id in a response about a bucket.
 #[derive(Deserialize)]
 struct Grant {
     #[serde(alias = "accessKeyId")]

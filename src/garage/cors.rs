@@ -1,4 +1,5 @@
-//! Garage's CORS rules. Before version 2.3 only S3 shows them, and only to an owner of the bucket.
+//! Reads CORS rules from Garage. Before version 2.3, Garage exposes them only through the S3 API,
+//! and only to an owner of the bucket.
 
 use crate::endpoint::Endpoint;
 use crate::error::GarageError;
@@ -10,14 +11,15 @@ use troupe_control::CorsRule;
 
 const CALL: &str = "GetBucketCors";
 
-/// The S3 port of a Garage.
+/// A client for Garage's S3 API, which is used only to read CORS rules.
 pub struct GarageS3 {
     endpoint: Endpoint,
     region: String,
 }
 
 impl GarageS3 {
-    /// Checks the form of both arguments, and makes no call.
+    /// Creates a client for the S3 API at `url`. Validates the format of `url` and `region`, but
+    /// does not contact Garage.
     pub fn new(url: &str, region: &str) -> Result<GarageS3, GarageError> {
         if !region.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(GarageError::Setting(
@@ -84,7 +86,7 @@ enum Answer {
     },
 }
 
-/// A rule in S3's XML, and in the JSON of the admin API.
+/// A CORS rule as Garage serializes it, both in S3's XML and in the JSON of the admin API.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(crate) struct WireRule {

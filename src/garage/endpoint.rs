@@ -1,4 +1,5 @@
-//! One HTTP port of a Garage, with bounds on the time and the size of its answers.
+//! An HTTP client for one of Garage's ports, which limits the duration of calls and the size of
+//! responses.
 
 use crate::error::GarageError;
 use crate::limits::{BODY_BYTES_MAX, CALL_TIMEOUT, CALLS_MAX};
@@ -7,7 +8,9 @@ use reqwest::redirect::Policy;
 use reqwest::{Client, Url};
 use std::error::Error;
 
-/// A header of all answers of Troupe's admin API, which would otherwise pass for Garage's.
+/// A header that Troupe's admin API adds to all responses. An import uses it to detect that the
+/// address given for Garage points to Troupe, whose responses would otherwise be mistaken for
+/// Garage's.
 pub const TROUPE_HEADER: &str = "x-troupe-admin";
 
 pub(crate) struct Endpoint {
@@ -26,12 +29,12 @@ impl Endpoint {
             "an address of Garage is an http or https URL without user or query, such as http://garage:3903",
         ))?;
 
-        // It fails only if a provider is installed already.
+        // This fails only if a provider is already installed.
         #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
         let _ = rustls::crypto::ring::default_provider().install_default();
-        // Secrets travel both ways, so only the named host is asked.
+        // Requests and responses contain secrets, so use no proxy and follow no redirect.
         let builder = Client::builder().no_proxy().redirect(Policy::none());
-        // Plain HTTP must work on a machine without certificate authorities.
+        // Plaintext HTTP must work on a machine that has no CA certificates.
         let builder = if base.scheme() == "http" {
             builder.tls_certs_only([])
         } else {
@@ -61,7 +64,8 @@ impl Endpoint {
         url
     }
 
-    /// Returns the status and the body. A call with a payload is a POST.
+    /// Sends a request, and returns the status code and the body of the response. Uses POST if
+    /// there is a `payload`, and GET otherwise. `call` names the API call in error messages.
     pub(crate) async fn send(
         &self,
         call: &'static str,

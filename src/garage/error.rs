@@ -1,5 +1,5 @@
-/// Why an import or a round of following failed. Repeating either is safe. No message holds a
-/// secret.
+/// An error from a one-off import or from one iteration of a continuous import. Both are safe to
+/// retry. The messages never contain a secret.
 #[derive(Debug, thiserror::Error)]
 pub enum GarageError {
     #[error("{0}")]

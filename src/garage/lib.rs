@@ -1,5 +1,5 @@
-//! Imports the keys, buckets, aliases and grants of a Garage, once or continuously. It only reads
-//! from Garage.
+//! Imports access keys, buckets, aliases and grants from a Garage cluster, either once or
+//! continuously. This crate only reads from Garage.
 //!
 //! ```text
 //! SettingsImport, GarageFollower                        GarageService, in a node
@@ -8,18 +8,20 @@
 //!   3. sends the GarageState           ──────────▶      plan(state, snapshot) ─▶ Command::Import
 //! ```
 //!
-//! A node that imports continuously is a *follower* of Garage, and several nodes may be. The
-//! *baseline* is what earlier imports have left, and its *revision* counts them.
+//! A node that imports continuously is a *follower* of Garage, and there can be several followers.
+//! The *baseline* is the set of keys and buckets that earlier imports have created, and its
+//! *revision* counts these imports.
 //!
-//! * A key or grant is revoked only if Garage says that it is gone. A failed call or a gap in a
-//!   list changes nothing.
-//! * An import cannot change a key or bucket that was created in Troupe, whichever ids and names
-//!   the server at Garage's address lists.
-//! * Nothing is deleted. A revoked key expires, and a bucket keeps its items.
-//! * A bucket has the id that it has in Garage, so a new bucket under an old name is another
+//! * A key or grant is revoked only if Garage confirms that it no longer exists. A failed call or
+//!   an incomplete list changes nothing.
+//! * An import cannot change a key or bucket that was created in Troupe, regardless of the ids and
+//!   names that the server at Garage's address lists.
+//! * Nothing is deleted. A revoked key is marked as expired, and a bucket keeps its items.
+//! * A bucket has the same id as in Garage, so a new bucket that reuses an old name is a different
 //!   bucket.
-//! * Each import raises the revision, and a state that was read at an older revision is refused. A
-//!   slow follower thus cannot undo the work of a faster one, so followers need not take turns.
+//! * Each import increments the revision, and a state that was read at an older revision is
+//!   rejected. A slow follower therefore cannot undo the work of a faster follower, and followers
+//!   need no coordination.
 
 mod admin_api;
 mod cors;

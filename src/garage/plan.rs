@@ -1,4 +1,5 @@
-//! The core: a pure function from Garage's state and Troupe's to the changes that make them agree.
+//! Plans an import: a pure function that compares Garage's state with Troupe's, and returns the
+//! changes that make Troupe match Garage.
 
 use crate::limits::DECREE_CHANGES_MAX;
 use serde::{Deserialize, Serialize};
@@ -11,18 +12,22 @@ use troupe_control::{
 };
 use troupe_store::BUCKET_TAG_BYTES;
 
-/// The expiration time of a key that Garage no longer has. Deleting it could not be undone.
+/// The expiration time that marks an imported key as revoked because Garage no longer has it. The
+/// key is expired instead of deleted, because a deletion could not be undone.
 pub(crate) const REVOKED_MS: u64 = 0;
 
 #[derive(Default)]
 pub(crate) struct Plan {
-    /// The changes that take access away.
+    /// The changes that remove access: earlier expiration times and denied permissions.
     pub(crate) revocations: Vec<ImportChange>,
-    /// The other changes, each after those that it needs.
+    /// All changes that are not in `revocations`, ordered so that each change comes after the
+    /// changes that it depends on.
     pub(crate) others: Vec<ImportChange>,
-    /// What cannot be imported, with the reason. It holds up nothing else.
+    /// A message for each key, bucket or alias that cannot be imported, with the reason. These do
+    /// not block the other changes.
     pub(crate) refusals: Vec<String>,
-    /// The buckets that Garage lists and that are imported afterwards.
+    /// The buckets that Garage lists and that will be imported buckets in Troupe once the plan is
+    /// applied.
     pub(crate) buckets: BTreeSet<BucketId>,
 }
 
@@ -71,8 +76,11 @@ impl Plan {
         planner.plan
     }
 
-    /// Revocations come first and by themselves, so no other change can make them fail. CORS rules
-    /// may be large, and end their decree.
+    /// Splits the changes into groups, each of which is applied as one control-plane command
+    /// (decree).
+    ///
+    /// Revocations come first and have their own groups, so that no other change can make them
+    /// fail. A change of CORS rules ends its group, because the rules can be large.
     pub(crate) fn decrees(&self) -> impl Iterator<Item = &[ImportChange]> {
         let others = self
             .others
@@ -86,14 +94,17 @@ impl Plan {
 
 type Refusal = Box<dyn Error>;
 
-/// An alias, with its key if it is local.
+/// A bucket alias, paired with the access key that owns it if it is a local alias, or with `None`
+/// if it is global.
 type Name = (Option<KeyId>, Alias);
 
 struct Planner<'a> {
     troupe: &'a ControlSnapshot,
-    /// The beginnings of bucket ids that are taken.
+    /// The bucket id prefixes (the first `BUCKET_TAG_BYTES` bytes) that are already taken. Each
+    /// bucket needs a unique prefix.
     tags: BTreeSet<Vec<u8>>,
-    /// The imported keys that Garage answered for, with their grants afterwards.
+    /// For each imported key that has been planned so far, the grants that Garage gives it, by
+    /// bucket.
     grants: BTreeMap<KeyId, BTreeMap<BucketId, Permissions>>,
     plan: Plan,
 }
@@ -109,7 +120,8 @@ impl Planner<'_> {
         let id: BucketId = id.parse().map_err(|_| "its id is not 64 hex digits")?;
         let present = self.troupe.bucket(id);
 
-        // An id is no secret, so it proves nothing. A restore keeps the mark of an imported bucket.
+        // A matching id does not prove that this is the same bucket, because ids are not secret.
+        // Rely on the imported flag, which a restore preserves.
         if present.is_some() && !self.is_imported(id) {
             return Err(
                 "its id is that of a bucket that was created in Troupe: check that this is your Garage"
@@ -140,7 +152,11 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// A key with the same id and secret is the same key, also if it came by hand or from a backup.
+    /// Plans the changes that make Troupe's access key `id` and its grants match `wanted`, or
+    /// returns the reason why the key cannot be imported.
+    ///
+    /// An existing key with the same id and secret is treated as the same key, even if it was added
+    /// manually or restored from a backup.
     fn key(&mut self, id: &str, wanted: &GarageKey) -> Result<(), Refusal> {
         let id = id.parse()?;
         let secret = wanted.secret.parse()?;
@@ -165,7 +181,8 @@ impl Planner<'_> {
         }
 
         let imported = present.filter(|_| self.troupe.imported.contains(&Imported::Key(id)));
-        // The secret of a key that an operator has disabled may have leaked.
+        // Do not extend the lifetime of a key that an operator has disabled in Troupe, because its
+        // secret may have leaked.
         let own_end = present
             .filter(|_| imported.is_none())
             .and_then(|key| key.expires_ms);
@@ -176,7 +193,7 @@ impl Planner<'_> {
             );
         }
 
-        // An earlier expiry takes access away, so it goes with the revocations.
+        // An earlier expiration time removes access, so it belongs to the revocations.
         let sooner = imported.and_then(|key| expires_ms.filter(|ms| !key.is_expired(*ms)));
         self.plan
             .revocations
@@ -233,7 +250,8 @@ impl Planner<'_> {
             let held = present.map(|key| key.permissions(id)).unwrap_or_default();
             let wanted = grants.get(&id).copied().unwrap_or_default();
 
-            // A denial cannot precede the changes that mark its key and its bucket.
+            // A denial must follow the changes that mark its key and its bucket as imported, so it
+            // goes with the revocations only if both are marked already.
             let is_marked = [Imported::Key(key), Imported::Bucket(id)]
                 .iter()
                 .all(|mark| self.troupe.imported.contains(mark));
@@ -277,7 +295,7 @@ impl Planner<'_> {
             }
         }
 
-        // No bucket of Troupe has the remaining names yet.
+        // No bucket in Troupe has the remaining aliases yet.
         self.plan.others.extend(
             wanted
                 .into_iter()
@@ -285,9 +303,13 @@ impl Planner<'_> {
         );
     }
 
-    /// Whether an alias that Garage does not list is removed. An unlisted bucket keeps its global
-    /// aliases, so that its items can be found. A local alias would hide a new global one, so it
-    /// goes with the grant, unless the list is cut.
+    /// Returns whether to remove an alias of the bucket `id` that Garage does not list. `key` is
+    /// the owner of a local alias, or `None` for a global alias.
+    ///
+    /// If Garage no longer lists the bucket itself, the bucket keeps its global aliases, so that
+    /// its items can still be found. A local alias of such a bucket would hide a new global alias,
+    /// so it is removed together with the key's grant, unless Garage's list of buckets is
+    /// incomplete.
     fn loses_alias(&self, key: Option<KeyId>, id: BucketId, garage: &GarageState) -> bool {
         let is_listed = self.plan.buckets.contains(&id);
         let Some(key) = key else { return is_listed };
@@ -326,8 +348,12 @@ impl Planner<'_> {
     }
 }
 
-/// The imported keys that are listed but were not read: as Troupe has them, with what the list and
-/// the buckets say. A revoked key is left out, because it returns only with its secret.
+/// Reconstructs the imported keys that Garage has listed but that were not read individually.
+/// Starts from each key's state in Troupe, and applies what the key list and the per-bucket grants
+/// report.
+///
+/// Revoked keys are omitted, because a key is reactivated only after its secret has been read from
+/// Garage.
 fn unread_keys(
     garage: &GarageState,
     troupe: &ControlSnapshot,
@@ -381,7 +407,7 @@ fn unread_keys(
     keys
 }
 
-/// The permissions of `all` that `part` lacks; `None` if there are none.
+/// Returns the permissions in `all` that are not in `part`, or `None` if there are none.
 fn without(all: Permissions, part: Permissions) -> Option<Permissions> {
     let rest = Permissions {
         read: all.read && !part.read,
@@ -391,7 +417,9 @@ fn without(all: Permissions, part: Permissions) -> Option<Permissions> {
     rest.any().then_some(rest)
 }
 
-/// Garage takes any name for a key. A name is no reason to refuse one.
+/// Converts a key's name in Garage to a name that Troupe accepts: truncates it, replaces control
+/// characters, and substitutes a default for an empty name. Garage allows any name, and a name
+/// should not prevent the import of a key.
 fn printable(name: &str) -> String {
     match &name[..name.floor_char_boundary(CONTROL_TEXT_BYTES_MAX)] {
         "" => "Unnamed key".to_owned(),
@@ -399,30 +427,39 @@ fn printable(name: &str) -> String {
     }
 }
 
-/// Keys and buckets of Garage. Nothing is known about one that is missing.
+/// The access keys and buckets that were read from Garage. The state can be partial: the absence of
+/// a key or bucket does not mean that it was deleted.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(Debug))]
 pub struct GarageState {
-    /// Troupe's import revision before Garage was read.
+    /// Troupe's import revision from before Garage was read. The state cannot be applied if another
+    /// import has incremented the revision since.
     pub(crate) revision: u64,
-    /// By id. `None` if Garage answered that there is no such key.
+    /// The access keys that were read individually, by id. `None` means that Garage responded that
+    /// the key does not exist.
     pub keys: BTreeMap<String, Option<GarageKey>>,
-    /// By id.
+    /// The buckets that Garage listed, by id.
     pub buckets: BTreeMap<String, GarageBucket>,
-    /// By id. Together with `grants`, it updates the imported keys that are not among `keys`.
+    /// The access keys that Garage listed, by id. Together with `grants`, these summaries update
+    /// the imported keys that are not in `keys`.
     pub(crate) listed_keys: BTreeMap<String, KeySummary>,
-    /// All permissions on some buckets, by the id of the bucket and then of the key.
+    /// The complete permissions on each bucket whose grants were read, by bucket id and then by
+    /// access key id.
     pub(crate) grants: BTreeMap<String, Grants>,
-    /// Whether `listed_keys` may lack keys that exist.
+    /// Whether the list of keys is incomplete, so that `listed_keys` may lack keys that exist in
+    /// Garage.
     pub(crate) are_keys_cut: bool,
-    /// Whether `buckets` may lack buckets that exist.
+    /// Whether the list of buckets is incomplete, so that `buckets` may lack buckets that exist in
+    /// Garage.
     pub(crate) are_buckets_cut: bool,
 }
 
-/// The permissions of a key by the id of the bucket, or on a bucket by the id of the key.
+/// Either the permissions of one access key by bucket id, or the permissions on one bucket by
+/// access key id.
 pub(crate) type Grants = BTreeMap<String, Permissions>;
 
-/// What a list of keys says about one. Only `ListKeysInfo` has the permissions.
+/// An access key's entry in one of Garage's key lists. `may_create_buckets` and `grants` are set
+/// only if the entry comes from `ListKeysInfo`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct KeySummary {
     pub(crate) name: String,
@@ -431,29 +468,32 @@ pub(crate) struct KeySummary {
     pub(crate) grants: Option<Grants>,
 }
 
-/// An access key of Garage. Only tests can print it, because of the secret.
+/// An access key as read from Garage. It implements `Debug` only in tests, because it contains the
+/// secret.
 #[derive(Clone, Serialize, Deserialize)]
 #[cfg_attr(test, derive(Debug))]
 pub struct GarageKey {
-    /// The secret that signs its requests.
+    /// The secret with which the key's requests are signed.
     pub secret: String,
     /// The display name, which may be empty.
     pub name: String,
     /// The expiration time, in milliseconds since 1970.
     pub expires_ms: Option<u64>,
     pub may_create_buckets: bool,
-    /// All its permissions, by the id of the bucket.
+    /// All permissions of the key, by bucket id.
     pub grants: BTreeMap<String, Permissions>,
 }
 
-/// A bucket of Garage. Its quotas are left out, because they count only S3 objects.
+/// A bucket as read from Garage. Quotas are not imported, because Garage's quotas count only S3
+/// objects.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(Debug))]
 pub struct GarageBucket {
-    /// Its global aliases.
+    /// The bucket's global aliases.
     pub aliases: Vec<String>,
-    /// Pairs of a key's id and that key's name for the bucket.
+    /// The bucket's local aliases, as pairs of an access key id and the name that this key uses for
+    /// the bucket.
     pub local_aliases: Vec<(String, String)>,
-    /// `None` if they were not read.
+    /// The bucket's CORS rules, or `None` if they were not read from Garage.
     pub cors_rules: Option<Vec<CorsRule>>,
 }

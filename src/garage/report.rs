@@ -1,4 +1,4 @@
-//! A plan in words.
+//! Describes an import plan in human-readable form.
 
 use crate::plan::{GarageState, Plan, REVOKED_MS};
 use serde::{Deserialize, Serialize};
@@ -7,19 +7,22 @@ use std::fmt;
 use troupe_base::ids::BucketId;
 use troupe_control::{ControlSnapshot, ImportChange, Imported, Permissions};
 
-/// What an import of keys and buckets will do, or has done.
+/// Describes what an import of access keys and buckets will do, or what it has done.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SyncReport {
-    /// The changes, in their order.
+    /// A description of each change, in the order in which the changes are applied.
     pub changes: Vec<String>,
-    /// Whether a key that Troupe has gains time, or a permission on a bucket that Troupe has.
+    /// Whether the import extends the lifetime of a key that already exists in Troupe, or gives
+    /// such a key a new permission on an existing bucket.
     pub widens_access: bool,
-    /// What cannot be imported, and what to do about it.
+    /// A message for each key, bucket or alias that cannot be imported, with advice on how to fix
+    /// it.
     pub refusals: Vec<String>,
-    /// What else the operator should know.
+    /// Additional information for the operator, such as imported buckets that Garage no longer
+    /// lists.
     pub notes: Vec<String>,
-    /// The ids of Garage's buckets that are imported. Troupe uses the same ids.
+    /// The ids of the Garage buckets that are imported. Troupe uses the same ids.
     pub buckets: BTreeSet<String>,
 }
 

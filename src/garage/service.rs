@@ -1,4 +1,5 @@
-//! A node's side of an import. Requests and answers are JSON, between programs of one version.
+//! Handles import requests on a Troupe node. Requests and responses are JSON, and both sides must
+//! run the same version of Troupe.
 
 use crate::error::GarageError;
 use crate::plan::{GarageState, Plan, REVOKED_MS};
@@ -12,61 +13,67 @@ use troupe_audit::Initiator;
 use troupe_base::job::Progress;
 use troupe_control::{AdminTokenId, Command, Control, ControlError, Imported};
 
-/// The call of the admin API that leads to [`GarageService::serve`].
+/// The name of the admin API call that [`GarageService::serve`] handles.
 pub const SYNC_CALL: &str = "SyncWithGarage";
 
-/// Carries requests to a node's [`GarageService`].
+/// A transport that delivers import requests to a node's [`GarageService`].
 pub trait TroupeAccess {
     fn exchange(&self, request: Vec<u8>) -> LocalBoxFuture<'_, Result<Vec<u8>, GarageError>>;
 }
 
-/// How well a follower keeps up.
+/// The status of a follower, which continuously imports keys and buckets from Garage.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FollowerStatus {
-    /// The age of the oldest change in Garage that Troupe may lack. It counts from the follower's
-    /// start at most.
+    /// The follower's lag: the age of the oldest change in Garage that may not have been imported
+    /// yet. It never exceeds the time since the follower started.
     pub age: Duration,
-    /// What the last round could not read or import.
+    /// A description of what the follower's last round could not read or import, or `None` if the
+    /// round had no problem.
     pub problem: Option<String>,
 }
 
-/// Plans and applies imports, and keeps the status of the follower that uses this node.
+/// Plans and applies imports from Garage on a Troupe node, and stores the status of the follower
+/// (the continuous import) that uses this node.
 #[derive(Clone)]
 pub struct GarageService {
     control: Control,
-    /// With the time of its arrival, so that the age grows after a follower has died.
+    /// The follower's last reported status, and when it arrived. The arrival time lets the reported
+    /// lag keep growing if the follower has died.
     follower: Progress<Option<(Instant, FollowerStatus)>>,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Answered with a [`Baseline`].
+    /// Reads what earlier imports have created. The response is a [`Baseline`].
     Baseline,
-    /// Answered with a [`SyncReport`].
+    /// Computes the changes for the given Garage state without applying them. The response is a
+    /// [`SyncReport`].
     Plan(GarageState),
-    /// Answered with a [`SyncReport`], or with `None` if another import came between.
+    /// Computes and applies the changes for the given Garage state. The response is a
+    /// [`SyncReport`], or `None` if another import was applied after the state was read.
     Apply(GarageState),
-    /// `None` if the follower was told to stop.
+    /// Reports the status of the follower (the continuous import) to the node. `None` means that
+    /// the follower was told to stop.
     Status(Option<FollowerStatus>),
 }
 
-/// What a reader must know before it asks Garage.
+/// The result of earlier imports, which an import fetches from Troupe before it reads Garage.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Baseline {
     pub(crate) revision: u64,
-    /// The imported keys that are not revoked. Garage is asked for each, whether it lists it or
-    /// not.
+    /// The ids of the imported keys that are not revoked. The import checks each of them in Garage,
+    /// even if Garage no longer lists the key.
     pub(crate) keys: BTreeSet<String>,
-    /// The imported buckets on which imported keys have grants.
+    /// The ids of the imported buckets on which imported keys have grants.
     pub(crate) buckets: BTreeSet<String>,
-    /// Whether there is an imported key, revoked or not.
+    /// Whether Troupe has any imported key, including revoked keys.
     pub(crate) has_keys: bool,
-    /// Whether there is an imported bucket.
+    /// Whether Troupe has any imported bucket.
     pub(crate) has_buckets: bool,
 }
 
 impl GarageService {
-    /// A service without a follower.
+    /// Creates a service that has not received a status from any follower yet.
     pub fn new(control: Control) -> GarageService {
         GarageService {
             control,
@@ -74,7 +81,8 @@ impl GarageService {
         }
     }
 
-    /// `None` if no follower uses this node.
+    /// Returns the status of the follower (the continuous import) that uses this node, or `None` if
+    /// there is no follower. The returned lag includes the time since the follower's last report.
     pub fn follower(&self) -> Option<FollowerStatus> {
         let (arrived, status) = self.follower.get()?;
         let problem = status
@@ -86,8 +94,9 @@ impl GarageService {
         })
     }
 
-    /// Answers a request. The caller's `token` is checked again with each decree, and each change
-    /// is audited.
+    /// Handles an encoded import request, and returns the encoded response. The caller's admin
+    /// `token` is checked again for each control-plane command, and each change is written to the
+    /// audit log.
     pub async fn serve(
         &self,
         request: &[u8],
@@ -173,7 +182,8 @@ impl GarageService {
                         | ControlError::Unknown(_)
                         | ControlError::Stopped,
                     ) => line.finish("failed"),
-                    // Nothing has changed, and a follower would repeat all lines in each round.
+                    // Do not audit this failure: nothing has changed, and a follower would log the
+                    // same lines again in every round.
                     Err(_) => line.discard(),
                 }
             }

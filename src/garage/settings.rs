@@ -1,4 +1,4 @@
-//! The import of everything but items.
+//! The one-off import of Garage's settings. Items are imported separately.
 
 use crate::admin_api::GarageAdmin;
 use crate::cors::GarageS3;
@@ -14,30 +14,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::process::cluster_now;
 use troupe_control::{CorsRule, KeyId};
 
-/// The prefix of the name of the key that an import creates for itself. That key is meant to
+/// The name prefix of the access key that an import creates for its own use. That key is meant to
 /// expire.
 pub const IMPORT_KEY_NAME: &str = "troupe garage import from";
 
-/// Imports keys, buckets, aliases, grants and CORS rules. Unlike a follower, it fails if any call
-/// fails.
+/// A one-off import of access keys, buckets, aliases, grants and CORS rules from Garage. Unlike a
+/// continuous import, it fails if any call to Garage fails.
 pub struct SettingsImport<'a> {
-    /// The source.
+    /// The admin API of the Garage cluster to import from.
     pub garage: &'a GarageAdmin,
-    /// For CORS rules that the admin API does not show.
+    /// Garage's S3 API, which is used to read CORS rules if the admin API does not expose them.
     pub s3: Option<&'a GarageS3>,
-    /// The target.
+    /// The Troupe node to import into.
     pub troupe: &'a dyn TroupeAccess,
 }
 
 impl SettingsImport<'_> {
-    /// Reads Garage, and changes nothing.
+    /// Reads Garage, and returns its state and a report of what an import would change. Changes
+    /// nothing.
     pub async fn plan(&self) -> Result<(GarageState, SyncReport), GarageError> {
         let (state, refusals) = self.read().await?;
         let report = self.compare(&state, refusals).await?;
         Ok((state, report))
     }
 
-    /// Reads Garage and applies the difference, until Troupe agrees with that reading.
+    /// Reads Garage and applies the differences, repeating both steps until Troupe matches the
+    /// state that was read. Returns that state and a report of all applied changes.
     pub async fn apply(&self) -> Result<(GarageState, SyncReport), GarageError> {
         let mut changes = Vec::new();
         for _ in 0..IMPORT_PASSES_MAX {
@@ -65,8 +67,8 @@ impl SettingsImport<'_> {
         Ok(report)
     }
 
-    /// Reads all settings, and also returns what it refuses. Oversized CORS rules of one bucket do
-    /// not fail the import of the others.
+    /// Reads all access keys, buckets and CORS rules from Garage. Also returns a message for each
+    /// bucket whose CORS rules are too large to import. Such rules do not make the import fail.
     async fn read(&self) -> Result<(GarageState, Vec<String>), GarageError> {
         let Baseline {
             revision,
@@ -116,8 +118,9 @@ impl SettingsImport<'_> {
         ))
     }
 
-    /// Fails if a key has a grant on a bucket that exists and is not listed. The keys were read
-    /// before the list.
+    /// Detects an incomplete bucket list: fails with `GarageError::Cut` if a key in `state` has a
+    /// grant on a bucket that is not in `listed`, unless Garage confirms that the bucket was
+    /// deleted. The keys must have been read before the list.
     async fn check_listed(
         &self,
         state: &GarageState,
@@ -173,7 +176,9 @@ fn stricter_preflights(state: &GarageState) -> Option<String> {
     ))
 }
 
-/// The names of some buckets, for a note. `None` if there are none.
+/// Formats the names of the buckets for which `is_meant` is true, for a note in the import report.
+/// Lists at most `NAMED_BUCKETS_MAX` names, and counts the rest. Returns `None` if no bucket
+/// matches.
 fn names(state: &GarageState, is_meant: impl Fn(&GarageBucket) -> bool) -> Option<String> {
     let mut meant = state.buckets.iter().filter(|(_, bucket)| is_meant(bucket));
     let first = meant.by_ref().take(NAMED_BUCKETS_MAX);
@@ -186,7 +191,8 @@ fn names(state: &GarageState, is_meant: impl Fn(&GarageBucket) -> bool) -> Optio
     (!names.is_empty()).then(|| names.join(", "))
 }
 
-/// The id and the secret of a valid owner, by bucket.
+/// Returns, for each bucket id, the id and the secret of a valid, unexpired access key that owns
+/// the bucket.
 fn owners(state: &GarageState) -> BTreeMap<&str, (&str, &str)> {
     let keys = state
         .keys

@@ -1,4 +1,5 @@
-//! Follows the change logs of buckets, and stores the changed items in numbered objects.
+//! Follows the change logs of buckets, and stores the changed items in numbered *change objects* in
+//! the repository.
 
 use crate::cluster::Cluster;
 use crate::cluster::request::{Keys, Request};
@@ -18,39 +19,49 @@ use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_polls::bucket_watch::LoggedChanges;
 use troupe_shard::LogPosition;
 
-/// After a hold, batches run this many times as long before the next one.
+/// After a bucket's batch writes were paused, they may run for this multiple of the pause's
+/// duration before the backup pauses them again.
 const REST_FACTOR: u32 = 3;
 
-/// The changes of all buckets of a run. Each bucket has objects of its own, so that damage stays
-/// within it.
+/// Buffers the changed items of all buckets in a backup run, and uploads them as numbered change
+/// objects. Each object contains items of only one bucket, so that a damaged object affects no
+/// other bucket.
 pub(super) struct ChangeWriter<'a> {
     repository: &'a Repository,
     run: RunId,
     pending: RefCell<BTreeMap<BucketId, Vec<Record>>>,
     pending_bytes: Cell<usize>,
     next_numbers: RefCell<BTreeMap<BucketId, u64>>,
-    /// The objects of all buckets so far. A new bucket begins with this number.
+    /// The number of change objects that this run has created for all buckets together. The object
+    /// numbers of a newly tracked bucket start at this value.
     pub(super) objects: Cell<u64>,
-    /// What the next manifest builds on: the last one, and what the run has added since.
+    /// The objects that must still exist when the next manifest is written: the previous manifest,
+    /// and the objects that the run has added since.
     pub(super) referenced_objects: RefCell<Vec<Name>>,
 }
 
-/// Where a run stands in the changes of one bucket.
+/// Reads the change logs of one bucket for a backup run, and tracks the position in each node's
+/// log.
 pub(super) struct ChangeReader {
     bucket: BucketId,
     pub(super) positions: BTreeMap<NodeId, LogPosition>,
-    /// Whether nothing has changed since a hold, so that no batch is stored in part.
+    /// Whether the bucket has not changed since the last successful pause of its batch writes. If
+    /// so, the stored changes contain no partial batch.
     is_consistent: bool,
-    /// Until then, the batches must not be held again.
+    /// The earliest time at which the bucket's batch writes may be paused again.
     pub(super) next_pause: Instant,
-    /// Since when holds have failed without counting as a setback.
+    /// The start of the current series of failed attempts to pause batch writes. Reset when a pause
+    /// succeeds, or when the series is counted in `failures`.
     failing_since: Option<Instant>,
-    /// How often changes may have been missed, which includes a start without positions. A scan
-    /// counts only if it began after the last gap.
+    /// The number of gaps in the change logs, at which changes may have been missed. Starting
+    /// without log positions counts as a gap. A scan is valid only if it began after the last gap.
     pub(super) gaps: u64,
-    /// Gaps, and times of [`BATCH_PAUSE_TIMEOUT`] in which all holds failed. The run resets it.
+    /// The number of gaps in the change logs, plus the number of [`BATCH_PAUSE_TIMEOUT`] periods in
+    /// which batch writes could not be paused. The run resets the count after each backup that
+    /// omits no bucket.
     pub(super) failures: u32,
-    /// Bytes of the changes since the latest scan was ordered. The run resets it.
+    /// The size of the changes that were read since the bucket's latest scan was requested. The run
+    /// resets it when it requests a scan.
     pub(super) bytes: u64,
 }
 
@@ -69,7 +80,7 @@ impl<'a> ChangeWriter<'a> {
         }
     }
 
-    /// The number of the object that takes the bucket's next change.
+    /// Returns the number of the change object that will contain the next change of `bucket`.
     pub(super) fn next_number(&self, bucket: BucketId) -> u64 {
         *self
             .next_numbers
@@ -78,7 +89,7 @@ impl<'a> ChangeWriter<'a> {
             .or_insert(self.objects.get())
     }
 
-    /// Forgets a bucket that was deleted.
+    /// Drops the buffered changes and the object counter of a bucket that was deleted.
     pub(super) fn forget(&self, bucket: BucketId) {
         self.pending.borrow_mut().remove(&bucket);
         self.next_numbers.borrow_mut().remove(&bucket);
@@ -90,7 +101,8 @@ impl<'a> ChangeWriter<'a> {
         }
         self.pending_bytes.set(0);
 
-        // All get their numbers before the first upload, during which another flush may begin.
+        // Number all objects before the first upload, because another flush can start during the
+        // uploads.
         let mut objects = Vec::new();
         for (bucket, records) in self.pending.take() {
             let number = self.next_number(bucket);
@@ -138,8 +150,8 @@ impl ChangeReader {
         }
     }
 
-    /// Stores changes. Returns whether they include every write that was acknowledged before the
-    /// call.
+    /// Reads the bucket's new changes into `writer`. Returns whether the changes read so far
+    /// include every write that was acknowledged before this call.
     pub(super) async fn catch_up(
         &mut self,
         cluster: Cluster<'_>,
@@ -148,14 +160,16 @@ impl ChangeReader {
         self.follow(cluster, writer, OBJECT_BYTES).await
     }
 
-    /// Like [`ChangeReader::catch_up`], and the changes also include each acknowledged batch whole
-    /// or not at all.
+    /// Reads new changes like [`ChangeReader::catch_up`], and if necessary briefly pauses the
+    /// bucket's batch writes to read the rest. Returns whether the changes are caught up and
+    /// include each acknowledged batch either completely or not at all.
     pub(super) async fn make_consistent(
         &mut self,
         cluster: Cluster<'_>,
         writer: &ChangeWriter<'_>,
     ) -> Result<bool, BackupError> {
-        // The second pass has less to read than the first, and leaves little for the hold.
+        // Catch up twice. The second pass has less to read than the first, and leaves little to
+        // read while batch writes are paused.
         for _ in 0..2 {
             if !self.catch_up(cluster, writer).await? {
                 return Ok(false);
@@ -178,7 +192,7 @@ impl ChangeReader {
             Ok(true) => self.follow(cluster, writer, HELD_OBJECT_BYTES).await,
             failed => failed,
         };
-        // The hold is released before any error is returned.
+        // Release the pause before returning any error.
         let has_lasted = cluster
             .ask(Request::Release {
                 bucket,
@@ -220,8 +234,8 @@ impl ChangeReader {
                 mut positions,
             } = cluster.ask(Request::Changes { bucket, positions }).await?;
             if !is_continuous {
-                // The pending changes would override the next scan, although newer writes may have
-                // replaced them during the gap.
+                // Drop the buffered changes. They would override the next scan, although newer
+                // writes may have replaced them during the gap.
                 writer.pending.borrow_mut().remove(&bucket);
                 self.positions = positions;
                 self.is_consistent = false;
@@ -246,8 +260,8 @@ impl ChangeReader {
             };
             let unread = cluster.read(bucket, &reads, store).await?;
 
-            // A log proves nothing about items that were not read at its replica. The other logs
-            // must suffice.
+            // If the items could not be read from a replica, its log does not prove that the backup
+            // is caught up. Drop its position and rely on the other logs.
             let has_lost_a_log = unread.iter().any(|node| self.positions.contains_key(node));
             positions.retain(|node, _| !unread.contains(node));
             self.positions = positions;

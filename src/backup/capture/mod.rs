@@ -1,12 +1,15 @@
-//! Takes backups.
+//! Creates backups.
 //!
-//! A scan of a large bucket takes long, so its *baseline* shows no single moment. A run therefore
-//! follows the bucket's change logs from before the scan, and stores the present state of each item
-//! that they name. It reads the last changes while the bucket's batches are held, and then writes a
-//! manifest. This is the pre-copy of Clark et al., "Live Migration of Virtual Machines", 2005. A
-//! single backup ends with its first manifest, and a continuous one goes on. The next continuous
-//! run takes up the newest manifest, and scans only the buckets whose logs no longer reach back to
-//! it.
+//! Scanning a large bucket takes a long time, so the result of the scan, the *baseline*, does not
+//! reflect a single point in time. A backup run therefore starts to follow the bucket's change logs
+//! before the scan, and stores the current state of each item that appears in them. The run reads
+//! the last changes while the bucket's batch writes are paused, and then writes a *manifest*, which
+//! references all objects of the backup. This is the pre-copy technique of Clark et al., "Live
+//! Migration of Virtual Machines", 2005.
+//!
+//! A one-off backup ends after its first manifest, while a continuous backup keeps writing
+//! manifests. A new continuous run resumes from the newest manifest, and scans only the buckets
+//! whose change logs no longer reach back to that manifest.
 
 mod changes;
 mod scan;
@@ -50,13 +53,15 @@ use troupe_data_plane::ClusterHistory;
 
 #[derive(Clone, Default)]
 pub struct BackupOptions {
-    /// Names or ids of buckets; none for all.
+    /// The names or ids of the buckets to back up. If empty, all buckets are backed up.
     pub buckets: Vec<String>,
-    /// Whether it holds the secrets of access keys even without encryption.
+    /// Include the secrets of access keys even if the backup is not encrypted.
     pub has_plaintext_secrets: bool,
-    /// Whether it may begin a repository where there was one before.
+    /// Allow initializing a new repository at a location that this cluster has used before but that
+    /// is now empty. By default this is an error, because the disk may just not be mounted.
     pub is_repository_new: bool,
-    /// Whether it may change the key of the repository.
+    /// Allow switching the repository to a different encryption key. By default, a recipient that
+    /// differs from the repository's current key is an error.
     pub is_key_new: bool,
 }
 
@@ -72,26 +77,28 @@ impl BackupOptions {
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CreatedBackup {
-    /// It holds every write that was acknowledged before this time, by the cluster's clocks.
+    /// The backup contains every write that was acknowledged before this cluster time.
     pub complete_until: BackupTime,
-    /// It holds no write that began after this time.
+    /// The backup contains no write that began after this time.
     pub time: BackupTime,
-    /// How many buckets it holds.
+    /// The number of buckets in the backup.
     pub buckets: usize,
-    /// The items that their scans found.
+    /// The number of items that the scans of the buckets found. Changes after the scans are not
+    /// counted.
     pub items: u64,
-    /// What was added to the repository.
+    /// The number of bytes that were uploaded to the repository.
     pub uploaded_bytes: u64,
     pub encrypted: bool,
-    /// Whether it holds the secrets of access keys.
+    /// Whether the backup contains the secrets of access keys.
     pub secrets: bool,
 }
 
-/// Takes one backup.
+/// Creates a one-off backup of `cluster` in `repository`.
 ///
 /// # Errors
-/// [`BackupError`]. The next backup reuses what was uploaded. The repository keeps its key, unless
-/// a backup with the new one was completed.
+/// Returns a [`BackupError`] on failure. The next backup reuses the chunks that were already
+/// uploaded. If the key was to be changed, the repository keeps its old key unless a backup with
+/// the new key was completed.
 pub fn create<'a>(
     cluster: Cluster<'a>,
     repository: &'a Repository,
@@ -104,7 +111,7 @@ pub fn create<'a>(
             catalog,
             ..
         } = cluster.describe(false).await?;
-        // An unknown bucket is refused before the repository is touched.
+        // Reject an unknown bucket name before the repository is touched.
         selected(&catalog, options)?;
         let marker =
             clone_detection::claim(cluster, id, repository, None, options.rights()).await?;
@@ -129,8 +136,9 @@ pub fn create<'a>(
             return Ok(backup);
         }
 
-        // Until the mark, a run with the old key could begin a newer backup than this one, and the
-        // new key would not open that. One that begins after the mark follows all of those.
+        // Until `mark` records the new key, a run with the old key could start a newer backup,
+        // which the new key could not decrypt. In that case, back up again: a backup that starts
+        // after `mark` is ordered after all backups with the old key.
         repository.mark().await?;
         if may_be_superseded(&leases).await? {
             return back_up(&Leases::new(repository)).await;
@@ -139,9 +147,11 @@ pub fn create<'a>(
     })
 }
 
-/// Whether another run has made a newer backup than the run of `leases`, or may be about to.
+/// Returns whether another backup run has written a newer backup than the run that owns `leases`,
+/// or is still running and may write one.
 async fn may_be_superseded(leases: &Leases<'_>) -> Result<bool, BackupError> {
-    // In this order, because a run releases its leases after it has written its manifest.
+    // Check the leases before the manifests, because a run releases its leases only after it has
+    // written its manifest.
     let others = leases.in_force().await?;
     let newest = leases.repository.newest(PointInTime::END).await?;
 
@@ -149,7 +159,8 @@ async fn may_be_superseded(leases: &Leases<'_>) -> Result<bool, BackupError> {
     Ok(is_another_running || newest.is_some_and(|newest| newest.run != leases.run))
 }
 
-/// The settings of a run. Its repository was claimed for the cluster `id`.
+/// The parameters of a backup run, which is either a one-off backup or one node's continuous
+/// backup. The repository must already be claimed for the cluster `id`.
 #[derive(Clone, Copy)]
 pub(crate) struct BackupRun<'a> {
     pub(crate) cluster: Cluster<'a>,
@@ -157,9 +168,9 @@ pub(crate) struct BackupRun<'a> {
     pub(crate) leases: &'a Leases<'a>,
     pub(crate) options: &'a BackupOptions,
     pub(crate) meter: &'a Meter,
-    /// The time from one backup to the next; zero for a single backup.
+    /// The interval between two backups, or zero for a one-off backup.
     pub(crate) interval: Duration,
-    /// The node of a continuous run.
+    /// The node that runs the continuous backup, or `None` for a one-off backup.
     pub(crate) shipper: Option<NodeId>,
 }
 
@@ -167,33 +178,36 @@ struct RunState<'a> {
     run: BackupRun<'a>,
     writer: ChangeWriter<'a>,
     buckets: BTreeMap<BucketId, BucketState>,
-    /// The last manifest, and what it names.
+    /// The last backup that this run has written, and its catalog.
     written: Option<(Backup, Catalog)>,
-    /// The newest backup that the run has written or seen. The next round follows it.
+    /// The newest manifest that this run has written or seen in the repository. The next backup is
+    /// ordered after it.
     predecessor: Option<Manifest>,
-    /// How many notes the run has asked for.
+    /// The last manifest sequence number that this run has asked the cluster to record.
     notes: u64,
-    /// When the cluster last confirmed one.
+    /// When the cluster last confirmed that it had recorded a manifest sequence number.
     recorded: Option<Instant>,
-    /// The [`BackupTime::day`] of the last round.
+    /// The UTC day ([`BackupTime::day`]) of the cluster time in the latest iteration of the run.
     day: u64,
-    /// The latest time by which expired values may have been left out of the scans and changes.
+    /// The latest cluster time that the run has seen, in Unix milliseconds. Values that expired up
+    /// to this time may be missing from the stored scans and changes.
     hidden_upto_ms: u64,
-    /// When the last round began that completed a backup.
+    /// The start time of the last iteration that completed a backup.
     last_backup: Option<Instant>,
-    /// The same for a backup that omitted no bucket; at first, the start.
+    /// The start time of the last iteration that completed a backup without omitting a bucket.
+    /// Initially the start of the run.
     last_backup_of_all: Instant,
     started: Instant,
-    /// Before the first manifest after this time, the run checks the repository for backups of
-    /// another history.
+    /// When clone detection is due next. It runs before the first manifest that is written after
+    /// this time.
     next_check: Instant,
 }
 
 struct BucketState {
     reader: ChangeReader,
-    /// The last scan that has ended.
+    /// The bucket's last completed scan, or `None` if there is no valid scan.
     scan: Option<Scan>,
-    /// Dropping it cancels the scan.
+    /// Receives the result of the scan that is in progress. Dropping the receiver cancels the scan.
     scanning: Option<oneshot::Receiver<Scan>>,
 }
 
@@ -201,19 +215,20 @@ struct ScanOrder {
     bucket: BucketId,
     day: u64,
     first_changes: u64,
-    /// Whether the bucket has no scan, so that no manifest can be written.
+    /// Whether the bucket has no valid scan yet, so that no backup can include the bucket until
+    /// this scan ends.
     is_urgent: bool,
     done: oneshot::Sender<Scan>,
 }
 
 impl<'a> BackupRun<'a> {
-    /// Takes backups until `on_backup` ends the run. It is not called for backups that omit a
-    /// bucket.
+    /// Runs the backup loop until `on_backup` returns `Break`, and returns that value. `on_backup`
+    /// is called after each completed backup, except for backups that had to omit a bucket.
     pub(crate) async fn capture(
         self,
         on_backup: &mut dyn FnMut(CreatedBackup) -> ControlFlow<CreatedBackup>,
     ) -> Result<CreatedBackup, BackupError> {
-        // A prune must see the run before its first object.
+        // Take the lease before writing the first object, so that a prune sees this run.
         self.leases.take(Purpose::Scan).await?;
         let writer = ChangeWriter::new(self.leases.repository, self.leases.run);
         let (buckets, hidden_upto_ms) = if self.shipper.is_some() {
@@ -237,7 +252,8 @@ impl<'a> BackupRun<'a> {
             next_check: Instant::now(),
         };
 
-        // A new bucket does not wait for the daily scan of a large one.
+        // Urgent and routine scans have separate permits, so that a new bucket does not wait for
+        // the daily scan of a large bucket.
         let permits = [Semaphore::new(1), Semaphore::new(1)];
         let all_scanned = Notify::new();
         let mut scans = FuturesUnordered::new();
@@ -246,7 +262,8 @@ impl<'a> BackupRun<'a> {
         let mut pause = Duration::ZERO;
 
         loop {
-            // The scans and the audit make progress while a round waits or runs.
+            // The scans and the periodic verification make progress while an iteration waits or
+            // runs.
             let backup;
             (backup, pause) = {
                 let mut round = pin!(async {
@@ -279,8 +296,12 @@ impl<'a> BackupRun<'a> {
         }
     }
 
-    /// The buckets of the newest continuous backup and its time in Unix milliseconds, unless it
-    /// lacks an object.
+    /// Loads the newest continuous backup, so that this run can continue from it without
+    /// rescanning. Returns the state of each of its buckets, and its `complete_until` time in Unix
+    /// milliseconds.
+    ///
+    /// Returns no buckets and zero if there is no such backup, if one of its objects is missing, or
+    /// if only one of that backup and this run is encrypted.
     async fn resume(
         self,
         writer: &ChangeWriter<'_>,
@@ -372,8 +393,9 @@ impl<'a> BackupRun<'a> {
 }
 
 impl RunState<'_> {
-    /// Stores the changes of all buckets, and completes a backup if one is due. Also returns the
-    /// pause after it.
+    /// Runs one iteration of the backup loop: stores the new changes of all buckets, and completes
+    /// a backup if one is due. Returns the backup if it includes all selected buckets, and the
+    /// delay until the next iteration.
     async fn round(&mut self) -> Result<(Option<CreatedBackup>, Duration), BackupError> {
         let BackupRun {
             cluster,
@@ -381,12 +403,14 @@ impl RunState<'_> {
             interval,
             ..
         } = self.run;
-        // A scan must have ended before the hold, or it may have read a part of a later batch.
+        // Accept only scans that have ended before batch writes are paused. A scan that ends later
+        // may have read part of a later batch.
         self.buckets
             .values_mut()
             .for_each(BucketState::receive_scan);
 
-        // The first backup also follows those that other runs have made during its scans.
+        // The first backup must also be ordered after the backups that other runs have made during
+        // its scans.
         if self.written.is_none() && !self.is_scanning() {
             self.predecessor = self.run.leases.repository.newest(PointInTime::END).await?;
         }
@@ -409,13 +433,15 @@ impl RunState<'_> {
 
         let is_ready =
             |bucket: &BucketState| bucket.scan.is_some() && began >= bucket.reader.next_pause;
-        // One bucket that cannot be followed must not cost the others their backups.
+        // One bucket whose changes cannot be captured must not prevent the backups of the other
+        // buckets.
         let may_omit =
             !interval.is_zero() && self.last_backup_of_all.elapsed() > interval + OMIT_AFTER;
         let has_interval_passed = self.last_backup.is_none_or(|last| began >= last + interval);
         let is_due = has_interval_passed && (may_omit || self.buckets.values().all(is_ready));
 
-        // Read after the items, the history would vouch for writes that the backup lacks.
+        // Read the commit history before the items. Otherwise the history could cover writes that
+        // are missing from the backup.
         let history = if is_due && self.run.has_secrets() {
             cluster.ask(Request::History).await?
         } else {
@@ -461,7 +487,8 @@ impl RunState<'_> {
         Ok((backup, self.pause(is_busy)))
     }
 
-    /// Begins to follow the new buckets among `ids`, and forgets those that were deleted.
+    /// Makes `ids` the set of tracked buckets: starts to follow the new buckets, and drops the
+    /// state of buckets that were deleted.
     fn track(&mut self, ids: &[BucketId]) {
         let mut known = std::mem::take(&mut self.buckets);
         for id in ids {
@@ -473,11 +500,15 @@ impl RunState<'_> {
         }
     }
 
-    /// Discards the scans if the time has gone far back. They may lack values that were hidden too
-    /// early, and no log names those when they are shown again.
+    /// Records the current cluster time `now_ms`, and discards all scans if the time has moved
+    /// backwards by more than `CLOCK_CORRECTION_MS_MAX`.
+    ///
+    /// The scans may lack values that appeared expired while the clock was ahead. When these values
+    /// become visible again, no change log reports them.
     async fn follow_time(&mut self, now_ms: u64) -> Result<(), BackupError> {
         if now_ms + CLOCK_CORRECTION_MS_MAX < self.hidden_upto_ms {
-            // The changes that were read so far must not override the next scans.
+            // Upload the buffered changes now, so that they precede the next scans and cannot
+            // override them.
             self.writer.flush_above(0).await?;
             self.buckets
                 .values_mut()
@@ -496,7 +527,8 @@ impl RunState<'_> {
             .any(|bucket| bucket.scanning.is_some())
     }
 
-    /// The time until the next round. A run that `is_busy` with many changes takes no pause.
+    /// Returns the delay until the next iteration of the backup loop. The delay is zero if
+    /// `is_busy`, which means that the last iteration read many changes.
     fn pause(&self, is_busy: bool) -> Duration {
         if is_busy {
             return Duration::ZERO;
@@ -506,7 +538,11 @@ impl RunState<'_> {
         until_due.unwrap_or(RETRY_BACKOFF).min(FOLLOW_INTERVAL)
     }
 
-    /// A single backup gives up, and a continuous one keeps trying.
+    /// Checks for buckets with more than `FAILURES_MAX` failures (gaps in the change log, or
+    /// repeated failures to pause batch writes).
+    ///
+    /// A one-off backup fails with `BackupError::Outpaced`. A continuous backup logs a warning,
+    /// resets the count and keeps trying.
     fn report_failures(&mut self, catalog: &Catalog) -> Result<(), BackupError> {
         for (id, bucket) in self
             .buckets
@@ -528,8 +564,12 @@ impl RunState<'_> {
         Ok(())
     }
 
-    /// Writes a manifest of the buckets `ids`, for a round that `began` before the cluster's
-    /// time was `complete_until`.
+    /// Completes a backup of the buckets `ids`: uploads the buffered changes, the catalog and
+    /// contents if they changed, and the manifest. If nothing has changed, the manifest is written
+    /// only once per `HEARTBEAT`.
+    ///
+    /// `began` is the start of the current iteration, and `complete_until` is the cluster time that
+    /// was read just after it.
     async fn complete(
         &mut self,
         mut catalog: Catalog,
@@ -549,7 +589,7 @@ impl RunState<'_> {
         // The cluster's time is rounded down to a millisecond, and `time` must be an upper bound.
         let time = BackupTime(cluster.ask(Request::Now).await?).plus(Duration::from_millis(1));
         let last = self.written.as_ref().map(|(last, _)| last);
-        // If the clock was set back during the round, the two times cannot be compared.
+        // If the clock moved backwards during this iteration, the two times are not comparable.
         if time <= complete_until {
             return Err(BackupError::Refused(
                 "the cluster's time has gone back: try again".to_owned(),
@@ -561,7 +601,8 @@ impl RunState<'_> {
         if !contents.is_whole {
             catalog.narrow_secrets_to(ids);
         }
-        // These keys serve all buckets, and a forged stamp signs all users out.
+        // Omit the marker keys from a backup of selected buckets. They are valid for all buckets,
+        // and a history stamp forged with them would sign out all users.
         if !self.run.options.buckets.is_empty() {
             catalog.marker_keys = None;
         }
@@ -573,8 +614,8 @@ impl RunState<'_> {
             current_history: history.current,
         };
 
-        // A backup continues the span of the last one unless it is late, or differs in its
-        // generation or in whether it has all buckets.
+        // A backup continues the span of the previous backup unless it is late, belongs to another
+        // generation, or differs in whether it contains all buckets.
         let previous = self.last_backup.replace(began);
         let is_in_time = previous.is_some_and(|last| last.elapsed() < interval + SPAN_GAP);
         let is_known = self
@@ -661,7 +702,8 @@ impl RunState<'_> {
         repository.put(names[1], contents).await
     }
 
-    /// What a backup of the buckets `ids` holds.
+    /// Builds the contents object for a backup of the buckets `ids`, which lists the latest scan of
+    /// each bucket.
     fn contents(&self, ids: &[BucketId]) -> Contents {
         let scan = |id: &BucketId| Some((*id, self.buckets[id].scan.clone()?));
         let omits_none = ids.len() == self.buckets.len();
@@ -674,7 +716,7 @@ impl RunState<'_> {
         }
     }
 
-    /// How far the changes of a bucket are stored.
+    /// Returns the manifest entry that records how far the changes of `bucket` have been stored.
     fn followed(&self, bucket: BucketId) -> Followed {
         let reader = &self.buckets[&bucket].reader;
         Followed {
@@ -684,7 +726,12 @@ impl RunState<'_> {
         }
     }
 
-    /// Has the cluster note the backup, and then writes its manifest and its commit marker.
+    /// Commits a backup: records a new manifest sequence number in the cluster, and then writes the
+    /// manifest and its commit marker. Runs clone detection first if that is due. If `is_idle`, a
+    /// number is recorded only once per `IDLE_SEQUENCE_NUMBER_INTERVAL`.
+    ///
+    /// Deletes the manifest again and fails if the lease has lapsed or a referenced object has
+    /// disappeared.
     async fn publish(
         &mut self,
         manifest: Manifest,
@@ -695,7 +742,8 @@ impl RunState<'_> {
             cluster, leases, ..
         } = self.run;
         if Instant::now() >= self.next_check {
-            // The pauses grow, so that two copies that have begun together soon see each other.
+            // The interval starts short and grows, so that two clones that start at the same time
+            // soon detect each other.
             self.next_check = Instant::now() + self.started.elapsed().min(HEARTBEAT);
             let newest = clone_detection::check(cluster, leases.repository).await?;
             self.predecessor = self.predecessor.max(newest);
@@ -723,8 +771,8 @@ impl RunState<'_> {
         let name = Name::Manifest(manifest);
         leases.repository.put(name, &*body).await?;
 
-        // The disk may have been swapped meanwhile, or a prune may have overlooked both the lease
-        // and the manifest.
+        // Check the objects again: the disk may have been swapped in the meantime, or a prune may
+        // have missed both the lease and the manifest.
         let referenced_objects = self.writer.referenced_objects.replace(vec![name]);
         let present = leases.repository.check_present(referenced_objects).await;
         if let Err(error) = leases.check().and(present) {
@@ -736,8 +784,12 @@ impl RunState<'_> {
             .await
     }
 
-    /// The urgent ones come first. All buckets are scanned when a day begins, so that one backup a
-    /// day needs few changes.
+    /// Returns a scan request for each bucket that needs a scan, and marks these buckets as being
+    /// scanned. Buckets without a valid scan come first.
+    ///
+    /// A continuous backup rescans a bucket when too many changes or runs have accumulated since
+    /// its last scan. It also rescans all buckets at the start of each UTC day, so that one backup
+    /// per day depends on only a few changes.
     fn order_scans(&mut self) -> Vec<ScanOrder> {
         let day = self.day;
         let is_continuous = self.written.is_some();
@@ -813,8 +865,12 @@ impl BucketState {
         }
     }
 
-    /// Returns whether the bucket's changes are consistent, if that `is_due`, and the bytes of the
-    /// new ones.
+    /// Reads the bucket's new changes into `writer`. If `is_due`, also tries to reach a consistent
+    /// point, at which no batch write is partly captured. Discards the bucket's scans if the change
+    /// log has a gap.
+    ///
+    /// Returns whether `is_due` was set and a consistent point was reached, and the number of bytes
+    /// read.
     async fn follow(
         &mut self,
         cluster: Cluster<'_>,
@@ -836,7 +892,10 @@ impl BucketState {
     }
 }
 
-/// Fails when the `newest` backup of a run has lost an object. The next run then scans.
+/// Periodically checks that every object of the `newest` backup still exists in the repository.
+///
+/// Runs until an object is missing or the repository fails, and returns that error, which ends the
+/// run. The next run cannot resume from a backup with a missing object, so it rescans all buckets.
 async fn verify_periodically(
     repository: &Repository,
     newest: &Cell<Option<Manifest>>,
@@ -849,7 +908,7 @@ async fn verify_periodically(
         match repository.check_complete(manifest).await {
             Ok(objects) => sleep(VERIFICATION_INTERVAL.mul_f64(objects as f64)).await,
             Err(error) if repository.has(Name::Manifest(manifest)).await? => return Err(error),
-            // It was pruned meanwhile.
+            // The backup has been pruned in the meantime.
             Err(_) => {}
         }
     }

@@ -1,10 +1,12 @@
-//! Stores the items of a bucket as chunks, and reads only those that the repository lacks.
+//! Scans a bucket and stores its items as *chunks*. Reads from the cluster only the chunks that the
+//! repository does not have yet.
 //!
-//! Consecutive partitions form a *group*. The hash of a key decides where a group ends, so a change
-//! moves no distant boundary (Muthitacharoen et al., "A Low-bandwidth Network File System", 2001).
-//! A group's id is a hash of its partitions' keys and digests, which the index has. So a scan finds
-//! a stored group without its items, without an earlier manifest and without the private key. A
-//! large partition is split in the same way, and its id names the list of its chunks.
+//! Consecutive partitions form a *group*. The hash of a partition key decides where a group ends,
+//! so a change moves only nearby boundaries (Muthitacharoen et al., "A Low-bandwidth Network File
+//! System", 2001). A group's id is a hash of the keys and digests of its partitions, which are
+//! available from the bucket's index. A scan can therefore find a stored group without reading its
+//! items, without an earlier manifest and without the private key. A large partition is split in
+//! the same way by sort key, and its id identifies an object that lists its chunks.
 
 use crate::cluster::Cluster;
 use crate::cluster::request::{Keys, ListedPartition};
@@ -32,7 +34,8 @@ pub(super) struct Scanner<'a> {
     pub(super) bucket: BucketId,
 }
 
-/// A partition's key, its digest, and its number of items, which changes when an item expires.
+/// Identifies the state of a partition by its key, its digest and its number of items. The count is
+/// included because it changes when an item expires.
 type Version = (PartitionKey, u64, u64);
 
 impl Scanner<'_> {
@@ -61,8 +64,8 @@ impl Scanner<'_> {
         }
 
         let id = self.put_ids(self.id("base", &baseline), &baseline).await?;
-        // The disk may have been swapped during the scan. From here on, the baseline stands for its
-        // chunks.
+        // Check the chunks, because the disk may have been swapped during the scan. Later checks
+        // before a manifest look up only the baseline, not its chunks.
         self.check_present(&baseline.chunks).await?;
         Ok(Scan {
             baseline: id,
@@ -83,7 +86,7 @@ impl Scanner<'_> {
             let mut group = Vec::new();
             let mut bytes = 0;
             while let Some(partition) = partitions.try_next().await? {
-                // A large partition is a group by itself, so it is kept for the next step.
+                // A large partition forms its own group, so save it for the next step.
                 if weight(&partition) >= PARTITION_GROUP_BYTES_MAX && !group.is_empty() {
                     return Ok(Some((group, (partitions, Some(partition)))));
                 }
@@ -99,7 +102,8 @@ impl Scanner<'_> {
         })
     }
 
-    /// The objects of a group, if the repository has all of them.
+    /// Looks up a group of partitions in the repository, and returns the ids of its objects.
+    /// Returns `None` if an object is missing, or if the replicas disagree on a partition's digest.
     async fn find(&self, group: &[ListedPartition]) -> Result<Option<Baseline>, BackupError> {
         let version = |partition: &ListedPartition| {
             Some((partition.key.clone(), partition.digest?, partition.items))
@@ -140,8 +144,9 @@ impl Scanner<'_> {
             .await
     }
 
-    /// Reads and stores a group. Its id is computed from the items that were read, which may be
-    /// newer than the index.
+    /// Reads the items of a group of partitions from the cluster, uploads them as chunks, and
+    /// returns the ids of the objects. The ids are computed from the items that were actually read,
+    /// which may be newer than the index entries in `group`.
     async fn store(&self, group: &[ListedPartition]) -> Result<Baseline, BackupError> {
         let is_large = group
             .iter()
@@ -221,8 +226,11 @@ impl Scanner<'_> {
         Ok(id)
     }
 
-    /// The recipient is part of an id, so that a backup never needs an earlier key. Digests are
-    /// hashes of dots and not of values, so an id confirms no guess of a value.
+    /// Computes an object id by hashing `kind`, the recipient, the bucket id and `versions`.
+    ///
+    /// The recipient is included so that a backup never reuses an object that was encrypted to an
+    /// earlier key. The digests in `versions` are hashes of dots (write identifiers), not of
+    /// values, so an id cannot be used to confirm a guessed value.
     fn id(&self, kind: &str, versions: &impl Serialize) -> ObjectId {
         ObjectId::of(&(
             kind,
@@ -237,7 +245,8 @@ fn weight(partition: &ListedPartition) -> u64 {
     partition.bytes + partition.items * (ITEM_BYTES_FIXED + partition.key.as_str().len()) as u64
 }
 
-/// True once in [`CHUNK_BYTES`] on average.
+/// Decides from the hash of `key` whether a chunk ends after an entry of size `bytes`. On average,
+/// returns `true` once per [`CHUNK_BYTES`] of data.
 fn is_boundary(key: &str, bytes: u64) -> bool {
     SipHasher13::new().hash(key.as_bytes()) % CHUNK_BYTES < bytes
 }

@@ -1,4 +1,4 @@
-//! A cluster, as a backup and a restore reach it through one node.
+//! The client with which backups and restores access a cluster through one of its nodes.
 
 pub(crate) mod node;
 pub(crate) mod request;
@@ -16,16 +16,18 @@ use tokio::time::{Instant, sleep, timeout};
 use troupe_base::ids::{BucketId, NodeId, PartitionKey, SortKey};
 use troupe_base::limits::PAGE_ITEMS_MAX;
 
-/// Carries requests to a node's [`super::BackupService`].
+/// A transport that delivers backup requests to a node's [`super::BackupService`].
 pub trait ClusterAccess {
-    /// Returns the encoded answer. After [`BackupError::Unavailable`] the request is repeated.
+    /// Sends `request` and returns the encoded response. If this fails with
+    /// [`BackupError::Unavailable`], the caller retries the request.
     fn call<'a>(
         &'a self,
         request: &'a BackupRequest,
     ) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>>;
 }
 
-/// The cluster that is backed up or restored.
+/// A client for the cluster that is being backed up or restored. It retries requests while the
+/// cluster is unavailable.
 #[derive(Clone, Copy)]
 pub struct Cluster<'a>(pub &'a dyn ClusterAccess);
 
@@ -55,7 +57,8 @@ impl<'a> Cluster<'a> {
         self.ask(Request::Describe { with_secrets }).await
     }
 
-    /// The partitions that hold a value and begin with `prefix`, ascending.
+    /// Streams the non-empty partitions of `bucket` whose keys begin with `prefix`, in ascending
+    /// order.
     pub(crate) fn partitions(
         self,
         bucket: BucketId,
@@ -77,8 +80,10 @@ impl<'a> Cluster<'a> {
         Box::pin(pages.try_flatten())
     }
 
-    /// Passes the items of `reads` to `emit`, in order, each with its digest. A logged key without
-    /// a row is passed as deleted. Returns the replicas that were not read for some logged key.
+    /// Reads the items that `reads` select, and passes each item and its digest to `emit`, in
+    /// order. A key in `Keys::Logged` that has no stored row is passed as a deleted item.
+    ///
+    /// Returns the replicas that did not respond to at least one `Keys::Logged` read.
     pub(crate) async fn read(
         self,
         bucket: BucketId,
@@ -105,7 +110,8 @@ impl<'a> Cluster<'a> {
                 loop {
                     unread.append(&mut page.unread);
                     for (record, digest) in page.items {
-                        // The logged keys before this item have no row.
+                        // The requested keys that sort before this item have no row, so emit them
+                        // as deleted.
                         while let Some(key) = awaited.split_off_first() {
                             if *key == record.sort_key {
                                 break;
@@ -135,7 +141,8 @@ impl<'a> Cluster<'a> {
         Ok(unread)
     }
 
-    /// At least one page.
+    /// Requests one page of items for each of `reads`. The node may serve only the first few reads,
+    /// but the result always contains at least one page.
     async fn pages(
         self,
         bucket: BucketId,

@@ -1,4 +1,5 @@
-//! The node's side of the requests. It reads and writes through [`Replicas`], as the gateway does.
+//! Handles backup and restore requests on a node. Items are read and written through [`Replicas`],
+//! as in the gateway.
 
 use super::ClusterAccess;
 use super::request::{
@@ -33,7 +34,8 @@ use troupe_store::BACKUP_SEQUENCE_NUMBERS;
 use troupe_store::partition::item_digest;
 use troupe_store::range::KeyRange;
 
-/// Answers the requests of backups and restores. Its caller has authorised them.
+/// Handles the requests of backups and restores on a node. The caller is responsible for
+/// authorizing the requests.
 #[derive(Clone)]
 pub struct BackupService {
     pub node: NodeId,
@@ -51,7 +53,8 @@ impl ClusterAccess for BackupService {
 }
 
 impl BackupService {
-    /// The cluster and its nodes, if this node serves it.
+    /// Returns the cluster id and the cluster's nodes. Fails if this node has no role in the
+    /// layout, or if its view of the control plane may be outdated.
     pub(crate) fn membership(&self) -> Result<(ClusterId, Vec<NodeId>), BackupError> {
         let control = self.control.snapshot();
         match (control.cluster, &control.trusted) {
@@ -65,12 +68,15 @@ impl BackupService {
         }
     }
 
-    /// The latest time that a majority of the cluster's clocks have reached.
+    /// Returns a lower bound of the cluster time: the latest time that a majority of the nodes'
+    /// clocks have reached.
     pub(crate) fn now(&self) -> BackupTime {
         BackupTime(self.replicas.time().now().earliest.0)
     }
 
-    /// See [`Catalog::issued_ahead_ms`].
+    /// Returns the latest issue time that temporary credentials may have, in Unix milliseconds, if
+    /// it is more than `OWN_CLOCK_MS_MAX` ahead of the cluster time. See
+    /// [`Catalog::issued_ahead_ms`].
     fn issued_ahead_ms(&self) -> Option<u64> {
         let time = self.replicas.time().now();
         let date_ms = time.for_revocations().ok()?.0;
@@ -284,8 +290,10 @@ impl BackupService {
         Ok(pages)
     }
 
-    /// Only a read that `is_alone` gets large items and a long page, which bounds the memory of
-    /// concurrent reads.
+    /// Reads one page of the items that `keys` select in `partition`.
+    ///
+    /// `is_alone` means that this is the request's only read. Otherwise the page is smaller and
+    /// ends before any large item, which limits the memory that concurrent reads use.
     async fn page(
         &self,
         partition: Partition,
@@ -348,14 +356,16 @@ impl BackupService {
     }
 }
 
-/// The item that holds a run's last noted number, in postcard.
+/// Returns the key of the internal item that stores the latest manifest sequence number of `run`.
+/// The item's value is encoded with postcard.
 fn sequence_number_key(run: RunId) -> Option<(PartitionKey, SortKey)> {
     PartitionKey::new("runs")
         .ok()
         .zip(SortKey::new(&run.to_string()).ok())
 }
 
-/// The ids that a bucket of a backup has had in this cluster, the oldest first.
+/// Returns the ids that a backed-up `bucket` has had in this cluster, oldest first: its original
+/// id, followed by the ids under which restores have recreated it.
 fn used_ids(control: &ControlSnapshot, bucket: &BucketEntry) -> impl Iterator<Item = BucketId> {
     [bucket.id]
         .into_iter()
@@ -376,7 +386,11 @@ fn former_grants(control: &Control, bucket: &BucketEntry) -> Option<Vec<GrantEnt
     )
 }
 
-/// A bucket that an earlier restore has made counts although it has another name by now.
+/// Returns the permissions that were explicitly denied in this cluster, as pairs of an access key
+/// id and its denied permissions.
+///
+/// Considers the backed-up `bucket` if it still exists, the restore's `target` bucket, and the
+/// existing buckets that earlier restores created from `bucket`, even if they have been renamed.
 fn denied(
     control: &Control,
     bucket: &BucketEntry,
@@ -392,7 +406,8 @@ fn denied(
         .collect()
 }
 
-/// Returns whether the bucket exists now.
+/// Creates a bucket with the given id and no alias, unless it already exists. Returns `false` if
+/// the id belongs to a deleted bucket, and `true` otherwise.
 async fn create_bucket(control: &Control, id: BucketId) -> Result<bool, BackupError> {
     match control
         .change(Command::CreateBucket {
@@ -407,7 +422,8 @@ async fn create_bucket(control: &Control, id: BucketId) -> Result<bool, BackupEr
     }
 }
 
-/// Returns whether the key exists now.
+/// Creates the access key, unless it already exists. Returns `false` if the id belongs to a deleted
+/// key, and `true` otherwise.
 async fn create_key(control: &Control, key: &KeyEntry) -> Result<bool, BackupError> {
     let id = key.id.parse()?;
     let name = key.name.parse()?;
@@ -420,7 +436,8 @@ async fn create_key(control: &Control, key: &KeyEntry) -> Result<bool, BackupErr
     } = *key;
 
     let snapshot = control.snapshot();
-    // An import would update a key that exists, which a follower may have revoked meanwhile.
+    // Use an import only for a new key. An import would overwrite an existing key, which a Garage
+    // follower may have revoked in the meantime.
     let command = if key.is_imported && snapshot.key_by_id(id).is_none() {
         let changes = vec![ImportChange::Key {
             id,
@@ -460,7 +477,12 @@ fn deleted_keys(control: &Control) -> Vec<String> {
         .collect()
 }
 
-/// Adds the restrictions that a key lacks, and lifts none. Returns whether the key exists.
+/// Applies the restrictions of the backed-up `key` to the cluster's access key with the same id: an
+/// earlier expiration time, limits that are not set yet, and the imported flag. Never lifts a
+/// restriction. Returns `false` if the key does not exist.
+///
+/// Also revokes the key's temporary credentials that were issued up to `up_to_ms`. If that time
+/// precedes `newest_backup_ms`, the clock may be behind, and the revocation is left undated.
 async fn restrict_key(
     control: &Control,
     key: &KeyEntry,
@@ -487,7 +509,7 @@ fn restrictions(
     let present = control.key(&key.id)?;
     let id = present.id;
 
-    // Without the mark, the key would outlive its deletion in Garage.
+    // Mark the key as imported. Otherwise it would remain valid after it is deleted in Garage.
     if key.is_imported && !control.imported.contains(&Imported::Key(id)) {
         let changes = vec![ImportChange::Key {
             id,
@@ -524,8 +546,9 @@ fn restrictions(
         });
     }
 
-    // No backup can know which users have signed out since. A clock that is behind would date the
-    // revocation before their credentials.
+    // Revoke all temporary credentials, because a backup cannot know which users have signed out
+    // since. If the clock is behind, a dated revocation would precede their credentials and miss
+    // them, so use an undated revocation.
     commands.push(if up_to_ms < newest_backup_ms {
         Command::RevokeAllUndated {
             key: id,
@@ -540,7 +563,8 @@ fn restrictions(
     Some(commands)
 }
 
-/// Returns the aliases that belong to other buckets.
+/// Adds the settings, grants and aliases of `wanted` that the cluster's bucket lacks. Returns the
+/// aliases that could not be added because other buckets use them.
 async fn configure(control: &Control, wanted: &BucketEntry) -> Result<Vec<String>, BackupError> {
     let mut taken = Vec::new();
     for command in commands(control, wanted)? {
@@ -553,7 +577,9 @@ async fn configure(control: &Control, wanted: &BucketEntry) -> Result<Vec<String
     Ok(taken)
 }
 
-/// The commands for what the bucket lacks. They change no quota, rule or prefix that is set.
+/// Returns the control-plane commands that add the settings, grants and aliases of `wanted` that
+/// the cluster's bucket lacks. The commands change no quota, CORS rule or permission prefix that is
+/// already set.
 fn commands(control: &Control, wanted: &BucketEntry) -> Result<Vec<Command>, BackupError> {
     let control = control.snapshot();
     let id = wanted.id;

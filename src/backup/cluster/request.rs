@@ -1,9 +1,9 @@
-//! What a backup or a restore asks of a node. A node keeps no state between two requests, except
-//! for a hold and a note.
+//! The requests that a backup or a restore sends to a node. A node keeps no session state between
+//! requests, except for a pause of batch writes and the recorded manifest sequence numbers.
 //!
 //! ```text
-//! request  version u8 ‖ postcard(Request)
-//! answer   postcard(the type that the variant names)
+//! request   version u8 ‖ postcard(Request)
+//! response  postcard(the type that the variant names)
 //! ```
 
 use crate::catalog::{BucketEntry, Catalog, KeyEntry};
@@ -18,84 +18,98 @@ use troupe_shard::LogPosition;
 
 const VERSION: u8 = 7;
 
-/// A request of a backup or a restore. It is safe to repeat.
+/// A request that a backup or a restore sends to a node. Every request is safe to retry.
 pub struct BackupRequest(pub(crate) Request);
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Answered by a [`Description`].
+    /// Reads the cluster's id, time, buckets and access keys. The response is a [`Description`].
     Describe { with_secrets: bool },
-    /// The cluster's time or a little later, in milliseconds since 1970.
+    /// Reads an upper bound of the current cluster time. The response is a `u64` in Unix
+    /// milliseconds.
     Now,
-    /// About how many items these buckets hold: a `u64`.
+    /// Estimates the total number of items in the given buckets. The response is a `u64`.
     Count(Vec<BucketId>),
-    /// The next [`ListedPartition`]s; none at the end.
+    /// Lists the partitions that begin with `prefix` and sort after `after`. The response is a page
+    /// of [`ListedPartition`]s, which is empty at the end of the listing.
     Partitions {
         bucket: BucketId,
         prefix: String,
         after: Option<PartitionKey>,
     },
-    /// An [`ItemsPage`] for each of the first reads, and at least for one.
+    /// Reads items from several partitions. The response has one [`ItemsPage`] per read, in order.
+    /// It may cover only the first few reads, but always covers at least one.
     Items {
         bucket: BucketId,
         reads: Vec<(PartitionKey, Keys)>,
     },
-    /// Answered by a [`troupe_polls::bucket_watch::LoggedChanges`].
+    /// Reads the bucket's change logs after `positions`. The response is a
+    /// [`troupe_polls::bucket_watch::LoggedChanges`].
     Changes {
         bucket: BucketId,
         positions: Vec<LogPosition>,
     },
-    /// See [`troupe_data_plane::Replicas::pause_batches`]. Answered by a `bool`.
+    /// Pauses the bucket's batch writes. The response is a `bool` that tells whether the running
+    /// batches have ended. See [`troupe_data_plane::Replicas::pause_batches`].
     PauseBatches { bucket: BucketId, batch_pause: u64 },
-    /// See [`troupe_data_plane::Replicas::release_batches`]. Answered by a `bool`.
+    /// Ends a pause of the bucket's batch writes. The response is a `bool` that tells whether the
+    /// pause lasted without interruption. See [`troupe_data_plane::Replicas::release_batches`].
     Release { bucket: BucketId, batch_pause: u64 },
-    /// Restores records, which are sorted. Answered by [`RestoreCounts`] and, in a dry run, the
-    /// [`ChangedItem`]s.
+    /// Restores `records`, which must be sorted by key. The response has the [`RestoreCounts`] and,
+    /// in a dry run, the [`ChangedItem`]s.
     Write {
         bucket: BucketId,
         mode: RestoreMode,
         is_dry_run: bool,
         records: Vec<Record>,
     },
-    /// Creates a bucket without a name. Answered by `false` if a deleted bucket had the id.
+    /// Creates a bucket without an alias. The response is a `bool`, which is `false` if the id
+    /// belongs to a deleted bucket.
     CreateBucket(BucketId),
-    /// Creates a key. Answered by `false` if a deleted key had the id.
+    /// Creates an access key. The response is a `bool`, which is `false` if the id belongs to a
+    /// deleted key.
     CreateKey(KeyEntry),
-    /// Gives a bucket the settings that it lacks, and its names last. Answered by the names that
-    /// are taken.
+    /// Adds the settings and grants that a bucket lacks, and then its aliases. The response lists
+    /// the aliases that other buckets already use.
     Configure(BucketEntry),
-    /// Gives a key the restrictions that it lacks, and revokes its temporary credentials. The
-    /// answer is whether the key exists.
+    /// Adds the restrictions that an access key lacks, and revokes its temporary credentials. The
+    /// response is a `bool` that tells whether the key exists.
     RestrictKey {
         key: KeyEntry,
         newest_backup_ms: u64,
-        /// See [`Catalog::issued_ahead_ms`].
+        /// The latest issue time of temporary credentials according to the backups, if it was ahead
+        /// of the cluster time. See [`Catalog::issued_ahead_ms`].
         issued_ahead_ms: Option<u64>,
     },
-    /// The grants that a bucket, or its last successor, had when it was deleted:
-    /// `Option<Vec<GrantEntry>>`.
+    /// Reads the grants that a bucket had when it was deleted. If restores have recreated the
+    /// bucket, uses the last deleted instance. The response is an `Option<Vec<GrantEntry>>`, which
+    /// is `None` if the bucket was never deleted in this cluster.
     FormerGrants(BucketEntry),
-    /// Notes a number for a run's next manifest. Answered by whether a write quorum has it, a
-    /// `bool`.
+    /// Records `number` as the sequence number of the next manifest of `run`, for clone detection.
+    /// The response is a `bool` that tells whether a write quorum has stored the number.
     RecordSequenceNumber { run: RunId, number: u64 },
-    /// The highest number that was noted for a run, or zero: `Option<u64>`. `None` if too few
-    /// replicas can tell.
+    /// Reads the highest manifest sequence number that was recorded for a backup run, or zero if
+    /// there is none. The response is an `Option<u64>`, which is `None` if too few replicas
+    /// responded.
     RecordedSequenceNumber(RunId),
-    /// The ids of the keys that were deleted in this cluster: `BTreeSet<String>`.
+    /// Lists the ids of the access keys that were deleted in this cluster. The response is a
+    /// `BTreeSet<String>`.
     DeletedKeys,
-    /// Answered by a [`troupe_data_plane::ClusterHistory`].
+    /// Reads the cluster's commit history. The response is a [`troupe_data_plane::ClusterHistory`].
     History,
-    /// See [`troupe_data_plane::Replicas::set_origin`]. Answered by `()`.
+    /// Records that every item of a backup has been restored to the bucket. The response is `()`.
+    /// See [`troupe_data_plane::Replicas::set_origin`].
     SetOrigin(BucketId, BackupHistory),
-    /// What each key was denied in this cluster on a bucket of a backup, on those that restores
-    /// have made of it, and on the given one: `Vec<(String, Permissions)>`.
+    /// Reads the permissions that this cluster has explicitly denied to each access key. Covers the
+    /// backed-up bucket, the buckets that restores have recreated from it, and the optional target
+    /// bucket. The response is a `Vec<(String, Permissions)>`.
     Denied(BucketEntry, Option<BucketId>),
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Description {
     pub(crate) cluster: ClusterId,
-    /// The cluster's time or a little earlier.
+    /// A lower bound of the current cluster time, in Unix milliseconds.
     pub(crate) now_ms: u64,
     pub(crate) catalog: Catalog,
 }
@@ -103,66 +117,69 @@ pub(crate) struct Description {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ListedPartition {
     pub(crate) key: PartitionKey,
-    /// Items that hold a value.
+    /// The number of items in the partition that have a value.
     pub(crate) items: u64,
-    /// Bytes of their values.
+    /// The total size of the partition's values, in bytes.
     pub(crate) bytes: u64,
-    /// The XOR of its items' digests; `None` if replicas differ.
+    /// The XOR of the digests of the partition's items, or `None` if the replicas disagree.
     pub(crate) digest: Option<u64>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Keys {
-    /// All keys, or all after this one.
+    /// Selects all sort keys after the given key, or the whole partition for `None`.
     After(Option<SortKey>),
-    /// Keys that change logs have named: ascending, and at most a page of them.
+    /// Selects the given sort keys, which come from the change logs. The keys must be ascending,
+    /// and must fit into one page.
     Logged(Vec<SortKey>),
 }
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct ItemsPage {
-    /// The items that have a row, deleted ones included, each with its digest.
+    /// The items that have a stored row, including deleted items, each with its digest.
     pub(crate) items: Vec<(Record, u64)>,
     pub(crate) is_last: bool,
-    /// For [`Keys::Logged`], the replicas that were not read.
+    /// For a [`Keys::Logged`] read, the replicas that did not respond.
     pub(crate) unread: BTreeSet<NodeId>,
 }
 
-/// What a restore does with the items that the cluster holds.
+/// How a restore treats the items that already exist in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum RestoreMode {
-    /// It writes only items that are deleted or absent.
+    /// Writes only the items that are deleted or absent in the cluster.
     Missing,
-    /// It also overwrites items that differ.
+    /// Writes the items that are deleted or absent in the cluster, and overwrites the items that
+    /// differ from the backup.
     Replace,
-    /// It also deletes items that the backup lacks.
+    /// Behaves like `Replace`, and also deletes the items that are not in the backup.
     Exact,
 }
 
-/// What a restore does, in items.
+/// The number of items that a restore adds, overwrites, deletes or leaves alone.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RestoreCounts {
-    /// Deleted or absent in the cluster.
+    /// The number of items that are restored because they are deleted or absent in the cluster.
     pub added: u64,
-    /// Overwritten.
+    /// The number of items that are overwritten with the values from the backup.
     pub changed: u64,
-    /// Deleted, because the backup lacks them.
+    /// The number of items that are deleted because the backup has no unexpired value for them.
     pub deleted: u64,
-    /// Equal in both.
+    /// The number of items that are the same in the backup and in the cluster.
     pub unchanged: u64,
-    /// Different, and left as the cluster has them.
+    /// The number of items that differ from the backup, but that the restore does not overwrite.
     pub kept: u64,
-    /// Not restored, because they have expired since the backup.
+    /// The number of items that are not restored because their values have expired since the
+    /// backup.
     pub expired: u64,
 }
 
-/// An item that a restore writes.
+/// An item that a restore adds, overwrites or deletes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ChangedItem {
     pub partition_key: String,
     pub sort_key: String,
-    /// `add`, `change` or `delete`.
+    /// What the restore does to the item: `add`, `change` or `delete`.
     pub action: String,
 }
 
@@ -184,7 +201,7 @@ impl std::ops::AddAssign for RestoreCounts {
 }
 
 impl BackupRequest {
-    /// Whether it changes items, buckets or keys.
+    /// Returns whether the request modifies items, buckets or access keys.
     pub fn is_write(&self) -> bool {
         match self.0 {
             Request::Describe { .. }
@@ -210,7 +227,8 @@ impl BackupRequest {
         }
     }
 
-    /// Whether `answer` confirms a change of buckets or keys.
+    /// Returns whether `answer`, the encoded response to this request, confirms that a bucket or an
+    /// access key was created or configured.
     pub fn has_changed_settings(&self, answer: &[u8]) -> bool {
         match self.0 {
             Request::CreateBucket(_) | Request::CreateKey(_) | Request::RestrictKey { .. } => {
@@ -221,8 +239,8 @@ impl BackupRequest {
         }
     }
 
-    /// What it does, for the audit log; `None` if it changes nothing and reveals no key, item or
-    /// secret.
+    /// Describes the request for the audit log. Returns `None` if the request modifies no user data
+    /// and reveals no key, item or secret.
     pub fn summary(&self) -> Option<String> {
         Some(match &self.0 {
             Request::Now
@@ -277,10 +295,11 @@ impl BackupRequest {
         encode(&(VERSION, &self.0))
     }
 
-    /// Reads what [`BackupRequest::encode`] wrote.
+    /// Decodes a request that was encoded with [`BackupRequest::encode`].
     ///
     /// # Errors
-    /// [`BackupError::Protocol`].
+    /// Returns [`BackupError::Protocol`] if `bytes` are malformed or have a different protocol
+    /// version.
     pub fn decode(bytes: &[u8]) -> Result<BackupRequest, BackupError> {
         bytes
             .strip_prefix(&[VERSION])

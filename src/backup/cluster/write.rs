@@ -1,5 +1,6 @@
-//! Restores records as a client would: it reads each item, and overwrites exactly what it has read.
-//! So a write that races with a restore survives as a sibling.
+//! Restores records in the same way as a client would write them: reads each item, and supersedes
+//! exactly the values that were read. A write that races with a restore therefore survives as a
+//! sibling.
 
 use super::request::{ChangedItem, RestoreCounts, RestoreMode};
 use crate::error::BackupError;
@@ -18,7 +19,10 @@ use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_quorum::page::{PageLimits, Selection};
 use troupe_shard::{BatchPart, ItemWrite, WriteError, WriteErrorClass};
 
-/// The writes that restore `records`. A bucket that does not exist yet is not read.
+/// Compares `records` with the items in `bucket`, and returns the counts, the changed items and the
+/// writes that restore the records in `mode`. Writes nothing.
+///
+/// If `does_exist` is false, the bucket is not read and all items are treated as absent.
 pub(super) async fn plan(
     replicas: &Replicas,
     bucket: BucketId,
@@ -49,7 +53,8 @@ pub(super) async fn plan(
                     .map(|record| record.sort_key.clone())
                     .collect(),
             ))?;
-            // Records and items both ascend. A record that the items pass over has no row.
+            // Records and items are both in ascending order, so a record that sorts before the
+            // current item has no row.
             let emit = &mut |key: &str, item: &Item<'_>| {
                 while let Some(record) = records.split_off_first() {
                     if record.sort_key.as_str() == key {
@@ -81,7 +86,8 @@ pub(super) async fn plan(
     Ok((counts, changed, writes))
 }
 
-/// The siblings of an item share a shard, so they are stored in one transaction.
+/// Executes `writes` as one batch per shard. All siblings of an item belong to the same shard, so
+/// they are stored atomically.
 pub(super) async fn store(replicas: &Replicas, writes: Vec<ItemWrite>) -> Result<(), BackupError> {
     let mut by_shard: BTreeMap<_, Vec<_>> = BTreeMap::new();
     writes.into_iter().for_each(|write| {
@@ -104,7 +110,8 @@ pub(super) async fn store(replicas: &Replicas, writes: Vec<ItemWrite>) -> Result
     }
 }
 
-/// A reader that includes deleted items.
+/// Creates a reader for `selection` that also returns deleted items. Fails if an explicit list of
+/// keys is not strictly ascending or does not fit into one page.
 pub(super) fn reader_of(selection: Selection) -> Result<ItemsReader, BackupError> {
     match &selection {
         Selection::Keys(keys)
@@ -225,7 +232,7 @@ impl From<WriteError> for BackupError {
 impl From<ReadError> for BackupError {
     fn from(error: ReadError) -> BackupError {
         match error {
-            // Only an operator ends this state, so a retry would not help.
+            // Only an operator can clear this state, so a retry would not help.
             ReadError::DataLost => BackupError::Refused(
                 "the node's disk has lost data that no other node has: read the report that `troupe status` names, \
                  run `troupe repair accept-data-loss`, and then run this command again"

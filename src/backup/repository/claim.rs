@@ -1,13 +1,14 @@
-//! Who may add backups to a repository: one cluster, with one key.
+//! Claims: the checks that allow only one cluster, with one key, to add backups to a repository.
 //!
-//! Otherwise the empty cluster that replaces a lost one would bury the backups that it is about to
-//! restore, and a slip in the settings would make backups that the key in the safe does not open.
+//! Without these checks, the empty cluster that replaces a lost cluster would write newer, empty
+//! backups on top of the backups that it is about to restore. A configuration mistake could also
+//! produce backups that the operator's private key cannot decrypt.
 //!
-//! The object `repository` shows the cluster and the key. So does every manifest, so the loss of
-//! that one object gives the repository to nobody else.
+//! The `repository` object identifies the cluster and the key. Every manifest does too, so losing
+//! that one object does not let another cluster claim the repository.
 //!
-//! The key can change while a run goes on. So a run reads `repository` again before each upload of
-//! items, keys or a manifest.
+//! The key can change during a backup run. A run therefore reads `repository` again before each
+//! upload of items, access keys or a manifest.
 
 use super::names::Name;
 use super::object::{KeyUsed, ObjectOrigin};
@@ -16,27 +17,33 @@ use crate::error::BackupError;
 use futures_util::TryStreamExt;
 use troupe_base::ids::ClusterId;
 
-/// What a claim may do besides adding backups. By default, nothing.
+/// What a cluster may do to a repository when it claims it, in addition to adding backups. By
+/// default, nothing.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct ClaimRights {
-    /// Whether it may begin a repository where there is none.
+    /// Whether the claim may initialize a new repository if the location contains none.
     pub(crate) may_begin: bool,
-    /// Whether its recipient may replace another one.
+    /// Whether the claim may switch the repository to a different encryption key.
     pub(crate) may_change_key: bool,
 }
 
-/// What the object `repository` lacks after a claim was accepted.
+/// The state of the `repository` object after a successful claim, which determines whether and when
+/// the object must be written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Marker {
     Current,
-    /// It is lost, or the repository gets its first key. It is written before the backup.
+    /// The `repository` object is missing or damaged, or the repository is getting its first key.
+    /// The object must be written before the backup.
     Lacking,
-    /// It shows the old key. It is written after the backup, so one that fails locks nobody out.
+    /// The `repository` object still identifies the old key. It must be rewritten only after the
+    /// backup, so that a failed backup does not lock out writers with the old key.
     OfOldKey,
 }
 
 impl Repository {
-    /// Checks that `cluster` may add backups with this recipient. It writes no object.
+    /// Checks that `cluster` may add backups to the repository with the configured recipient, and
+    /// returns whether the `repository` object must be written. May create the repository's
+    /// directory, but writes no object.
     pub(crate) async fn check_claim(
         &self,
         cluster: ClusterId,
@@ -50,7 +57,8 @@ impl Repository {
         let origin = match marked {
             Ok(origin) => Some(origin),
             Err(BackupError::Missing(_)) => self.origin_of_backups().await?,
-            // Without backups beside it, the file may be somebody else's.
+            // If there are no backups next to the damaged file, it may be an unrelated file that
+            // must not be overwritten.
             Err(damaged @ BackupError::Damaged(_)) => {
                 Some(self.origin_of_backups().await?.ok_or(damaged)?)
             }
@@ -82,8 +90,9 @@ impl Repository {
         Ok(marker)
     }
 
-    /// Checks that the object `repository` still shows the cluster and the key of the claim. If it
-    /// does, then all that the caller has read so far is from before any change of the key.
+    /// Checks that the `repository` object still identifies the cluster and the key that this
+    /// process has claimed the repository with. Success proves that all data that the caller has
+    /// read so far predates any key change.
     pub(crate) async fn confirm_claim(&self) -> Result<(), BackupError> {
         let origin = self.origin(Name::Repository).await?;
         let location = self.location.to_string();
@@ -96,20 +105,25 @@ impl Repository {
             (KeyUsed::Other, true) if self.is_changing_key.get() => Ok(()),
             (KeyUsed::Other, true) => Err(BackupError::OtherKey(location)),
             (KeyUsed::Other, false) => Err(BackupError::WouldBePlaintext),
-            // It is an older copy, which would admit plain backups. The next claim writes it again.
+            // The `repository` object was replaced by an older version, which would allow plaintext
+            // backups. The next claim rewrites it.
             (KeyUsed::None, true) => Err(BackupError::NotAuthentic(Name::Repository.to_string())),
         }
     }
 
-    /// Writes the object `repository`, with the cluster and the key of the claim.
+    /// Writes the `repository` object, which records the cluster and the key that this process has
+    /// claimed the repository with.
     pub(crate) async fn mark(&self) -> Result<(), BackupError> {
         self.put(Name::Repository, &()).await?;
         self.is_changing_key.set(false);
         Ok(())
     }
 
-    /// A forgotten option must not put plain items into a repository that was `claimed` with a key,
-    /// even if no backup with that key was completed.
+    /// Checks that an unencrypted backup may be written. Fails with `BackupError::WouldBePlaintext`
+    /// if the repository was `claimed` with a key, or if its newest backup has a key.
+    ///
+    /// This prevents a forgotten option from storing plaintext items in an encrypted repository,
+    /// even if no backup with the key has been completed yet.
     async fn check_plaintext(&self, claimed: KeyUsed) -> Result<(), BackupError> {
         if claimed != KeyUsed::None {
             return Err(BackupError::WouldBePlaintext);
@@ -120,7 +134,8 @@ impl Repository {
         }
     }
 
-    /// The origin of the newest manifest that is intact.
+    /// Returns the cluster and the key that wrote the newest intact manifest, or `None` if there is
+    /// no intact manifest.
     async fn origin_of_backups(&self) -> Result<Option<ObjectOrigin>, BackupError> {
         let mut manifests = self.manifests();
         while let Some(manifest) = manifests.try_next().await? {

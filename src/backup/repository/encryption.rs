@@ -1,8 +1,9 @@
-//! Keys of [age](https://age-encryption.org/v1), and the keys that authenticate objects.
+//! The [age](https://age-encryption.org/v1) keys that encrypt objects, and the keys that
+//! authenticate objects.
 //!
-//! Anybody can encrypt to a public key. So the writers of a repository also get a secret for
-//! HMAC-SHA256. It is derived from the private key, and so a reader needs nothing else and trusts
-//! nothing that the repository says about keys.
+//! Anybody can encrypt to a public key, so the writers of a repository also get a secret
+//! *authentication key* for HMAC-SHA256. It is derived from the private key. A reader therefore
+//! needs only the private key, and does not have to trust any key information in the repository.
 //!
 //! ```text
 //! authentication key  HMAC(private key as text, "troupe backup authentication")
@@ -16,8 +17,8 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-/// What a writer of encrypted backups needs: the public key, `age1…` or `age1pq1…`, and its
-/// authentication key.
+/// The keys that are needed to write encrypted backups: an age public key (`age1…` or `age1pq1…`),
+/// and the matching authentication key.
 #[derive(Clone)]
 pub struct Recipient {
     text: String,
@@ -25,7 +26,8 @@ pub struct Recipient {
     pub(super) auth_key: AuthKey,
 }
 
-/// The private keys of a file that `age-keygen` wrote.
+/// The age private keys that decrypt and authenticate backups, as read from a file that
+/// `age-keygen` created.
 pub struct PrivateKeys(Vec<PrivateKey>);
 
 struct PrivateKey {
@@ -38,11 +40,12 @@ struct PrivateKey {
 pub(crate) struct AuthKey([u8; 32]);
 
 impl Recipient {
-    /// `auth_key` is one of [`PrivateKeys::auth_keys`].
+    /// Parses the age public key `text` and its authentication key. `auth_key` must be the matching
+    /// entry of [`PrivateKeys::auth_keys`].
     ///
     /// # Errors
-    /// [`BackupError::Recipient`], or [`BackupError::AuthKey`] if that is mistyped or belongs to
-    /// another recipient.
+    /// Returns [`BackupError::Recipient`] if `text` is not an age public key, and
+    /// [`BackupError::AuthKey`] if `auth_key` is mistyped or belongs to a different public key.
     #[expect(deprecated, reason = "`age-keygen` makes X25519 keys by default")]
     pub fn new(text: &str, auth_key: &str) -> Result<Recipient, BackupError> {
         let classic = text
@@ -80,10 +83,12 @@ impl Recipient {
 }
 
 impl PrivateKeys {
-    /// Reads a file with one key on each line.
+    /// Reads an age identity file with one private key per line. Empty lines and `#` comments are
+    /// ignored.
     ///
     /// # Errors
-    /// [`BackupError::IdentityFile`].
+    /// Returns [`BackupError::IdentityFile`] if the file cannot be read, contains no key, or has an
+    /// invalid line.
     pub fn read(path: &Path) -> Result<PrivateKeys, BackupError> {
         let failure = |reason: String| BackupError::IdentityFile {
             path: path.to_owned(),
@@ -103,8 +108,8 @@ impl PrivateKeys {
         }
     }
 
-    /// The authentication key of each, as text. With it, backups can be written and forged, but not
-    /// read.
+    /// Returns the authentication key of each private key, as text. An authentication key allows
+    /// writing, and therefore forging, backups, but not decrypting them.
     pub fn auth_keys(&self) -> Vec<String> {
         self.0
             .iter()

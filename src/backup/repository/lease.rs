@@ -1,13 +1,13 @@
-//! Leases: empty objects named `lease-RUN-PURPOSE`, by which processes that share a repository see
-//! each other.
+//! Leases are empty objects named `lease-RUN-PURPOSE`, through which the processes that share a
+//! repository detect each other.
 //!
-//! A scan reuses objects that no manifest may name, which are those that a prune deletes. So each
-//! of the two writes its lease first, and then looks for the other's (as in Dekker's algorithm).
-//! That needs no conditional write, which many S3 stores lack, but it needs listings that show
-//! every finished write.
+//! A scan can reuse objects that no manifest references, and these are exactly the objects that a
+//! prune deletes. So a scan and a prune each write their own lease first, and then look for the
+//! other's lease (as in Dekker's algorithm). This requires no conditional writes, which many S3
+//! object stores lack, but it requires that listings show every completed write.
 //!
-//! A lease ends by itself. Its age is measured by the store's clock alone, and its holder gives up
-//! well before that.
+//! A lease expires unless it is renewed. Other processes measure its age only by the storage's
+//! clock, and its holder stops working well before it expires.
 
 use super::Repository;
 use super::names::RunId;
@@ -23,9 +23,11 @@ use troupe_base::ids::NodeId;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Purpose {
-    /// The run has scanned or is scanning, and no manifest names the result yet.
+    /// The backup run is scanning or has finished a scan, and no manifest references the result
+    /// yet. This lease blocks prunes.
     Scan,
-    /// The run is this node's continuous backup. It builds on its newest manifest.
+    /// The run is the continuous backup of the given node. A prune may proceed, but must keep the
+    /// run's newest backup, on which the next backup builds.
     Ship(NodeId),
     Prune,
 }
@@ -34,7 +36,7 @@ pub(crate) enum Purpose {
 pub(crate) struct Lease {
     pub(crate) run: RunId,
     pub(crate) purpose: Purpose,
-    /// By the store's clock.
+    /// When the lease was last written, according to the clock of the repository's storage.
     pub(crate) renewed: BackupTime,
 }
 
@@ -42,13 +44,14 @@ pub(crate) struct Leases<'r> {
     pub(crate) repository: &'r Repository,
     pub(crate) run: RunId,
     held: Mutex<BTreeSet<Purpose>>,
-    /// When the last renewal began, by both clocks: the monotone one stands still while a machine
-    /// is suspended.
+    /// When the last successful renewal began, according to both the monotonic clock and the wall
+    /// clock. Both are needed because the monotonic clock stops while the machine is suspended.
     renewed: Cell<(Instant, BackupTime)>,
-    /// What [`Leases::observe`] has last listed.
+    /// The leases that the last call of [`Leases::observe`] listed, or `None` before the first
+    /// call.
     observed: RefCell<Option<Vec<Lease>>>,
-    /// Those of them that were new or renewed since the listing before. They are in force, whatever
-    /// any clock says.
+    /// The leases that were created or renewed between the last two calls of `observe`. Their
+    /// holders are known to be alive, regardless of any clock.
     pub(crate) active: RefCell<Vec<Lease>>,
 }
 
@@ -65,7 +68,8 @@ impl<'r> Leases<'r> {
         }
     }
 
-    /// Renews the leases that `work` takes, and ends it if they lapse. Releases them afterwards.
+    /// Runs `work` while renewing the leases that it takes, and releases the leases afterwards. If
+    /// a renewal fails or the leases lapse, cancels `work` and returns the error.
     pub(crate) async fn keep_during<T>(
         &self,
         work: impl Future<Output = Result<T, BackupError>>,
@@ -82,7 +86,9 @@ impl<'r> Leases<'r> {
         result
     }
 
-    /// Takes a lease. Returns the store's time, and the leases of other runs that are in force.
+    /// Writes a lease for `purpose`, and deletes the expired leases of other runs. Returns the
+    /// current time by the storage's clock, and the unexpired leases of other runs. Does not wait
+    /// for conflicting leases.
     pub(crate) async fn take(
         &self,
         purpose: Purpose,
@@ -111,15 +117,16 @@ impl<'r> Leases<'r> {
         Ok((now, in_force))
     }
 
-    /// The leases of other runs that are in force. It takes one for a moment, because only a write
-    /// reads the store's clock.
+    /// Returns the unexpired leases of other runs. Briefly takes a scan lease and then releases it,
+    /// because writing an object is the only way to read the storage's clock.
     pub(crate) async fn in_force(&self) -> Result<Vec<Lease>, BackupError> {
         let taken = self.take(Purpose::Scan).await;
         self.release(Purpose::Scan).await;
         Ok(taken?.1)
     }
 
-    /// Lists the leases, and updates [`Leases::active`].
+    /// Returns the leases of all runs, including expired leases, and stores in [`Leases::active`]
+    /// the leases that were created or renewed since the previous call.
     pub(crate) async fn observe(&self) -> Result<Vec<Lease>, BackupError> {
         let listed = self.list().await?;
         if let Some(before) = self.observed.replace(Some(listed.clone())) {
@@ -143,7 +150,8 @@ impl<'r> Leases<'r> {
         }
     }
 
-    /// Fails unless the leases have been in force ever since they were taken.
+    /// Checks that this run's leases have been valid without interruption. Fails with
+    /// `BackupError::LeaseLapsed` if the last renewal began at least `LEASE_VALIDITY` ago.
     pub(crate) fn check(&self) -> Result<(), BackupError> {
         let (monotone, wall) = self.renewed.get();
         if monotone.elapsed().max(BackupTime::now().since(wall)) < LEASE_VALIDITY {
@@ -153,7 +161,7 @@ impl<'r> Leases<'r> {
         }
     }
 
-    /// The leases of all runs, expired ones included.
+    /// Lists the leases of all runs in the repository, including expired leases.
     async fn list(&self) -> Result<Vec<Lease>, BackupError> {
         let leases = self
             .repository
@@ -189,8 +197,8 @@ impl<'r> Leases<'r> {
             let began = (Instant::now(), BackupTime::now());
             let held = self.held.lock().await;
 
-            // If a lease is gone, the repository was replaced, and the run's earlier objects may be
-            // gone too.
+            // If a lease has disappeared, the repository was replaced, and the run's earlier
+            // objects may be gone too.
             let listed = self.observe().await?;
             for purpose in held.iter() {
                 let is_listed = listed
@@ -219,7 +227,9 @@ impl<'r> Leases<'r> {
 }
 
 impl Lease {
-    /// A date in the future must not make it last for years.
+    /// Returns whether the lease has not yet expired at `now`. A lease that is dated `LEASE_EXPIRY`
+    /// or more in the future also counts as expired, so that a wrong clock cannot make it last for
+    /// years.
     fn is_in_force(&self, now: BackupTime) -> bool {
         now.since(self.renewed).max(self.renewed.since(now)) < LEASE_EXPIRY
     }

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::{fmt, fs, io};
 
-/// Without one of these, `object_store` would ask the metadata address of a cloud that may not be
-/// there.
+/// The S3 settings that provide credentials. At least one must be set, because otherwise
+/// `object_store` would query a cloud's instance metadata endpoint, which may not exist.
 const CREDENTIAL_SOURCES: [AmazonS3ConfigKey; 5] = [
     AmazonS3ConfigKey::AccessKeyId,
     AmazonS3ConfigKey::WebIdentityTokenFile,
@@ -22,18 +22,19 @@ const CREDENTIAL_SOURCES: [AmazonS3ConfigKey; 5] = [
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RepositoryLocation {
     Folder(PathBuf),
-    /// `s3://bucket/prefix`. The address and the credentials come from the `AWS_…` variables of the
-    /// environment.
+    /// A location in an S3 object store, written as `s3://bucket/prefix`. The endpoint and the
+    /// credentials come from the `AWS_…` environment variables.
     S3 {
         /// The S3 bucket, which must exist.
         bucket: String,
-        /// The beginning of all names; may be empty.
+        /// The path prefix of all objects in the repository. It may be empty.
         prefix: object_store::path::Path,
     },
 }
 
 impl RepositoryLocation {
-    /// The same from every working directory.
+    /// Formats the location with an absolute path, so that the result does not depend on the
+    /// working directory.
     pub(crate) fn absolute(&self) -> String {
         let RepositoryLocation::Folder(path) = self else {
             return self.to_string();
@@ -45,8 +46,11 @@ impl RepositoryLocation {
         path.display().to_string()
     }
 
-    /// Creates a folder if it `may_begin`, but not its parents: their absence usually means that a
-    /// disk is not mounted. Keeps root out of another user's repository, also of an empty one.
+    /// Prepares a directory repository for writing. Does nothing for S3.
+    ///
+    /// If `may_begin` is set, creates the directory but not its parents, because a missing parent
+    /// usually means that a disk is not mounted. Fails with `BackupError::OtherOwner` if this
+    /// process would create root-owned files in another user's repository, even an empty one.
     pub(super) fn prepare(&self, may_begin: bool) -> Result<(), BackupError> {
         let RepositoryLocation::Folder(path) = self else {
             return Ok(());
@@ -55,7 +59,7 @@ impl RepositoryLocation {
             create_folder(path).map_err(|error| self.failure(error))?;
         }
 
-        // The first read reports a folder that cannot be examined.
+        // Ignore errors here: the first read reports a directory that cannot be accessed.
         let owned = fs::metadata(path.join("repository")).or_else(|_| fs::metadata(path));
         match owned.map(|file| file.uid()) {
             Ok(owner) if owner != 0 && makes_files_of_root(path) => {
@@ -69,7 +73,7 @@ impl RepositoryLocation {
         match self {
             RepositoryLocation::Folder(path) => Ok(Storage::folder(path.clone())),
             RepositoryLocation::S3 { bucket, prefix } => {
-                // It fails only if it was done before.
+                // This fails only if a provider is already installed.
                 #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
                 let _ = rustls::crypto::ring::default_provider().install_default();
 
@@ -101,9 +105,9 @@ impl RepositoryLocation {
                 let store = builder
                     .with_bucket_name(bucket)
                     .with_allow_http(is_plaintext)
-                    // Not every store has it.
+                    // Not every S3 object store supports bulk deletion.
                     .with_disable_bulk_delete(true)
-                    // A small container has no certificates, and plain HTTP needs none.
+                    // A minimal container has no CA certificates, and plaintext HTTP needs none.
                     .with_config(
                         AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates),
                         is_plaintext.to_string(),
@@ -145,8 +149,8 @@ impl RepositoryLocation {
     }
 }
 
-/// Whether this process's new files in `folder` belong to root. Being root does not tell, because an
-/// NFS server gives them another owner.
+/// Returns whether the files that this process creates in `folder` are owned by root. Creates a
+/// temporary file to find out, because an NFS server can map root to another owner.
 fn makes_files_of_root(folder: &Path) -> bool {
     let owner = || {
         tempfile::tempfile_in(folder)?
@@ -161,8 +165,8 @@ impl FromStr for RepositoryLocation {
 
     fn from_str(text: &str) -> Result<RepositoryLocation, BackupError> {
         let Some(rest) = text.strip_prefix("s3://") else {
-            // A mistyped URL must not become a folder on the machine that the backup is meant to
-            // outlive.
+            // Reject a mistyped URL. It would otherwise become a local directory on the very
+            // machine whose loss the backup should survive.
             let is_url = text
                 .split('/')
                 .next()

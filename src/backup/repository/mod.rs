@@ -1,4 +1,4 @@
-//! The place where backups are kept.
+//! The repository: the directory or S3 prefix in which backups are stored as objects.
 
 pub(crate) mod claim;
 pub(crate) mod encryption;
@@ -26,50 +26,57 @@ use std::io;
 use storage::{Child, Storage};
 use troupe_base::ids::ClusterId;
 
-/// The backups of one cluster.
+/// A handle to a directory or S3 prefix that contains the backups of one cluster.
 pub struct Repository {
     storage: Storage,
     pub(super) location: RepositoryLocation,
     keys: Option<PrivateKeys>,
     pub(crate) recipient: Option<Recipient>,
-    /// The cluster that every object must name: that of `repository`, or else of the first object
-    /// that was read.
+    /// The cluster id that every object must contain. It is set by a claim, or read from the
+    /// `repository` object, or otherwise taken from the first object that is read.
     pub(crate) cluster: Cell<Option<ClusterId>>,
-    /// Whether it was claimed with a new key, which `repository` does not show yet.
+    /// Whether the repository was claimed with a new encryption key that has not been recorded in
+    /// the `repository` object yet.
     is_changing_key: Cell<bool>,
     pub(crate) uploaded_bytes: Cell<u64>,
 }
 
-/// Backups that follow each other without a gap. `backup create` makes a span of one.
+/// A series of consecutive backups that one run has made without a gap. `backup create` produces a
+/// span with a single backup.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupSpan {
-    /// The time of the first backup.
+    /// The time of the first backup in the span.
     pub from: BackupTime,
-    /// The time of the last backup, which the other fields describe.
+    /// The time of the last backup in the span. The fields about buckets, encryption and secrets
+    /// describe this backup.
     pub to: BackupTime,
     pub backups: u64,
-    /// How many buckets it holds; `None` if the backup is damaged.
+    /// The number of buckets in the span's last backup, or `None` if that backup is damaged.
     pub buckets: Option<usize>,
-    /// Whether those are all buckets of the cluster.
+    /// Whether the span's last backup contains all buckets of the cluster.
     pub all_buckets: bool,
     pub encrypted: bool,
-    /// Whether it holds the secrets of access keys.
+    /// Whether the span's last backup contains the secrets of access keys.
     pub secrets: bool,
 }
 
 impl Repository {
-    /// Opens a repository that exists. With `keys`, it accepts only objects that were written for
-    /// one of them. Without, it checks only checksums, and cannot read encrypted items.
+    /// Opens an existing repository.
+    ///
+    /// With `keys`, the repository accepts only objects that were written for one of these keys.
+    /// Without `keys`, it verifies only checksums, and cannot read encrypted items.
     ///
     /// # Errors
-    /// [`BackupError::NoRepository`], or why the store cannot be used.
+    /// Returns [`BackupError::NoRepository`] if `location` contains no repository, or another error
+    /// if the storage cannot be accessed.
     pub async fn open(
         location: &RepositoryLocation,
         keys: Option<PrivateKeys>,
     ) -> Result<Repository, BackupError> {
         let repository = Repository::new(location.connect()?, location.clone(), keys, None);
-        // Backups stay readable if only the cluster's id is lost.
+        // Backups stay readable if only the `repository` object, which holds the cluster id, is
+        // lost.
         let is_named = repository
             .get_if_intact::<()>(Name::Repository)
             .await?
@@ -80,11 +87,11 @@ impl Repository {
         Ok(repository)
     }
 
-    /// Opens a repository for new backups, which are encrypted if there is a `recipient`. The first
-    /// one initialises it.
+    /// Opens a repository for writing backups, which are encrypted if `recipient` is set. Does not
+    /// access the storage: a new repository is initialized by its first backup.
     ///
     /// # Errors
-    /// Why the S3 settings cannot be used.
+    /// Fails if the S3 settings are missing or invalid.
     pub fn open_or_create(
         location: &RepositoryLocation,
         recipient: Option<Recipient>,
@@ -97,15 +104,16 @@ impl Repository {
         ))
     }
 
-    /// All spans. The last one has the newest backup. Those of runs that worked at the same time
-    /// overlap.
+    /// Lists all backups, grouped into spans of consecutive backups. The last span contains the
+    /// newest backup. The spans of concurrent runs overlap in time.
     ///
     /// # Errors
-    /// [`BackupError::Store`].
+    /// Returns [`BackupError::Store`] if the repository cannot be accessed.
     pub async fn spans(&self) -> Result<Vec<BackupSpan>, BackupError> {
         let mut manifests = self.manifests();
         let mut spans = Vec::<BackupSpan>::new();
-        // For each run, its oldest span so far and the ordinal at which that begins.
+        // For each run, the index of its oldest span found so far, and the ordinal of the oldest
+        // backup in that span.
         let mut oldest: BTreeMap<RunId, (usize, u64)> = BTreeMap::new();
         while let Some(manifest) = manifests.try_next().await? {
             let Manifest {
@@ -155,8 +163,8 @@ impl Repository {
         }
     }
 
-    /// The object is durable when this returns, and appears whole or not at all. It is not
-    /// encrypted.
+    /// Encodes `content` and stores it unencrypted as the object `name`. The write is atomic, and
+    /// is durable when this function returns.
     pub(crate) async fn put(
         &self,
         name: Name,
@@ -165,8 +173,11 @@ impl Repository {
         self.upload(name, encode(content), None).await
     }
 
-    /// Like [`Repository::put`], but encrypted if there is a recipient. It fails if the repository
-    /// has got another key since the claim: the old one may be in the wrong hands.
+    /// Stores an object like [`Repository::put`], but encrypts it if the repository has a
+    /// recipient.
+    ///
+    /// Fails if the repository's key has changed since this process claimed the repository, because
+    /// the old key may be compromised.
     pub(crate) async fn put_private(
         &self,
         name: Name,
@@ -199,8 +210,8 @@ impl Repository {
         decode(&self.content(name).await?).ok_or_else(|| BackupError::Damaged(name.to_string()))
     }
 
-    /// Like [`Repository::get`], but `None` for an object that is missing, damaged or not
-    /// authentic.
+    /// Reads and decodes an object like [`Repository::get`], but returns `None` if the object is
+    /// missing, damaged or not authentic.
     pub(crate) async fn get_if_intact<T: DeserializeOwned>(
         &self,
         name: Name,
@@ -208,8 +219,11 @@ impl Repository {
         intact(self.get(name).await)
     }
 
-    /// The body of a manifest that this cluster or a copy of it has written, whatever key was in
-    /// use. It may be forged, so it can only be a reason to refuse. `None` if it is not intact.
+    /// Reads the body of a manifest without authenticating it, so that manifests written with any
+    /// key can be read. Returns `None` if the manifest is missing, damaged or has a different
+    /// cluster id.
+    ///
+    /// The result may be forged, so use it only as a reason to reject an operation.
     pub(crate) async fn body_of_any_key(
         &self,
         manifest: Manifest,
@@ -217,13 +231,13 @@ impl Repository {
         let name = Name::Manifest(manifest);
         let object = self.download(name).await;
         match object.and_then(|object| self.unpack_of_any_key(name, &object)) {
-            // No genuine manifest is encrypted.
+            // Genuine manifests are never encrypted.
             Err(BackupError::NoIdentity) => Ok(None),
             content => Ok(intact(content)?.and_then(|content| decode(&content))),
         }
     }
 
-    /// Downloads, checks, decrypts and decompresses an object.
+    /// Downloads, checks, decrypts and decompresses the object `name`, and returns its content.
     pub(crate) async fn content(&self, name: Name) -> Result<Vec<u8>, BackupError> {
         self.unpack(name, &self.download(name).await?)
     }
@@ -248,7 +262,8 @@ impl Repository {
         .ok_or_else(|| BackupError::Damaged(name.to_string()))
     }
 
-    /// The newest intact backup of a continuous run.
+    /// Returns the newest continuous backup whose manifest and contents object are intact. Searches
+    /// at most `PREDECESSORS_MAX` backups.
     pub(crate) async fn newest_shipped(&self) -> Result<Option<Backup>, BackupError> {
         let mut manifests = self.manifests().take(PREDECESSORS_MAX);
         while let Some(manifest) = manifests.try_next().await? {
@@ -263,7 +278,9 @@ impl Repository {
         Ok(None)
     }
 
-    /// What a backup needs, besides the objects that were read to find that out.
+    /// Returns the names of the catalog, chunks, chunk lists and change objects that a backup
+    /// needs. The result omits the manifest, the contents object and the baselines, which this
+    /// function has already read.
     pub(crate) async fn needed(&self, manifest: Manifest) -> Result<Vec<Name>, BackupError> {
         let mut names = vec![Name::Catalog(manifest.run, manifest.contents)];
         for bucket in self.backup(manifest).await?.buckets() {
@@ -279,7 +296,8 @@ impl Repository {
         Ok(names)
     }
 
-    /// Fails if a backup lacks an object. Returns how many it has looked up.
+    /// Checks that every object that the backup `manifest` needs exists, and fails otherwise.
+    /// Returns the number of objects that were looked up.
     pub(crate) async fn check_complete(&self, manifest: Manifest) -> Result<usize, BackupError> {
         let names = self.needed(manifest).await?;
         self.check_present(names.iter().copied())
@@ -287,7 +305,7 @@ impl Repository {
             .map(|()| names.len())
     }
 
-    /// Fails if one of them is missing.
+    /// Checks that all objects in `names` exist, and fails with `BackupError::Missing` otherwise.
     pub(crate) async fn check_present(
         &self,
         names: impl IntoIterator<Item = Name>,
@@ -312,7 +330,7 @@ impl Repository {
             .is_some())
     }
 
-    /// Deletes all at the same time.
+    /// Deletes the objects in `names` concurrently. Objects that do not exist are ignored.
     pub(crate) async fn delete(&self, names: &[impl ToString]) -> Result<(), BackupError> {
         let deletions = names
             .iter()
@@ -320,8 +338,8 @@ impl Repository {
         try_join_all(deletions).await.map(drop)
     }
 
-    /// The objects below a folder with their sizes, in any order. Other people's files are left
-    /// out.
+    /// Recursively lists the objects in `folder` with their sizes in bytes, in no particular order.
+    /// Skips files whose names are not valid object names.
     pub(crate) fn objects(
         &self,
         folder: &str,
@@ -364,7 +382,8 @@ impl Repository {
     }
 }
 
-/// `None` if an object is missing, damaged or not authentic.
+/// Converts the result of reading an object to `None` if the object is missing, damaged or not
+/// authentic. Other errors are propagated.
 pub(crate) fn intact<T>(read: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
     match read {
         Err(error) if error.object().is_some() => Ok(None),

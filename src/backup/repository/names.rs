@@ -1,21 +1,21 @@
-//! The names of objects, and what the objects hold.
+//! The names of repository objects, and the types of their contents.
 //!
 //! ```text
-//! repository                                            nothing: like every object, it names the cluster
-//! fork                                                  nothing: a cluster has found the backups of a copy of itself
+//! repository                                            empty: like every object, it has the cluster id in its header
+//! fork                                                  empty: a cluster has found backups from a clone of itself
 //! items/3f/3f…                                          a chunk: [Record]; a list: [ObjectId]; or a Baseline
 //! runs/RUN/BUCKET/changes-N                             [Record], in the order in which they were read
 //! runs/RUN/catalog-N, runs/RUN/contents-N               a Catalog, and the Contents that belong to it
 //! manifests/GENERATION-HOUR/UNTIL-TIME-RUN-ORDINAL-…    a ManifestBody; the name has the fields of Manifest
-//! committed/…                                           nothing: the manifest of the same name was written
+//! committed/…                                           empty: the manifest of the same name was written
 //! ```
 //!
-//! A *backup run* is one `backup create`, or a continuous backup for as long as one node makes it.
-//! Chunks, changes and catalogs are encrypted. The other objects hold only ids, counts and times,
-//! so that `list`, `verify` and `prune` need no private key.
+//! A *backup run* is one `backup create`, or the continuous backup for as long as one node runs it.
+//! Chunks, change objects and catalogs are encrypted. The other objects contain only ids, counts
+//! and times, so that `list`, `verify` and `prune` need no private key.
 //!
-//! No name is ever given to two different contents. So an authentic object cannot be replaced by an
-//! older one.
+//! A name is never reused for different contents, so an authentic object cannot be replaced by an
+//! older version of itself.
 
 use crate::limits::CHANGE_OBJECTS_MAX;
 use crate::record::{BackupTime, encode};
@@ -37,63 +37,69 @@ pub(crate) enum Name {
     Catalog(RunId, u64),
     Contents(RunId, u64),
     Manifest(Manifest),
-    /// Written after its manifest and deleted before it, so that a lost manifest is noticed. No
-    /// restore needs it.
+    /// An empty object that is written after the manifest and deleted before it, so that the loss
+    /// of the manifest can be detected. Restoring a backup does not require its marker.
     CommitMarker(Manifest),
 }
 
-/// The first half of a SHA-256.
+/// The id of a chunk, a chunk list or a baseline: the first 16 bytes of a SHA-256 hash.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct ObjectId([u8; 16]);
 
-/// Random.
+/// The random id of a backup run or a prune.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct RunId(pub(crate) u64);
 
-/// The name of one backup. A listing tells which of half a million share their [`Contents`].
+/// Identifies one backup. All fields are encoded in the name of the manifest object, so a listing
+/// alone shows which backups share their [`Contents`], even among half a million.
 ///
-/// A backup is greater than those that it [follows](super::order). One that has stalled may end
-/// after newer ones.
+/// A backup compares greater than the backups that it [follows](super::order). This is not always
+/// the order of completion: a stalled backup can finish after newer backups.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Manifest {
-    /// How often the clock was found set back. Times are comparable only within one generation.
+    /// A counter that is incremented whenever a backup finds that the clock has moved backwards.
+    /// Backup times are comparable only within one generation.
     pub(crate) generation: u64,
-    /// The backup holds every write that was acknowledged earlier.
+    /// The backup contains every write that was acknowledged before this time.
     pub(crate) complete_until: BackupTime,
-    /// It holds no write that began later.
+    /// The backup contains no write that began after this time.
     pub(crate) time: BackupTime,
     pub(crate) run: RunId,
-    /// How many backups precede it in its span.
+    /// The position of the backup within its span (a run's series of backups without a gap),
+    /// starting at zero.
     pub(crate) ordinal: u64,
-    /// The number of its [`Contents`] and its catalog.
+    /// The number in the names of the backup's [`Contents`] object and catalog.
     pub(crate) contents: u64,
-    /// How many objects of changes the run had written. The numbers of a bucket that it learns of
-    /// later are not lower.
+    /// The total number of change objects that the run had written at the time of this backup. If
+    /// the run starts to track a bucket later, that bucket's object numbers are at least this high.
     pub(crate) changes: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ManifestBody {
-    /// The last number that the cluster has noted for the run; zero if its disks were always full.
+    /// The last manifest sequence number that the cluster has recorded for the run, used for clone
+    /// detection. Zero if no number could be recorded yet, for example because the disks are full.
     pub(crate) recorded: u64,
-    /// In the order of [`Contents::buckets`].
+    /// How far the changes of each bucket are stored, in the order of [`Contents::buckets`].
     pub(crate) buckets: Vec<Followed>,
-    /// See [`troupe_data_plane::ClusterHistory`]. The catalog has the rest.
+    /// The frequently changing `current` entries of the [`troupe_data_plane::ClusterHistory`]. The
+    /// catalog stores the `past` entries.
     pub(crate) current_history: Vec<HistoryEntry>,
 }
 
-/// How far the changes of a bucket were stored.
+/// Records in a manifest how far the changes of one bucket have been stored.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Followed {
-    /// The number of the next object.
+    /// The number of the bucket's first change object that is not part of this backup.
     pub(crate) changes: u64,
-    /// Their bytes since the latest scan.
+    /// The size of the bucket's changes since its latest scan, in bytes.
     pub(crate) bytes: u64,
-    /// Where a later run continues.
+    /// The position in each node's change log, from which a later run resumes.
     pub(crate) positions: BTreeMap<NodeId, LogPosition>,
 }
 
-/// A manifest with what it says.
+/// The metadata of one backup: its manifest's name and body, and the contents object that the
+/// manifest references.
 pub(crate) struct Backup {
     pub(crate) manifest: Manifest,
     pub(crate) body: ManifestBody,
@@ -108,14 +114,16 @@ pub(crate) struct BucketBackup<'b> {
     pub(crate) followed: &'b Followed,
 }
 
-/// The buckets of a backup.
+/// Lists the buckets of a backup and the scan of each bucket. Consecutive backups of a run share
+/// this object until a scan or the catalog changes.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Contents {
-    /// Whether these are all buckets of the cluster.
+    /// Whether the backup contains all buckets of the cluster.
     pub(crate) is_whole: bool,
     pub(crate) is_encrypted: bool,
     pub(crate) has_secrets: bool,
-    /// The node whose continuous backup it is.
+    /// The node that made the backup as part of the continuous backup, or `None` for a one-off
+    /// backup.
     pub(crate) shipper: Option<NodeId>,
     pub(crate) buckets: BTreeMap<BucketId, Scan>,
 }
@@ -123,23 +131,26 @@ pub(crate) struct Contents {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Scan {
     pub(crate) baseline: ObjectId,
-    /// The [`BackupTime::day`] on which it was ordered.
+    /// The UTC day ([`BackupTime::day`]) on which the scan was requested.
     pub(crate) day: u64,
-    /// The changes of earlier runs that override the baseline, the oldest first.
+    /// The ranges of change objects that earlier runs stored since this scan, oldest first. They
+    /// override the scanned items.
     pub(crate) inherited: Vec<(RunId, Range<u64>)>,
-    /// The changes of this run from this number on override those.
+    /// The number of the current run's first change object that applies to this scan. This object
+    /// and later objects override both the scanned items and the `inherited` changes.
     pub(crate) first_changes: u64,
     pub(crate) items: u64,
-    /// Bytes of values.
+    /// The total size of the scanned values, in bytes.
     pub(crate) bytes: u64,
 }
 
-/// The items that a scan has found.
+/// The result of scanning a bucket: the ids of the objects that contain its items.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Baseline {
-    /// In the order of their keys. None is empty.
+    /// The chunks that contain the items, in key order. No chunk is empty.
     pub(crate) chunks: Vec<ObjectId>,
-    /// The lists by which the next scan finds the chunks of large partitions.
+    /// The objects that list the chunks of each large partition. The next scan uses them to reuse
+    /// the chunks of unchanged partitions.
     pub(crate) lists: Vec<ObjectId>,
 }
 
@@ -157,7 +168,8 @@ impl Manifest {
 }
 
 impl Backup {
-    /// `None` if the parts do not fit together.
+    /// Assembles a backup from its parts. Returns `None` if `body` and `contents` have different
+    /// numbers of buckets, or if a bucket references more than `CHANGE_OBJECTS_MAX` change objects.
     pub(crate) fn new(
         manifest: Manifest,
         body: ManifestBody,
@@ -191,7 +203,8 @@ impl Backup {
 }
 
 impl BucketBackup<'_> {
-    /// The numbers of the changes that it needs, the oldest first.
+    /// Returns the change objects that the backup needs for this bucket, as non-empty ranges of
+    /// object numbers per run, oldest first.
     pub(crate) fn ranges(self) -> impl Iterator<Item = (RunId, Range<u64>)> {
         let own = (self.run, self.scan.first_changes..self.followed.changes);
         self.scan
@@ -217,7 +230,7 @@ impl BucketBackup<'_> {
 }
 
 impl Name {
-    /// `None` for a path that is no object of a backup.
+    /// Parses a path within the repository. Returns `None` if the path is not a valid object name.
     pub(crate) fn parse(path: &str) -> Option<Name> {
         let run = |digits| u64::from_str_radix(digits, 16).ok().map(RunId);
         let name = match path.split(['/', '-']).collect::<Vec<_>>()[..] {
@@ -261,7 +274,8 @@ impl Name {
             _ => return None,
         };
 
-        // Only the exact spelling counts, which also checks the parts that were skipped above.
+        // Accept only the canonical spelling. This also validates the parts that were skipped
+        // above.
         (name.to_string() == path).then_some(name)
     }
 }

@@ -1,4 +1,4 @@
-//! The bytes of an object.
+//! The binary format of a repository object.
 //!
 //! ```text
 //! object  "troupe" ‖ format u8 ‖ cluster id ‖ body ‖ tag ‖ SHA-256(digest ‖ tag)
@@ -7,9 +7,10 @@
 //! tag     HMAC-SHA256(authentication key, digest); zeros without a recipient
 //! ```
 //!
-//! The checksum finds damage without any key. The tag binds the bytes to their name and their
-//! cluster, and is checked before anything is decrypted or decompressed. `repository` only says
-//! which cluster to expect, so readers do not check its tag. Writers do, to learn the key in use.
+//! The checksum detects damage without any key. The tag binds the bytes to the object's name and
+//! cluster, and is checked before anything is decrypted or decompressed. The `repository` object
+//! only tells readers which cluster to expect, so readers do not check its tag. Writers check that
+//! tag to learn which key is in use.
 
 use super::Repository;
 use super::encryption::{PrivateKeys, Recipient};
@@ -24,24 +25,26 @@ const MAGIC: &[u8] = b"troupe";
 const FORMAT: u8 = 5;
 const NO_TAG: [u8; 32] = [0; 32];
 
-/// The fastest regular level: a continuous backup shares its processor with clients.
+/// The zstd compression level. This is the fastest regular level, because a continuous backup
+/// shares the node's CPU with client requests.
 const ZSTD_LEVEL: i32 = 1;
 
-/// That level needs a window of 2^19 bytes.
+/// The base-2 logarithm of the largest window that decompression accepts. [`ZSTD_LEVEL`] needs a
+/// window of only 2^19 bytes.
 const ZSTD_WINDOW_LOG_MAX: u32 = 21;
 
-/// Who has written an object.
+/// The cluster that wrote an object, and the key that its authentication tag was made with.
 #[derive(Clone, Copy)]
 pub(super) struct ObjectOrigin {
     pub(super) cluster: ClusterId,
     pub(super) key: KeyUsed,
 }
 
-/// The key of an object's tag.
+/// Which key, if any, an object's authentication tag was made with.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum KeyUsed {
     None,
-    /// One that the repository was opened with.
+    /// The tag matches one of the keys that the repository was opened with.
     Own,
     Other,
 }
@@ -82,13 +85,17 @@ impl Repository {
         Ok(object)
     }
 
-    /// [`BackupError::NoIdentity`] implies that the checksum is right.
+    /// Checks and authenticates the stored bytes of an object, and returns its decrypted and
+    /// decompressed content.
+    ///
+    /// Fails with [`BackupError::NoIdentity`] if the object is encrypted and no private key is
+    /// available. In that case, the checksum has already been verified.
     pub(crate) fn unpack(&self, name: Name, object: &[u8]) -> Result<Vec<u8>, BackupError> {
         self.expand(name, self.authentic_body(name, object)?, object.len())
     }
 
-    /// Like [`Repository::unpack`], but it accepts the tag of any key, and none. So the content may
-    /// be forged.
+    /// Unpacks an object like [`Repository::unpack`], but accepts an authentication tag from any
+    /// key, or no tag. The returned content may therefore be forged.
     pub(super) fn unpack_of_any_key(
         &self,
         name: Name,
@@ -101,7 +108,8 @@ impl Repository {
         self.expand(name, body, object.len())
     }
 
-    /// Decrypts and decompresses the body of an object of `object_bytes`.
+    /// Decrypts and decompresses an object's `body`. `object_bytes` is the stored size of the whole
+    /// object, which limits how large the decompressed content may be.
     fn expand(&self, name: Name, body: &[u8], object_bytes: usize) -> Result<Vec<u8>, BackupError> {
         let damaged = || BackupError::Damaged(name.to_string());
         let compressed: Box<dyn Read> = match body {
@@ -131,7 +139,9 @@ impl Repository {
         }
     }
 
-    /// The body of an object whose checksum, format, tag and cluster are right.
+    /// Checks an object's checksum, format version, authentication tag and cluster id, and returns
+    /// its body. The tag is not checked if the repository was opened without keys, or for the
+    /// `repository` object. If no cluster id is expected yet, remembers the object's cluster id.
     fn authentic_body<'o>(&self, name: Name, object: &'o [u8]) -> Result<&'o [u8], BackupError> {
         let (origin, body) = self.intact_body(name, object)?;
         let has_keys = self.keys.is_some() || self.recipient.is_some();
@@ -149,7 +159,8 @@ impl Repository {
         Ok(body)
     }
 
-    /// The origin and the body of an object whose checksum and format are right.
+    /// Checks an object's checksum and format version. Returns the cluster and key that wrote the
+    /// object, and its body. Does not reject an unknown key or cluster.
     pub(super) fn intact_body<'o>(
         &self,
         name: Name,

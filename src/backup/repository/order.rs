@@ -1,8 +1,9 @@
-//! The order of backups, and the place of a time in it.
+//! Defines the order of backups, and maps a wall-clock time to a position in that order.
 //!
-//! A backup *follows* the newest one that its run had seen when it began to read the last changes.
-//! If the clock is not past that one, it begins the next *generation*. Backups are ordered by their
-//! generation first, so a wrong clock can mislabel a backup but cannot misplace it.
+//! A backup *follows* the newest backup that its run had seen when it began to read the last
+//! changes. If the clock is not past the time of that predecessor, the new backup starts the next
+//! *generation*. Backups are ordered by generation first, so a wrong clock can give a backup a
+//! wrong time, but not a wrong position.
 
 use super::Repository;
 use super::names::{Manifest, Name};
@@ -15,7 +16,8 @@ use std::time::Duration;
 
 type ManifestStream<'r> = LocalBoxStream<'r, Result<Manifest, BackupError>>;
 
-/// A time, by the clock of one generation.
+/// A position in the order of backups: a wall-clock time within one generation. A new generation
+/// starts whenever a backup finds that the clock has moved backwards.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct PointInTime {
     pub(crate) generation: u64,
@@ -23,17 +25,19 @@ pub(crate) struct PointInTime {
 }
 
 impl PointInTime {
-    /// After all backups.
+    /// A position after all backups.
     pub(crate) const END: PointInTime = PointInTime::end_of(u64::MAX);
 
-    /// `time` in the generation of the best of its [matches](Repository::matches). Without any, it
-    /// is before all backups.
+    /// Returns the position of `time` in the generation of the first (nearest) backup in `matches`,
+    /// which come from [`Repository::matches`]. If `matches` is empty, the position is before all
+    /// backups.
     pub(crate) fn among(matches: &[Manifest], time: BackupTime) -> PointInTime {
         let generation = matches.first().map_or(0, |best| best.generation);
         PointInTime { generation, time }
     }
 
-    /// Whether a backup had ended by then, both by its place and by its time.
+    /// Returns whether the backup `manifest` is at or before this position, in terms of both its
+    /// generation and its time.
     pub(crate) fn covers(self, manifest: Manifest) -> bool {
         manifest.generation <= self.generation && manifest.time <= self.time
     }
@@ -54,9 +58,13 @@ impl Manifest {
         }
     }
 
-    /// Places this backup after one that was complete before it began.
+    /// Orders this backup after `earlier`, a backup that was complete before this backup began.
+    ///
+    /// If the clock has advanced past `earlier`, this backup gets the same generation and a later
+    /// `complete_until`. Otherwise it starts the next generation.
     pub(crate) fn follow(&mut self, earlier: Manifest) -> Result<(), BackupError> {
-        // Two runs may ask different nodes, whose bounds of the cluster's time overlap.
+        // Two runs can get the cluster time from different nodes, whose lower and upper bounds
+        // overlap. So compare with another run's lower bound.
         let passed = if earlier.run == self.run {
             earlier.time
         } else {
@@ -64,11 +72,12 @@ impl Manifest {
         };
         if self.time > passed {
             self.generation = earlier.generation;
-            // It holds all that the earlier one holds, even if its node's clock is a little behind.
+            // This backup contains everything that the earlier backup contains, even if its node's
+            // clock is slightly behind.
             let just_after = earlier.complete_until.plus(Duration::from_millis(1));
             self.complete_until = self.complete_until.max(just_after);
         } else {
-            // Only a forged name has the last generation.
+            // The generation can overflow only if the manifest's name is forged.
             let forged = || BackupError::Damaged(Name::Manifest(earlier).to_string());
             self.generation = earlier.generation.checked_add(1).ok_or_else(forged)?;
         }
@@ -77,25 +86,30 @@ impl Manifest {
 }
 
 impl Repository {
-    /// All backups, the newest first. It lists one hour at a time.
+    /// Streams the manifests of all backups, newest first. Lists the repository lazily, one hour's
+    /// directory at a time.
     pub(crate) fn manifests(&self) -> ManifestStream<'_> {
         self.named_in(&["manifests"], PointInTime::END)
     }
 
-    /// The backups that `until` covers, the newest first, with those of which only the commit
-    /// marker is left: a restore must not pass over them silently. A time that is exactly that of a
-    /// backup names it, so that one leads.
+    /// Streams the backups at or before `until`, newest first. If `until` is exactly the time of a
+    /// backup, that backup comes first.
+    ///
+    /// Includes backups whose manifest is lost but whose commit marker remains, because a restore
+    /// must not skip them silently.
     pub(crate) fn written_manifests(&self, until: PointInTime) -> ManifestStream<'_> {
         self.named_in(&["manifests", "committed"], until)
     }
 
-    /// The first of [`Repository::written_manifests`].
+    /// Returns the newest backup at or before `until`, even if only its commit marker remains. See
+    /// [`Repository::written_manifests`].
     pub(crate) async fn newest(&self, until: PointInTime) -> Result<Option<Manifest>, BackupError> {
         self.written_manifests(until).try_next().await
     }
 
-    /// The backups that were the newest when the clock passed `time`, the nearest to it first. A
-    /// clock that was set back may have passed it once in each generation.
+    /// Returns the backups that were the newest when the clock passed `time`, with the backup
+    /// nearest to `time` first. There can be one per generation, because a clock that moved
+    /// backwards can pass the same time again.
     pub(crate) async fn matches(&self, time: BackupTime) -> Result<Vec<Manifest>, BackupError> {
         let mut matches = Vec::new();
         let mut next = Some(u64::MAX);
@@ -105,7 +119,7 @@ impl Repository {
             let generation = last.generation;
             next = generation.checked_sub(1);
 
-            // Its clock was set back before it reached the time.
+            // In this generation, the clock moved backwards before it reached `time`.
             let is_superseded = last.time < time && !matches.is_empty();
             let found = self.newest(PointInTime { generation, time }).await?;
             matches.extend(
@@ -152,10 +166,10 @@ struct ManifestListing<'r> {
     repository: &'r Repository,
     folders: &'static [&'static str],
     until: PointInTime,
-    /// The generations and hours that are not listed yet.
+    /// The directories that have not been listed yet, identified by generation and hour.
     hours: BTreeSet<(u64, String)>,
-    /// The backups that are not taken yet. The flag is set if `until` names one exactly, which
-    /// sorts it last.
+    /// The backups that have been listed but not returned yet. The flag is set if a backup's time
+    /// is exactly `until`, so that this backup sorts last and is returned first.
     listed: BTreeSet<(bool, Manifest)>,
 }
 
@@ -181,7 +195,9 @@ impl ManifestListing<'_> {
         Ok(self.listed.pop_last().map(|(_, newest)| (newest, self)))
     }
 
-    /// No hour before that of a backup's `complete_until` can have a newer one.
+    /// Returns whether a directory that has not been listed yet could contain a backup newer than
+    /// all listed backups. A directory for an hour before a backup's `complete_until` cannot
+    /// contain a newer backup.
     fn may_lack_newest(&self) -> bool {
         self.listed.last().is_none_or(|(_, newest)| {
             self.hours.last() >= Some(&(newest.generation, newest.complete_until.hour()))

@@ -1,8 +1,9 @@
-//! Where the bytes of objects are: in a folder, or in an S3 store.
+//! Stores the bytes of objects in a directory or in an S3 object store.
 //!
-//! A disk can drop out or be swapped at any moment, and the path then leads elsewhere. So each
-//! operation opens the folder, recognises it by its file `repository`, and works through that
-//! descriptor. None is kept, so the disk can be unmounted.
+//! A disk can be disconnected or swapped at any time, after which the same path refers to a
+//! different directory. So each operation opens the directory, identifies it by its `repository`
+//! file, and works through that file descriptor. No descriptor stays open between operations, so
+//! that the disk can be unmounted.
 
 use crate::limits::OBJECT_BYTES_MAX;
 use crate::platform::path_of_open_folder;
@@ -17,7 +18,9 @@ use troupe_base::lock;
 
 const MARKER: &str = "repository";
 
-/// Its errors have the kind `NotFound` only for what the repository lacks.
+/// The storage backend of a repository. An operation fails with `ErrorKind::NotFound` only if an
+/// object or directory is missing from the repository, and not if the repository itself has
+/// disappeared.
 pub(crate) enum Storage {
     Folder(Arc<Folder>),
     Objects(Box<dyn ObjectStore>),
@@ -25,14 +28,16 @@ pub(crate) enum Storage {
 
 pub(crate) struct Folder {
     path: PathBuf,
-    /// The [`MARKER`], as it was first seen or last written. Backups stay readable without one.
+    /// The contents of the [`MARKER`] file when it was first read or last written, which identify
+    /// the directory. `None` if the file has not been seen; backups stay readable without it.
     marker: Mutex<Option<Vec<u8>>>,
 }
 
-/// An object or a folder.
+/// An entry in a directory listing: an object or a subdirectory.
 pub(crate) struct Child {
     pub(crate) name: String,
-    /// The size, and the time of the last write by the store's clock. `None` for a folder.
+    /// The object's size in bytes, and its modification time according to the storage's clock.
+    /// `None` for a subdirectory.
     pub(crate) object: Option<(u64, BackupTime)>,
 }
 
@@ -44,15 +49,16 @@ impl Storage {
         }))
     }
 
-    /// The object appears whole or not at all. It is durable when this returns, unless it is empty,
-    /// as leases are.
+    /// Writes the object `name` atomically. The object is durable when this function returns,
+    /// except that empty files, such as leases, are not synced.
     pub(super) async fn put(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
         match self {
             Storage::Objects(store) => Ok(store.put(&name.into(), bytes.into()).await.map(drop)?),
             Storage::Folder(folder) => {
                 let new_marker = (name == MARKER).then(|| bytes.clone());
                 let write = move |root: &Path, name: &str| match write(root, name, &bytes) {
-                    // A prune has removed a folder that was empty.
+                    // Retry once, because a concurrent prune may have removed an empty parent
+                    // directory.
                     Err(error) if error.kind() == ErrorKind::NotFound => write(root, name, &bytes),
                     written => written,
                 };
@@ -66,7 +72,8 @@ impl Storage {
         }
     }
 
-    /// An object that is too large is not returned whole.
+    /// Reads the object `name`. If the object exceeds `OBJECT_BYTES_MAX`, returns truncated or
+    /// empty data, which then fails the checksum.
     pub(super) async fn get(&self, name: &str) -> io::Result<Vec<u8>> {
         match self {
             Storage::Objects(store) => {
@@ -144,8 +151,8 @@ impl Folder {
         let name = name.to_owned();
         let work = move || {
             let is_known = folder.marker().is_some();
-            // A folder that has vanished must not pass for a missing object, so the error loses its
-            // kind.
+            // Change the error's kind, so that a directory that has disappeared is not mistaken for
+            // a missing object.
             let opened = File::open(&folder.path).map_err(|error| {
                 if is_known {
                     io::Error::other(error)
@@ -171,7 +178,7 @@ impl Folder {
     }
 }
 
-/// `None` for what does not exist.
+/// Converts a `NotFound` error to `Ok(None)`, and wraps a successful result in `Some`.
 pub(super) fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -179,7 +186,8 @@ pub(super) fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// An error names the file, so that the operator can find a file with an unreadable sector.
+/// Reads at most `OBJECT_BYTES_MAX` bytes of the file `name` in `root`. Errors include the file
+/// name, so that the operator can find a file with an unreadable sector.
 fn read(root: &Path, name: &str) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(root.join(name))
@@ -219,12 +227,13 @@ fn write(root: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
 fn delete(root: &Path, name: &str) -> io::Result<()> {
     let parents = parents(root, name)?;
     fs::remove_file(root.join(name))?;
-    // It stops at the first one that is not empty.
+    // Remove parent directories that are now empty, stopping at the first non-empty directory.
     let _ = parents.iter().rev().try_for_each(fs::remove_dir);
     Ok(())
 }
 
-/// Names with other characters than ours are not touched: they may be unreadable.
+/// Lists the directory `name` in `root`. Skips entries whose names contain anything but ASCII
+/// letters, digits and `-`, because they are not part of the repository and may be unreadable.
 fn list(root: &Path, name: &str) -> io::Result<Vec<Child>> {
     let is_plaintext = |name: &String| {
         name.bytes()
@@ -250,7 +259,8 @@ fn list(root: &Path, name: &str) -> io::Result<Vec<Child>> {
     Ok(children)
 }
 
-/// The folders of an object, the outermost first.
+/// Returns the parent directories of the object `name` below `root`, outermost first. Fails if one
+/// of them is a symbolic link.
 fn parents(root: &Path, name: &str) -> io::Result<Vec<PathBuf>> {
     let parents: Vec<_> = name
         .match_indices('/')

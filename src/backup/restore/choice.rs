@@ -1,4 +1,4 @@
-//! Which backup a restore takes.
+//! Selects the backup that a restore uses.
 
 use super::RestoreOptions;
 use super::damage::{MissingExtent, MissingPart, skip_if_damaged};
@@ -15,31 +15,38 @@ const FROM_THE_FUTURE: &str = "The newest backup is dated in the future. If this
     are behind, set them. If they are right, run `troupe repair trust-clock` after the restore. \
     Until then, keys that are restored from another cluster accept no temporary credentials.";
 
-/// The backup that a restore reads.
+/// The backup that a restore has selected, and the parts that it had to skip to read the backup.
 pub(super) struct Choice {
     pub(super) backup: Backup,
     /// The backup's catalog, narrowed to the buckets that are restored.
     pub(super) catalog: Catalog,
-    /// The time of the backup that the options select. It differs from the time of `backup` if the
-    /// selected backup is unreadable, and `backup` is an earlier one that takes its place.
+    /// The time of the backup that the restore options select. It differs from the time of `backup`
+    /// if the selected backup is unreadable and `backup` is an earlier substitute.
     pub(super) selected_time: BackupTime,
-    /// Whether a newer backup of only some buckets was passed over.
+    /// Whether a newer backup was passed over because it contains only some of the buckets.
     pub(super) has_newer_buckets: bool,
-    /// The catalog, if it was skipped.
+    /// Set if the backup's catalog was skipped as damaged, so that access keys and bucket settings
+    /// cannot be restored.
     pub(super) missing_settings: Option<MissingPart>,
-    /// The last writes of all buckets, if a manifest or a whole backup was skipped.
+    /// Set if a manifest or a whole backup was skipped as damaged. Describes the time range in
+    /// which writes to any bucket may be missing.
     pub(super) missing_writes: Option<MissingPart>,
 }
 
 /// The unreadable backups that a restore with `--skip-damaged` has passed over.
 #[derive(Default)]
 struct SkippedBackups {
-    /// The time of the newest one, and the error to report if no earlier backup can replace it.
+    /// The time of the newest skipped backup, and the error to report if no earlier backup can
+    /// replace it.
     newest: Option<(BackupTime, BackupError)>,
     objects: Vec<Name>,
 }
 
-/// The place of `at` among the backups, and warnings about the clocks that have dated them.
+/// Converts the requested time `at` to a position in the order of backups. `None` selects the
+/// position after all backups. `newest` is the time of the newest backup.
+///
+/// Also returns warnings if the newest backup is dated in the future, or if `at` is ambiguous
+/// because a clock moved backwards. Fails if `at` is in the future.
 pub(super) async fn locate(
     repository: &Repository,
     at: Option<BackupTime>,
@@ -57,7 +64,8 @@ pub(super) async fn locate(
     let matches = repository.matches(at).await?;
     let is_exact = matches.first().is_some_and(|best| best.time == at);
     if !is_exact {
-        // No clock has shown this time yet, so it is probably in the wrong zone.
+        // Neither the cluster nor any backup has reached this time yet, so it was probably given in
+        // the wrong time zone.
         if at.age_at(now.max(newest)).is_none() {
             return Err(BackupError::Future(at, now));
         }
@@ -72,10 +80,13 @@ pub(super) async fn locate(
     Ok((PointInTime::among(&matches, at), warnings))
 }
 
-/// Returns the newest backup up to `until` that has the bucket of the `options`, or all buckets.
+/// Returns the newest backup at or before `until` that contains the bucket named in `options`, or
+/// all buckets if none is named. `present` is the cluster's current catalog, and `asked` is the
+/// requested time, for error messages.
 ///
-/// A damaged backup is an error, unless the options skip damage. An earlier backup is then used
-/// only if the items of the damaged one cannot be found, and the result reports the missing writes.
+/// A damaged backup is an error, unless `options.skips_damaged` is set. In that case, an earlier
+/// backup is used only if the items of the damaged backup cannot be located, and the result reports
+/// the missing writes.
 pub(super) async fn choose(
     repository: &Repository,
     options: &RestoreOptions,
@@ -110,7 +121,8 @@ pub(super) async fn choose(
             Some(catalog) => catalog,
             None => catalog_of_names(repository, manifest, &contents, present).await?,
         };
-        // A backup of some buckets also lists those whose items it lacks.
+        // The catalog of a partial backup also lists buckets whose items are not in the backup.
+        // Remove them.
         catalog
             .buckets
             .retain(|entry| contents.is_whole || contents.buckets.contains_key(&entry.id));
@@ -118,7 +130,7 @@ pub(super) async fn choose(
         let has_bucket = bucket.is_some_and(|name| narrow_to_bucket(&mut catalog, name, present));
         match bucket {
             _ if has_bucket => {}
-            // The backup may have the bucket under a name that is lost.
+            // The backup may contain the bucket under a name that was lost with the catalog.
             Some(name) if is_catalog_lost => {
                 let error = BackupError::NamesLost {
                     object: catalog_name.to_string(),
@@ -128,7 +140,7 @@ pub(super) async fn choose(
                 skipped.add(manifest, catalog_name, error);
                 continue;
             }
-            // A backup of some buckets cannot restore the others.
+            // This partial backup lacks a requested bucket, so try an earlier backup.
             _ if !contents.is_whole => {
                 has_newer_buckets = true;
                 continue;
@@ -182,8 +194,9 @@ impl SkippedBackups {
     }
 }
 
-/// Narrows `catalog` to the bucket that has `name` in the catalog, or else in the `present`
-/// cluster. Returns false, and changes nothing, if the catalog has no such bucket.
+/// Narrows `catalog` to the bucket called `name`. Looks up the name in `catalog` first, and then in
+/// `present`, the cluster's current catalog. Returns `false` and changes nothing if `catalog` has
+/// no such bucket.
 fn narrow_to_bucket(catalog: &mut Catalog, name: &str, present: &Catalog) -> bool {
     let found = catalog
         .named(name)
@@ -193,8 +206,9 @@ fn narrow_to_bucket(catalog: &mut Catalog, name: &str, present: &Catalog) -> boo
     };
     catalog.narrow_to(&[id]);
 
-    // The name that the operator gave decides which bucket of the cluster is meant.
-    // So one that has lost its global names must not go by those of the backup.
+    // The name that the operator gave determines the target bucket. If it identifies the same
+    // bucket in the cluster, use that bucket's current global aliases, even if it has none, because
+    // the aliases in the backup may now belong to another bucket.
     if let Some(same) = present
         .named(name)
         .filter(|same| same.id == id && !same.may_be_unfinished())
@@ -216,8 +230,11 @@ fn bucket_names(catalog: &Catalog) -> String {
     }
 }
 
-/// If `error` is about an object, adds the backups before and after `asked` that do not need it.
-/// Those that need it are consecutive, except for the backups of other runs among them.
+/// If `error` reports an unusable object, adds the times of the nearest backups before and after
+/// `asked` that do not need the object. Returns other errors unchanged.
+///
+/// Uses a binary search, because the backups that need an object are consecutive, apart from
+/// interleaved backups of other runs.
 pub(super) async fn with_nearest_times(
     repository: &Repository,
     asked: PointInTime,
@@ -235,7 +252,7 @@ pub(super) async fn with_nearest_times(
         .partition(|manifest| manifest.point() > asked);
     later.reverse();
 
-    // A binary search on each side, which is ordered by the distance from `asked`.
+    // Run a binary search on each side. Both sides are sorted by distance from `asked`.
     let mut times = Vec::new();
     for mut side in [&earlier[..], &later[..]] {
         let mut nearest = None;

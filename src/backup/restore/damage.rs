@@ -1,16 +1,16 @@
-//! What a restore cannot know after it has skipped a damaged or missing object.
+//! Describes the data that is unknown after a restore has skipped a damaged or missing object.
 //!
-//! | object | what is unknown | what the restore does |
+//! | skipped object | what is unknown | what the restore does |
 //! |---|---|---|
 //! | a chunk | the items between the neighbouring chunks | applies only changes in that key range |
 //! | a baseline | all items of the bucket's scan | applies only changes in that bucket |
-//! | changes | which items were written next | treats everything older as *possibly stale* |
+//! | a change object | which items were written next | treats everything older as *possibly stale* |
 //! | a manifest | the last changes | treats all items as possibly stale |
-//! | the contents | the whole backup | reads the previous backup, and treats all items as possibly stale |
-//! | a catalog | names, settings and access keys | restores the items, and no access |
+//! | a contents object | the whole backup | reads the previous backup, and treats all items as possibly stale |
+//! | a catalog | names, settings and access keys | restores the items, but no keys or permissions |
 //!
-//! A possibly stale item is added if the cluster lacks it, but it never overwrites or deletes a
-//! live item.
+//! A possibly stale item is added if the cluster lacks it, but it never overwrites or deletes an
+//! existing item.
 
 use crate::error::BackupError;
 use crate::record::{BackupTime, Record};
@@ -21,7 +21,7 @@ use serde::Serialize;
 use std::future::ready;
 use troupe_base::ids::{PartitionKey, SortKey};
 
-/// A part of a backup that a restore has skipped.
+/// A part of a backup that a restore has skipped because its objects are damaged or missing.
 #[derive(Clone, Debug, Serialize)]
 pub struct MissingPart {
     /// The name of the affected bucket in the cluster, or `None` if all buckets are affected.
@@ -36,19 +36,22 @@ pub struct MissingPart {
 #[derive(Clone, Debug, Serialize)]
 #[serde(tag = "kind", rename_all = "camelCase")]
 pub enum MissingExtent {
-    /// The scanned items in a range of keys.
+    /// The items in this key range are missing from the bucket's scan.
     Items(KeyGap),
-    /// Writes and deletions of unknown items between two times. `from` is `None` if no readable
-    /// backup bounds the range, which then begins at the bucket's scan.
+    /// The writes and deletions between two times are missing, and it is unknown which items they
+    /// affected. `from` is `None` if no readable backup bounds the range, which then begins at the
+    /// bucket's scan.
     Writes {
         from: Option<BackupTime>,
         to: BackupTime,
     },
-    /// The access keys, and the names, permissions, quotas and CORS rules of the buckets.
+    /// The access keys, and the names, permissions, quotas and CORS rules of the buckets, are
+    /// missing.
     Settings,
 }
 
-/// The keys strictly between two items. A bound of `None` leaves that side open.
+/// A range of item keys that excludes both of its bounds. A bound of `None` leaves that side
+/// unbounded.
 #[derive(Clone, Debug, Serialize)]
 pub struct KeyGap {
     pub after: Option<KeyBound>,
@@ -86,8 +89,9 @@ impl KeyBound {
     }
 }
 
-/// Returns `None` if `may_skip` is set and `read` has failed because its object is damaged or
-/// missing. All other errors are returned, in particular I/O errors and those of a wrong key.
+/// Converts the result of reading an object to `None` if `may_skip` is set and the object is
+/// damaged or missing. Propagates all other errors, in particular I/O errors and errors caused by a
+/// wrong key.
 pub(super) fn skip_if_damaged<T>(
     read: Result<T, BackupError>,
     may_skip: bool,
@@ -98,10 +102,10 @@ pub(super) fn skip_if_damaged<T>(
     }
 }
 
-/// Returns a time range that covers all writes in the `skipped` objects of changes, which belong
-/// to `bucket` of `backup` and are ordered oldest first.
+/// Returns a time range that covers all writes in the `skipped` change objects. The objects must
+/// belong to `bucket` of `backup`, and be ordered oldest first.
 ///
-/// Objects of changes carry no time. So the range begins at the last backup that ended before the
+/// Change objects have no timestamps. So the range begins at the last backup that ended before the
 /// first skipped object, and ends at the first backup that includes the last skipped object.
 pub(super) async fn time_range(
     repository: &Repository,
@@ -118,7 +122,7 @@ pub(super) async fn time_range(
     let first = position_of(skipped.first());
     let last = position_of(skipped.last());
 
-    // The position of the first object of changes that a backup does not include.
+    // Returns the position of the first change object that a backup does not include.
     let end_of =
         async |manifest: Manifest| {
             let other = intact(repository.backup(manifest).await)?;
@@ -149,8 +153,9 @@ pub(super) async fn time_range(
     })
 }
 
-/// Finds the last of the leading `manifests` that match, by a binary search. An unreadable backup
-/// among them can make the search return an earlier match, but the result always matches.
+/// Returns the last manifest for which `matches` is true, using a binary search. The matching
+/// manifests are assumed to precede all others. An unreadable backup can make the search return an
+/// earlier match, but the result always matches.
 async fn last_match(
     mut manifests: &[Manifest],
     matches: impl AsyncFn(Manifest) -> Result<bool, BackupError>,

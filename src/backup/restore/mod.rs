@@ -1,5 +1,5 @@
-//! Writes a backup into a running cluster, in two passes. The first reads and checks all that the
-//! second needs, and changes nothing.
+//! Restores a backup into a running cluster in two passes. The first pass reads and checks
+//! everything that the second pass needs, and changes nothing.
 //!
 //! ```text
 //! chunks of the baseline (sorted) ─────────────────────┐
@@ -7,7 +7,7 @@
 //! ```
 //!
 //! With [`RestoreOptions::skips_damaged`], the first pass also decides which objects are skipped.
-//! The module `damage` has the rules.
+//! The module `damage` describes the rules.
 
 mod choice;
 mod damage;
@@ -69,18 +69,20 @@ const FOREIGN: &str = "This cluster does not remember the backup: a copy of it h
 
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
-    /// The id of a bucket, its name in the backup, or else its name now; `None` for everything,
-    /// into an empty cluster.
+    /// The bucket to restore, given by its id, its name in the backup, or otherwise its current
+    /// name. `None` restores all buckets and access keys into an empty cluster.
     pub bucket: Option<String>,
     pub partitions: PartitionFilter,
-    /// The name of a new bucket, which gets no permissions.
+    /// If set, the items are restored into a new bucket with this name. No access key gets
+    /// permissions on the new bucket.
     pub into: Option<Alias>,
-    /// The newest backup from this time or before is restored; `None` for the newest of all.
+    /// Restore the newest backup that was made at or before this time. `None` selects the newest
+    /// backup.
     pub at: Option<RestoreTime>,
-    /// What happens to the items that the cluster holds.
+    /// How to treat the items that already exist in the cluster.
     pub mode: RestoreMode,
-    /// Whether keys and permissions return as the backup has them, although they were revoked
-    /// later.
+    /// Whether to restore access keys and permissions as they are in the backup, even if they were
+    /// revoked later.
     pub revives_access: bool,
     /// Whether to skip damaged and missing objects instead of failing. [`RestoreReport::missing`]
     /// lists what they contained.
@@ -90,97 +92,107 @@ pub struct RestoreOptions {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RestoreTime {
     At(BackupTime),
-    /// So long before the cluster's time.
+    /// The time that lies this long before the current cluster time.
     Ago(Duration),
 }
 
-/// What a restore would do, or has done.
+/// Describes what a restore plans to do, or what it has done.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreReport {
-    /// The backup holds every write that was acknowledged before this time.
+    /// The backup contains every write that was acknowledged before this time.
     pub complete_until: BackupTime,
-    /// The backup holds no write that began after this time.
+    /// The backup contains no write that began after this time.
     pub time: BackupTime,
-    /// The time that was asked for, or else the cluster's time.
+    /// The time that `--at` requested, or the current cluster time if none was given.
     pub requested_time: BackupTime,
-    /// The time with which `--at` repeats this restore. It differs from `time` if an earlier backup
-    /// takes the place of an unreadable one: a restore at `time` would not know that writes are
-    /// missing, and would overwrite them.
+    /// The time to pass to `--at` in order to repeat this restore.
+    ///
+    /// It differs from `time` if an earlier backup is used in place of an unreadable backup. A
+    /// restore at `time` would not know that later writes are missing, and would overwrite them.
     #[serde(skip)]
     pub selected_time: BackupTime,
     pub buckets: Vec<RestoredBucket>,
-    /// The ids of the access keys that are created.
+    /// The ids of the access keys that the restore creates.
     pub keys: Vec<String>,
-    /// The permissions that are given, such as `GK31… on mail: read, write`.
+    /// The permissions that the restore grants, formatted like `GK31… on mail: read, write`.
     pub grants: Vec<String>,
-    /// What the operator may not expect.
+    /// Warnings about effects of the restore that the operator may not expect.
     pub warnings: Vec<String>,
-    /// The parts of the backup that are skipped. Empty if the restore is complete.
+    /// The parts of the backup that are skipped because of damage. Empty if the restore is
+    /// complete.
     pub missing: Vec<MissingPart>,
 }
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoredBucket {
-    /// Its name in the cluster.
+    /// The name of the restored bucket in the cluster.
     pub name: String,
     pub new: bool,
     #[serde(flatten)]
     pub items: RestoreCounts,
-    /// The number of added items that a missing write may have changed or deleted.
+    /// The number of added items that may be outdated, because a write in a skipped part of the
+    /// backup may have changed or deleted them.
     pub possibly_stale: u64,
-    /// The first [`LISTED_ITEMS_MAX`] items that the plan would write.
+    /// The first [`LISTED_ITEMS_MAX`] items that the restore plans to write.
     pub listed: Vec<ChangedItem>,
 }
 
-/// A restore that is planned.
+/// A restore that has been planned and checked, but has not changed the cluster yet.
 pub struct Restore<'a> {
     cluster: Cluster<'a>,
     repository: &'a Repository,
     options: &'a RestoreOptions,
     meter: &'a Meter,
-    /// Whether the backup is of this cluster.
+    /// Whether the backup was made from the cluster that it is being restored into.
     is_same_cluster: bool,
     present: Catalog,
     parts: Vec<Part>,
     keys: Vec<KeyEntry>,
-    /// The keys of another cluster, also those that an operator or an interrupted restore has
-    /// created.
+    /// The backed-up access keys whose restrictions are applied to the cluster, including keys that
+    /// an operator or an interrupted restore has already created. Empty unless the backup comes
+    /// from a different cluster.
     restricted_keys: Vec<KeyEntry>,
-    /// The time of the repository's newest backup. A clock that shows less may be behind.
+    /// The time of the repository's newest backup. If the cluster time is earlier than this, the
+    /// cluster's clocks may be behind.
     newest_backup: BackupTime,
-    /// See [`Catalog::issued_ahead_ms`].
+    /// The latest issue time of temporary credentials according to the backups, if it was ahead of
+    /// the cluster time. See [`Catalog::issued_ahead_ms`].
     issued_ahead_ms: Option<u64>,
-    /// See [`BackupHistory`].
+    /// The keys that are needed to read the backed-up cluster's history stamps, if the backup
+    /// contains them. See [`BackupHistory`].
     marker_keys: Option<MarkerKeys>,
     history: ClusterHistory,
     sorter: Sorter,
     report: RestoreReport,
 }
 
-/// The restore of one bucket.
+/// The plan for restoring one bucket.
 struct Part {
     target: Target,
     mode: RestoreMode,
     objects: BucketObjects,
 }
 
-/// The result of one pass over the items of a bucket.
+/// The result of one pass (planning or writing) over the items of a bucket.
 #[derive(Default)]
 struct Pass {
     counts: RestoreCounts,
-    /// See [`RestoredBucket::possibly_stale`].
+    /// The number of added items that a skipped write may have changed or deleted. See
+    /// [`RestoredBucket::possibly_stale`].
     possibly_stale: u64,
     listed: Vec<ChangedItem>,
     skipped: Vec<SkippedChunks>,
 }
 
 impl<'a> Restore<'a> {
-    /// Chooses the backup, reads it, and counts what would change.
+    /// Plans a restore: selects the backup, reads every object that the restore needs, and counts
+    /// the items that would change. Does not modify the cluster.
     ///
     /// # Errors
-    /// [`BackupError`]. Nothing was changed.
+    /// Returns a [`BackupError`] if no suitable backup can be read, or if it cannot be restored
+    /// into this cluster with `options`.
     pub fn plan(
         cluster: Cluster<'a>,
         repository: &'a Repository,
@@ -267,17 +279,18 @@ impl<'a> Restore<'a> {
         })
     }
 
-    /// What [`Restore::apply`] would do if the cluster stayed as it is.
+    /// Returns what [`Restore::apply`] would do if the cluster did not change in the meantime.
     pub fn report(&self) -> &RestoreReport {
         &self.report
     }
 
-    /// Carries out the restore. It compares each item again before it writes it. It skips
-    /// exactly the objects that the plan has skipped, and fails on any other damaged object.
+    /// Executes the planned restore, and returns a report of what was done. Compares each item with
+    /// the cluster again before writing it. Skips exactly the objects that the plan has skipped,
+    /// and fails on any other damaged object.
     ///
     /// # Errors
-    /// [`BackupError`]. A part may be restored, and the same restore can be planned and applied
-    /// again.
+    /// Returns a [`BackupError`] on failure. The restore may then be partly applied, and it is safe
+    /// to plan and apply the same restore again.
     pub fn apply(mut self) -> LocalBoxFuture<'a, Result<RestoreReport, BackupError>> {
         Box::pin(async move {
             self.meter.begin(
@@ -296,7 +309,8 @@ impl<'a> Restore<'a> {
                 }
             }
 
-            // Before any permission, so that revoked credentials never work.
+            // Restrict the keys before granting any permission, so that revoked credentials never
+            // work.
             for key in &self.restricted_keys {
                 self.cluster
                     .ask::<bool>(Request::RestrictKey {
@@ -315,8 +329,8 @@ impl<'a> Restore<'a> {
                 self.report.buckets[at].possibly_stale = pass.possibly_stale;
                 self.adopt_history(part, id, pass.counts).await?;
 
-                // A bucket that is in use keeps its permissions: one that was revoked must not
-                // return with the items.
+                // A bucket that is in use keeps its current permissions, so that restoring its
+                // items does not bring back a revoked permission.
                 if part.target.is_new() || self.options.bucket.is_none() {
                     let original = part.target.settings.clone();
                     let settings = BucketEntry {
@@ -336,8 +350,12 @@ impl<'a> Restore<'a> {
         })
     }
 
-    /// Only for a bucket that now has all items of the backup. Devices delete what it lacks, and
-    /// they may hold the last copies.
+    /// Makes the restored bucket `id` adopt the backup's commit history, so that it recognizes the
+    /// history stamps of clients' local copies. Does nothing if the backup lacks the marker keys,
+    /// or if the bucket is restored in place.
+    ///
+    /// Also does nothing unless the bucket now contains all items of the backup. Otherwise devices
+    /// would delete the missing items from their local copies, which may be the last copies.
     async fn adopt_history(
         &self,
         part: &Part,
@@ -351,7 +369,7 @@ impl<'a> Restore<'a> {
             return Ok(());
         };
 
-        // A restore in place consists of ordinary writes, and the bucket keeps its origin.
+        // A restore in place consists of ordinary writes, so the bucket keeps its current history.
         let source = part.target.settings.id;
         if self.is_same_cluster && id == source {
             return Ok(());
@@ -365,7 +383,11 @@ impl<'a> Restore<'a> {
         self.cluster.ask(Request::SetOrigin(id, backup)).await
     }
 
-    /// Completes the plan. If the backup `lacks_last_writes`, all of its items are possibly stale.
+    /// Completes the plan: determines the target buckets, access keys and grants, sorts the
+    /// changes, and counts the affected items in a dry run.
+    ///
+    /// `lacks_last_writes` means that the last writes of the backup were skipped as unreadable, so
+    /// all of its items are treated as possibly stale.
     async fn prepare(
         &mut self,
         backup: &Backup,
@@ -395,7 +417,8 @@ impl<'a> Restore<'a> {
             )?;
             self.check_no_other_partitions(&target).await?;
 
-            // The interrupted restore may have been of another time.
+            // An interrupted restore may have written items from a different backup, so a leftover
+            // bucket that no key can access is restored in `Exact` mode.
             let is_private = matches!(
                 target.state,
                 TargetState::Unfinished {
@@ -430,7 +453,8 @@ impl<'a> Restore<'a> {
             self.check_empty().await?;
         }
 
-        // Access is restored only with a whole cluster, or with a bucket that was deleted.
+        // Keys and permissions are restored only with a whole cluster, or with a bucket that was
+        // deleted.
         let is_recreated =
             options.into.is_none() && self.parts.iter().any(|part| part.target.is_new());
         if options.bucket.is_none() || is_recreated {
@@ -455,7 +479,7 @@ impl<'a> Restore<'a> {
         meter.begin("Comparing items", records);
         for at in 0..self.parts.len() {
             let part = &self.parts[at];
-            // No bucket has the id zero.
+            // If the bucket does not exist yet, compare with the id zero, which no bucket has.
             let pass = self
                 .write(part, part.target.id().unwrap_or(BucketId([0; 32])), true)
                 .await?;
@@ -478,8 +502,9 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
-    /// Records the `chunks` that the first pass has skipped in the part at index `at`, so that the
-    /// second pass skips them too. Adds all that the part lacks to the report, under `name`.
+    /// Records the `chunks` that the first pass has skipped for the bucket `self.parts[at]`, so
+    /// that the second pass skips them too. Adds the bucket's skipped chunks and change objects to
+    /// the report, under the bucket name `name`.
     async fn record_skipped(
         &mut self,
         at: usize,
@@ -508,7 +533,8 @@ impl<'a> Restore<'a> {
             self.report.missing.push(missing);
         }
 
-        // The leftovers may be the last copies of items whose objects were damaged in the meantime.
+        // Items from the interrupted restore are kept, because they may be the last copies of items
+        // whose objects have been damaged since.
         if matches!(target.state, TargetState::Unfinished { .. }) && !objects.is_complete() {
             self.report.warnings.push(format!(
                 "Where the backup is unreadable, `{name}` keeps the items that an interrupted restore has written, \
@@ -518,8 +544,11 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
-    /// Temporary credentials from after the chosen backup must be refused too, also if its keys are
-    /// revived.
+    /// Raises `issued_ahead_ms` to the value in the newest backup's catalog, if that catalog is
+    /// readable.
+    ///
+    /// Temporary credentials that were issued after the selected backup must be revoked too, even
+    /// with `--restore-revoked-access`.
     async fn learn_issued_ahead(&mut self) -> Result<(), BackupError> {
         let Some(newest) = self.repository.newest(PointInTime::END).await? else {
             return Ok(());
@@ -534,9 +563,15 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
-    /// Items go back in time, but revocations do not. So this takes away what is lacking in the
-    /// newest backups that follow the `chosen` one, whatever their times, what a bucket lacked
-    /// when it was deleted in this cluster, and what this cluster has denied on one that exists.
+    /// Removes from the planned access keys and grants all access that was revoked after the backup
+    /// `chosen`, and adds warnings about it to the report. A restore rolls back items, but not
+    /// revocations.
+    ///
+    /// Access counts as revoked if:
+    ///
+    /// * the newest backups that follow `chosen` lack it, regardless of their times,
+    /// * the bucket lacked it when the bucket was deleted in this cluster, or
+    /// * this cluster has explicitly denied it on the existing bucket.
     async fn keep_revoked(
         &mut self,
         catalog: &mut Catalog,
@@ -582,7 +617,8 @@ impl<'a> Restore<'a> {
             format!("The key {key} has lost access since the backup, and does not regain it without --restore-revoked-access.")
         }));
 
-        // In the cluster that was backed up, a restore changes no key.
+        // A restore into the cluster that was backed up changes no access key, so limits are
+        // lowered only in a different cluster.
         if let Some(newest) = newest.filter(|_| !self.is_same_cluster) {
             let throttled = catalog.throttle_keys(&newest);
             self.report.warnings.extend(throttled.into_iter().map(|key| {
@@ -592,8 +628,11 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
-    /// Reads the backups after `chosen`, the newest first, until it has seen the last state of all
-    /// keys and of each bucket's grants. Returns the catalog of the newest one that it could read.
+    /// Restricts the access keys in `catalog`, and the planned grants, to the access that later
+    /// backups still contain. Returns the newest readable catalog after `chosen`, if there is one.
+    ///
+    /// Reads the backups after `chosen`, newest first, until it has found the latest state of the
+    /// keys and of each restored bucket's grants.
     async fn restrict_to_later_backups(
         &mut self,
         catalog: &mut Catalog,
@@ -620,7 +659,8 @@ impl<'a> Restore<'a> {
                 continue;
             }
 
-            // A forged manifest could pass an old catalog off as the newest.
+            // Authenticate the manifest too, because a forged manifest could present an old catalog
+            // as the newest.
             let read = async {
                 repository.content(Name::Manifest(manifest)).await?;
                 repository
@@ -658,7 +698,9 @@ impl<'a> Restore<'a> {
         Ok(newest)
     }
 
-    /// A restore lifts no restriction of a key that exists.
+    /// Adds a warning for each of `keys` that exists in the cluster with an earlier expiration time
+    /// than in the backup. The earlier time remains, because a restore never lifts a restriction of
+    /// an existing key.
     fn warn_of_kept_expirations(&mut self, keys: &[KeyEntry]) {
         for key in keys {
             let present = self.present.keys.iter().find(|it| it.id == key.id);
@@ -679,7 +721,7 @@ impl<'a> Restore<'a> {
                 .and_then(|id| self.present.bucket(id))
                 .map_or(&[][..], |bucket| &bucket.grants);
 
-            // A permission that is held stays as it is, also within its prefix.
+            // A permission that the key already has stays unchanged, including its prefix.
             let mut lacking = target.settings.clone();
             for grant in held {
                 lacking.take_away(&grant.key, grant.permissions);
@@ -700,7 +742,8 @@ impl<'a> Restore<'a> {
     }
 
     async fn warn_of_source(&mut self, backup: &Backup) -> Result<(), BackupError> {
-        // Unlike the mark of a fork, this cannot be deleted from the repository.
+        // Ask the cluster too: unlike the `fork` marker, its sequence numbers cannot be deleted
+        // from the repository.
         if self.is_same_cluster
             && clone_detection::is_unknown(self.cluster, backup.manifest, &backup.body).await?
         {
@@ -722,7 +765,11 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
-    /// The buckets of the backup may hold items, which an interrupted restore has left.
+    /// Checks that the cluster is empty enough for a restore of all buckets, and fails with
+    /// `BackupError::NotEmpty` otherwise.
+    ///
+    /// The cluster must not be the cluster that was backed up. Only the restore's target buckets
+    /// may contain items, because an interrupted restore can have left them.
     async fn check_empty(&self) -> Result<(), BackupError> {
         if self.is_same_cluster {
             return Err(BackupError::NotEmpty(
@@ -735,7 +782,8 @@ impl<'a> Restore<'a> {
             match targets.filter(|id| *id == Some(bucket.id)).count() {
                 0 => {}
                 1 => continue,
-                // The keys of each would get the items of the other.
+                // Two backed-up buckets would be merged, and the access keys of each could read the
+                // items of the other.
                 _ => {
                     return Err(BackupError::NotEmpty(format!(
                         "its bucket `{}` has the id of one bucket of the backup, or its name, and the name of another",
@@ -755,8 +803,12 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
-    /// A copy of some partitions is often handed to their user, so it must hold no others. Deleting
-    /// those that an interrupted restore has left would still show their keys, as tombstones.
+    /// For a restore of selected partitions with `--into`, fails if an interrupted restore has left
+    /// other partitions in the `target` bucket.
+    ///
+    /// Such a partial copy is often given to the user who owns these partitions, so it must contain
+    /// no other data. Deleting the other partitions would not suffice, because their keys would
+    /// remain visible as tombstones.
     async fn check_no_other_partitions(&self, target: &Target) -> Result<(), BackupError> {
         let filter = &self.options.partitions;
         let is_partial_copy = self.options.into.is_some() && *filter != PartitionFilter::All;
@@ -797,7 +849,7 @@ impl<'a> Restore<'a> {
             }
         }
 
-        // The cluster that was backed up can lack a key only because it has deleted it.
+        // If the cluster that was backed up lacks a key, the key must have been deleted.
         for key in keys
             .into_iter()
             .filter(|key| self.present.keys.iter().all(|present| present.id != key.id))
@@ -847,8 +899,11 @@ impl<'a> Restore<'a> {
         }
     }
 
-    /// For [`RestoreMode::Exact`]. An item that is created after this is not deleted, unless the
-    /// backup names its key.
+    /// For each bucket that is restored with [`RestoreMode::Exact`], adds a deletion of every
+    /// existing item to the sorter. The deletion takes effect only if the backup lacks the item.
+    ///
+    /// An item that is created after this listing is not deleted, unless the backup contains a
+    /// deletion of its key.
     async fn sort_present_keys(&mut self) -> Result<(), BackupError> {
         let filter = &self.options.partitions;
         for part in self
@@ -870,7 +925,7 @@ impl<'a> Restore<'a> {
                 .map_ok(|listed| (listed.key, Keys::After(None)))
                 .try_chunks(PAGE_ITEMS_MAX);
 
-            // Each key enters as a deletion, which stands unless the backup has the item.
+            // Add each key as a deletion, which takes effect unless the backup contains the item.
             while let Some(reads) = reads.try_next().await.map_err(|failure| failure.1)? {
                 let add = async |record: Record, _| {
                     if record.is_deleted() {
@@ -894,7 +949,8 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
-    /// Reads the changes of all parts into the sorter, and records the objects that are skipped.
+    /// Reads the change objects of all restored buckets into the sorter, and records the objects
+    /// that are skipped because of damage.
     async fn sort_changes(&mut self, backup: &Backup) -> Result<(), BackupError> {
         let buckets: Vec<_> = self
             .parts
@@ -946,7 +1002,8 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
-    /// Writes the items of `part` into `bucket`, or only compares them if `is_dry_run` is set.
+    /// Restores the backed-up items of `part` into `bucket`, or only compares them with the
+    /// bucket's items if `is_dry_run` is set.
     async fn write(
         &self,
         part: &Part,
@@ -992,7 +1049,7 @@ impl<'a> Restore<'a> {
         let send = async |(records, is_stale)| {
             let request = Request::Write {
                 bucket,
-                // A possibly stale item must not overwrite a live one.
+                // A possibly stale item must not overwrite an existing item.
                 mode: if is_stale {
                     RestoreMode::Missing
                 } else {

@@ -10,9 +10,9 @@ use crate::repository::{Repository, intact};
 use futures_util::{StreamExt, TryStreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Rebuilds the backup of a damaged `manifest` from its `contents`.
+/// Reconstructs the backup of a damaged `manifest` from its `contents` object.
 ///
-/// Only the manifest says where the changes end, so the result has only the changes that an
+/// Only the manifest records where the changes end, so the result includes only the changes that an
 /// earlier backup of the same run includes. Also returns the time until which the result contains
 /// all writes, if that is known.
 pub(super) async fn backup_without_manifest(
@@ -58,13 +58,13 @@ pub(super) async fn backup_without_manifest(
     Ok((backup, complete_until))
 }
 
-/// Builds a substitute for the damaged catalog of `manifest`. It lists the buckets of `contents`
-/// with their global names, and has no access keys or permissions: those of another backup may
-/// have been revoked.
+/// Builds a substitute for the damaged catalog of `manifest`. The substitute lists the buckets of
+/// `contents` with their global aliases. It has no access keys or permissions, because any that
+/// came from another backup may have been revoked.
 ///
-/// A bucket gets the names that it has in the `present` cluster, or else in another backup. It
-/// never gets a name that another bucket has now, because the restore would then write into that
-/// bucket on the strength of a guess.
+/// A bucket gets the aliases that it has in the `present` cluster, or otherwise in another backup.
+/// It never gets an alias that now belongs to a different bucket, because the restore would then
+/// write into that bucket based on a guess.
 pub(super) async fn catalog_of_names(
     repository: &Repository,
     manifest: Manifest,
@@ -97,8 +97,8 @@ pub(super) async fn catalog_of_names(
     Ok(catalog)
 }
 
-/// Returns the newest catalog up to `until` that is intact and that the repository's keys open.
-/// Tries at most [`PREDECESSORS_MAX`] catalogs.
+/// Returns the newest catalog at or before `until` that is intact and can be decrypted with the
+/// repository's keys. Tries at most [`PREDECESSORS_MAX`] catalogs.
 async fn newest_readable_catalog(
     repository: &Repository,
     until: PointInTime,

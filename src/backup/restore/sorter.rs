@@ -1,5 +1,5 @@
-//! An external merge sort that keeps the last entry of each key. Its temporary file has no name, so
-//! no crash leaves it.
+//! An external merge sort that keeps only the last entry of each key. Its temporary file is
+//! unnamed, so a crash cannot leave the file behind.
 
 use crate::limits::SORT_BYTES_MAX;
 use crate::record::{Record, decode, encode};
@@ -14,8 +14,9 @@ use troupe_base::ids::{BucketId, PartitionKey, SortKey};
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Entry {
     pub(super) record: Record,
-    /// For a change, the position of its object among the bucket's objects of changes. `None` for
-    /// the deletion of a key of the cluster, which stands only if the baseline lacks the key.
+    /// The position of the entry's change object among the bucket's change objects. `None` if the
+    /// entry does not come from the backup, but deletes a key that exists in the cluster. Such a
+    /// deletion takes effect only if the backup lacks the key.
     pub(super) change_position: Option<usize>,
 }
 
@@ -24,20 +25,22 @@ pub(super) struct Sorter {
     pending: BTreeMap<BucketId, BTreeMap<(PartitionKey, SortKey), Entry>>,
     pending_bytes: usize,
     file: Option<File>,
-    /// Where the sorted runs of each bucket begin in the file, the oldest first.
+    /// For each bucket, the file offsets at which its sorted runs begin, oldest run first.
     runs: BTreeMap<BucketId, Vec<u64>>,
 }
 
 type SortedRun<'s> = Box<dyn Iterator<Item = io::Result<Entry>> + 's>;
 
-/// The entries of one bucket, ascending.
+/// Merges the sorted runs of one bucket, and yields the newest entry of each key in ascending key
+/// order.
 pub(super) struct SortedEntries<'s> {
     runs: Vec<SortedRun<'s>>,
-    /// The next entry of each run. Of equal keys, the newest run comes first.
+    /// The next entry of each sorted run, ordered by key. For equal keys, the entry from the newest
+    /// run comes first.
     heads: BTreeMap<(PartitionKey, SortKey, Reverse<usize>), Entry>,
 }
 
-/// A file with a position of its own.
+/// A reader with its own offset, so that several readers can share one file.
 struct FileCursor<'f>(&'f File, u64);
 
 impl Sorter {
@@ -68,7 +71,7 @@ impl Sorter {
             }
         }
 
-        // What is still in memory is the newest run.
+        // The entries that are still in memory form the newest run.
         runs.push(Box::new(
             self.pending
                 .get(&bucket)
@@ -86,7 +89,8 @@ impl Sorter {
         Ok(entries)
     }
 
-    /// Each entry follows its length, and a run ends with the length zero.
+    /// Moves the in-memory entries to the temporary file, as one sorted run per bucket. Each entry
+    /// is prefixed with its length, and a length of zero ends a run.
     fn spill(&mut self) -> io::Result<()> {
         let file = self.file.take().map_or_else(tempfile::tempfile, Ok)?;
         let mut out = BufWriter::new(self.file.insert(file));

@@ -1,4 +1,5 @@
-//! The items of a bucket as a backup has them: its baseline, overridden by its changes.
+//! Reads the items of a bucket from a backup, by merging the scanned items (the baseline) with the
+//! later changes that override them.
 
 use super::damage::{KeyBound, KeyGap, skip_if_damaged};
 use super::sorter::SortedEntries;
@@ -12,45 +13,49 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use troupe_base::ids::PartitionKey;
 
-/// The partitions that a restore covers.
+/// Selects the partitions that a restore includes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PartitionFilter {
     All,
-    /// This one.
+    /// Only the partition with this key.
     One(PartitionKey),
-    /// Those whose keys begin with this.
+    /// The partitions whose keys begin with this prefix.
     Prefix(PartitionKey),
 }
 
-/// The objects from which one bucket is restored, and those among them that are skipped.
+/// The repository objects from which one bucket is restored, and which of them are skipped because
+/// of damage.
 #[derive(Default)]
 pub(super) struct BucketObjects {
-    /// The chunks that may contain the chosen partitions, in the order of their keys.
+    /// The chunks that may contain the selected partitions, in key order.
     pub(super) chunks: Vec<ObjectId>,
     /// The entries of `chunks` that the plan has found to be damaged or missing.
     pub(super) skipped_chunks: BTreeSet<ObjectId>,
-    /// The objects of changes that are damaged or missing, the oldest first.
+    /// The change objects that are damaged or missing, oldest first.
     pub(super) skipped_changes: Vec<Name>,
-    /// The position of the newest changes that are unknown, or `usize::MAX` if they follow all
-    /// objects of changes. The baseline and all earlier changes are possibly stale.
+    /// The position of the newest skipped change object, or `usize::MAX` if writes after all change
+    /// objects are missing. The scanned items and all earlier changes are then possibly stale.
+    /// `None` if no changes are missing.
     pub(super) last_unknown_changes: Option<usize>,
 }
 
 /// The state of an item according to the readable objects of a backup.
 pub(super) enum ItemState {
-    /// The state at the time of the backup.
+    /// The item's exact state at the time of the backup.
     Certain(Record),
-    /// A state that a skipped object may have superseded.
+    /// A state of the item that a write in a skipped object may have superseded.
     PossiblyStale(Record),
 }
 
-/// Consecutive chunks that were skipped, and the keys that they may have contained.
+/// A series of consecutive chunks that were skipped because of damage, and the key range that they
+/// may have contained.
 pub(super) struct SkippedChunks {
     pub(super) ids: Vec<ObjectId>,
     pub(super) gap: KeyGap,
 }
 
-/// Records, ascending by key.
+/// Reads the backed-up items of one bucket in ascending key order, merging the scanned chunks with
+/// the sorted changes.
 pub(super) struct Records<'a> {
     repository: &'a Repository,
     filter: &'a PartitionFilter,
@@ -60,15 +65,16 @@ pub(super) struct Records<'a> {
     chunks: VecDeque<ObjectId>,
     baseline: VecDeque<Record>,
     overlay: SortedEntries<'a>,
-    /// The last key of the last chunk that was read, even if the filter does not admit it.
+    /// The last key of the last chunk that was read, even if the partition filter excludes that
+    /// key.
     last_key: Option<KeyBound>,
-    /// The chunks that were skipped so far, in the order of their keys.
+    /// The chunks that have been skipped so far, in key order.
     pub(super) skipped: Vec<SkippedChunks>,
 }
 
 impl BucketObjects {
-    /// Returns the objects of a bucket whose `baseline` is damaged or missing. The baseline stands
-    /// in for its chunks, as one skipped chunk that covers all keys.
+    /// Returns the objects of a bucket whose `baseline` (the list of its scanned chunks) is damaged
+    /// or missing. The baseline is treated as a single skipped chunk that covers all keys.
     pub(super) fn without_baseline(baseline: ObjectId) -> BucketObjects {
         BucketObjects {
             chunks: vec![baseline],
@@ -77,14 +83,15 @@ impl BucketObjects {
         }
     }
 
-    /// Returns whether nothing is skipped.
+    /// Returns whether the bucket can be restored completely, with no skipped chunk and no missing
+    /// changes.
     pub(super) fn is_complete(&self) -> bool {
         self.skipped_chunks.is_empty() && self.last_unknown_changes.is_none()
     }
 }
 
 impl PartitionFilter {
-    /// All keys that it admits begin with this.
+    /// Returns the prefix that all partition keys selected by the filter have in common.
     pub(super) fn prefix(&self) -> &str {
         match self {
             PartitionFilter::All => "",
@@ -101,7 +108,7 @@ impl PartitionFilter {
         }
     }
 
-    /// Returns whether `gap` may contain a partition that the filter admits.
+    /// Returns whether `gap` may contain a partition that the filter selects.
     pub(super) fn overlaps(&self, gap: &KeyGap) -> bool {
         let ends_before = |before: &KeyBound| self.is_before(&before.partition_key);
         let begins_after = |after: &KeyBound| self.is_after(&after.partition_key);
@@ -109,19 +116,21 @@ impl PartitionFilter {
             && !gap.after.as_ref().is_some_and(begins_after)
     }
 
-    /// Returns whether `partition` sorts before all partitions that the filter admits.
+    /// Returns whether `partition` sorts before all partitions that the filter selects.
     fn is_before(&self, partition: &PartitionKey) -> bool {
         partition.as_str() < self.prefix()
     }
 
-    /// Returns whether `partition` sorts after all partitions that the filter admits.
+    /// Returns whether `partition` sorts after all partitions that the filter selects.
     fn is_after(&self, partition: &PartitionKey) -> bool {
         !self.is_before(partition) && !self.admits(partition)
     }
 
-    /// The chunks of a baseline that may hold its partitions, and the number of all chunks.
-    /// Baselines hold no keys, so this is a binary search that downloads chunks. The result
-    /// includes the unreadable chunks at both ends of the range.
+    /// Returns the chunks of `baseline` that may contain partitions selected by the filter, and the
+    /// total number of chunks in the baseline.
+    ///
+    /// A baseline stores no keys, so this is a binary search that downloads chunks. The result
+    /// includes any unreadable chunks at both ends of the range.
     pub(super) async fn chunks(
         &self,
         repository: &Repository,
@@ -150,8 +159,9 @@ impl PartitionFilter {
     }
 }
 
-/// Like [`slice::partition_point`], but steps around unreadable chunks. Returns the unreadable
-/// chunks among which the point lies, or an empty range at the point if there are none.
+/// Finds the first chunk for which `holds` is false, like [`slice::partition_point`], but tolerates
+/// unreadable chunks. Returns an empty range at that index, or the range of unreadable chunks that
+/// prevent finding the exact index.
 async fn partition_point(
     repository: &Repository,
     chunks: &[ObjectId],
@@ -207,7 +217,8 @@ impl<'a> Records<'a> {
             self.read_chunks().await?;
         }
 
-        // A record of the baseline stands as it is if the overlay has nothing up to its key.
+        // Return the next baseline record unchanged if the overlay has no entry at or before its
+        // key.
         let is_first = |baseline: &mut Record| {
             self.overlay
                 .peek()
@@ -225,7 +236,8 @@ impl<'a> Records<'a> {
             .pop_front_if(|baseline| baseline.key() == entry.record.key());
         Ok(Some(match (entry.change_position, baseline) {
             (None, Some(record)) => self.state_of(record, None),
-            // The baseline seems to lack this key of the cluster, but a skipped chunk may have it.
+            // The key exists in the cluster and seems to be absent from the baseline, but a skipped
+            // chunk may contain it.
             (None, None) if self.is_in_gap(&entry.record) => ItemState::PossiblyStale(entry.record),
             (position, _) => self.state_of(entry.record, position),
         }))
@@ -271,7 +283,9 @@ impl<'a> Records<'a> {
         Ok(())
     }
 
-    /// Classifies a `record` from the changes at `position`, or from the baseline for `None`.
+    /// Classifies `record` as certain or possibly stale. `position` is the position of the change
+    /// object that the record comes from, or `None` if it comes from the scan. The record is
+    /// certain if no later changes are missing.
     fn state_of(&self, record: Record, position: Option<usize>) -> ItemState {
         let is_certain = self
             .objects

@@ -1,7 +1,8 @@
-//! Which bucket of the cluster receives a bucket of the backup.
+//! Determines the bucket of the cluster into which a backed-up bucket is restored.
 //!
-//! A new bucket is filled first, and gets its permissions and names last, so no application sees it
-//! half restored. Its id follows from the backup, so that a restore that is run again finds it.
+//! A new bucket is filled first, and gets its permissions and aliases last, so that no application
+//! sees it half restored. Its id is derived from the backup, so that a retried restore finds the
+//! same bucket.
 
 use crate::catalog::{BucketEntry, Catalog};
 use crate::cluster::Cluster;
@@ -10,18 +11,21 @@ use crate::error::BackupError;
 use troupe_base::ids::BucketId;
 
 pub(super) struct Target {
-    /// The settings of a new bucket, under the id that it has in the backup.
+    /// The settings to apply if the bucket is newly created. `settings.id` is the id in the backup,
+    /// which can differ from the id in the cluster.
     pub(super) settings: BucketEntry,
     pub(super) state: TargetState,
-    /// Whether it is made beside the original, and so must not take its id.
+    /// Whether the restore creates a separate copy of the bucket (`--into`), which must not use the
+    /// original bucket's id.
     is_copy: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum TargetState {
-    /// The bucket is in use.
+    /// The target bucket already exists and is in use.
     Existing(BucketId),
-    /// An interrupted restore has created it. It `is_private` while no key has a permission on it.
+    /// The target bucket was created by an interrupted restore, and has no alias yet. `is_private`
+    /// is set if no access key has a permission on it and its id differs from the id in the backup.
     Unfinished {
         id: BucketId,
         is_private: bool,
@@ -30,7 +34,12 @@ pub(super) enum TargetState {
 }
 
 impl Target {
-    /// `given` is the name or the id by which the operator has chosen `source`.
+    /// Determines the bucket into which `source` is restored, using `present`, the cluster's
+    /// current catalog. `given` is the name or id with which the operator selected `source`, and
+    /// `into` is the name of a new copy, if one was requested.
+    ///
+    /// Fails if `into` is already taken, or if the restore would unexpectedly write into a
+    /// different bucket that now has the same name or id.
     pub(super) fn find(
         present: &Catalog,
         source: &BucketEntry,
@@ -53,7 +62,8 @@ impl Target {
             return Err(BackupError::NameTaken(name.to_owned()));
         }
 
-        // An id means one bucket, or what a restore has made in its place, but no namesake.
+        // An id selects the original bucket or a bucket that a restore recreated from it, but never
+        // a different bucket with the same name.
         let is_given_by_id = given.is_some_and(|given| {
             given.parse().ok() == Some(source.id)
                 && !source.aliases.iter().any(|name| name == given)
@@ -100,7 +110,7 @@ impl Target {
         !matches!(self.state, TargetState::Existing(_))
     }
 
-    /// Creates the bucket if it is absent.
+    /// Returns the id of the target bucket, and creates the bucket first if it does not exist.
     pub(super) async fn open(
         &self,
         cluster: Cluster<'_>,
@@ -117,7 +127,8 @@ impl Target {
         Err(BackupError::NameTaken(self.settings.name()))
     }
 
-    /// The bucket without a global name that an earlier restore has created for this target.
+    /// Returns the bucket that an earlier restore created for this target, if it exists and has no
+    /// global alias.
     fn created_earlier<'c>(&self, present: &'c Catalog) -> Option<&'c BucketEntry> {
         let candidates: Vec<_> = present
             .buckets
@@ -131,7 +142,9 @@ impl Target {
             .find_map(|id| candidates.iter().copied().find(|bucket| bucket.id == id))
     }
 
-    /// The ids to try, in order. The id of a deleted bucket is never used again.
+    /// Returns the candidate ids for the target bucket in the order to try them: the original id
+    /// unless the target is a copy, and then derived ids. Several are needed because the id of a
+    /// deleted bucket is never reused.
     fn ids(&self) -> impl Iterator<Item = BucketId> + use<> {
         (!self.is_copy)
             .then_some(self.settings.id)

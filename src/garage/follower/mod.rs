@@ -1,5 +1,6 @@
-//! Follows a Garage in rounds. A round applies whatever it could read in its time, so neither a
-//! call that fails nor one that hangs holds up a revocation.
+//! Continuously imports from Garage, in *rounds* that each read Garage and apply the differences. A
+//! round applies whatever it could read within its time limit, so a call that fails or hangs does
+//! not block other revocations.
 
 mod schedule;
 
@@ -19,15 +20,16 @@ use std::time::Instant;
 use tokio::time::{sleep, timeout};
 use troupe_base::process::lease_now;
 
-/// Keeps keys, buckets, aliases and grants as Garage has them. Any number of followers may run at
-/// once.
+/// Keeps Troupe's access keys, buckets, aliases and grants in sync with Garage by polling Garage's
+/// admin API. Any number of followers may run concurrently.
 pub struct GarageFollower<'a> {
     garage: &'a GarageAdmin,
     troupe: &'a dyn TroupeAccess,
     schedule: Schedule,
-    /// The lists with grants are not asked for before this time.
+    /// The earliest time at which the detailed lists, which include grants, are requested again. It
+    /// is moved into the future when Garage does not provide these lists.
     info_due: Instant,
-    /// The problems of the last round.
+    /// Messages about what the last round could not read or import.
     problems: Vec<String>,
 }
 
@@ -43,7 +45,8 @@ impl<'a> GarageFollower<'a> {
         }
     }
 
-    /// Fails unless both sides answer and accept their tokens.
+    /// Checks that Troupe and Garage are both reachable and accept their tokens, by making a few
+    /// read-only calls.
     pub async fn check(&self) -> Result<(), GarageError> {
         Request::Baseline.send::<Baseline>(self.troupe).await?;
         let key = first_id(self.garage.keys(CALL_TIMEOUT).await)?.map(Subject::Key);
@@ -54,8 +57,8 @@ impl<'a> GarageFollower<'a> {
         Ok(())
     }
 
-    /// Follows until `stop` is ready. `on_round` receives the changes of each round, and the status
-    /// after it.
+    /// Imports from Garage repeatedly until the future `stop` completes. After each round, calls
+    /// `on_round` with descriptions of the applied changes and the new status.
     pub async fn run(
         mut self,
         stop: impl Future,
@@ -69,7 +72,7 @@ impl<'a> GarageFollower<'a> {
                 let round = timeout(ROUND_TIMEOUT, self.round()).await;
                 let changes = match round.unwrap_or_else(silent) {
                     Ok(changes) => changes,
-                    // What was read is outdated, so it is read again at once.
+                    // The state that was read is outdated, so start the next round immediately.
                     Err(GarageError::Superseded) => continue,
                     Err(error) => {
                         self.problems = vec![error.to_string()];
@@ -90,7 +93,8 @@ impl<'a> GarageFollower<'a> {
         self.publish(None).await;
     }
 
-    /// Reads Garage once and applies what was read. Returns the changes in words.
+    /// Runs one round: reads as much from Garage as the time limits allow, and applies the
+    /// differences. Returns a description of each applied change.
     async fn round(&mut self) -> Result<Vec<String>, GarageError> {
         let began = Instant::now();
         let too_old = lease_now() + STATE_AGE_MAX;
@@ -98,8 +102,8 @@ impl<'a> GarageFollower<'a> {
         let (mut state, mut problems) = self.read_lists(&baseline).await;
         let has_lists = problems.is_empty();
 
-        // The stream is lazy, so `calls` gets only the calls that begin before the time is up. Each
-        // counts as unanswered until its answer is merged.
+        // The stream is lazy, so `calls` records only the calls that start before the time limit.
+        // Each call counts as unanswered until its response is merged.
         let subjects = self.schedule.next(&baseline, &state, began);
         let mut calls = BTreeMap::new();
         let reads = stream::iter(subjects).map(|subject| {
@@ -120,12 +124,13 @@ impl<'a> GarageFollower<'a> {
                     calls.insert(subject, true);
                 }
                 Err(error) if has_lists => problems.push(format!("{subject:?}: {error}")),
-                // The problem with the lists is reported already.
+                // A problem with the lists has already been reported.
                 Err(_) => {}
             }
         }
 
-        // After a suspension, what was read may grant what Garage has revoked since.
+        // If the process was suspended, the state that was read may grant access that Garage has
+        // revoked since.
         if lease_now() > too_old {
             return Err(GarageError::Superseded);
         }
@@ -139,7 +144,8 @@ impl<'a> GarageFollower<'a> {
         Ok(changes)
     }
 
-    /// Reads the lists of keys and buckets. Also returns why a list is not credible.
+    /// Reads Garage's lists of keys and buckets, with their grants if Garage provides them. Also
+    /// returns a message for each list that is incomplete or unexpectedly empty.
     async fn read_lists(&mut self, baseline: &Baseline) -> (GarageState, Vec<String>) {
         let now = Instant::now();
         let is_info_due = now >= self.info_due;
@@ -149,8 +155,8 @@ impl<'a> GarageFollower<'a> {
             ..GarageState::default()
         };
 
-        // Each of the two detailed lists has all grants, so one suffices. An older Garage has
-        // neither, and the token's scope may exclude them.
+        // Either of the two detailed lists contains all grants, so one suffices. Older Garage
+        // versions have neither, and the token's scope may exclude them.
         let info = async {
             if is_info_due {
                 state.listed_keys = garage.keys_info(INFO_LIST_TIME).await.entries;
@@ -175,7 +181,7 @@ impl<'a> GarageFollower<'a> {
         problems.extend(list_problem("buckets", &buckets, baseline.has_buckets));
         problems.dedup();
         let state = GarageState {
-            // A detailed entry replaces the plain one of the same key.
+            // A detailed entry replaces the basic entry of the same key.
             listed_keys: keys.entries.into_iter().chain(state.listed_keys).collect(),
             buckets: buckets.entries,
             are_keys_cut: keys.gap.is_some(),
@@ -211,7 +217,7 @@ impl<'a> GarageFollower<'a> {
     }
 
     async fn publish(&self, status: Option<FollowerStatus>) {
-        // A node that misses this lets the age grow.
+        // Ignore failures. If the node misses this update, the lag that it reports keeps growing.
         let _ = timeout(
             CALL_TIMEOUT,
             Request::Status(status).send::<()>(self.troupe),
@@ -220,8 +226,8 @@ impl<'a> GarageFollower<'a> {
     }
 }
 
-/// The first id of a list. A list that is cut is no error here, because following it still revokes
-/// keys.
+/// Returns the first id in `list`, or `None` if the list is empty. Returns the list's error only if
+/// no entry was read, because a follower can still revoke keys with an incomplete list.
 fn first_id<T>(list: List<T>) -> Result<Option<String>, GarageError> {
     match list.entries.keys().next() {
         Some(id) => Ok(Some(id.clone())),
@@ -229,7 +235,8 @@ fn first_id<T>(list: List<T>) -> Result<Option<String>, GarageError> {
     }
 }
 
-/// Why a list is not credible.
+/// Returns a message if `list` is incomplete, or if it is empty although entries of its kind were
+/// imported earlier (`has_imported`). `what` is "keys" or "buckets".
 fn list_problem<T>(what: &str, list: &List<T>, has_imported: bool) -> Option<String> {
     match &list.gap {
         None if has_imported && list.entries.is_empty() => Some(format!(

@@ -1,5 +1,6 @@
-//! Which calls a follower makes next. Each costs Garage milliseconds of processor time. The grants
-//! that no list has shown are read by key or by bucket, whichever takes fewer calls.
+//! Decides which calls a follower makes to Garage in each round. Each call costs Garage
+//! milliseconds of CPU time. Grants that no list has provided are read either per key or per
+//! bucket, whichever takes fewer calls.
 
 use crate::limits::NEW_KEYS_AHEAD_MAX;
 use crate::plan::GarageState;
@@ -7,7 +8,7 @@ use crate::service::Baseline;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-/// What one call asks for, by its id.
+/// The access key or bucket that one call to Garage reads, identified by its id.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Subject {
     Key(String),
@@ -15,15 +16,17 @@ pub(super) enum Subject {
 }
 
 pub(super) struct Schedule {
-    /// The start of the last round that applied both lists.
+    /// The start time of the last round that read and applied complete lists of both keys and
+    /// buckets.
     listed: Instant,
     subjects: BTreeMap<Subject, Times>,
-    /// The key that was refreshed last. Unless a round reads all keys, it reads one in turn, for
-    /// the fields that no list shows.
+    /// The id of the key that was last selected for a full refresh. Unless a round reads every key
+    /// anyway, it reads one key in rotation, to update the fields that Garage's lists omit.
     refreshed: Option<String>,
 }
 
-/// The starts of the last rounds that asked for a subject, and that applied an answer.
+/// When a key or bucket was last read from Garage. `asked` is the start of the last round that
+/// requested it, and `applied` is the start of the last round that applied a response.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Times {
     asked: Instant,
@@ -39,9 +42,11 @@ impl Schedule {
         }
     }
 
-    /// The calls of a round, which makes as many as it has time for. A key or bucket that is
-    /// missing from a complete list comes first, since it was probably deleted. The others take
-    /// turns.
+    /// Returns the keys and buckets that the next round should read from Garage, in order of
+    /// priority. The round reads as many as its time limit allows.
+    ///
+    /// A key or bucket that is missing from a complete list comes first, because it was probably
+    /// deleted. Within each priority, the least recently requested comes first.
     pub(super) fn next(
         &mut self,
         troupe: &Baseline,
@@ -60,7 +65,8 @@ impl Schedule {
             .partition(|id| listed_keys.contains_key(id));
         let mut grants = self.unread_grants(&kept, lists);
 
-        // Absence from a list that is cut suggests nothing, so such a subject waits for its turn.
+        // Absence from an incomplete list is no sign of deletion, so such a key or bucket gets
+        // normal priority.
         let mut unlisted = Vec::new();
         let group = if lists.are_keys_cut {
             &mut grants
@@ -89,8 +95,8 @@ impl Schedule {
             .map(Subject::Key)
             .collect();
 
-        // A subject keeps its times from earlier rounds. Those that need no call any more are
-        // dropped.
+        // Each key or bucket keeps its times from earlier rounds. Entries that no longer need a
+        // call are dropped.
         let unknown = Times {
             asked: now,
             applied: self.complete_until(),
@@ -101,12 +107,13 @@ impl Schedule {
             self.subjects.insert(subject.clone(), times);
         }
 
-        // Within each group, the subject that was asked for longest ago comes first.
+        // Within each group, the least recently requested key or bucket comes first.
         for group in [&mut unlisted, &mut grants, &mut new] {
             group.sort_by_cached_key(|subject| self.subjects[subject]);
         }
 
-        // Only a few new keys go ahead of the grants, so that many of them delay no revocation.
+        // Only a few new keys are read before the grants, so that a large number of new keys cannot
+        // delay a revocation.
         let (ahead, behind) = new.split_at(new.len().min(NEW_KEYS_AHEAD_MAX));
         [
             &unlisted,
@@ -118,7 +125,9 @@ impl Schedule {
         .concat()
     }
 
-    /// The calls for the grants of these listed keys. It also chooses the key to refresh.
+    /// Returns the keys or buckets to read in order to get the grants of the keys `kept` that
+    /// `lists` do not contain. Reads per key or per bucket, whichever takes fewer calls. Also
+    /// selects the next key for a full refresh.
     fn unread_grants(&mut self, kept: &[String], lists: &GarageState) -> Vec<Subject> {
         let keys: Vec<_> = kept
             .iter()
@@ -145,7 +154,9 @@ impl Schedule {
         }
     }
 
-    /// Records a round that was applied, and for each of its calls whether it was answered.
+    /// Updates the schedule after the round that started at `began` has been applied. `calls` tells
+    /// for each call that was started whether it succeeded, and `has_lists` tells whether both
+    /// lists were read without problems.
     pub(super) fn record(
         &mut self,
         began: Instant,
@@ -170,7 +181,7 @@ impl Schedule {
         }
     }
 
-    /// Troupe has every revocation that Garage made before this time.
+    /// Returns a time such that Troupe has applied every revocation that Garage made before it.
     pub(super) fn complete_until(&self) -> Instant {
         self.subjects
             .values()
