@@ -10,10 +10,11 @@ use tokio::time::timeout;
 use troupe_base::ids::NodeId;
 use troupe_base::request_context::TimedPeerRequest;
 
-/// Why a request has no answer.
+/// The reason why a request to a peer did not get a successful response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RequestError {
-    /// The peer never sees the request, so it is safe to ask another one.
+    /// The request was not sent and will never reach the peer, so it is safe to send it to another
+    /// peer.
     #[error("the request was not sent: {0}")]
     NotSent(#[from] NotSent),
     /// The peer may have executed the request, may be executing it, or may never see it.
@@ -24,7 +25,7 @@ pub enum RequestError {
 }
 
 impl RequestError {
-    /// Whether the peer may have executed some of the request, or may still do so.
+    /// Returns whether the peer may have executed some of the request, or may still do so.
     pub fn may_be_executed(self) -> bool {
         matches!(
             self,
@@ -36,7 +37,7 @@ impl RequestError {
 /// Why a message was not sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NotSent {
-    /// There is no link to this peer, or the peer is not known.
+    /// The link to the peer is down, or the peer is unknown.
     #[error("there is no link to the peer")]
     NoLink,
     /// The link's queue is at its message or byte limit.
@@ -51,30 +52,31 @@ pub enum NotSent {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UnknownResult {
-    /// The link went down before the answer came.
+    /// The link went down before the response arrived.
     #[error("the link was lost")]
     LinkLost,
-    /// The deadline passed before the answer came.
+    /// The deadline passed before the response arrived.
     #[error("the deadline passed")]
     Deadline,
 }
 
-/// Receives the outcome of a request. It runs on a transport thread and must not block.
+/// A callback that receives the result of a request. The callback runs on a transport thread and
+/// must not block.
 pub type OnResult = Box<dyn FnOnce(Result<Bytes, RequestError>) + Send>;
 
 /// Sends messages to other nodes. Every method may be called from any thread, and none blocks.
 pub trait Transport: Send + Sync + 'static {
-    /// Sends a request to `subsystem` of node `to`, and calls `on_result` once with the outcome.
-    /// If the transport fails, `on_result` is dropped instead.
+    /// Sends a request to `subsystem` of node `to`, and calls `on_result` once with the result. If
+    /// the transport itself fails, `on_result` is dropped without being called.
     ///
-    /// The peer may work on it for `deadline`, and then the outcome is unknown. Time in queues and
-    /// in transit does not count while the link works, up to
-    /// [`LinkTimeouts::transfer`](crate::LinkTimeouts::transfer). Messages on one link may be
-    /// reordered. The peer serves the request with the account and the ids of the caller's
-    /// [`RequestContext`](troupe_base::request_context::RequestContext).
+    /// The peer may work on the request for `deadline`. After that, the request fails with an
+    /// unknown outcome. As long as the link works, time spent in queues and in transit does not
+    /// count towards the deadline, up to [`LinkTimeouts::transfer`](crate::LinkTimeouts::transfer).
+    /// Messages on one link may be reordered. The peer serves the request with the tenant and the
+    /// ids from the caller's [`RequestContext`](troupe_base::request_context::RequestContext).
     ///
     /// # Errors
-    /// [`NotSent`]; `on_result` is not called.
+    /// Returns [`NotSent`] if the request cannot be queued. In that case `on_result` is not called.
     fn ask(
         &self,
         to: NodeId,
@@ -85,8 +87,9 @@ pub trait Transport: Send + Sync + 'static {
         on_result: OnResult,
     ) -> Result<(), NotSent>;
 
-    /// Like [`Transport::ask`], but returns a future. The request is queued or refused by this
-    /// call, not by the first poll. Dropping the future does not cancel it.
+    /// Sends a request like [`Transport::ask`], but returns a future of the result. The request is
+    /// queued or rejected by this call, not by the first poll. Dropping the future does not cancel
+    /// the request.
     fn request(
         &self,
         to: NodeId,
@@ -113,22 +116,27 @@ pub trait Transport: Send + Sync + 'static {
     /// confirmed.
     ///
     /// # Errors
-    /// [`NotSent`] if the message certainly does not arrive.
+    /// Returns [`NotSent`] if the message cannot be queued, and so will certainly not arrive.
     fn tell(&self, to: NodeId, subsystem: Subsystem, body: Bytes) -> Result<(), NotSent>;
 
-    /// A cheap snapshot of every known peer and the state of its request link.
+    /// Returns a snapshot of every known peer and the state of its request link. The call is cheap.
     fn links(&self) -> Arc<BTreeMap<NodeId, LinkState>>;
 
-    /// What is left of the `limit` of a wait for peers that has lasted for `waited`. The limit
-    /// starts anew while a link works off a backlog, up to
+    /// Returns the time that remains of the timeout `limit` for a caller that has already waited
+    /// `waited` for its peers.
+    ///
+    /// While a link is draining a send backlog, the timeout restarts, up to
     /// [`LinkTimeouts::transfer`](crate::LinkTimeouts::transfer).
     fn time_left(&self, waited: Duration, limit: Duration) -> Duration {
         limit.saturating_sub(waited)
     }
 }
 
-/// Awaits `work`, which sends requests through `peers`, until [`Transport::time_left`] of `limit`
-/// is zero. A plain timeout would fail every large write on a thin link.
+/// Awaits `work`, which sends requests through `peers`, with the timeout `limit`. Returns `None` on
+/// timeout.
+///
+/// The timeout is extended while a link is draining a backlog (see [`Transport::time_left`]),
+/// because a fixed timeout would fail every large write on a low-bandwidth link.
 pub async fn wait_for_peers<T>(
     peers: &dyn Transport,
     limit: Duration,

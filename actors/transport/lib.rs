@@ -1,4 +1,6 @@
-//! Requests between nodes.
+//! Authenticated requests between the nodes of a cluster.
+//!
+//! Each pair of nodes has two connections, called *links* (see [`Link`]).
 //!
 //! ```text
 //! caller ─ request ─▶ Transport ═ link ═▶ PeerService of the same subsystem at the peer
@@ -6,12 +8,12 @@
 //! ```
 //!
 //! One test suite checks these guarantees for every implementation:
-//! - A request ends in exactly one way: an answer, a refusal, *not sent*, or *outcome unknown*.
+//! - A request ends in exactly one way: a response, a rejection, *not sent*, or *outcome unknown*.
 //! - *Not sent* is certain: the peer never sees the request. A request with an unknown outcome must
-//!   not be repeated blindly.
-//! - A link that goes down ends its requests at once.
-//! - Nothing from an old link is processed once a newer one is up.
-//! - Every queue is bounded in messages and bytes, and refuses when it is full.
+//!   not be retried blindly.
+//! - When a link goes down, its pending requests fail immediately.
+//! - No message from an old link is processed once a newer link to the same peer is up.
+//! - Every queue is bounded in messages and bytes, and rejects new messages when it is full.
 
 pub mod connection;
 pub mod frame;

@@ -11,9 +11,10 @@ use troupe_base::probation::{Probation, RecentHealth};
 /// One of the two connections to a peer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Link {
-    /// Requests that a client waits for.
+    /// The connection for requests that a client is waiting for.
     Request,
-    /// Large background transfers, kept apart so that they never delay requests.
+    /// The connection for large background transfers. It is separate so that these transfers never
+    /// delay client requests.
     Bulk,
 }
 
@@ -24,9 +25,11 @@ impl Link {
 /// The configurable timeouts of all links.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LinkTimeouts {
-    /// See [`PING_TIMEOUT_MS`].
+    /// How long a peer may stay silent after a ping before the link is closed. See
+    /// [`PING_TIMEOUT_MS`].
     pub ping: Duration,
-    /// See [`TRANSFER_MS_DEFAULT`].
+    /// The longest time that a request may spend in queues and in transit on a working link, in
+    /// addition to its deadline. See [`TRANSFER_MS_DEFAULT`].
     pub transfer: Duration,
 }
 
@@ -39,13 +42,13 @@ impl Default for LinkTimeouts {
     }
 }
 
-/// One store of a node: its random id and its newest commit.
+/// The identity of a node's store and the position of its newest commit.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Environment {
     /// A random number, generated when the store is created.
     pub id: u64,
-    /// Its commit sequence. It increases with every commit, and decreases only if an older image of
-    /// the store was restored.
+    /// The sequence number of the store's newest commit. It increases with every commit, and
+    /// decreases only if an older image of the store was restored.
     pub sequence: u64,
 }
 
@@ -54,45 +57,50 @@ pub struct Environment {
 pub struct LinkState {
     /// Whether the request link is up.
     pub is_up: bool,
-    /// Whether nothing has arrived after a ping for [`troupe_base::limits::LINK_SUSPECT_MS`].
+    /// Whether the peer is suspected to be down, because nothing has arrived for
+    /// [`troupe_base::limits::LINK_SUSPECT_MS`] after a ping.
     pub is_suspected: bool,
-    /// Its failures are the losses of links to a process that kept running.
+    /// Tracks the link's recent failures. A failure is a loss of the link while the peer's process
+    /// kept running, so a restart of the peer does not count.
     pub probation: Probation,
-    /// Whether the link has had a backlog, for less than [`LinkTimeouts::transfer`].
+    /// Whether the link currently has a send backlog. Becomes false again once the backlog has
+    /// lasted for [`LinkTimeouts::transfer`].
     pub is_backlogged: bool,
-    /// The peer's address as `host:port`. It is the one that the peer advertises, or else the one
-    /// at which it is seen.
+    /// The peer's address as `host:port`: the address that the peer advertises or, if it advertises
+    /// none, the address that was observed for it.
     pub addr: Option<String>,
     /// The smoothed ping round-trip time in microseconds. `None` before the first pong.
     pub round_trip_us: Option<u64>,
-    /// The shortest one on the present link. Unlike the smoothed time, it does not grow under load.
+    /// The shortest ping round-trip time on the current connection, in microseconds. Unlike the
+    /// smoothed time, it does not grow under load.
     pub least_round_trip_us: Option<u64>,
     /// When the latest pong arrived.
     pub answered_at: Option<Instant>,
-    /// The 95th percentile of recent response times in microseconds, for hedging. `None` before the
-    /// first answer.
+    /// The 95th percentile of the peer's recent response times in microseconds, used to decide when
+    /// to send a hedged request. `None` before the first response.
     pub answer_p95_us: Option<u64>,
-    /// Bytes of frames sent to the peer over both links since this node started, as of a second or
-    /// two ago.
+    /// The total size in bytes of the frames sent to the peer over both links since this node
+    /// started. The value may lag by a second or two.
     pub sent_bytes: u64,
-    /// The same for received frames.
+    /// The total size in bytes of the frames received from the peer over both links since this node
+    /// started. The value may lag by a second or two.
     pub received_bytes: u64,
     /// The peer's boot number, which increases with each of its starts. 0 before the first contact.
     pub boot: u64,
-    /// The format versions that the peer's program supports. `None` before the first contact.
+    /// The format versions that the peer's build supports. `None` before the first contact.
     pub build: Option<FormatRange>,
     /// The health that the peer reported in its latest ping.
     pub condition: NodeCondition,
 }
 
 impl LinkState {
-    /// Whether the link is up, and has not been lost lately.
+    /// Returns whether the link is up and has no recent failures.
     pub fn is_steady(&self, now: Instant) -> bool {
         self.is_up && self.probation.failures(now) == 0
     }
 
-    /// What a plain timeout for a small request should add for this link: [`LINK_ROUND_TRIPS`] of
-    /// its round trips.
+    /// Returns the time that a fixed timeout for a small request should add for this link's
+    /// latency: [`LINK_ROUND_TRIPS`] times the smoothed round-trip time.
     pub fn transit(&self) -> Duration {
         let round_trip = Duration::from_micros(self.round_trip_us.unwrap_or(0));
         round_trip.min(Duration::from_millis(LINK_ROUND_TRIP_MS_MAX)) * LINK_ROUND_TRIPS
@@ -102,19 +110,21 @@ impl LinkState {
 /// Whether a node's disk accepts writes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub enum DiskState {
-    /// It does, as far as the node knows.
+    /// The disk accepts writes, as far as the node knows.
     #[default]
     Writable,
-    /// The disk is full: growing writes are refused, deletions and reads continue.
+    /// The disk is full. Writes that need more space are rejected, while deletions and reads
+    /// continue.
     Full,
-    /// It has answered no write for seconds.
+    /// The disk has stalled: no write has completed for several seconds.
     Stuck,
     /// The store's files were removed, replaced or moved while the node has them open. All writes
     /// are rejected, and reads continue.
     StoreMissing,
 }
 
-/// Two running processes with the same node key, for example after its folder was copied.
+/// A report that two running processes use the same node key, for example because a node's
+/// directory was copied.
 #[derive(
     thiserror::Error, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize,
 )]
@@ -122,11 +132,11 @@ pub enum DiskState {
     "node {node} runs twice, at {older} and at {newer}: one of them is a copy. The later one, at {newer}, ends"
 )]
 pub struct Duplicate {
-    /// The node that both claim to be.
+    /// The node id that both processes use.
     pub node: NodeId,
-    /// The location of the process that has run longer. It keeps running.
+    /// The network location of the process that has run longer. This process keeps running.
     pub older: String,
-    /// The location of the other process. It exits.
+    /// The network location of the process that started later. This process exits.
     pub newer: String,
 }
 
@@ -134,13 +144,15 @@ pub struct Duplicate {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct NodeCondition {
     pub disk: DiskState,
-    /// The duplicate nodes that tried to connect to it in the last minutes.
+    /// The duplicate nodes (second processes with a running node's key) that tried to connect to
+    /// the reporting node in the last few minutes.
     pub duplicates: Vec<Duplicate>,
     pub health: RecentHealth,
 }
 
 impl NodeCondition {
-    /// Drops entries that exceed the limits, which a correct node never sends.
+    /// Drops the entries of `duplicates` that exceed the limits on length and count. A correct node
+    /// never sends such entries.
     pub(crate) fn truncate(&mut self) {
         self.duplicates.retain(|duplicate| {
             duplicate.older.len() <= LOCATION_BYTES_MAX

@@ -1,10 +1,10 @@
-//! The transport's one call that only Linux has. [The portable code](troupe_base::platform) leaves
-//! it out.
+//! The transport's only Linux-specific system call. [The portable code](troupe_base::platform)
+//! skips it.
 
 use tokio::net::TcpStream;
 
-/// Keeps few unsent bytes in the socket, so that a short message does not wait behind long ones.
-/// Links work without it.
+/// Limits the unsent bytes in the socket's send buffer (`TCP_NOTSENT_LOWAT`), so that a short
+/// message does not wait behind long messages. This is only an optimization, so errors are ignored.
 #[cfg_attr(
     not(target_os = "linux"),
     expect(unused_variables, reason = "only Linux uses the argument")

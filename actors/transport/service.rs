@@ -13,21 +13,21 @@ use troupe_base::limits::PEER_REQUEST_SLOW_MS;
 use troupe_base::probation::RecentHealth;
 use troupe_base::request_context::{REQUEST_LOG_TARGET, RequestContext, RequestOrigin};
 
-/// The recipient of a message within a node. The number is the wire format.
+/// The part of a node to which a message is addressed. The discriminant is part of the wire format.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
 pub enum Subsystem {
-    /// Buckets, keys, layout.
+    /// The control plane: buckets, access keys and the layout.
     Control = 1,
-    /// Who is alive.
+    /// Membership: which nodes are alive.
     Membership = 2,
-    /// States of items to be merged and acknowledged.
+    /// Replicated item states, which the receiver merges and acknowledges.
     Merge = 3,
-    /// Requests of gateways, reads of replicas.
+    /// Client requests that a gateway forwards to a replica, and reads from replicas.
     Replication = 4,
-    /// Comparing and transferring shards.
+    /// Anti-entropy: comparing shards between replicas and transferring their data.
     AntiEntropy = 5,
-    /// Operators' calls that are forwarded from another node.
+    /// Admin API calls that another node forwards.
     Operator = 6,
 }
 
@@ -41,7 +41,8 @@ impl Subsystem {
         Subsystem::Operator,
     ];
 
-    /// The subsystem with this number, if this version knows one.
+    /// Returns the subsystem with the wire number `number`, or `None` if this build does not know
+    /// the number.
     pub fn from_number(number: u8) -> Option<Subsystem> {
         Subsystem::ALL
             .into_iter()
@@ -49,23 +50,25 @@ impl Subsystem {
     }
 }
 
-/// Why a peer did not execute a request.
+/// The reason why a peer rejected a request or failed to complete it.
 ///
-/// The variant order is the wire format: append only.
+/// The variant order is part of the wire format, so only append variants.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
     /// The peer is overloaded.
     #[error("it is overloaded")]
     Busy,
-    /// It does not serve this subsystem or this kind of request: it is older, or still starting.
+    /// The peer does not serve this subsystem or this kind of request, because it runs an older
+    /// build or is still starting.
     #[error("it does not serve this kind of request")]
     NotServed,
-    /// It cannot read the body.
+    /// The peer cannot decode the request body.
     #[error("it cannot read the request")]
     Malformed,
     #[error("it is stopping")]
     Stopping,
-    /// It failed and logged the reason. The request may be partly executed.
+    /// The peer failed while executing the request, and logged the reason. The request may be
+    /// partly executed.
     #[error("it failed")]
     Failed,
     /// The sender has no role in the peer's layout.
@@ -73,23 +76,23 @@ pub enum Refusal {
     NoRole,
 }
 
-/// The receiving side of a subsystem. It is called on the transport's threads, so no method may
-/// block.
+/// The handler for the messages that peers send to one subsystem. Its methods are called on the
+/// transport's threads and must not block.
 pub trait PeerService: Send + Sync + 'static {
-    /// Answers a request. The future is dropped if the request's deadline passes first, but not if
-    /// its link is lost.
+    /// Serves a request from the peer `from` and returns the response. The future is dropped if the
+    /// request's deadline passes first, but not if the link is lost.
     fn serve(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>>;
 
     /// Handles a one-way message.
     fn on_tell(&self, from: NodeId, body: Bytes);
 
-    /// Handles a one-way message from a peer without a role. Requests of such a peer never reach a
-    /// subsystem.
+    /// Handles a one-way message from a peer that has no role in the layout. The default ignores
+    /// the message. Requests from such a peer are rejected before they reach a subsystem.
     fn on_untrusted_tell(&self, _from: NodeId, _body: Bytes) {}
 
-    /// The request link to `peer` came up (`is_up`) or went down. A link that is replaced by a
-    /// newer one is reported as down and then up. A redundant link from simultaneous dials is not
-    /// reported.
+    /// Called when the request link to `peer` comes up (`is_up`) or goes down. A link that is
+    /// replaced by a newer link is reported as down and then up. A redundant link, created when
+    /// both nodes dial at the same time, is not reported.
     fn link(&self, peer: NodeId, is_up: bool);
 }
 
@@ -102,15 +105,16 @@ pub struct Services {
 }
 
 impl Services {
-    /// Registers `serve` for `subsystem`.
+    /// Registers `serve` as the handler of the messages for `subsystem`.
     #[must_use]
     pub fn with(mut self, subsystem: Subsystem, serve: Arc<dyn PeerService>) -> Services {
         self.subsystems.insert(subsystem, serve);
         self
     }
 
-    /// Restricts peers for which `trusts` is false to [`PeerService::on_untrusted_tell`]. Without
-    /// it every peer is trusted.
+    /// Sets the predicate that decides which peers are trusted. The requests of an untrusted peer
+    /// are rejected, and its one-way messages go to [`PeerService::on_untrusted_tell`]. By default,
+    /// every peer is trusted.
     #[must_use]
     pub fn trusting(self, trusts: impl Fn(NodeId) -> bool + Send + Sync + 'static) -> Services {
         Services {
@@ -119,7 +123,7 @@ impl Services {
         }
     }
 
-    /// Sets the source of [`Services::disk_health`].
+    /// Sets the function that [`Services::disk_health`] calls.
     #[must_use]
     pub fn with_disk_health(
         self,
@@ -131,7 +135,7 @@ impl Services {
         }
     }
 
-    /// The disk's part of the node's health. Each ping reports it.
+    /// Returns the recent health of the node's disk, which each ping reports to the peer.
     pub fn disk_health(&self) -> RecentHealth {
         self.disk_health
             .as_ref()
@@ -142,7 +146,8 @@ impl Services {
         self.trusts.as_ref().is_none_or(|trusts| trusts(peer))
     }
 
-    /// Delivers a one-way message.
+    /// Delivers a one-way message to the handler of `subsystem`. Drops the message if no handler is
+    /// registered.
     pub fn on_tell(&self, from: NodeId, subsystem: Subsystem, body: Bytes) {
         match self.subsystems.get(&subsystem) {
             Some(serve) if self.trusts(from) => serve.on_tell(from, body),
@@ -151,7 +156,10 @@ impl Services {
         }
     }
 
-    /// Starts serving a request of `from` on behalf of `origin`, or refuses it.
+    /// Starts serving a request from the peer `from`, and returns the future of the response.
+    /// `origin` identifies the client request on whose behalf the peer sent it.
+    ///
+    /// Rejects the request if the peer is not trusted or `subsystem` has no handler.
     pub fn serve(
         &self,
         from: NodeId,
@@ -176,10 +184,11 @@ impl Services {
     }
 }
 
-/// The future of the answer to a peer's request.
+/// A future that resolves to the response to a peer's request.
 pub struct PendingAnswer {
     answer: BoxFuture<'static, Result<Bytes, Refusal>>,
-    /// `None` for the peer's own work, and once the end is logged.
+    /// The details for logging work that is done on behalf of a client. `None` if the request is
+    /// the peer's own background work, or if the result has already been logged.
     client_work: Option<ClientWork>,
 }
 
@@ -246,7 +255,8 @@ impl Drop for PendingAnswer {
 }
 
 impl ClientWork {
-    /// Slow work is logged at `info`. The warning is left to the node that the client called.
+    /// Logs the end of a peer's request at `level`, or at `info` if the request was slow. Only the
+    /// node that received the client's request logs a warning about slowness.
     fn log(&self, level: Level, ending: std::fmt::Arguments<'_>) {
         let ClientWork {
             context,
@@ -256,7 +266,7 @@ impl ClientWork {
         } = self;
         let whole_ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let ms = whole_ms(monotonic_now().saturating_duration_since(*began));
-        // An operator's call may wait on purpose.
+        // An admin API call may wait intentionally, so it never counts as slow.
         let is_slow = ms > PEER_REQUEST_SLOW_MS && *subsystem != Subsystem::Operator;
         let level = if is_slow { Level::Info } else { level };
         if log::log_enabled!(target: REQUEST_LOG_TARGET, level) {

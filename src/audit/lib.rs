@@ -1,12 +1,12 @@
-//! The audit log: one line for each change, each reading of a secret, and each access of the
-//! console to items.
+//! The audit log. It has one line for each administrative change, each read of a secret, and each
+//! access to items through the console.
 //!
 //! ```text
 //! audit request=9c0e… who=token:3fa1… via=port from=10.0.0.7 action=DeleteKey result=ok details={"id":"GK35…","tokenName":"ci"}
 //! ```
 //!
-//! Text that a caller chose appears only in `details`, which comes last and is JSON in printable
-//! ASCII.
+//! Text that a caller controls appears only in `details`, which is the last field and is JSON
+//! restricted to printable ASCII.
 
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -17,28 +17,30 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 /// The log target of audit lines. Neither the rate limit nor the general log level applies to it.
 pub const AUDIT_TARGET: &str = module_path!();
 
-/// The field of a line that holds JSON.
+/// The name of the field of an audit line that contains JSON.
 pub const DETAILS_FIELD: &str = "details";
 
-/// Set by the logger while its output fails, or is so slow that lines are lost.
+/// Whether log lines are currently being lost. The logger sets this flag while its output fails or
+/// is too slow.
 pub static IS_LOG_FAILING: AtomicBool = AtomicBool::new(false);
 
-/// The lines of any kind that the logger has lost since the start.
+/// The number of log lines, audit or other, that the logger has lost since the process started.
 pub static LOST_LOG_LINES: AtomicU64 = AtomicU64::new(0);
 
-/// Who acts, and from where.
+/// The originator of an audited action: who performed it, and through which interface.
 #[derive(Clone, Debug)]
 pub struct Initiator {
-    /// One word that no caller chose: `operator`, `token:ID`, `node:ID` or `self`.
+    /// The identity of the caller: `operator`, `token:ID`, `node:ID` or `self`. It is a single word
+    /// and never contains text that a caller controls.
     pub who: String,
-    /// The entrance, such as `socket` or `console`.
+    /// The interface through which the action was requested, such as `socket` or `console`.
     pub via: &'static str,
-    /// The peer of the TCP connection, if there is one.
+    /// The client's IP address, if the action was requested over TCP.
     pub from: Option<IpAddr>,
 }
 
 impl Initiator {
-    /// This node, acting without a caller.
+    /// Returns the initiator for an action that this node performs on its own, without a caller.
     pub fn this_node(via: &'static str) -> Initiator {
         Initiator {
             who: "self".to_owned(),
@@ -47,7 +49,8 @@ impl Initiator {
         }
     }
 
-    /// Begins the line of an action. Call it before the action has any effect.
+    /// Starts the audit line for `action`, which is written when it is finished or dropped. Call
+    /// this before the action has any effect.
     pub fn begin(&self, action: &'static str) -> AuditLine {
         let pending = Pending {
             initiator: self.clone(),
@@ -57,7 +60,7 @@ impl Initiator {
         AuditLine(RefCell::new(Some(pending)))
     }
 
-    /// Writes the line of an action that has succeeded. `details` is a JSON object.
+    /// Writes the audit line for an action that has succeeded. `details` is a JSON object.
     pub fn record(&self, action: &'static str, details: Value) {
         let line = self.begin(action);
         line.record_fields(details);
@@ -65,8 +68,10 @@ impl Initiator {
     }
 }
 
-/// The line of an action in progress. If it is dropped unfinished, as when the caller hangs up, it
-/// is written with the result `interrupted`. The default writes nothing.
+/// The audit line of an action in progress.
+///
+/// If the line is dropped before it is finished, for example because the caller disconnected, it is
+/// written with the result `interrupted`. The `Default` value writes nothing.
 #[derive(Default)]
 pub struct AuditLine(RefCell<Option<Pending>>);
 
@@ -77,7 +82,8 @@ struct Pending {
 }
 
 impl AuditLine {
-    /// Adds or replaces a detail, unless it is null.
+    /// Sets the field `name` in the line's details. Does nothing if `value` is null. A value that
+    /// is too long is truncated.
     pub fn note(&self, name: &str, value: impl Serialize) {
         let Some(pending) = &mut *self.0.borrow_mut() else {
             return;
@@ -88,7 +94,8 @@ impl AuditLine {
         }
     }
 
-    /// Adds each field of a JSON object, or else the value as `body`.
+    /// Adds each field of the JSON object `value` to the line's details. A value that is not an
+    /// object is added as the field `body`.
     pub fn record_fields(&self, value: Value) {
         match value {
             Value::Object(fields) => fields
@@ -105,7 +112,7 @@ impl AuditLine {
             .is_some_and(|pending| pending.details.contains_key(name))
     }
 
-    /// Removes all other details.
+    /// Removes all fields from the line's details except the fields listed in `names`.
     pub fn keep_only(&self, names: &[&str]) {
         if let Some(pending) = &mut *self.0.borrow_mut() {
             pending
@@ -114,12 +121,13 @@ impl AuditLine {
         }
     }
 
-    /// Ends the line without writing it.
+    /// Discards the audit line, so that it is never written.
     pub fn discard(&self) {
         self.0.take();
     }
 
-    /// Writes the line, unless it has ended. `result` is one word.
+    /// Writes the audit line with `result`, which must be a single word. Does nothing if the line
+    /// was already written or discarded.
     pub fn finish(&self, result: &str) {
         let Some(Pending {
             initiator: Initiator { who, via, from },
@@ -150,7 +158,9 @@ fn bounded(value: Value) -> Value {
     }
 }
 
-/// JSON leaves characters unescaped at which some programs end a line or reverse the text.
+/// Serializes `value` as JSON, escaping every character that is not printable ASCII. Standard JSON
+/// leaves some characters unescaped that log viewers treat as a line break or as a change of text
+/// direction.
 fn ascii_json(value: &Value) -> String {
     let mut text = String::new();
     for unit in value.to_string().encode_utf16() {
@@ -162,7 +172,8 @@ fn ascii_json(value: &Value) -> String {
     text
 }
 
-/// Bytes of JSON in one detail. Each is cut by itself, so that a long one hides no other. With the
-/// dozen details that a line has at most, it stays below the 48 KiB at which journald would begin
-/// another line.
+/// The maximum size in bytes of the JSON of one field in `details`.
+///
+/// Each field is truncated separately, so that a long field cannot hide another field. A line has
+/// at most a dozen fields, so it stays below the 48 KiB at which journald would split it.
 const DETAIL_BYTES_MAX: usize = 2000;

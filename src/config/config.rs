@@ -1,4 +1,4 @@
-//! The checked configuration, and its defaults.
+//! The validated configuration and its default values.
 
 use super::secret::Secret;
 use std::fmt;
@@ -11,13 +11,13 @@ use troupe_transport::{LinkTimeouts, PeerAddr};
 
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The node's own directory: its key, its admin socket, its store.
+    /// The node's directory, which contains its key, its admin socket and its store.
     pub metadata_dir: PathBuf,
-    /// Whether a `metadata_dir` without a node gets a new one.
+    /// Whether to initialize a new node if `metadata_dir` does not contain a node.
     pub create_if_missing: bool,
     /// The number of nodes that store each item.
     pub replication_factor: NonZeroUsize,
-    /// How many of them a read or write waits for.
+    /// How many replicas a read or a write waits for.
     pub consistency_mode: ConsistencySetting,
     /// Whether secret files may be readable by other users.
     pub allow_world_readable_secrets: bool,
@@ -26,104 +26,110 @@ pub struct Config {
     pub bootstrap: BootstrapConfig,
     pub k2v: K2vConfig,
     pub public: PublicEndpoints,
-    /// The admin API's port. The commands use a Unix socket in `metadata_dir` instead.
+    /// The settings of the admin API's network port. The `troupe` commands do not use this port,
+    /// but a Unix socket in `metadata_dir`.
     pub admin: AdminConfig,
     pub store: StoreConfig,
     pub snapshots: SnapshotConfig,
-    /// The continuous backup, if a repository is set.
+    /// The settings of the continuous backup, or `None` if no repository is configured.
     pub backup: Option<BackupConfig>,
-    /// The Garage that this node follows, if any.
+    /// The Garage cluster whose access keys and buckets this node mirrors, if any.
     pub garage: Option<GarageConfig>,
     pub requests: RequestConfig,
-    /// HTTP threads; by default one per core.
+    /// The number of HTTP worker threads. The default is one per core.
     pub http_workers: Option<NonZeroUsize>,
-    /// The connection limit of the K2V API; by default derived from the file descriptors, up to a
-    /// maximum.
+    /// The maximum number of connections to the K2V API. By default it is derived from the file
+    /// descriptor limit, up to a fixed maximum.
     pub connections_max: Option<NonZeroUsize>,
-    /// Threads that run shard actors; by default chosen by the node.
+    /// The number of threads that run shard actors. By default the node chooses the number.
     pub shard_workers: Option<NonZeroUsize>,
-    /// How long a node keeps serving after a stop signal, so that load balancers notice.
+    /// How long the node keeps serving after a stop signal, so that load balancers have time to
+    /// notice that it is stopping.
     pub stop_delay: Duration,
-    /// Lines to log about the configuration, such as ignored keys and unused engines.
+    /// Messages about the configuration to log at startup, such as ignored keys or an unused
+    /// storage engine setting.
     pub notices: Vec<String>,
 }
 
 /// How many replicas a request waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConsistencySetting {
-    /// A majority for reads and for writes: a read sees every acknowledged write.
+    /// Reads and writes both wait for a majority, so a read sees every acknowledged write.
     Consistent,
-    /// A majority for writes, one replica for reads.
+    /// Writes wait for a majority, and reads wait for one replica.
     Degraded,
-    /// One replica for either.
+    /// Reads and writes both wait for only one replica.
     Dangerous,
 }
 
-/// The ports and secrets of the cluster.
+/// The settings for connections between nodes: addresses, secrets and timeouts.
 #[derive(Clone, Debug)]
 pub struct RpcConfig {
-    /// Where other nodes connect.
+    /// The address on which this node listens for other nodes.
     pub bind_addr: ListenAddr,
     /// The host and port that other nodes use to reach this one.
     pub public_addr: Option<String>,
-    /// The secret that a node needs to join; ideally 64 hex digits.
+    /// The shared secret that a node must know to connect to the cluster, ideally 64 hex digits.
     pub secret: Option<Secret>,
-    /// A second secret that is valid while the first one is rotated.
+    /// The previous RPC secret, which is also accepted while the secret is being rotated.
     pub previous_secret: Option<Secret>,
-    /// Nodes to connect to at first.
+    /// The nodes that this node connects to in order to find the cluster.
     pub bootstrap_peers: Vec<PeerAddr>,
     pub timeouts: LinkTimeouts,
 }
 
-/// Automatic creation of a new cluster's first layout.
+/// The settings for creating a new cluster's first layout automatically.
 #[derive(Clone, Default, Debug)]
 pub struct BootstrapConfig {
-    /// How many nodes must have connected and offered a role. Without it, an operator creates the
-    /// first layout.
+    /// The number of nodes that must have connected and offered a role before the first layout is
+    /// created. If `None`, an operator must create the first layout.
     pub expect: Option<NonZeroUsize>,
-    /// The zone of this node's role.
+    /// The zone of the role that this node offers for the first layout.
     pub zone: Option<String>,
-    /// This node's capacity in bytes; by default the size of its disk.
+    /// The capacity in bytes that this node offers for the first layout. The default is the size of
+    /// its disk.
     pub capacity_bytes: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
 pub struct K2vConfig {
-    /// Where clients connect. A node that serves needs it.
+    /// The address on which the K2V API listens. Required for running a server.
     pub bind_addr: Option<ListenAddr>,
-    /// The region in the scope of every signature.
+    /// The region that clients must use in the credential scope of their request signatures.
     pub region: String,
-    /// The TLS files; without them the port uses plain HTTP.
+    /// The TLS certificate and key of the K2V API. If `None`, the port serves unencrypted HTTP.
     pub tls: Option<TlsFiles>,
 }
 
-/// The URLs that the admin API tells applications. The node does not use them.
+/// The public URLs that the admin API reports to applications. The node itself does not use them.
 #[derive(Clone, Default, Debug)]
 pub struct PublicEndpoints {
     pub k2v_endpoint: Option<String>,
-    /// Of this node's admin port, for the links to its console.
+    /// The public URL of this node's admin port, used in links to its console.
     pub admin_endpoint: Option<String>,
-    /// Of a Garage beside this cluster.
+    /// The S3 URL of a Garage cluster that runs alongside this cluster.
     pub s3_endpoint: Option<String>,
-    /// Whether that Garage wants a bucket's name in the path, and not in the host name.
+    /// Whether `s3_endpoint` uses path-style addressing, with the bucket name in the path instead
+    /// of the host name.
     pub is_s3_path_style: Option<bool>,
 }
 
-/// A certificate and its key, as PEM.
+/// The paths of a TLS certificate and its private key, both in PEM format.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct TlsFiles {
-    /// The certificate and its chain.
+    /// The file that contains the certificate and its chain.
     pub cert: PathBuf,
-    /// Its private key.
+    /// The file that contains the certificate's private key.
     pub key: PathBuf,
-    /// Whether others may read the key.
+    /// Whether to accept a key file that other users can read.
     pub is_open_key_allowed: bool,
 }
 
-/// The admin API's port.
+/// The settings of the admin API's network port.
 #[derive(Clone, Default, Debug)]
 pub struct AdminConfig {
-    /// Where it listens; without it there is only the Unix socket.
+    /// The address on which the admin API listens. If `None`, the API is available only on the Unix
+    /// socket.
     pub bind_addr: Option<ListenAddr>,
     /// The bearer token with all permissions.
     pub admin_token: Option<Secret>,
@@ -131,36 +137,37 @@ pub struct AdminConfig {
     pub metrics_token: Option<Secret>,
     /// Whether `/metrics` needs a token even if none is configured here.
     pub metrics_require_token: bool,
-    /// Public names under which browsers may use the port without TLS: in lower case, without a
-    /// port.
+    /// The public host names under which browsers may access the admin port without TLS. Each name
+    /// is in lower case and has no port.
     pub allowed_hosts: Vec<String>,
-    /// The TLS files; without them the port uses plain HTTP.
+    /// The TLS certificate and key of the admin API. If `None`, the port serves unencrypted HTTP.
     pub tls: Option<TlsFiles>,
 }
 
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
-    /// When a write counts as durable.
+    /// Whether a write must be synced to disk before it is acknowledged.
     pub durability: DurabilitySetting,
-    /// How large an LMDB map may grow, in bytes.
+    /// The maximum size of an LMDB memory map, in bytes.
     pub map_size_bytes: u64,
 }
 
-/// The settings for snapshots of a running node.
+/// The settings for on-disk snapshots, which are taken while the node runs.
 #[derive(Clone, Default, Debug)]
 pub struct SnapshotConfig {
-    /// The folder for snapshots; by default inside the node's own directory.
+    /// The directory for snapshots. The default is inside `metadata_dir`.
     pub dir: Option<PathBuf>,
     /// The interval between automatic snapshots; by default none are taken.
     pub interval: Option<Duration>,
 }
 
-/// A Garage whose keys and buckets are followed. The node parses the URL when it starts.
+/// The connection to a Garage cluster whose access keys and buckets are mirrored. The URL is parsed
+/// when the node starts.
 #[derive(Clone, Default, Debug)]
 pub struct GarageConfig {
-    /// Its admin API.
+    /// The URL of Garage's admin API.
     pub url: String,
-    /// A token for that API.
+    /// The bearer token for Garage's admin API.
     pub token: Secret,
 }
 
@@ -168,15 +175,15 @@ pub struct GarageConfig {
 /// starts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BackupConfig {
-    /// A folder, or `s3://bucket/prefix`.
+    /// The location of the backups: a directory, or `s3://bucket/prefix`.
     pub repository: String,
     /// The public key that backups are encrypted to.
     pub recipient: Option<String>,
-    /// The key that authenticates the backups for that recipient.
+    /// The key that authenticates the backups that are encrypted to `recipient`.
     pub auth_key: Option<Secret>,
-    /// Whether backups hold the secrets of access keys even without encryption.
+    /// Whether backups include the secrets of access keys even if the backups are not encrypted.
     pub has_plaintext_secrets: bool,
-    /// The time from one backup to the next.
+    /// The interval between backups.
     pub interval: Duration,
 }
 
@@ -193,13 +200,13 @@ impl Default for BackupConfig {
     }
 }
 
-/// When a write counts as durable.
+/// Whether a write must be synced to disk before it is acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DurabilitySetting {
-    /// After an fsync, one per group of writes.
+    /// A write is acknowledged after an fsync. One fsync covers a group of writes.
     Strict,
-    /// After the write, without an fsync. A power cut may lose the latest writes, but never
-    /// corrupts the store.
+    /// A write is acknowledged without waiting for an fsync. A power failure may lose the most
+    /// recent writes, but never corrupts the store.
     Relaxed,
 }
 
@@ -207,21 +214,25 @@ pub enum DurabilitySetting {
 pub struct RequestConfig {
     pub value_bytes_max: usize,
     pub body_bytes_max: usize,
-    /// Most concurrent values of one item before a write needs a causality token.
+    /// The maximum number of concurrent values of one item. A write that would exceed it needs a
+    /// causality token.
     pub concurrent_values_max: usize,
-    /// Most bytes of concurrent values of one item before a write needs a causality token.
+    /// The maximum total size in bytes of one item's concurrent values. A write that would exceed
+    /// it needs a causality token.
     pub item_bytes_max: usize,
     /// How long a tombstone stays visible to range pollers before it is collected.
     pub tombstone_delay: Duration,
-    /// How far a signature's date may be from the cluster's time, either way.
+    /// The maximum difference, in either direction, between the date of a request's signature and
+    /// the cluster time.
     pub clock_skew_max: Duration,
-    /// A request that takes longer is logged.
+    /// The duration above which a request is logged as slow.
     pub slow_request: Duration,
-    /// Whether the logs name partitions by their keys, and not by their hashes.
+    /// Whether logs show partition keys verbatim instead of as hashes.
     pub log_partition_keys: bool,
 }
 
-/// LMDB reserves address space, not memory or disk, so a map may be larger than its disk.
+/// The default maximum size of an LMDB memory map (1 TiB). A map only reserves address space, not
+/// memory or disk space, so it may be larger than the disk.
 pub const MAP_SIZE_BYTES_DEFAULT: u64 = 1 << 40;
 
 const REGION_DEFAULT: &str = "garage";
@@ -231,7 +242,8 @@ const BACKUP_INTERVAL_DEFAULT: Duration = Duration::from_secs(5);
 const SLOW_REQUEST_DEFAULT: Duration = Duration::from_secs(1);
 
 impl Config {
-    /// The default configuration of a single node in `metadata_dir`, without listen addresses.
+    /// Returns the default configuration for a single node in `metadata_dir`. The K2V API and the
+    /// admin API have no listen address.
     pub fn single_node(metadata_dir: PathBuf) -> Config {
         Config {
             metadata_dir,
@@ -280,18 +292,20 @@ impl Config {
         }
     }
 
-    /// The Unix socket over which the commands reach the running node.
+    /// Returns the path of the Unix socket through which the `troupe` commands reach the running
+    /// node.
     pub fn admin_socket(&self) -> PathBuf {
         self.metadata_dir.join("admin.sock")
     }
 }
 
-/// Where a server listens.
+/// The address on which a server listens.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ListenAddr {
-    /// `host:port`, as [`std::net::ToSocketAddrs`] reads it. Port 0 takes a free one.
+    /// A TCP address as `host:port`, in a form that [`std::net::ToSocketAddrs`] accepts. Port 0
+    /// selects a free port.
     Tcp(String),
-    /// A Unix socket, written as a path that holds a `/`.
+    /// A Unix socket, written as an absolute path.
     Unix(PathBuf),
 }
 

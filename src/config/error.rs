@@ -7,7 +7,7 @@ pub enum Origin {
     /// A line of the configuration file.
     File {
         path: PathBuf,
-        /// Counted from 1.
+        /// The line number, counted from 1.
         line: usize,
     },
     Variable(String),
@@ -22,16 +22,16 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Why the configuration cannot be loaded. Nothing was started or written. No message contains the
-/// value of a secret.
+/// The reason why the configuration cannot be loaded. When it is returned, nothing has been started
+/// or written.
 ///
-/// Each key is named with its section.
+/// Messages name each key together with its section, and never contain the value of a secret.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// No file was given, and none exists at the default paths.
     #[error("no configuration file: give one with -c FILE, or put it at {}", .searched.display())]
     Missing {
-        /// The first default path.
+        /// The first of the default paths that were searched.
         searched: PathBuf,
     },
     #[error("cannot read the configuration file {}: {source}", .path.display())]
@@ -42,7 +42,7 @@ pub enum ConfigError {
     #[error("{}:{line}: not valid TOML: {message}", .path.display())]
     Syntax {
         path: PathBuf,
-        /// Counted from 1.
+        /// The line number, counted from 1.
         line: usize,
         message: String,
     },
@@ -65,7 +65,7 @@ pub enum ConfigError {
     Absent {
         key: &'static str,
         path: PathBuf,
-        /// The environment variable that can set it instead.
+        /// The environment variable that can set the key instead.
         variable: String,
     },
     #[error(
@@ -82,7 +82,7 @@ pub enum ConfigError {
          `troupe.concurrent_values_max`"
     )]
     ItemTooLong {
-        /// Where the number of values was set.
+        /// Where `troupe.concurrent_values_max` was set.
         origin: Origin,
         bytes: u64,
         bytes_max: u64,

@@ -1,12 +1,12 @@
-//! The table of all configuration keys: for each its kind of value, its place in [`Config`], and
-//! its variables.
+//! The table of all configuration keys. For each key it gives the type of the value, the field of
+//! [`Config`] that stores the value, and the environment variables that override it.
 
 use super::config::Config;
 use super::error::ConfigError;
 use super::value::Setting;
 
-/// `key!("path", kind => place)`: reads the value with that method of [`Setting`], into that place
-/// of [`Config`].
+/// Defines a supported configuration key. `key!("path", kind => place)` parses the value with the
+/// [`Setting`] method `kind`, and stores it in the [`Config`] field `place`.
 macro_rules! key {
     ($path:literal, $kind:ident => $($place:tt)+) => {
         supported($path, |config, setting| {
@@ -16,11 +16,11 @@ macro_rules! key {
     };
 }
 
-/// Every known key. Values are stored in this order, so a later key sees or overrides an earlier
-/// one.
+/// All known configuration keys. Values are stored in this order, so a later key can depend on or
+/// override an earlier key.
 ///
-/// A key whose path is another's with `_file` names a file that holds that secret. The two exclude
-/// each other.
+/// A key `x_file` names a file that contains the secret for the key `x`. Setting both `x` and
+/// `x_file` is an error.
 pub(super) const KEYS: &[ConfigKey] = &[
     key!("allow_world_readable_secrets", flag => allow_world_readable_secrets)
         .or_variable("GARAGE_ALLOW_WORLD_READABLE_SECRETS"),
@@ -126,11 +126,12 @@ pub(super) const KEYS: &[ConfigKey] = &[
     ignored("admin.trace_sink"),
 ];
 
-/// Sections whose keys are all ignored.
+/// The sections of Garage's configuration whose keys are all ignored.
 pub(super) const IGNORED_SECTIONS: [&str; 3] =
     ["s3_web", "consul_discovery", "kubernetes_discovery"];
 
-/// `TROUPE_` variables that the command line and the logger read.
+/// The `TROUPE_` environment variables that are not configuration keys, but are read by the command
+/// line or the logger. They are not reported as unknown.
 pub(super) const OTHER_VARIABLES: [&str; 8] = [
     "TROUPE_CONFIG_FILE",
     "TROUPE_LOG",
@@ -142,14 +143,16 @@ pub(super) const OTHER_VARIABLES: [&str; 8] = [
     "TROUPE_DEFAULT_SECRET_KEY",
 ];
 
-/// A row of [`KEYS`].
+/// The definition of one configuration key: an entry of [`KEYS`].
 pub(super) struct ConfigKey {
-    /// `key` or `section.key`.
+    /// The key's full name, as `key` or `section.key`.
     pub(super) path: &'static str,
-    /// `None` for a feature that Troupe does not have (objects, blocks, websites, other engines).
-    /// Such a key is logged once and ignored.
+    /// The function that parses the value and stores it in the configuration.
+    ///
+    /// `None` if the key is for a Garage feature that Troupe does not have (objects, blocks,
+    /// websites, other engines). Such a key is logged once and ignored.
     pub(super) store: Option<StoreValue>,
-    /// A key that must be set together with this one.
+    /// Another key that must also be set whenever this key is set.
     pub(super) needed: Option<&'static str>,
     garage_variable: Option<&'static str>,
 }
@@ -173,7 +176,7 @@ const fn ignored(path: &'static str) -> ConfigKey {
 }
 
 impl ConfigKey {
-    /// Adds Garage's own environment variable for the key.
+    /// Adds Garage's environment variable `name` as another way to set the key.
     const fn or_variable(self, name: &'static str) -> ConfigKey {
         ConfigKey {
             garage_variable: Some(name),
@@ -188,8 +191,11 @@ impl ConfigKey {
         }
     }
 
-    /// The key's environment variables, in order of precedence. Troupe's is `TROUPE_` and the path
-    /// in capitals, with `__` after the section. The section `troupe` is left out.
+    /// Returns the names of the environment variables that set this key, highest precedence first:
+    /// Troupe's variable, then Garage's if there is one.
+    ///
+    /// Troupe's variable is `TROUPE_` followed by the key's path in upper case, with `__` after the
+    /// section. The section name `troupe` is omitted.
     pub(super) fn variables(&self) -> impl Iterator<Item = String> {
         let own = self.path.strip_prefix("troupe.").unwrap_or(self.path);
         let own = format!("TROUPE_{}", own.replace('.', "__").to_uppercase());
@@ -201,12 +207,13 @@ pub(super) fn find(path: &str) -> Option<&'static ConfigKey> {
     KEYS.iter().find(|key| key.path == path)
 }
 
-/// The key that names a file with the secret of this one. `None` if this one holds no secret.
+/// Returns the `_file` variant of the key `path`, which reads the same secret from a file. Returns
+/// `None` if `path` is not a secret.
 pub(super) fn file_form(path: &str) -> Option<&'static str> {
     find(&format!("{path}_file")).map(|key| key.path)
 }
 
-/// Whether `name` is a section in which some key is known.
+/// Returns whether `name` is the section of at least one known key.
 pub(super) fn is_section(name: &str) -> bool {
     sections().any(|section| section == name)
 }
@@ -216,9 +223,10 @@ fn sections() -> impl Iterator<Item = &'static str> {
         .filter_map(|key| Some(key.path.split_once('.')?.0))
 }
 
-/// The known key or section that is most similar to `path`, if one is similar enough to suggest.
+/// Returns the known key or section that is most similar to `path`, for a "did you mean" hint.
+/// Returns `None` if no candidate is similar enough.
 ///
-/// Candidates are whole paths, so that a key written in the wrong section is found as well.
+/// Keys from all sections are candidates, so that a key written in the wrong section is also found.
 pub(super) fn nearest(path: &str) -> Option<&'static str> {
     let closeness = |candidate: &str| {
         let last = |path: &str| path.rsplit('.').next().unwrap_or_default().to_owned();

@@ -1,8 +1,8 @@
-//! The configuration: one TOML file, each key of which an environment variable may override.
+//! A node's configuration, read from one TOML file. An environment variable can override each key.
 //!
-//! An existing `garage.toml` works unchanged. Keys for objects, blocks and websites are ignored and
-//! listed in one log line. Any other unknown key is an error, because it is usually a typo that
-//! would go unnoticed.
+//! An existing `garage.toml` works unchanged. Garage's keys for objects, blocks and websites are
+//! ignored and listed in one log line. Any other unknown key is an error, because it is usually a
+//! typo that would otherwise go unnoticed.
 //!
 //! ```text
 //! file ──▶ settings (each value and its origin) ──▶ keys (each key's type and section) ──▶ Config

@@ -1,4 +1,4 @@
-//! Builds a [`Config`] from the settings, and checks what concerns several keys.
+//! Builds a [`Config`] from the raw settings, and checks the rules that involve several keys.
 
 use super::config::{BackupConfig, Config, ListenAddr};
 use super::error::ConfigError;
@@ -13,12 +13,12 @@ use std::path::{Path, PathBuf};
 use troupe_base::limits::ROW_BYTES_MAX;
 use troupe_causality::Item;
 
-/// The default paths of the configuration file, in order.
+/// The paths that are searched for the configuration file by default, in order.
 pub const DEFAULT_FILES: [&str; 2] = ["/etc/troupe.toml", "/etc/garage.toml"];
 
 impl Config {
-    /// Reads `file`, or else the first of [`DEFAULT_FILES`] that exists, under this process's
-    /// environment.
+    /// Loads the configuration from `file`, or from the first of [`DEFAULT_FILES`] that exists if
+    /// `file` is `None`. This process's environment variables override the file.
     ///
     /// # Errors
     /// [`ConfigError`] names the key, the file, the line, and what to do.
@@ -48,7 +48,7 @@ impl Config {
     }
 }
 
-/// The environment variables of this process that are valid UTF-8.
+/// Returns the environment variables of this process, omitting any that are not valid UTF-8.
 pub fn environment() -> BTreeMap<String, String> {
     std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -63,7 +63,8 @@ fn read_with_mode(path: &Path) -> io::Result<(String, u32)> {
     Ok((text, mode))
 }
 
-/// A file that cannot be examined is not passed over: reading it reports why.
+/// Returns the first of `DEFAULT_FILES` that exists. A path whose existence cannot be checked is
+/// treated as existing, so that the attempt to read it reports the error.
 fn find_default_file() -> Result<PathBuf, ConfigError> {
     DEFAULT_FILES
         .iter()
@@ -74,7 +75,8 @@ fn find_default_file() -> Result<PathBuf, ConfigError> {
         })
 }
 
-/// `mode`: the permission bits of the file, if it was read from one.
+/// Builds and validates the configuration from `settings`. `mode` contains the permission bits of
+/// the configuration file, if the settings were read from disk.
 fn config_of(settings: &Settings, mode: Option<u32>) -> Result<Config, ConfigError> {
     check_exclusions(settings)?;
     let mut config = Config {
@@ -184,7 +186,8 @@ fn finish_tls(settings: &Settings, config: &mut Config) -> Result<(), ConfigErro
     Ok(())
 }
 
-/// Warns of secrets that are weak, missing, outdated or readable.
+/// Adds warnings to `config.notices` about secrets that are weak, missing, left over from a
+/// rotation, or readable by all users.
 fn record_secrets(settings: &Settings, mode: Option<u32>, config: &mut Config) {
     let Config {
         rpc,
@@ -231,8 +234,9 @@ fn record_secrets(settings: &Settings, mode: Option<u32>, config: &mut Config) {
     }
 }
 
-/// A warning if a configuration file with this `mode` holds secrets that all users can read. Group
-/// access is allowed, because orchestrators and packages assign the file to the service's group.
+/// Returns a warning if the configuration file contains secrets and its permission bits `mode` make
+/// it world-readable. Group access is allowed, because orchestrators and packages assign the file
+/// to the service's group.
 fn open_file_notice(settings: &Settings, mode: u32) -> Option<String> {
     let held = KEYS
         .iter()
@@ -249,7 +253,9 @@ fn open_file_notice(settings: &Settings, mode: u32) -> Option<String> {
     ))
 }
 
-/// `[backup]` and `[garage]` have no effect without their address.
+/// Removes the `[backup]` section if `backup.repository` is not set, and the `[garage]` section if
+/// `garage.follow` is not set. Adds a notice if other settings are ignored as a result, or if
+/// backups will lack the secrets of access keys.
 fn drop_idle_sections(config: &mut Config) {
     let mut note = |notice: &str| config.notices.push(notice.to_owned());
     let idle_backup = config.backup.take_if(|backup| backup.repository.is_empty());

@@ -1,4 +1,4 @@
-//! Secrets, and the cleaning of text that was pasted into a file or a variable.
+//! Secret values, and the trimming of text that was pasted into a file or an environment variable.
 
 use std::fmt;
 use std::fs::File;
@@ -6,15 +6,17 @@ use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
-/// Text that never appears in logs, messages or `Debug` output.
+/// A secret string, which never appears in logs, messages or `Debug` output.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secret(String);
 
-/// A shorter token counts as guessable. This many random hex digits hold 80 bits.
+/// The minimum length in characters of a token that is not considered guessable. This many random
+/// hex digits contain 80 bits.
 const TOKEN_CHARS_MIN: usize = 20;
 
 impl Secret {
-    /// Whether it is short enough to be guessed.
+    /// Returns whether the secret is short enough to be guessed (fewer than `TOKEN_CHARS_MIN`
+    /// characters).
     pub fn is_short(&self) -> bool {
         self.reveal().chars().count() < TOKEN_CHARS_MIN
     }
@@ -23,7 +25,7 @@ impl Secret {
         Secret(text.into())
     }
 
-    /// The text itself, for the one place that compares or sends it.
+    /// Returns the secret's text. Call this only where the secret is compared or sent.
     pub fn reveal(&self) -> &str {
         &self.0
     }
@@ -35,7 +37,8 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// The largest secret file. A larger file was probably named by mistake.
+/// The maximum number of bytes that are read from a secret file. A larger file was probably
+/// specified by mistake.
 const SECRET_FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// Why a secret file cannot be used.
@@ -48,10 +51,12 @@ pub enum SecretFileError {
 }
 
 impl Secret {
-    /// Reads a file, and cleans its text like that of any other setting.
+    /// Reads a secret from the file at `path`, and trims whitespace and quotes as for any other
+    /// setting.
     ///
     /// # Errors
-    /// [`SecretFileError::Open`] for a file that others may read, unless `open_files_are_allowed`.
+    /// [`SecretFileError::Open`] if the group or other users have any access to the file, unless
+    /// `open_files_are_allowed`. [`SecretFileError::Unreadable`] if the file cannot be read.
     pub fn read_file(path: &Path, open_files_are_allowed: bool) -> Result<Secret, SecretFileError> {
         let file = File::open(path).map_err(|error| with_owner(error, path))?;
         let mode = file.metadata()?.permissions().mode() & 0o7777;
@@ -64,8 +69,11 @@ impl Secret {
     }
 }
 
-/// Adds to a denied access which file or folder is in the way, and its owner. It names only a path
-/// that exists, because the setting may hold the secret itself by mistake.
+/// Extends a "permission denied" error with the path, owner and mode of the file or directory that
+/// blocks the access. Returns other errors unchanged.
+///
+/// The message names only a path that exists, because the setting may mistakenly contain the secret
+/// itself instead of a path.
 fn with_owner(error: io::Error, path: &Path) -> io::Error {
     if error.kind() != io::ErrorKind::PermissionDenied {
         return error;
@@ -86,8 +94,8 @@ fn with_owner(error: io::Error, path: &Path) -> io::Error {
     io::Error::new(error.kind(), message)
 }
 
-/// The text without surrounding white space, byte order marks, and the quotes that
-/// `docker run --env-file` keeps.
+/// Returns `text` without surrounding whitespace, byte order marks and one pair of quotes. Quotes
+/// are removed because `docker run --env-file` keeps them in the value.
 pub fn cleaned(text: &str) -> &str {
     let text = text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
     let unquoted = ['"', '\'']
@@ -96,8 +104,8 @@ pub fn cleaned(text: &str) -> &str {
     unquoted.unwrap_or(text)
 }
 
-/// A cleaned environment variable. An empty one counts as unset, because compose files set unused
-/// variables to the empty string.
+/// Returns the environment variable `name`, trimmed by [`cleaned`]. An empty variable counts as
+/// unset, because Compose files set unused variables to the empty string.
 pub fn variable(name: &str) -> Option<String> {
     Some(cleaned(&std::env::var(name).ok()?).to_owned()).filter(|text| !text.is_empty())
 }

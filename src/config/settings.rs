@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-/// Everything that was set. The environment wins over the file.
+/// The unparsed value and the origin of every configuration key that was set. Environment variables
+/// override the file.
 #[derive(Debug)]
 pub(super) struct Settings {
     pub(super) file: PathBuf,
@@ -20,7 +21,8 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    /// Reads `text`, which came from `file`, and lets the variables of `environment` override it.
+    /// Parses `text`, the contents of the configuration file `file`, and then applies the overrides
+    /// from `environment`.
     pub(super) fn read(
         file: &Path,
         text: &str,
@@ -37,7 +39,8 @@ impl Settings {
         Ok(settings)
     }
 
-    /// Where a key was set; the file as a whole if it was not.
+    /// Returns where the key `path` was set, or line 1 of the configuration file if the key is not
+    /// set.
     pub(super) fn origin(&self, path: &str) -> Origin {
         let set = self.values.get(path).map(|(_, origin)| origin.clone());
         set.unwrap_or_else(|| Origin::File {
@@ -54,7 +57,8 @@ impl Settings {
         matches!(self.values.get(path), Some((_, Origin::File { .. })))
     }
 
-    /// The key as it was set: itself, or else the form of it that names a file.
+    /// Returns the name under which the key `path` was set: `path` itself or its `_file` variant.
+    /// Returns `None` if neither is set.
     pub(super) fn form_of(&self, path: &'static str) -> Option<&'static str> {
         [path]
             .into_iter()
@@ -62,7 +66,7 @@ impl Settings {
             .find(|form| self.is_set(form))
     }
 
-    /// Stores each value in `config`, in the order of [`KEYS`].
+    /// Parses each value and stores it in `config`, in the order of [`KEYS`].
     pub(super) fn apply(&self, config: &mut Config) -> Result<(), ConfigError> {
         for key in KEYS {
             let (Some(store), Some((value, origin))) = (key.store, self.values.get(key.path))
@@ -83,7 +87,8 @@ impl Settings {
         Ok(())
     }
 
-    /// The error for an invalid value of a key.
+    /// Returns the error for an invalid value of `key`. `expected` completes the sentence "the key
+    /// must be …".
     pub(super) fn refuse(&self, key: &'static str, expected: &str) -> ConfigError {
         ConfigError::Invalid {
             key,
@@ -92,7 +97,8 @@ impl Settings {
         }
     }
 
-    /// Lines to log about the settings.
+    /// Returns the messages about the settings to log at startup, including the list of ignored
+    /// keys.
     pub(super) fn notices(&self) -> Vec<String> {
         let mut notices = self.notices.clone();
         if !self.ignored.is_empty() {
@@ -181,8 +187,9 @@ impl Settings {
         for key in KEYS {
             // The variable with the highest precedence is applied last.
             for variable in key.variables().collect::<Vec<_>>().into_iter().rev() {
-                // Compose files set unused variables to the empty string. But no slip may turn
-                // encryption off.
+                // Treat an empty variable as unset, because Compose files set unused variables to
+                // the empty string. The exception is `backup.recipient`, so that a mistake cannot
+                // silently turn encryption off.
                 let is_set =
                     |text: &&String| !cleaned(text).is_empty() || key.path == "backup.recipient";
                 let Some(text) = environment.get(&variable).filter(is_set) else {
@@ -200,8 +207,8 @@ impl Settings {
         self.record_unknown_variables(environment);
     }
 
-    /// A secret from the environment also overrides the file's other form of it (inline or as a
-    /// file).
+    /// Removes the configuration file's setting of the other variant of the secret `key` (`x` for
+    /// `x_file`, and the reverse), so that an environment variable overrides both variants.
     fn remove_other_form(&mut self, key: &ConfigKey) {
         let other_form = key
             .path
@@ -212,8 +219,11 @@ impl Settings {
         }
     }
 
-    /// An unknown variable is only logged, because orchestrators set `TROUPE_PORT` and similar
-    /// variables for everything that runs beside a service called troupe.
+    /// Adds a notice for each unknown `TROUPE_` environment variable, with a suggestion if a known
+    /// name is similar.
+    ///
+    /// An unknown variable is not an error, because orchestrators set `TROUPE_PORT` and similar
+    /// variables for everything that runs alongside a service named troupe.
     fn record_unknown_variables(&mut self, environment: &BTreeMap<String, String>) {
         for name in environment
             .keys()

@@ -1,5 +1,5 @@
-//! The kinds of values that keys take. An environment variable is text, so text can stand for every
-//! kind.
+//! Parsers for the types of configuration values. Every type can also be written as a string,
+//! because environment variables are strings.
 
 use super::config::{ConsistencySetting, DurabilitySetting, ListenAddr};
 use super::error::{ConfigError, Origin};
@@ -14,19 +14,20 @@ use std::time::Duration;
 use troupe_base::limits::{LINK_TIMEOUT_MS, REPLICATION_FACTOR_MAX, SHARD_COUNT};
 use troupe_transport::PeerAddr;
 
-/// The largest size limit. LMDB and postcard use 32-bit lengths, so values and bodies must stay
-/// well below that.
+/// The largest value in bytes that a size limit can be set to. LMDB and postcard use 32-bit
+/// lengths, so values and bodies must stay well below 4 GiB.
 const LIMIT_BYTES_MAX: u64 = 1 << 30;
 
-/// The most threads of one kind: one per shard. Each needs a stack and file descriptors, and the
-/// system would run out of those first.
+/// The maximum configurable number of threads of one kind, which equals the number of shards. Each
+/// thread needs a stack and file descriptors, so a larger number would only exhaust system
+/// resources.
 const THREADS_MAX: usize = SHARD_COUNT;
 
-/// The alarm for a late backup relies on it.
+/// The maximum value of `backup.interval`. The alarm for a lagging backup relies on this bound.
 const BACKUP_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
-/// What was written for a key. Each method reads it as one kind of value, or describes that kind in
-/// its error.
+/// The unparsed value of one configuration key. Each method parses the value as one type, or
+/// returns an error that describes the expected format.
 pub(super) struct Setting<'s> {
     pub(super) key: &'static str,
     pub(super) value: &'s toml::Value,
@@ -52,7 +53,7 @@ impl Setting<'_> {
         self.text().map(Secret::new)
     }
 
-    /// Reads the file that the value names.
+    /// Parses the value as a path and reads a secret from that file. Fails if the file is empty.
     pub(super) fn secret_file(&self) -> Parsed<Secret> {
         let key = self.key;
         let origin = self.origin.clone();
@@ -152,7 +153,7 @@ impl Setting<'_> {
         self.or_refuse(self.as_bytes(), "a number of bytes such as \"100G\"")
     }
 
-    /// A limit on the size of requests, in bytes.
+    /// Parses a size limit in bytes, which must not exceed `LIMIT_BYTES_MAX`.
     pub(super) fn limit(&self) -> Parsed<usize> {
         let bytes = self.as_bytes().filter(|bytes| *bytes <= LIMIT_BYTES_MAX);
         let bytes = bytes.and_then(|bytes| usize::try_from(bytes).ok());
@@ -188,7 +189,7 @@ impl Setting<'_> {
         )
     }
 
-    /// Host names in lower case. A port is dropped.
+    /// Parses a list of host names, converting each name to lower case and removing any port.
     pub(super) fn hosts(&self) -> Parsed<Vec<String>> {
         let names = self.as_list(|host| {
             let (name, port) = host.split_once(':').unwrap_or((host, "0"));
@@ -224,7 +225,8 @@ impl Setting<'_> {
         self.or_refuse(durability, "\"strict\" or \"relaxed\"")
     }
 
-    /// Garage's spelling, before 1.0, of the replication factor and the consistency in one.
+    /// Parses `replication_mode`, with which Garage before 1.0 specified both the replication
+    /// factor and the consistency mode, for example `"3-degraded"`.
     pub(super) fn replication_mode(&self) -> Parsed<(NonZeroUsize, ConsistencySetting)> {
         let number = self.value.as_integer().map(|number| number.to_string());
         let mode = number.as_deref().or(self.as_text()).unwrap_or_default();
@@ -244,7 +246,7 @@ impl Setting<'_> {
         Ok((self.or_refuse(replicas, expected)?, consistency))
     }
 
-    /// The name of one of Garage's engines.
+    /// Parses the name of one of Garage's database engines.
     pub(super) fn engine(&self) -> Parsed<&str> {
         let engine = self
             .as_text()
@@ -268,7 +270,8 @@ impl Setting<'_> {
             .filter(|text| !text.is_empty())
     }
 
-    /// An array, or text with commas.
+    /// Parses the value as a TOML array of strings or as a comma-separated string, applying `parse`
+    /// to each element. Returns `None` if any element is invalid.
     fn as_list<T>(&self, parse: impl Fn(&str) -> Option<T>) -> Option<Vec<T>> {
         if let Some(values) = self.value.as_array() {
             return values
@@ -294,7 +297,8 @@ impl Setting<'_> {
             .and_then(NonZeroUsize::new)
     }
 
-    /// A size above 0.
+    /// Parses a size in bytes, given as a number or as a string with a unit. Returns `None` if the
+    /// size is invalid or zero.
     fn as_bytes(&self) -> Option<u64> {
         let bytes = match self.as_text() {
             Some(text) => text.parse::<Bytes>().ok()?.0,
@@ -309,7 +313,7 @@ impl Setting<'_> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Bytes(pub u64);
 
-/// Text that is not a number of bytes.
+/// The error for a string that is not a valid size in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a number of bytes such as 1500, \"10G\" (10¹⁰) or \"10GiB\" is expected")]
 pub struct NotBytes;
@@ -334,7 +338,8 @@ impl fmt::Display for Bytes {
     }
 }
 
-/// A duration in its largest unit.
+/// Formats `seconds` for display as whole seconds, minutes, hours or days, rounded down. It uses
+/// the largest unit in which the value is at least 2.
 pub fn duration(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),

@@ -1,5 +1,5 @@
-//! The servers of the admin API: one on the Unix socket for the commands, and one on a port if
-//! configured.
+//! The servers of the admin API: one on a Unix socket for the `troupe` commands, and optionally one
+//! on a configured address.
 
 use super::disk::Disk;
 use super::parts::NodeParts;
@@ -30,30 +30,33 @@ use troupe_gateway::metrics::Top;
 use troupe_gateway::watchdog::Beats;
 use troupe_transport::DiskState;
 
-/// Administration is rare: one thread per listener is plenty.
+/// The number of worker threads of each admin listener. Admin calls are rare, so one thread is
+/// enough.
 const WORKERS: usize = 1;
 
-/// How long a stop waits for calls in progress.
+/// How long a stopping admin server waits for calls in flight, in seconds.
 const DRAIN_S: u64 = 5;
 
 pub(super) struct AdminServers {
-    /// The address of the port; `None` if there is none or if it is a second Unix socket.
+    /// The TCP address of the admin port. `None` if `admin.api_bind_addr` is not set or is a Unix
+    /// socket.
     pub(super) addr: Option<SocketAddr>,
-    /// The API itself, for the calls that other nodes forward.
+    /// The admin API's handler, used for the calls that other nodes forward to this node.
     pub(super) api: Admin,
-    /// The URL of the K2V port, which the console shows with a new key.
+    /// The local URL of the K2V port, which the console shows together with a newly created access
+    /// key.
     local_k2v_url: Arc<OnceLock<String>>,
     handles: Vec<ServerHandle>,
     /// The task that logs alarms.
     logging: JoinHandle<()>,
     /// The task that runs [`keep_socket`].
     socket_keeper: JoinHandle<()>,
-    /// The server on the socket that [`keep_socket`] created last, if any.
+    /// The server on the admin socket that [`keep_socket`] most recently recreated, if any.
     replacement: Progress<Option<ServerHandle>>,
     socket: PathBuf,
 }
 
-/// What the servers of the admin API have in common.
+/// The settings that all servers of the admin API share.
 #[derive(Clone)]
 struct ServerSettings {
     connection_limits: ConnectionLimits,
@@ -69,8 +72,9 @@ pub(super) struct AdminParts {
 }
 
 impl AdminServers {
-    /// Starts both servers. No other process serves this `metadata_dir`, because the store is
-    /// locked.
+    /// Starts the admin API on its Unix socket and, if configured, on its port together with the
+    /// console. The caller must have locked the store, which guarantees that no other process uses
+    /// the socket in this `metadata_dir`.
     pub(super) fn start(
         config: &Config,
         parts: AdminParts,
@@ -155,7 +159,7 @@ impl AdminServers {
         self.local_k2v_url.get_or_init(|| local_url(addr, is_tls));
     }
 
-    /// Stops accepting calls and finishes those in progress.
+    /// Stops accepting admin calls, waits for the calls in flight, and removes the socket file.
     pub(super) async fn stop(self) {
         self.logging.abort();
         self.socket_keeper.abort();
@@ -198,8 +202,8 @@ impl ServerSettings {
             drain_s: DRAIN_S,
             capacity: self.connection_limits.admin(),
             control: None,
-            // Not watched: a slow admin call must not get a node restarted that still serves its
-            // clients.
+            // The watchdog does not monitor these threads, because a slow admin call must not cause
+            // the restart of a node that still serves its clients.
             beats: Beats::default(),
         };
         let server = edge::serve(listener, app, check_expect)?;
@@ -209,11 +213,12 @@ impl ServerSettings {
     }
 }
 
-/// Creates the admin socket again if it has disappeared together with the store, so that the
-/// operator can still export the data. Stores the new server in `replacement`. Never returns.
+/// Recreates the admin socket whenever it has disappeared together with the store's files, so that
+/// the operator can still export the data. Stores the new server in `replacement`. Never returns.
 ///
-/// The directory is left to the operator, because `mv` would move the original directory into a new
-/// one instead of back to its place. The first server keeps running, because its socket may return.
+/// A missing directory is not recreated, because an operator's `mv` would then move the original
+/// directory into the new directory instead of back to its path. The original server keeps running,
+/// because its socket may be moved back.
 async fn keep_socket(
     path: PathBuf,
     disk: Disk,
@@ -270,7 +275,8 @@ fn local_url(addr: SocketAddr, is_tls: bool) -> String {
     format!("{scheme}://{}", reachable(addr))
 }
 
-/// The address at which this machine reaches a listener.
+/// Returns the address at which a client on this machine can reach a listener that is bound to
+/// `addr`. A wildcard address is replaced with `127.0.0.1`.
 pub fn reachable(addr: SocketAddr) -> SocketAddr {
     if addr.ip().is_unspecified() {
         // `[::]` includes IPv4, and not every machine has `::1`.
@@ -330,8 +336,9 @@ fn admin_of(config: &Config, parts: AdminParts) -> Admin {
     }
 }
 
-/// The parameters of a first layout version that this node creates, from the configuration file.
-/// Later, the layout itself holds them.
+/// Returns the configured replication factor and consistency mode as layout parameters. They apply
+/// only if this node creates the cluster's first layout version. After that, the parameters stored
+/// in the layout apply.
 pub(super) fn parameters(config: &Config) -> LayoutParameters {
     let copies = u8::try_from(config.replication_factor.get()).unwrap_or(u8::MAX);
     let consistency = match config.consistency_mode {

@@ -18,13 +18,15 @@ use troupe_gateway::metrics::CountedPeers;
 use troupe_shard::Shards;
 use troupe_transport::{DiskState, LinkState, Transport};
 
-/// How long a replica may take to respond, beyond the transit. A slower one also delays clients.
+/// How long a replica may take to respond to an availability check, in addition to the network
+/// latency. A slower replica counts as unavailable, because it would also delay clients.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a result is cached. Load balancers ask often, and unauthenticated clients may too.
+/// How long the result of an availability check is cached. Load balancers check often, and
+/// unauthenticated clients may do so too.
 const CACHE_TTL: Duration = Duration::from_millis(250);
 
-/// Queries the replicas. Cheap to clone.
+/// Queries the other nodes to determine how many shards can be read and written. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Prober {
     pub(super) node: NodeId,
@@ -36,7 +38,8 @@ pub(super) struct Prober {
 }
 
 impl Prober {
-    /// Whether this node can serve reads and writes as a replica.
+    /// Returns the shards for which this node can serve reads as a replica, and whether its disk
+    /// accepts writes.
     pub(super) fn own(&self) -> LocalServing {
         LocalServing {
             votes: ShardIndex::all()
@@ -46,7 +49,8 @@ impl Prober {
         }
     }
 
-    /// How many shards are served through this node at this moment.
+    /// Asks all nodes in the layout for their status, and returns how many shards clients can
+    /// currently read and write through this node. The result is cached for `CACHE_TTL`.
     pub(super) async fn ask(self) -> ShardAvailability {
         if !self.control.serves() {
             return ShardAvailability::default();
@@ -84,8 +88,11 @@ impl Prober {
     }
 }
 
-/// A shard is served if it has a read quorum in the version that reads use, and a write quorum in
-/// every live version.
+/// Counts the shards that are available, given the status of the `replicas` that responded.
+///
+/// A shard is readable if it has a read quorum in the layout version that serves reads. It counts
+/// in `by_quorum` if it also has a write quorum in every live version, and in `by_all` if all of
+/// its replicas are available.
 fn count(layout: &Layout, replicas: &BTreeMap<NodeId, LocalServing>) -> ShardAvailability {
     let votes = |set: &ReplicaSet, shard| {
         let voters = set.nodes.iter().filter(|node| {

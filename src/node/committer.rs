@@ -22,7 +22,7 @@ use troupe_store::journalled::{Durability, NodeStore, StoreOptions};
 use troupe_store::lmdb::OpenError;
 use troupe_store::{CommitError, Epoch};
 
-/// The address space of a process on macOS.
+/// The size in bytes of a process's address space on macOS.
 const MACOS_ADDRESS_SPACE_BYTES: u64 = 1 << 47;
 
 /// The open store, and the threads that write to it.
@@ -31,14 +31,16 @@ pub(super) struct Committer {
     pub(super) files: StoreFiles,
     pub(super) actor: Addr<CommitterActor>,
     pub(super) handle: CommitterHandle,
-    /// The committer has its own thread, because commits block it.
+    /// The committer's thread. The committer needs its own thread because commits block.
     arbiter: Arbiter,
     /// The threads that checkpoint and sync the journal.
     background: [JoinHandle<()>; 2],
 }
 
 impl Committer {
-    /// Starts the committer and the background threads of the open store of the node in `home`.
+    /// Starts the committer and the checkpoint and sync threads for the open `store`. `home` is the
+    /// node's `metadata_dir`. `on_broken` creates the callbacks that report a fatal failure of the
+    /// store.
     pub(super) fn start(
         home: &Path,
         store: Arc<NodeStore>,
@@ -69,19 +71,21 @@ impl Committer {
         })
     }
 
-    /// Commits all queued batches.
+    /// Waits until all queued batches are committed.
     pub(super) async fn drain(&self) {
-        // A committer that has ended has nothing queued.
+        // Ignore the error: a committer that has already stopped has nothing queued.
         let _ = self.actor.send(Drain).await;
     }
 
-    /// Commits all queued batches and stops the committer. All writers must have stopped.
+    /// Commits all queued batches, stops the committer and the background threads, and returns the
+    /// store. All writers must have stopped.
     pub(super) async fn stop(self) -> Arc<NodeStore> {
         self.drain().await;
         stop_and_join(vec![self.arbiter]).await;
         self.store.stop_background();
         let joined = blocking::run_or_inline(|| {
-            // A thread that panicked has ended the process.
+            // Ignore the result: a panic on one of these threads would already have aborted the
+            // process.
             self.background
                 .into_iter()
                 .for_each(|thread| _ = thread.join());
@@ -91,7 +95,7 @@ impl Committer {
     }
 }
 
-/// Returns the options for the store of the node in `home`.
+/// Returns the options for opening the store of the node whose `metadata_dir` is `home`.
 pub(super) fn store_options(home: &Path, config: &StoreConfig) -> StoreOptions {
     let is_alone = known_peers::read(home).is_ok_and(|saved| saved.peers.addrs.is_empty());
     StoreOptions {
@@ -106,8 +110,9 @@ pub(super) fn store_options(home: &Path, config: &StoreConfig) -> StoreOptions {
     }
 }
 
-/// Opens or creates the store of the node in `home`, and salvages it if it is damaged. The work
-/// runs on another thread.
+/// Opens or creates the store in the node directory `home`, and salvages the store if it is
+/// damaged. A store that was restored from a snapshot is first verified against the snapshot's
+/// checksums. The work runs on a blocking thread.
 pub(super) async fn open_store(
     home: &Path,
     options: &StoreOptions,
@@ -124,7 +129,8 @@ pub(super) async fn open_store(
     blocking::run_or_inline(open).await?
 }
 
-/// The configured map size, reduced if the address space cannot hold it.
+/// Returns the configured LMDB map size in bytes. If that does not fit into the process's address
+/// space, logs a warning and returns a fraction of the address space instead.
 fn fitting_map_bytes(configured: u64) -> u64 {
     let stack = std::ptr::from_ref(&configured).addr() as u64;
     let of_kernel = kernel_address_space_bytes(stack, IS_PORTABLE);
@@ -172,12 +178,12 @@ fn in_background(
     critical::thread(name, run).map_err(NodeError::Thread)
 }
 
-/// Ends the arbiters' threads and waits for them.
+/// Stops the threads of `arbiters` and waits for them to exit.
 pub(super) async fn stop_and_join(arbiters: Vec<Arbiter>) {
     let joined = blocking::run_or_inline(move || {
         for arbiter in arbiters {
             arbiter.stop();
-            // A thread that panicked has ended too.
+            // Ignore the result: a thread that panicked has exited too.
             let _ = arbiter.join();
         }
     });

@@ -1,9 +1,9 @@
-//! Vital threads: a panic on one of them ends the node.
+//! Critical threads: a panic on such a thread aborts the process.
 //!
-//! When an actor panics, its shard or committer is lost, but the rest of the node would keep
-//! running. So a panic on such a thread ends the process. All acknowledged writes are on disk, and
-//! the next start begins a new epoch, as after any crash. A panic on any other thread does not end
-//! the process.
+//! When an actor panics, its shard or the committer stops working, but the rest of the node would
+//! keep running. A panic on an actor's thread therefore aborts the process. All acknowledged writes
+//! are on disk, and the next start begins a new epoch, as after any crash. A panic on any other
+//! thread does not abort the process.
 
 use super::NodeError;
 use actix::Arbiter;
@@ -17,7 +17,8 @@ thread_local! {
     static IS_CRITICAL: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Installs a hook that ends the process after reporting a panic on a vital thread.
+/// Installs a panic hook that reports each panic as usual, and then aborts the process if the panic
+/// happened on a critical thread, such as a shard's or the committer's.
 pub fn end_with_critical_threads() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -34,13 +35,14 @@ pub fn end_with_critical_threads() {
     });
 }
 
-/// Starts an arbiter on a vital thread, which sends heartbeats under `name`.
+/// Starts an arbiter on a critical thread, where a panic aborts the process. The thread sends
+/// heartbeats to `beats` under `name`.
 ///
 /// # Errors
-/// [`NodeError::Thread`].
+/// [`NodeError::Thread`] if the thread cannot be started.
 pub(super) fn arbiter(beats: &Beats, name: &'static str) -> Result<Arbiter, NodeError> {
-    // These threads have no sockets. With an I/O driver, each wake-up would be a system call, also
-    // while they run.
+    // These threads have no sockets, so omit the I/O driver. With it, every wake-up would cost a
+    // system call, even while the thread is running.
     let runtime = || {
         tokio::runtime::Builder::new_current_thread()
             .enable_time()
@@ -55,7 +57,7 @@ pub(super) fn arbiter(beats: &Beats, name: &'static str) -> Result<Arbiter, Node
     Ok(arbiter)
 }
 
-/// Spawns a vital thread with this name.
+/// Spawns a critical thread named `name`, on which a panic aborts the process.
 ///
 /// # Errors
 /// The thread cannot be started.

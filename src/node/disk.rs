@@ -1,4 +1,5 @@
-//! Monitors whether this node's disk accepts writes, for peers, operators and the probes of clients.
+//! Monitors whether this node's disk accepts writes. The state is reported to peers, to operators
+//! and in health checks.
 
 use super::committer::Committer;
 use actix::Addr;
@@ -14,15 +15,17 @@ use troupe_store::CommitError;
 use troupe_store::committer::actor::{CheckFreeSpace, CommitterActor};
 use troupe_transport::DiskState;
 
-/// How often a byte is written to a disk at rest, to notice that it hangs. Otherwise the
-/// committer's commits show that.
+/// The interval between test writes, which detect that an idle disk hangs. On a busy disk, slow
+/// commits reveal that sooner.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The same while commits are not synced yet, because the committer of a relaxed store does not
-/// wait for the disk.
+/// The interval between test writes while the store has commits that are not synced yet. It is
+/// shorter than `TOUCH_INTERVAL` because with relaxed durability the committer does not wait for
+/// the disk, and so does not notice a hang.
 const UNSYNCED_TOUCH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A disk that takes longer counts as stuck. By then, clients have used up most of their timeout.
+/// The time after which a disk that has not completed an operation is reported as stuck. By then,
+/// clients have used up most of their timeout.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
 
 /// The file that receives the test writes.
@@ -41,8 +44,8 @@ impl Disk {
         self.state() == DiskState::Stuck
     }
 
-    /// Awaits `work`, and marks the disk as stuck while it takes too long. No other check runs
-    /// meanwhile, because it would block too.
+    /// Awaits `work`, and marks the disk as stuck if that takes longer than `STUCK_AFTER`. No other
+    /// check runs in the meantime, because it would block too.
     async fn waits_for<T>(&self, work: impl Future<Output = T>) -> T {
         tokio::pin!(work);
         if let Ok(result) = timeout(STUCK_AFTER, &mut work).await {
@@ -52,7 +55,8 @@ impl Disk {
         work.await
     }
 
-    /// Watches the disk under `dir` until the task is aborted.
+    /// Spawns the task that monitors the disk that contains `dir` and updates this state. The task
+    /// runs until it is aborted.
     pub(super) fn watch(&self, dir: &Path, committer: &Committer) -> JoinHandle<()> {
         let actor = committer.actor.clone();
         let check_committer = move || check_committer(actor.clone());
@@ -74,7 +78,11 @@ impl Disk {
     }
 }
 
-/// Polls the committer, which responds only as fast as it commits, and makes a periodic test write.
+/// Updates the state of `disk` every second, and never returns.
+///
+/// The state comes from `check_committer`, which is slow if commits are slow. The function also
+/// calls `touch` periodically to make a test write. If either call takes too long, the disk is
+/// marked as stuck.
 async fn keep_watching<Check: Future<Output = DiskState>>(
     disk: Disk,
     check_committer: impl Fn() -> Check,
@@ -104,7 +112,8 @@ async fn check_committer(committer: Addr<CommitterActor>) -> DiskState {
     match committer.send(CheckFreeSpace).await {
         Ok(Err(CommitError::MapFull | CommitError::DiskFull)) => DiskState::Full,
         Ok(Err(CommitError::FilesMissing)) => DiskState::StoreMissing,
-        // A failed store ends the process, and a committer ends only when the node stops.
+        // Neither error needs a disk state: a broken store ends the process, and the committer
+        // exits only when the node stops.
         Ok(Ok(()) | Err(CommitError::Broken(_))) | Err(_) => DiskState::Writable,
     }
 }

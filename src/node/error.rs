@@ -14,14 +14,15 @@ use troupe_store::{CommitError, DAMAGE_ADVICE, StoreError};
 use troupe_transport::Duplicate;
 use troupe_transport::tcp::TcpError;
 
-/// A node fails to start, or stops abnormally.
+/// The reason why a node failed to start or stopped abnormally.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     #[error(transparent)]
     Descriptors(#[from] TooFewDescriptors),
     #[error("metadata_dir {}: {source}", path.display())]
     MetadataDir { path: PathBuf, source: io::Error },
-    /// The node is to start from a snapshot that does not match its checksums.
+    /// The node's directory was restored from a snapshot whose files do not match the snapshot's
+    /// checksums.
     #[error(
         "the snapshot fails the check against {}: {source}. Copy it again, or use another one. If you have no other one to \
          restore, remove that file, and run `troupe repair scrub` after the start: the node then salvages what is intact", path.display()
@@ -38,10 +39,12 @@ pub enum NodeError {
     Open(#[from] OpenError),
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The open store has found the damage that the text describes. The next start salvages it.
+    /// The open store has detected damage, which the string describes. The next start salvages the
+    /// store.
     #[error("the store is damaged: {0}. Start the node to have it salvaged, or {DAMAGE_ADVICE}")]
     Damaged(String),
-    /// The store cannot be salvaged, and the peers have not confirmed that they have its data.
+    /// The store cannot be salvaged. It was not replaced with an empty store either, because the
+    /// peers have not confirmed that they have its data.
     #[error(
         "{unusable}. The node can instead fetch its data from the other replicas, but only if all of them are in sync, \
          and {reason}. If those nodes return, start this node again"
@@ -50,7 +53,7 @@ pub enum NodeError {
         unusable: Box<OpenError>,
         reason: String,
     },
-    /// The named signal arrived while the store was being opened.
+    /// A stop signal arrived while the store was being opened. The string is the signal's name.
     #[error("the node stops before it has started: {0}")]
     Interrupted(&'static str),
     #[error(transparent)]
@@ -60,7 +63,7 @@ pub enum NodeError {
     Incarnation(#[from] IncarnationError),
     #[error(transparent)]
     Engine(#[from] EngineError),
-    /// The rows of a new cluster cannot be stored.
+    /// The control-plane rows of a new cluster cannot be stored.
     #[error(transparent)]
     Control(#[from] StartError),
     #[error("{}: no node has ever run here", .0.display())]
@@ -81,7 +84,7 @@ pub enum NodeError {
         what: &'static str,
         source: Box<CertificateError>,
     },
-    /// The commands' socket cannot be created.
+    /// The admin Unix socket, which the `troupe` commands use, cannot be created.
     #[error(transparent)]
     Socket(#[from] SocketError),
     #[error("no address for the K2V API is configured: set `api_bind_addr` in `[k2v_api]`")]
@@ -95,7 +98,7 @@ pub enum NodeError {
     Signals(io::Error),
     #[error("cannot start a thread: {0}")]
     Thread(io::Error),
-    /// An older process with this node's key runs.
+    /// An older process with this node's key is running, so this process must stop.
     #[error(
         "{duplicate}. Two processes must never run as one node, so this one, the later, stops. If \
          this one is the original: stop the copy at {} first. If {} is a copy: leave it stopped, \
@@ -105,10 +108,11 @@ pub enum NodeError {
     )]
     Duplicate {
         duplicate: Duplicate,
-        /// `metadata_dir`.
+        /// The `metadata_dir` of this process.
         path: PathBuf,
     },
-    /// The process continued from a snapshot of its memory, now or before this start.
+    /// The node's process was resumed from an older memory snapshot, such as a VM snapshot. This
+    /// was detected either in this run or in an earlier run.
     #[error(
         "this machine was reverted to a snapshot of its memory, or is a live clone: a peer has had answers from the node that \
          the node has forgotten. Its data could delete acknowledged writes at other replicas, so the node does not run on it. If \

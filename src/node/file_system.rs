@@ -1,7 +1,8 @@
-//! Finds out what the file system of `metadata_dir` lacks, as exFAT and NTFS do.
+//! Detects required features that the file system of `metadata_dir` lacks, as can happen with exFAT
+//! and NTFS.
 //!
-//! These are the needs of the node's key. The store reports a lack of memory maps itself, and the
-//! admin API a lack of Unix sockets.
+//! This module checks only the features needed to store the node's key. The store itself reports
+//! missing support for memory maps, and the admin API reports missing support for Unix sockets.
 
 use rustix::io::Errno;
 use std::fs::{self, File, Permissions};
@@ -9,9 +10,10 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// The features that a node needs and `dir` lacks, found by trying each on an empty file.
+/// Returns the names of the required features (file permissions, hard links) that the file system
+/// of `dir` lacks. Each feature is tested on an empty temporary file.
 ///
-/// A trial that fails for another reason, such as a full disk, proves nothing and is ignored.
+/// A test that fails for another reason, such as a full disk, is inconclusive and is ignored.
 pub(super) fn missing_features(dir: &Path) -> Vec<&'static str> {
     let path = dir.join(format!("trial-{:016x}", rand::random::<u64>()));
     let link = path.with_extension("link");
@@ -29,13 +31,13 @@ pub(super) fn missing_features(dir: &Path) -> Vec<&'static str> {
 
     drop(file);
     for probe in [path, link] {
-        // It may not have been made.
+        // The file may not have been created.
         let _ = fs::remove_file(probe);
     }
     missing
 }
 
-/// Whether other users keep their access to `file` after a `chmod 600`.
+/// Sets the mode of `file` to 600, and returns whether other users still have access to it.
 fn stays_public(file: &File) -> bool {
     // Some file systems refuse the call and others ignore it, so only its effect counts.
     let _ = file.set_permissions(Permissions::from_mode(0o600));

@@ -1,12 +1,12 @@
-//! The node's identity: an Ed25519 key in its directory, created by `troupe node init` or at the
+//! The node's identity: an Ed25519 key in `metadata_dir`, created by `troupe node init` or at the
 //! first start.
 //!
 //! ```text
 //! node_key    secret[32] ‖ public[32]
 //! ```
 //!
-//! The halves must match, so a damaged file never names another node. Garage has the same format,
-//! so a migrated node keeps its id.
+//! The public key must match the secret key, so a damaged file is detected instead of giving the
+//! node another id. Garage uses the same format, so a migrated node keeps its id.
 
 use super::file_system::missing_features;
 use ed25519_dalek::{KEYPAIR_LENGTH, SECRET_KEY_LENGTH, SigningKey};
@@ -19,7 +19,7 @@ use troupe_base::ids::NodeId;
 use troupe_base::whole_file::{self, create_dir, sync_dir};
 use troupe_config::Config;
 
-/// The file's name in `metadata_dir`.
+/// The name of the node's key file in `metadata_dir`.
 pub(super) const KEY_FILE: &str = "node_key";
 
 /// The node's key cannot be read or created.
@@ -49,14 +49,14 @@ pub enum IdentityError {
     Open { path: PathBuf, mode: u32 },
 }
 
-/// A node's id and the key that proves it.
+/// A node's id (its public key) and the matching secret key.
 pub struct Identity {
     pub node: NodeId,
     pub(super) key: [u8; SECRET_KEY_LENGTH],
 }
 
-/// Refuses a `metadata_dir` without a node, unless the configuration allows a new one. Creates the
-/// folder for that.
+/// Creates `metadata_dir` if it does not exist. If `create_if_missing` is off and the directory
+/// contains no node key, fails with [`IdentityError::Missing`] instead.
 pub fn prepare_dir(config: &Config) -> Result<(), IdentityError> {
     let path = config.metadata_dir.clone();
     if !config.create_if_missing && read(&path)?.is_none() {
@@ -65,7 +65,7 @@ pub fn prepare_dir(config: &Config) -> Result<(), IdentityError> {
     create_dir(&path).map_err(|source| IdentityError::Folder { path, source })
 }
 
-/// Reads the node's identity; `None` if the node has never been started.
+/// Reads the node's identity from its key file. Returns `None` if the file does not exist.
 pub fn read(metadata_dir: &Path) -> Result<Option<Identity>, IdentityError> {
     read_as(metadata_dir, KEY_FILE)
 }
@@ -85,7 +85,7 @@ fn read_as(metadata_dir: &Path, file: &str) -> Result<Option<Identity>, Identity
     let mode = file.metadata().map_err(failed)?.permissions().mode() & 0o7777;
     // Group access is allowed, because orchestrators assign volumes to groups.
     if mode & 0o007 != 0 {
-        // Where `chmod` has no effect, it would be the wrong advice.
+        // Check the file system first: advising `chmod` would be wrong if it has no effect there.
         check_file_system(metadata_dir)?;
         return Err(IdentityError::Open { path, mode });
     }
@@ -122,7 +122,8 @@ pub fn read_or_create(metadata_dir: &Path) -> Result<Identity, IdentityError> {
     read_or_create_as(metadata_dir, KEY_FILE)
 }
 
-/// Like [`read_or_create`], with another file name.
+/// Reads an identity from the key file named `file` in `metadata_dir`, or creates that file with a
+/// new key.
 pub(super) fn read_or_create_as(
     metadata_dir: &Path,
     file: &str,
@@ -149,8 +150,9 @@ pub(super) fn read_or_create_as(
     read_as(metadata_dir, file)?.ok_or(IdentityError::Malformed { path })
 }
 
-/// Writes a temporary file and links it into place. A crash leaves a complete key or none, and if
-/// two processes race, the first wins.
+/// Creates the key file `path` with the contents `pair`, by writing a temporary file and
+/// hard-linking it into place. A crash leaves either a complete key or no key. If two processes
+/// race, the first key is kept.
 fn create(metadata_dir: &Path, path: &Path, pair: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension(format!("{:016x}.new", rand::random::<u64>()));
     whole_file::write(&temporary, pair)?;

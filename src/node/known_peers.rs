@@ -1,15 +1,16 @@
-//! The file `peers` in `metadata_dir`, which keeps the addresses of other nodes between runs. A
-//! starting node uses it to find peers that the configuration does not name.
+//! The file `peers` in `metadata_dir`, which stores the addresses of other nodes across restarts. A
+//! starting node uses it to find peers that are not listed in the configuration.
 //!
 //! ```text
-//! boot 1763000000000           the number of the node's latest run
+//! boot 1763000000000           the boot number of the node's latest start
 //! peer <node id> <host:port>   where a node was found; `gossip` or `operator` follows if that was the source
-//! removed <node id>            a node whose connections are refused
+//! removed <node id>            a node whose connections are rejected
 //! pings <node id> <process id> <count> <checksum>   how many pings a process of that node has answered
 //! ```
 //!
-//! A count that is too high would stop a healthy peer, so its line ends with four bytes of its
-//! SHA-256, in hex.
+//! A corrupted ping count that is too high would make a healthy peer exit, as if it had been
+//! resumed from a memory snapshot. Each `pings` line therefore ends with the first four bytes of
+//! its SHA-256, in hex.
 
 use sha2::{Digest, Sha256};
 use std::fmt::Write as _;
@@ -22,7 +23,8 @@ use troupe_transport::{AddrSource, KnownAddr, PingCount};
 
 pub(super) const FILE: &str = "peers";
 
-/// Larger than the file of any cluster. Bytes beyond it are not read.
+/// The maximum number of bytes that are read from the `peers` file. This is more than any cluster
+/// needs.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -31,7 +33,8 @@ pub(super) struct SavedPeers {
     pub(super) peers: KnownPeers,
 }
 
-/// Reads the file. Invalid lines are ignored, because a node can run without any of them.
+/// Reads the `peers` file in `metadata_dir`. A missing file is treated as empty. Invalid lines are
+/// ignored, because no line is required for the node to run.
 pub(super) fn read(metadata_dir: &Path) -> io::Result<SavedPeers> {
     let mut text = Vec::new();
     match File::open(metadata_dir.join(FILE)) {
@@ -49,7 +52,8 @@ pub(super) fn text_of(saved_peers: &SavedPeers) -> String {
         let source = match source {
             AddrSource::Gossip => " gossip",
             AddrSource::Operator => " operator",
-            // An address that has left the configuration must become one that can be superseded.
+            // Save a configured address like an advertised address, so that it can be replaced once
+            // it has been removed from the configuration.
             AddrSource::Hello | AddrSource::Configuration => "",
         };
         let _ = writeln!(text, "peer {node} {addr}{source}");

@@ -1,5 +1,5 @@
-//! A running node: the files, sockets, threads and signals around its [`Engine`], in the order in
-//! which they start and stop.
+//! A running node: the files, sockets, threads and signal handling around its [`Engine`]. The parts
+//! start and stop in this order:
 //!
 //! ```text
 //! start:  store and committer ─▶ identity ─▶ RPC port ─▶ engine ─▶ links to other nodes, admin servers ─▶ K2V server
@@ -100,7 +100,8 @@ pub use servers::await_bind_addrs;
 pub use signals::StopSignals;
 pub use troupe_store::salvage::RebuildResult;
 
-/// How long a node with a damaged store tries to stop in order. Its disk may hang.
+/// The timeout for the graceful shutdown of a node whose store is damaged. A timeout is needed
+/// because the node's disk may hang.
 const DAMAGED_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a node that stops after a failure waits for [`restore_checksum_file`].
@@ -109,14 +110,15 @@ const CHECKSUM_RESTORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A running node.
 pub struct Node {
     pub id: NodeId,
-    /// Where the K2V API listens; `None` for a Unix socket.
+    /// The address on which the K2V API listens, or `None` if it listens on a Unix socket.
     pub k2v_addr: Option<SocketAddr>,
-    /// Where the admin API listens; `None` if the configuration names no port.
+    /// The TCP address on which the admin API listens, or `None` if no TCP address is configured.
     pub admin_addr: Option<SocketAddr>,
-    /// Buckets, keys, permissions, layout.
+    /// The handle to the control plane, which manages buckets, access keys, permissions and the
+    /// layout.
     pub control: Control,
-    /// Whether the node may create a cluster's first layout. A node that has replaced a damaged
-    /// store may not, because it already belongs to a cluster.
+    /// Whether the node may create a new cluster's first layout. False for a node that has replaced
+    /// its damaged store with an empty store, because that node already belongs to a cluster.
     pub may_found_cluster: bool,
     stop_signals: StopSignals,
     engine: Engine,
@@ -126,9 +128,10 @@ pub struct Node {
     admin: AdminServers,
     k2v: K2vStop,
     k2v_port: K2vPort,
-    /// Checks whether clients can be served.
+    /// The checker that determines whether enough replicas are available to serve clients.
     prober: Prober,
-    /// The tasks that monitor the disk and detect duplicates of this node.
+    /// The tasks that monitor the disk, and that stop this process if it turns out to be a clone of
+    /// another process.
     watches: [JoinHandle<()>; 2],
     time_saver: TimeSaver,
     failed: mpsc::UnboundedReceiver<NodeError>,
@@ -139,7 +142,7 @@ pub struct Node {
     stop_delay: Duration,
 }
 
-/// What a node reads and checks before it opens its store.
+/// The settings and resources that a node reads and validates before it opens its store.
 struct Prerequisites<'c> {
     stop_signals: StopSignals,
     k2v_addr: &'c ListenAddr,
@@ -151,19 +154,19 @@ struct Prerequisites<'c> {
     had_store: bool,
 }
 
-/// The threads on which the engine runs, besides the current one.
+/// The threads on which the engine runs, in addition to the thread that starts the node.
 struct EngineThreads {
     shards: Vec<Arbiter>,
     anti_entropy: Arbiter,
 }
 
 impl Node {
-    /// Starts a node within the current actix system, without its K2V server. Clients are refused
-    /// until [`Node::serve`], so the caller can provision the node first.
+    /// Starts a node in the current actix system, but does not open its K2V port. Clients cannot
+    /// connect until [`Node::serve`] is called, so the caller can provision the node first.
     ///
     /// # Errors
-    /// [`NodeError::Damaged`] if the store has found damage since it was opened, and
-    /// [`NodeError::Interrupted`] if a signal has ended a slow start.
+    /// [`NodeError::Damaged`] if the store has detected damage since it was opened, and
+    /// [`NodeError::Interrupted`] if a stop signal arrived while the store was being opened.
     pub async fn prepare(config: &Config, build: Build) -> Result<Node, NodeError> {
         // All settings are checked before anything is written.
         let mut stop_signals = StopSignals::listen()?;
@@ -179,7 +182,7 @@ impl Node {
         new_cluster::check_finished(dir)?;
         reverted::check(dir)?;
 
-        // Asked first, because opening creates a store.
+        // Check this first, because opening creates the store if it is missing.
         let had_store = store_identity::has_store(dir);
         let store =
             opening::open_store(config, &certificates, connection_limits, &mut stop_signals);
@@ -230,7 +233,7 @@ impl Node {
             }) as OnBroken
         };
         let committer = Committer::start(dir, store, &beats, on_broken)?;
-        // After the store, whose lock keeps a second process out of the directory.
+        // Do this after opening the store, whose lock keeps a second process out of the directory.
         let identity = identity::read_or_create(dir)?;
         let id = identity.node;
 
@@ -260,7 +263,8 @@ impl Node {
             engine.review_copy(dir.clone());
         }
 
-        // The background jobs, and the parts through which the admin API observes them.
+        // Start the background tasks, and build the parts through which the admin API observes
+        // them.
         let stop = Stop::default();
         let metrics = Arc::new(CallMetrics::default());
         let maintenance =
@@ -311,8 +315,8 @@ impl Node {
             rpc_addr: rpc.addr,
             top: Arc::clone(&top),
         };
-        // The admin servers accept their first call when this task yields, and so after the links
-        // have started.
+        // The admin servers accept their first call only when this task yields, which is after the
+        // transport has started.
         let admin = AdminServers::start(config, parts, connection_limits, &failures)?;
         rpc.start(
             id,
@@ -404,19 +408,20 @@ impl Node {
         self.certificates.clone()
     }
 
-    /// Serves until SIGTERM or SIGINT, then stops: it accepts no new requests, answers waiting
-    /// polls, finishes requests in progress, makes accepted writes durable and closes the store.
-    /// `on_stop` is called when the stop begins.
+    /// Runs the node until SIGTERM or SIGINT, and then shuts it down gracefully. The node stops
+    /// accepting requests, answers waiting polls, finishes the requests in flight, makes accepted
+    /// writes durable and closes the store. `on_stop` is called when the shutdown begins.
     ///
     /// # Errors
-    /// A fatal failure, such as [`NodeError::StoreBroken`]. If the store finds damage, the node stops
-    /// in the same order without calling `on_stop`, and returns [`NodeError::Damaged`].
+    /// Returns a fatal failure, such as [`NodeError::StoreBroken`]. If the store detects damage,
+    /// the node shuts down in the same order without calling `on_stop`, and returns
+    /// [`NodeError::Damaged`].
     pub async fn run_until_signal(mut self, on_stop: impl FnOnce()) -> Result<(), NodeError> {
         match self.wait_to_stop(on_stop).await {
             Ok(()) => self.stop().await,
             Err(NodeError::Damaged(damage)) => {
                 log::error!("node {} stops because its store is damaged", self.id);
-                // The stop may time out before it reaches the store.
+                // Do this first, because the shutdown may time out before it reaches the store.
                 restore_checksum_file(Arc::clone(&self.committer.store)).await;
                 let stopped = timeout(DAMAGED_STOP_TIMEOUT, self.stop()).await;
                 stopped.unwrap_or(Err(NodeError::Damaged(damage)))
@@ -431,8 +436,10 @@ impl Node {
         }
     }
 
-    /// Waits for a reason to stop. After a signal, load balancers get the configured time to
-    /// notice. A second signal cuts that short.
+    /// Waits for a stop signal or a fatal failure, which is returned as the error.
+    ///
+    /// After a signal, marks the node as stopping, calls `on_stop`, and waits for `stop_delay` so
+    /// that load balancers can notice. A second signal ends that delay early.
     async fn wait_to_stop(&mut self, on_stop: impl FnOnce()) -> Result<(), NodeError> {
         let name = self.wait_for_signal().await?;
         log::info!("node {} stops: {name}", self.id);
@@ -462,7 +469,7 @@ impl Node {
         Err(failure)
     }
 
-    /// Stops the node as [`Node::run_until_signal`] does.
+    /// Shuts the node down gracefully, as [`Node::run_until_signal`] does after a signal.
     pub async fn stop(self) -> Result<(), NodeError> {
         let Node {
             id,
@@ -480,8 +487,8 @@ impl Node {
             ..
         } = self;
 
-        // Set before the port closes, so that `/readyz` warns load balancers. It also cancels
-        // snapshots and repairs.
+        // Mark the node as stopping before the port closes, so that `/readyz` warns load balancers.
+        // This also cancels snapshots and repairs.
         stop.begin();
         watching.abort();
         // A server that never ran cannot be asked to stop.
@@ -496,11 +503,12 @@ impl Node {
         rpc.stop().await;
         outlived.abort();
 
-        // An interrupted round restarts after the next boot, and skips what it had repaired.
+        // An interrupted repair restarts after the next boot, and skips what it had already
+        // repaired.
         committer::stop_and_join(vec![threads.anti_entropy]).await;
         time_saver.stop().await;
-        // The shards learn the outcome of what they have queued. Stopping the committer commits
-        // whatever they add.
+        // Drain first, so that the shards receive the results of their queued batches. Any batches
+        // that they queue afterwards are committed when the committer stops.
         committer.drain().await;
         drop(engine);
         committer::stop_and_join(threads.shards).await;
@@ -529,8 +537,8 @@ impl Node {
     }
 }
 
-/// Recomputes the page checksums of a stopped node's store from the present content of its pages.
-/// The next start then checks all rows. Changes nothing if the checksums are intact.
+/// Recomputes the page checksums of a stopped node's store from the current contents of its pages.
+/// The next start then verifies all rows. Changes nothing if the checksums are intact.
 ///
 /// # Errors
 /// [`NodeError`], for example if the node is running.
@@ -542,8 +550,9 @@ pub fn rebuild_checksums(config: &Config) -> Result<RebuildResult, NodeError> {
     Ok(salvage::rebuild_checksums(dir)?)
 }
 
-/// Restores a damaged `data.sums` from memory before a stop that does not close the store cleanly.
-/// Gives up after [`CHECKSUM_RESTORE_TIMEOUT`], because the disk may hang.
+/// Rewrites the page checksum file `data.sums` from memory if the file is damaged. Called before a
+/// shutdown that does not close the store cleanly. Gives up after [`CHECKSUM_RESTORE_TIMEOUT`],
+/// because the disk may hang.
 async fn restore_checksum_file(store: Arc<NodeStore>) {
     let restored = blocking::run(move || store.tree().restore_checksum_file());
     if timeout(CHECKSUM_RESTORE_TIMEOUT, restored).await.is_err() {
@@ -551,8 +560,11 @@ async fn restore_checksum_file(store: Arc<NodeStore>) {
     }
 }
 
-/// Waits until the files of a store that has failed are at their paths. If they were deleted, the
-/// end of the process would destroy them, and they may be the last copy of the data.
+/// Delays the exit after a store failure for as long as the store's files are missing from their
+/// paths.
+///
+/// Deleted files exist only while this process keeps them open. Exiting would destroy them, and
+/// they may be the last copy of the data.
 async fn wait_for_files(files: &StoreFiles, failure: &NodeError) {
     let are_missing = async || {
         let files = files.clone();
@@ -560,7 +572,8 @@ async fn wait_for_files(files: &StoreFiles, failure: &NodeError) {
             .await
             .unwrap_or(false)
     };
-    // A disk that hangs has not lost its files, and must not keep the node from stopping.
+    // If the check times out, the disk is hanging rather than missing its files, which must not
+    // prevent the node from stopping.
     if !timeout(DAMAGED_STOP_TIMEOUT, are_missing())
         .await
         .unwrap_or(false)
@@ -588,13 +601,14 @@ fn check_undamaged(damage: &watch::Receiver<Option<String>>) -> Result<(), NodeE
 /// part that reads or writes the store can fail for that reason.
 fn attribute_to_damage(failure: NodeError, damage: &watch::Receiver<Option<String>>) -> NodeError {
     match failure {
-        // The process must not restart after these.
+        // Keep these errors, because the process must not be restarted after them.
         NodeError::Duplicate { .. } | NodeError::Reverted(_) => failure,
         _ => check_undamaged(damage).err().unwrap_or(failure),
     }
 }
 
-/// Warns of settings that the layout overrides, and of too little memory.
+/// Logs a warning for each configured setting that the layout overrides, and a warning if the node
+/// has too little memory.
 fn log_warnings(control: &Control, configured: &LayoutParameters) {
     let mut warnings = config_mismatches(control.snapshot().layout.version(), configured);
     warnings.extend(memory_warning(memory_limit_bytes()));
@@ -603,7 +617,9 @@ fn log_warnings(control: &Control, configured: &LayoutParameters) {
     }
 }
 
-/// Workers beyond the first of each kind.
+/// Returns the number of extra workers for which file descriptors must be reserved: the HTTP and
+/// shard threads beyond the first of each kind, plus an allowance for backups and for following
+/// Garage if they are configured.
 fn more_threads(config: &Config) -> usize {
     let ThreadCounts { http, shards } = ThreadCounts::of(config);
     http + shards - 2
@@ -633,7 +649,11 @@ impl EngineThreads {
     }
 }
 
-/// Also records that the node is verifying its data, which must precede any commit.
+/// Builds the engine's handles to the store and the committer, and opens the node's incarnation
+/// record.
+///
+/// Opening the record saves that the node is verifying its data, so this must be called before any
+/// commit.
 fn engine_stores(dir: &Path, committer: &Committer, rpc: &Rpc) -> Result<EngineStores, NodeError> {
     let store = Arc::clone(&committer.store);
     let positions = Arc::new(move || Environment {

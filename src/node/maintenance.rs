@@ -1,4 +1,5 @@
-//! Maintenance of a running node's store: backups, snapshots, repairs, and following a Garage.
+//! The background maintenance of a running node: backups, snapshots, repairs, and mirroring the
+//! access keys and buckets of a Garage cluster.
 
 use super::NodeError;
 use super::committer::Committer;
@@ -17,13 +18,13 @@ use troupe_engine::Engine;
 use troupe_garage::{GarageAdmin, GarageFollower, GarageService};
 use troupe_integrity::repair::{RepairParts, Repairs};
 
-/// The maintenance tasks, as the admin API uses them.
+/// The handles through which the admin API observes and controls the node's maintenance tasks.
 pub(super) struct Maintenance {
     pub(super) backup_service: BackupService,
-    /// `None` without a continuous backup.
+    /// The status of the continuous backup, or `None` if no backup is configured.
     pub(super) backup: Option<Progress<BackupStatus>>,
-    /// Ends the continuous backup. That comes later than the rest of the stop, because other nodes
-    /// take over only when this one has left.
+    /// The signal that stops the continuous backup. It is given later in the shutdown than the
+    /// general stop signal, because other nodes take over the backup only after this node has left.
     pub(super) backup_stop: Stop,
     pub(super) backup_monitor: BackupMonitor,
     pub(super) garage: GarageService,
@@ -32,7 +33,8 @@ pub(super) struct Maintenance {
 }
 
 impl Maintenance {
-    /// Starts the tasks. Work in progress ends soon after `stop` begins.
+    /// Starts the maintenance tasks. Their work in progress ends soon after `stop` is signalled,
+    /// except for the continuous backup, which runs until `backup_stop` is signalled.
     pub(super) fn start(
         config: &Config,
         backup: Option<BackupSettings>,
@@ -101,11 +103,11 @@ impl Maintenance {
     }
 }
 
-/// The file descriptors for the backup's connections to its repository, as a number of workers that
-/// would need as many.
+/// The file descriptors to reserve for the backup's connections to its repository, expressed as the
+/// number of worker threads that would need as many descriptors.
 pub(super) const BACKUP_WORKERS_OF_DESCRIPTORS: usize = 20;
 
-/// The section `[backup]`, checked.
+/// The validated `[backup]` section of the configuration.
 pub(super) struct BackupSettings {
     location: RepositoryLocation,
     recipient: Option<Recipient>,
@@ -136,7 +138,9 @@ impl BackupSettings {
         }))
     }
 
-    /// The backup ends when `stop` begins. The stop does not wait for the thread, because its
+    /// Starts the continuous backup on its own thread, and returns a handle to its status.
+    ///
+    /// The backup ends when `stop` is signalled. Shutdown does not wait for the thread, because the
     /// repository may hang.
     pub(super) fn start(
         self,
@@ -167,7 +171,8 @@ impl BackupSettings {
 
 fn location(text: &str, metadata_dir: &Path) -> Result<RepositoryLocation, BackupError> {
     match text.parse()? {
-        // Several repairs begin with emptying `metadata_dir`.
+        // Several recovery procedures begin by emptying `metadata_dir`, which would delete backups
+        // stored there.
         RepositoryLocation::Folder(path)
             if path.is_relative() || resolved(&path).starts_with(resolved(metadata_dir)) =>
         {
@@ -179,7 +184,8 @@ fn location(text: &str, metadata_dir: &Path) -> Result<RepositoryLocation, Backu
     }
 }
 
-/// Absolute, and without links as far as it exists.
+/// Returns `path` as an absolute path, with symbolic links resolved in the part of the path that
+/// exists.
 fn resolved(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let resolved = path.ancestors().find_map(|known| {
@@ -193,11 +199,12 @@ fn resolved(path: &Path) -> PathBuf {
     resolved.unwrap_or(path)
 }
 
-/// The file descriptors for the connections to Garage, as a number of workers that would need as
-/// many.
+/// The file descriptors to reserve for the connections to Garage, expressed as the number of worker
+/// threads that would need as many descriptors.
 pub(super) const GARAGE_WORKERS_OF_DESCRIPTORS: usize = 2;
 
-/// The section `[garage]`, checked.
+/// Validates the `[garage]` section of the configuration, and returns a client for Garage's admin
+/// API. Returns `None` if this node does not follow a Garage cluster.
 pub(super) fn followed_garage(config: &Config) -> Result<Option<GarageAdmin>, NodeError> {
     let garage = config
         .garage

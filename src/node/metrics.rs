@@ -1,5 +1,5 @@
-//! The metrics of the stored data. They read the totals of all buckets, so only a scrape computes
-//! them.
+//! Metrics about the stored data. They require the totals of all buckets, so they are computed only
+//! when the metrics are scraped.
 
 use super::parts::NodeParts;
 use std::cmp::Reverse;
@@ -10,10 +10,12 @@ use troupe_store::totals::BucketTotal;
 
 type OfBucket = fn(&BucketTotal) -> u64;
 
-/// How many of the largest buckets get metrics of their own. Each is a series in Prometheus.
+/// The maximum number of buckets that get per-bucket metrics. The largest buckets are chosen. The
+/// limit exists because each bucket adds time series in Prometheus.
 const BUCKETS_MAX: usize = 100;
 
-/// Writes the counts of stored items, tombstones and concurrent values, and the totals by bucket.
+/// Writes the metrics for tombstones, values and conflicts, the totals of the largest buckets, and
+/// the store's epoch to `out`.
 pub(super) fn write(node: &NodeParts, out: &mut Exposition) {
     let buckets = node.store.digests().buckets().all();
     let all = buckets

@@ -1,12 +1,16 @@
-//! Undoes what was dated in the future, once the cluster's time has gone back.
+//! Corrects revocations that are dated in the future because the cluster time has moved backwards.
 
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::job;
 use troupe_control::ControlError;
 use troupe_engine::Engine;
 
-/// Records a correction whenever the time has gone far back, also during a stop, and when the
-/// clocks are set after a restore or a loss. Never returns.
+/// Checks the cluster time every second, and records a clock correction in the control plane when
+/// one is needed. Never returns.
+///
+/// A correction is needed when the time has moved far backwards, even if that happened while the
+/// node was stopped. It is also needed once the time is known after a restore or a data loss whose
+/// revocations are not dated yet.
 pub(super) async fn watch(engine: Engine) {
     loop {
         if let Some(now) = engine.shards.time().moved_back_to()
@@ -33,17 +37,19 @@ pub(super) async fn watch(engine: Engine) {
     }
 }
 
-/// Takes this node's clock as right, on an operator's command.
+/// Treats this node's clock as correct, on an operator's command. Restarts durations that began in
+/// the future, and records a clock correction in the control plane.
 ///
 /// # Errors
-/// The clock is trusted, but the cluster has not recorded the correction.
+/// The cluster could not record the correction. The clock is trusted nevertheless.
 pub(super) async fn trust_clock(engine: &Engine) -> Result<(), ControlError> {
     log::info!("an operator has confirmed this node's clock");
     let clock = engine.shards.time();
     clock.trust();
     engine.restart_future_durations();
 
-    // The time stays unknown until most of the other nodes are confirmed too.
+    // The cluster time stays unknown until the clocks of most other nodes are confirmed too, so
+    // fall back to the local clock.
     let now = clock.now().current().unwrap_or_else(|_| wall_now());
     record_correction(engine, now).await
 }

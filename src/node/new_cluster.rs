@@ -1,8 +1,8 @@
 //! Turns the data of a stopped node, or of a snapshot, into a new single-node cluster.
 //!
-//! The node gets a new key, because the old cluster knows the old one. The steps are idempotent: a
-//! crash between them leaves the new key in a separate file, and the node does not start until the
-//! command has run again.
+//! The node gets a new key, because the old cluster knows its old key. The steps are idempotent. A
+//! crash before `node_key` is replaced leaves the new key in a separate file, and the node then
+//! does not start until the command has been run again.
 //!
 //! ```text
 //! node_key.new-cluster written ─▶ control plane written ─▶ node_key replaced ─▶ peers, incarnation, reverted removed
@@ -24,24 +24,27 @@ use troupe_gateway::watchdog::Beats;
 use troupe_integrity::store_identity;
 use troupe_store::Snapshot;
 
-/// Holds the new key until the control plane names it.
+/// The file that contains the node's new key until the new cluster's control plane has been
+/// written. It is then renamed to `node_key`.
 const NEW_KEY_FILE: &str = "node_key.new-cluster";
 
-/// The opened data of a stopped node, with the plan for its new cluster.
+/// The opened store of a stopped node, together with the plan for turning the node into a new
+/// single-node cluster.
 pub struct NewClusterPlan {
     dir: PathBuf,
     committer: Committer,
     clock: ClusterClock,
-    /// The id that the node will have.
+    /// The id that the node will have in the new cluster.
     pub node: NodeId,
     pub cluster: NewCluster,
 }
 
 impl NewClusterPlan {
-    /// Opens the store of a stopped node and plans the new cluster.
+    /// Opens the store of a stopped node, creates a new node key in a separate file, and plans the
+    /// new cluster.
     ///
     /// # Errors
-    /// [`NodeError`], for example if the node runs.
+    /// [`NodeError`], for example if the node is running.
     pub async fn prepare(config: &Config) -> Result<NewClusterPlan, NodeError> {
         let dir = config.metadata_dir.clone();
         let old = identity::read(&dir)?.ok_or_else(|| NodeError::NothingStored(dir.clone()))?;
@@ -71,18 +74,20 @@ impl NewClusterPlan {
         }
     }
 
-    /// Closes the store without changing it.
+    /// Abandons the plan: closes the store without changing it, and deletes the new key.
     pub async fn cancel(self) -> Result<(), NodeError> {
         self.committer.stop().await.close_clean()?;
         remove(&self.dir, NEW_KEY_FILE)
     }
 
-    /// Creates the cluster.
+    /// Creates the new cluster: writes its control plane, replaces the node's key, and removes the
+    /// files that refer to the old cluster.
     ///
     /// # Errors
-    /// [`NodeError`]: run it again.
+    /// [`NodeError`]. The operator should then run the command again.
     pub async fn make(self) -> Result<(), NodeError> {
-        // If this clock is ahead, the node then notices that the revocation's date was wrong.
+        // Save the current time. If this clock is ahead, the node can then detect later that the
+        // revocation was dated in the future.
         TimeSaver::start(&self.dir, self.clock).stop().await;
 
         let made = self.cluster.make(self.committer.handle.clone()).await;
@@ -102,7 +107,8 @@ impl NewClusterPlan {
     }
 }
 
-/// Refuses to start a node whose `meta new-cluster` was interrupted.
+/// Fails if `troupe meta new-cluster` was interrupted in `dir`, in which case the node must not
+/// start.
 pub(super) fn check_finished(dir: &Path) -> Result<(), NodeError> {
     match dir.join(NEW_KEY_FILE).try_exists() {
         Ok(false) => Ok(()),

@@ -1,7 +1,7 @@
 //! Opens the store when a node starts.
 //!
-//! This usually takes a moment, but the salvage of a large damaged store takes hours. The store is
-//! therefore opened on another thread, while this thread handles signals and liveness probes.
+//! This is usually fast, but salvaging a large damaged store takes hours. The store is therefore
+//! opened on another thread, while the main thread handles signals and liveness probes.
 
 use super::servers::Certificates;
 use super::{NodeError, StopSignals, committer, replacement};
@@ -17,17 +17,18 @@ use troupe_gateway::watchdog::Beats;
 use troupe_store::journalled::NodeStore;
 use troupe_store::lmdb::OpenError;
 
-/// How long the store may take to open before the start counts as slow. A signal takes effect only
-/// after this time, so that it does not turn an ordinary start into an unclean stop.
+/// How long the store may take to open before the start counts as slow. Only after this time does
+/// the node serve liveness probes and react to stop signals, so that a signal does not turn an
+/// ordinary start into an unclean shutdown.
 const SLOW_AFTER: Duration = Duration::from_secs(5);
 
-/// Opens the store. If the store cannot be salvaged but its peers are healthy, replaces it with an
-/// empty one.
+/// Opens the store. If the store cannot be salvaged but the node's peers confirm that they have its
+/// data, replaces it with an empty store.
 ///
 /// # Errors
-/// [`NodeError::Interrupted`] if SIGTERM or SIGINT arrives during a slow start. The caller must then
-/// end the process, because the other thread keeps working. A salvage can be interrupted at any
-/// point, and the next start repeats it.
+/// [`NodeError::Interrupted`] if SIGTERM or SIGINT arrives during a slow start. The caller must
+/// then exit the process, because the thread that opens the store keeps running. A salvage can be
+/// interrupted at any point, and the next start repeats it.
 pub(super) async fn open_store(
     config: &Config,
     certificates: &Certificates,

@@ -11,17 +11,18 @@ use troupe_base::ids::NodeId;
 use troupe_base::limits::REQUEST_DEADLINE_MS_MAX;
 use troupe_transport::{Link, PeerService, Refusal, Subsystem, Transport};
 
-/// How long another node may take to respond. An operator is waiting.
+/// How long another node may take to respond to a forwarded admin call. The deadline is short
+/// because an operator is waiting.
 const DEADLINE: Duration = Duration::from_secs(5);
 
-/// Handles the admin calls of other nodes.
+/// The peer service that handles the admin calls that other nodes forward to this node.
 pub(super) struct OperatorService(pub(super) Admin);
 
 impl PeerService for OperatorService {
     fn serve(&self, peer: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         let admin = self.0.clone();
         async move {
-            // An unknown call comes from a newer version.
+            // A call that cannot be parsed is assumed to come from a newer version.
             let call: LocalCall = serde_json::from_slice(&body).map_err(|_| Refusal::NotServed)?;
             let answer = local::answer_peer(&admin, peer, call).await;
             serde_json::to_vec(&answer)
@@ -40,11 +41,12 @@ impl PeerService for OperatorService {
     }
 }
 
-/// The deadline for a snapshot, and for a call that waits for a decree. A lost link fails the call
-/// earlier.
+/// The deadline for slow forwarded admin calls: taking a snapshot, and calls that wait for a
+/// control-plane decision. The call fails sooner if the link is lost.
 const LONG_DEADLINE: Duration = Duration::from_millis(REQUEST_DEADLINE_MS_MAX);
 
-/// Sends a call to another node.
+/// Forwards an admin call to `node` over the transport `carry`, and returns the response. A
+/// transport failure is returned as `LocalAnswer::Error`.
 pub(super) fn ask(
     carry: &dyn Transport,
     node: NodeId,

@@ -21,11 +21,11 @@ use troupe_store::journalled::NodeStore;
 use troupe_store::lmdb::StoreStats;
 
 pub(super) struct NodeParts {
-    /// `metadata_dir`.
+    /// The node's `metadata_dir`.
     pub(super) dir: PathBuf,
     pub(super) store: Arc<NodeStore>,
     pub(super) free_space: Sample<Option<FreeSpaceResp>>,
-    /// The size of the store; `None` if it is unreadable.
+    /// The most recently sampled size statistics of the store, or `None` if they could not be read.
     pub(super) tree: Sample<Option<StoreStats>>,
     pub(super) engine: Engine,
     pub(super) peering: Peering,
@@ -33,24 +33,26 @@ pub(super) struct NodeParts {
     pub(super) variables: Variables,
     pub(super) maintenance: Maintenance,
     pub(super) salvages: Salvages,
-    /// Set when clients can connect.
+    /// Set once the K2V port accepts clients.
     pub(super) is_open: Arc<AtomicBool>,
-    /// Set when the stop begins.
+    /// The signal that the node has begun to shut down.
     pub(super) stop: Stop,
-    /// Requests of clients.
+    /// The metrics of clients' requests.
     pub(super) calls: Arc<CallMetrics>,
     pub(super) certificates: Certificates,
 }
 
-/// How long a report waits for a reading. After that it shows the previous one.
+/// How long `Sample::refresh` waits for a new reading. After this time, reports show the previous
+/// reading.
 const TIME_LIMIT: Duration = Duration::from_secs(2);
 
-/// The latest reading of a value. Readings run on a thread of their own, one at a time. Cheap to
-/// clone.
+/// The cached result of a measurement that may block, such as the free disk space. Readings run on
+/// a blocking thread, one at a time. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct Sample<T> {
     state: Progress<SampleState<T>>,
-    /// Held by the thread that reads.
+    /// The lock that is held while a reading is in progress, so that only one reading runs at a
+    /// time.
     reader: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -61,13 +63,13 @@ struct SampleState<T> {
 }
 
 impl<T: Clone + Send + 'static> Sample<T> {
-    /// The result of the last reading that finished.
+    /// Returns the result of the most recent completed reading.
     pub(super) fn latest(&self) -> T {
         self.state.lock().latest.clone()
     }
 
-    /// Takes a new reading. Returns after [`TIME_LIMIT`] at the latest, and at once while an earlier
-    /// reading hangs.
+    /// Runs `read` on a blocking thread and caches its result. Waits for at most [`TIME_LIMIT`].
+    /// Returns immediately if an earlier reading has already been running for that long.
     pub(super) async fn refresh(self, read: impl FnOnce() -> T + Send + 'static) {
         let reading_since = self.state.lock().reading_since;
         let is_hanging = reading_since.is_some_and(|since| since.elapsed() >= TIME_LIMIT);
@@ -89,7 +91,7 @@ impl<T: Clone + Send + 'static> Sample<T> {
             blocking::run(read).await
         };
 
-        // Without time or without a thread, the previous reading stays.
+        // On a timeout, or if no thread can be started, the previous reading is kept.
         let _ = timeout(TIME_LIMIT, reading).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Keeps out the nodes that an operator has removed from the layout.
+//! Rejects the connections of nodes that an operator has removed from the layout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,8 +9,11 @@ use troupe_control::{Control, ControlSnapshot};
 use troupe_transport::Goodbye;
 use troupe_transport::tcp::Tcp;
 
-/// Disconnects nodes that have lost their role, readmits those that are to get one, and tells the
-/// control plane if this node is the one that is refused. Returns a task that repeats this forever.
+/// Disconnects and rejects the nodes that were removed from the layout, and readmits nodes that
+/// have been given or staged a role again.
+///
+/// Does this once immediately, and returns a future that repeats it every second. The future also
+/// notifies the control plane if peers reject the local node as removed.
 pub(super) fn exclude_removed(
     own: NodeId,
     control: Control,
@@ -22,7 +25,8 @@ pub(super) fn exclude_removed(
     let mut update = move |control: &Control, tcp: &Tcp| {
         let mut removed = removed_by(&control.snapshot());
         removed.remove(&own);
-        // A node that an operator has reconnected since then stays connected.
+        // Act only on changes, so that a removed node that an operator has since reconnected stays
+        // connected.
         removed
             .difference(&excluded)
             .for_each(|node| tcp.forget(*node));
@@ -50,7 +54,8 @@ pub(super) fn exclude_removed(
     }
 }
 
-/// Nodes that an operator removed from the layout and that have handed over their shards.
+/// Returns the nodes that an operator removed from the layout and that are no longer needed,
+/// because they have handed over their shards and no longer vote in the control plane.
 pub(super) fn removed_by(snapshot: &ControlSnapshot) -> BTreeSet<NodeId> {
     let layout = &snapshot.layout;
     // Nodes that still vote are still needed.
@@ -63,7 +68,8 @@ pub(super) fn removed_by(snapshot: &ControlSnapshot) -> BTreeSet<NodeId> {
     )
 }
 
-/// Nodes that have a role in a retired version, but none in a live version or a staged change.
+/// Returns the nodes that had a role in a retired layout version (older than `oldest_live`), but
+/// are not in `live` and have no staged role assignment.
 fn removed(
     history: &[Arc<LayoutVersion>],
     oldest_live: u64,

@@ -32,12 +32,15 @@ use troupe_store::lmdb::{OpenError, Unusable};
 use troupe_transport::tcp::Tcp;
 use troupe_transport::{DiskState, Services, Transport};
 
-/// An empty file in `metadata_dir`, which is created before the store is replaced. It keeps the node
-/// from taking its empty store for that of a new cluster. It has no effect while the store has a
-/// layout, so it is never removed.
+/// The name of an empty marker file in `metadata_dir`, which is created before the store is
+/// replaced.
+///
+/// The marker prevents the node from mistaking its empty store for a fresh installation and
+/// creating a new cluster. It has no effect once the store has a layout, so it is never removed.
 const FILE: &str = "store-replaced";
 
-/// How long the node waits for all confirmations. Its peers may be starting at the same time.
+/// How long a node with a damaged store waits for all peers to confirm that they have its data. The
+/// peers may be starting at the same time.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The interval between attempts to collect the confirmations.
@@ -48,8 +51,8 @@ pub(super) fn has_happened(home: &Path) -> Result<bool, NodeError> {
     home.join(FILE).try_exists().map_err(failed_in(home))
 }
 
-/// Moves the store aside and creates an empty one, if the peers confirm that they have its data.
-/// `unusable` is the error with which the store failed to open.
+/// Moves the damaged store aside and creates an empty store, if the peers confirm that they have
+/// its data. `unusable` is the error with which the store failed to open.
 ///
 /// # Errors
 /// `unusable` if the node knows no peer, and [`NodeError::NotReplaced`] if a confirmation is
@@ -99,8 +102,10 @@ pub(super) async fn replace_if_peers_are_healthy(
     blocking::run_or_inline(replace).await?
 }
 
-/// Handles [`LocalCall::ConfirmReplicas`] at the peer `own`. Returns the other replicas of all
-/// shards of the node `damaged`, each of which must confirm too.
+/// Handles [`LocalCall::ConfirmReplicas`] on the local node `own`: checks whether the node
+/// `damaged` can discard its store without losing data.
+///
+/// Returns the other replicas of all shards of `damaged`, each of which must confirm too.
 ///
 /// # Errors
 /// The reason why `damaged` must keep its store.
@@ -137,8 +142,8 @@ pub(super) fn confirm_replicas(
     Ok(LocalOtherReplicas { nodes })
 }
 
-/// Describes the damage for the log and the report. The error's own text has advice for an
-/// operator, which does not apply while the node can repair itself.
+/// Describes the damage behind `error` for the log and the salvage report. The error's own message
+/// is not used, because its advice to the operator does not apply when the node can repair itself.
 fn cause_without_advice(error: &OpenError) -> String {
     let OpenError::Unusable { cause, .. } = error else {
         return error.to_string();
@@ -150,8 +155,9 @@ fn cause_without_advice(error: &OpenError) -> String {
     }
 }
 
-/// Asks the connected peers repeatedly, until one attempt collects all confirmations. After
-/// [`CONFIRMATION_TIMEOUT`], returns the reason why the last attempt failed.
+/// Repeatedly asks the connected peers to confirm that they have this node's data, until one
+/// attempt collects all confirmations. After [`CONFIRMATION_TIMEOUT`], returns the reason why the
+/// last attempt failed.
 async fn await_confirmations(tcp: &Tcp, own: NodeId) -> Result<(), String> {
     let mut decision = check_confirmations(&BTreeMap::new());
     let attempts = async {
@@ -176,7 +182,8 @@ async fn ask(tcp: &Tcp, peer: NodeId, own: NodeId) -> Result<LocalOtherReplicas,
     }
 }
 
-/// Checks that at least one peer has confirmed, and so has every replica that a confirmation names.
+/// Checks that at least one peer has confirmed that the damaged store may be replaced, and that
+/// every replica listed in a confirmation has confirmed too. Otherwise returns the reason.
 fn check_confirmations(
     responses: &BTreeMap<NodeId, Result<LocalOtherReplicas, String>>,
 ) -> Result<(), String> {

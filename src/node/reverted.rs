@@ -1,19 +1,21 @@
-//! The file `reverted` in `metadata_dir`, which keeps a node from starting on the data of a
-//! reverted process.
+//! The marker file `reverted` in `metadata_dir`. It prevents a node from starting on the data of a
+//! *reverted* process, which is a process that was resumed from an older memory snapshot.
 //!
-//! Until its first handshake, such a process accepts writes under writer ids whose later dots it
-//! has forgotten. Its rows and shard clocks then cover those dots. A new epoch does not undo that:
-//! anti-entropy would delete the acknowledged values from the other replicas.
+//! Until its first handshake, such a process accepts writes under writer ids for which it has
+//! forgotten having issued later dots (write identifiers). Its rows and shard clocks then claim to
+//! cover those dots. Starting a new epoch does not undo this, and anti-entropy would delete the
+//! acknowledged values from the other replicas.
 
 use super::NodeError;
 use std::fs::File;
 use std::path::Path;
 use troupe_base::whole_file::sync_dir;
 
-/// The file's name. The file is empty, so that a full disk takes it.
+/// The name of the marker file. The file is empty, so that it can be created even on a full disk.
 pub(super) const FILE: &str = "reverted";
 
-/// Creates the file, and returns the error with which the process ends.
+/// Creates the marker file `reverted` in `dir`, so that the node cannot start on this data again.
+/// Returns the error with which the process must exit.
 pub(super) fn mark(dir: &Path) -> NodeError {
     if let Err(error) = File::create(dir.join(FILE)).and_then(|_| sync_dir(dir)) {
         log::error!(
@@ -23,7 +25,7 @@ pub(super) fn mark(dir: &Path) -> NodeError {
     NodeError::Reverted(dir.to_owned())
 }
 
-/// Refuses to start a node that has the file.
+/// Fails if the marker file `reverted` exists in `dir`, in which case the node must not start.
 pub(super) fn check(dir: &Path) -> Result<(), NodeError> {
     match dir.join(FILE).try_exists() {
         Ok(false) => Ok(()),

@@ -31,17 +31,18 @@ use troupe_store::journalled::NodeStore;
 use troupe_transport::tcp::{KnownPeers, Tcp, TcpOptions};
 use troupe_transport::{DiskState, Duplicate, PeerAddr, RpcSecret, Services, Transport};
 
-/// How often the ping counts are saved while the store commits. A crash loses the later ones.
+/// How often the peers' ping counts are saved to the `peers` file while the store is receiving
+/// commits. A crash loses the counts since the last save.
 const PING_COUNTS_SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The links and their background tasks.
+/// The node's transport to other nodes, together with its background tasks.
 pub(super) struct Rpc {
-    /// Where the port is bound.
+    /// The local address to which the RPC port is bound.
     pub(super) addr: SocketAddr,
-    /// Where other nodes reach it, if that is known.
+    /// The address at which other nodes reach the RPC port, if it is known.
     public_addr: Option<String>,
     tcp: Arc<Tcp>,
-    /// The same, with request counters.
+    /// The transport `tcp`, wrapped so that its requests are counted for metrics.
     pub(super) counted: Arc<CountedPeers>,
     has_secret: bool,
     bootstrap_peers: Vec<PeerAddr>,
@@ -51,7 +52,8 @@ pub(super) struct Rpc {
 }
 
 impl Rpc {
-    /// Binds the port. Connections wait until [`Rpc::start`].
+    /// Binds the RPC port and creates the transport. Incoming connections are not served until
+    /// [`Rpc::start`] is called.
     pub(super) fn bind(
         config: &Config,
         identity: &Identity,
@@ -78,7 +80,7 @@ impl Rpc {
         })
     }
 
-    /// The number of this start.
+    /// Returns the node's boot number, which increases with each start.
     pub(super) fn boot(&self) -> u64 {
         self.peers_file.boot
     }
@@ -99,11 +101,11 @@ impl Rpc {
         }
     }
 
-    /// Serves other nodes with `services`. Connects to the known nodes and to those that membership
-    /// discovers, unless they were removed from the layout.
+    /// Starts the transport, which serves other nodes with `services`. It connects to the known
+    /// nodes and to the nodes that membership discovers, unless they were removed from the layout.
     ///
-    /// Unless it `may_found_cluster`, a node with an empty store keeps waiting for other nodes, even
-    /// if its configuration names none.
+    /// If `may_found_cluster` is false, a node with an empty store keeps waiting for other nodes,
+    /// even if its configuration lists none.
     pub(super) fn start(
         &mut self,
         own: NodeId,
@@ -111,7 +113,7 @@ impl Rpc {
         services: Services,
         may_found_cluster: bool,
     ) -> Result<(), NodeError> {
-        // Before the links start, so that no removed node is admitted in between.
+        // Do this before the transport starts, so that no removed node can connect in the meantime.
         let excluding = exclude_removed(own, engine.control.clone(), Arc::clone(&self.tcp));
         self.tcp.start(services).map_err(NodeError::Thread)?;
 
@@ -137,8 +139,9 @@ impl Rpc {
         Ok(())
     }
 
-    /// Stops the node if peers report that an older process runs with its key, or that this one was
-    /// reverted.
+    /// Spawns a task that sends a fatal error to `failures` if a peer reports that an older process
+    /// runs with this node's key, or that this process was resumed from an older memory snapshot.
+    /// In the second case the task first creates the marker file `reverted` in `dir`.
     pub(super) fn end_if_outlived(
         &self,
         dir: &Path,
@@ -149,7 +152,8 @@ impl Rpc {
         actix_rt::spawn(async move {
             let failure = tokio::select! {
                 biased;
-                // Blocks this thread, so that no stop can end the process before the file exists.
+                // This blocks the thread on purpose, so that a shutdown cannot end the process
+                // before the marker file exists.
                 () = tcp.reverted() => reverted::mark(&path),
                 duplicate = tcp.superseded() => NodeError::Duplicate { duplicate, path },
             };
@@ -158,7 +162,7 @@ impl Rpc {
         })
     }
 
-    /// For the admin API.
+    /// Returns the handle through which the admin API inspects links and connects to peers.
     pub(super) fn peering(&self) -> Peering {
         Peering {
             tcp: Arc::clone(&self.tcp),
@@ -166,7 +170,7 @@ impl Rpc {
         }
     }
 
-    /// Sends the pending responses and closes all links.
+    /// Sends the pending responses, closes all links, and saves the known peers.
     pub(super) async fn stop(self) {
         self.tcp.stop().await;
         self.tasks.iter().for_each(JoinHandle::abort);
@@ -174,7 +178,7 @@ impl Rpc {
     }
 }
 
-/// A transport that has its port, but has not started.
+/// A transport whose port is bound, but which has not been started.
 pub(super) struct BoundTransport {
     pub(super) tcp: Arc<Tcp>,
     addr: SocketAddr,
@@ -183,8 +187,8 @@ pub(super) struct BoundTransport {
 }
 
 impl BoundTransport {
-    /// Binds the port, and records a new start in the file of known peers. `disk` returns the state
-    /// that the node reports to its peers.
+    /// Binds the RPC port, creates the transport, and saves a new boot number in the `peers` file.
+    /// `disk` returns the disk state that the node reports to its peers.
     pub(super) fn bind(
         config: &Config,
         identity: &Identity,
@@ -219,7 +223,7 @@ impl BoundTransport {
     }
 }
 
-/// The admin API's access to the links.
+/// The handle through which the admin API inspects links and connects to peers.
 #[derive(Clone)]
 pub(super) struct Peering {
     pub(super) tcp: Arc<Tcp>,
@@ -261,7 +265,8 @@ impl Peering {
         );
     }
 
-    /// Nodes that were seen running twice in the last minutes, here or at a peer.
+    /// Returns the duplicate nodes (two processes running with one node key) that this node or a
+    /// connected peer has seen in the last few minutes.
     pub(super) fn duplicates(&self) -> Vec<Duplicate> {
         let links = self.tcp.links();
         let reported = links
@@ -292,7 +297,7 @@ fn listen(addr: &ListenAddr) -> Result<(TcpListener, SocketAddr), NodeError> {
         source,
     };
 
-    // Of a name with several addresses, the transport serves the first.
+    // If the name resolves to several addresses, the transport listens only on the first.
     let listener = match BoundSocket::bind(addr).map_err(cannot)? {
         BoundSocket::Tcp(mut listeners) => listeners.swap_remove(0),
         BoundSocket::Unix(_) => return Err(NodeError::RpcAddr),
@@ -301,7 +306,8 @@ fn listen(addr: &ListenAddr) -> Result<(TcpListener, SocketAddr), NodeError> {
     Ok((listener, bound))
 }
 
-/// The configured public address, or else the bound address unless that is a wildcard.
+/// Returns the address to advertise to peers: the configured `rpc_public_addr`, or else the bound
+/// address. Returns `None` if no address is configured and the bound address is a wildcard.
 fn public_addr(config: &RpcConfig, bound: SocketAddr) -> Option<String> {
     let is_one_address = !bound.ip().is_unspecified();
     config
@@ -310,7 +316,8 @@ fn public_addr(config: &RpcConfig, bound: SocketAddr) -> Option<String> {
         .or_else(|| is_one_address.then(|| bound.to_string()))
 }
 
-/// Without an `rpc_secret`, the node generates a random one that no other node knows.
+/// Returns the secrets with which nodes authenticate each other. If `rpc_secret` is not configured,
+/// generates a random secret, so that no other node can connect.
 fn cluster_secret(config: &RpcConfig) -> RpcSecret {
     let current = config
         .secret
@@ -319,14 +326,15 @@ fn cluster_secret(config: &RpcConfig) -> RpcSecret {
     RpcSecret::new(current).with_previous(config.previous_secret.as_ref().map(secret_bytes))
 }
 
-/// 64 hex digits are 32 bytes; any other text is hashed.
+/// Converts a configured RPC secret to 32 bytes. A secret of 64 hex digits is decoded, and any
+/// other text is hashed with SHA-256.
 fn secret_bytes(secret: &Secret) -> [u8; 32] {
     hex::FromHex::from_hex(secret.reveal())
         .unwrap_or_else(|_| Sha256::digest(secret.reveal().as_bytes()).into())
 }
 
-/// Notifies the control plane if all `peers` are this node itself. A new node would otherwise wait
-/// for them forever.
+/// Notifies the control plane if every address in `peers` turns out to be the local node. A new
+/// node would otherwise wait for those peers forever.
 async fn report_if_alone(peers: Vec<PeerAddr>, tcp: Arc<Tcp>, control: Control) {
     for peer in &peers {
         if !tcp.is_self(peer).await {
@@ -358,7 +366,8 @@ struct PeersFile {
 }
 
 impl PeersFile {
-    /// Starts a new run, and returns the peers saved by earlier ones.
+    /// Reads the `peers` file and saves it with a higher boot number. Returns the file's handle and
+    /// the peers that earlier runs saved.
     fn open(metadata_dir: &Path) -> Result<(PeersFile, KnownPeers), NodeError> {
         let failed = |source| NodeError::MetadataDir {
             path: metadata_dir.to_owned(),
@@ -379,9 +388,11 @@ impl PeersFile {
         ))
     }
 
-    /// Saves the file when an address or a link has changed, or the store has committed. Ping
-    /// counts alone cause no write: a peer that is reverted in an idle cluster has forgotten
-    /// nothing.
+    /// Saves the `peers` file whenever an address or a link has changed, and every
+    /// `PING_COUNTS_SAVE_INTERVAL` if the store has had new commits. Never returns.
+    ///
+    /// A change of the ping counts alone causes no write. The counts detect a peer that was resumed
+    /// from a memory snapshot, and in an idle cluster such a peer has lost nothing.
     async fn keep_saving(self, tcp: Arc<Tcp>, store: Arc<NodeStore>) {
         let mut changes = tcp.changes();
         let mut saved = None;
@@ -399,8 +410,8 @@ impl PeersFile {
                 saved = state;
             }
 
-            // A change of a link is saved after a second at the earliest. Commits count only once
-            // in each interval.
+            // Save link changes at most once per second, and look for new commits only once per
+            // interval.
             job::next_second().await;
             let is_due = due <= monotonic_now()
                 || tokio::time::timeout_at(due.into(), changes.changed())
@@ -413,7 +424,7 @@ impl PeersFile {
         }
     }
 
-    /// Returns whether that succeeded.
+    /// Writes `peers` to the `peers` file, and returns whether that succeeded. A failure is logged.
     async fn save(&self, peers: KnownPeers) -> bool {
         let file = self.file.clone();
         let text = known_peers::text_of(&SavedPeers {

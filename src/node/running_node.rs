@@ -180,7 +180,8 @@ impl NodeParts {
     }
 }
 
-/// The state of other nodes, combined from the links and from membership.
+/// Returns the state of each other node, combining the transport's link states with what membership
+/// has learned by gossip.
 fn peers_seen(
     links: &BTreeMap<NodeId, LinkState>,
     membership: &Membership,
@@ -231,9 +232,12 @@ fn peers_seen(
     nodes.into_iter().map(|node| (node, peer(node))).collect()
 }
 
-/// Both sources are needed: a hanging node keeps its links for a while, and a node that is cut off
-/// only from this one still runs. A link that shows life outweighs membership, whose probes do not
-/// wait for a full modem queue.
+/// Derives a peer's liveness from the state of its link and its membership state.
+///
+/// Both sources are needed: a hung node keeps its links for a while, and a node that is cut off
+/// only from the local node is still running. A peer that membership declares down is reported only
+/// as suspected if its link is still receiving data, because membership's probes can time out
+/// behind a full modem queue.
 fn state(link: Option<&LinkState>, member: Option<MemberState>) -> PeerLiveness {
     let shows_life = link.is_some_and(|link| !link.is_suspected);
     match (link.is_some_and(|link| link.is_up), member) {

@@ -1,8 +1,9 @@
-//! The old files that a salvage or a replacement of the store leaves in `store/damaged-N`.
+//! Manages the old files that are left in `store/damaged-N` when a damaged store is salvaged or
+//! replaced.
 //!
-//! The node deletes these files once it has recovered. If the operator accepts a loss instead, the
-//! files may be the last trace of the lost rows, so they move to `store/kept-N`, where the node
-//! never touches them. The report stays in `store/damaged-N` in both cases.
+//! The node deletes these files once it has recovered. If the operator accepts a data loss instead,
+//! the files may be the last trace of the lost rows, so they are moved to `store/kept-N`, which the
+//! node never touches. In both cases the salvage report stays in `store/damaged-N`.
 
 use std::fs;
 use std::io;
@@ -13,23 +14,26 @@ use troupe_base::{blocking, lock, whole_file};
 use troupe_engine::Engine;
 use troupe_store::salvage::{self, SalvageReport};
 
-/// The name of the report in the directory of a salvage.
+/// The file name of the report in a salvage's directory, `store/damaged-N`.
 pub(super) const REPORT_FILE: &str = "report.txt";
 
-/// The salvages of this node's store. They happen only while the store is opened. Cheap to clone.
+/// Tracks the past salvages of this node's store and the damaged files that they left. The list is
+/// read once at startup, because a salvage happens only while the store is being opened. Cheap to
+/// clone.
 #[derive(Clone)]
 pub(super) struct Salvages {
     /// The number of salvages that have a report.
     pub(super) count: usize,
     home: PathBuf,
-    /// The directories that still contain old files, oldest first.
+    /// The salvage directories that still contain the damaged store's files, oldest first.
     pending: Progress<Vec<PathBuf>>,
-    /// Held while old files are deleted or moved.
+    /// The lock that is held while the damaged files are deleted or moved.
     changing: Arc<Mutex<()>>,
 }
 
 impl Salvages {
-    /// Reads the reports of the node in `home`.
+    /// Reads the salvage reports in the node directory `home`. If they cannot be read, logs a
+    /// warning and continues as if there were none.
     pub(super) fn read(home: &Path) -> Salvages {
         // The node can serve without its reports. It then deletes no files.
         let reports = salvage::reports(home).unwrap_or_else(|error| {
@@ -50,7 +54,8 @@ impl Salvages {
         self.pending.get()
     }
 
-    /// Waits until the node has recovered, and then deletes the old files.
+    /// Waits until the node has recovered from the damage to its store, and then deletes the
+    /// damaged files that salvages left.
     pub(super) async fn clean_up_after_recovery(self, engine: Engine) {
         while !has_recovered(&engine) && !self.pending().is_empty() {
             job::next_second().await;
@@ -76,8 +81,8 @@ impl Salvages {
         self.pending.lock().clear();
     }
 
-    /// Moves the old files to directories that the node never deletes, and returns those
-    /// directories. Blocks until the change is durable.
+    /// Moves the damaged files that salvages left to `store/kept-N` directories, which the node
+    /// never deletes, and returns those directories. Blocks until the change is durable.
     pub(super) fn keep_files(&self) -> io::Result<Vec<PathBuf>> {
         let _changing = lock(&self.changing);
         if self.pending().is_empty() {
@@ -118,7 +123,8 @@ fn keep(report: &SalvageReport) -> io::Result<PathBuf> {
         kept.display()
     );
 
-    // The copy only keeps the salvage counted, so a full disk must not block the operator here.
+    // The report is copied back only so that the salvage is still counted. Ignore a failure,
+    // because a full disk must not block the operator here.
     let copied = whole_file::create_dir(&report.dir)
         .and_then(|()| whole_file::write(&report.dir.join(REPORT_FILE), report.text.as_bytes()));
     if let Err(error) = copied {

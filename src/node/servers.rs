@@ -20,30 +20,35 @@ use troupe_config::{Config, ListenAddr, TlsFiles};
 use troupe_control::Readiness;
 use troupe_gateway::edge::{AcceptGate, Certificate};
 
-/// How long the port stays closed while requests cannot be served. After that it opens, and clients
-/// get an error with the reason.
+/// How long the K2V port stays closed at startup while requests cannot be served. After this time
+/// the port opens anyway, and clients get an error that gives the reason.
 const OPEN_AFTER: Duration = Duration::from_secs(5);
 
-/// The same for a node without a layout. It may be new, and then has nothing to wait for.
+/// How long the K2V port stays closed at startup on a node without a layout. This is shorter than
+/// `OPEN_AFTER` because such a node may be new, with no cluster to wait for.
 const OPEN_EMPTY_AFTER: Duration = Duration::from_secs(1);
 
 /// The interval at which a certificate file is compared with the certificate in use.
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The interval between readiness checks.
+/// The interval at which a starting node checks whether it can serve requests and open the K2V
+/// port.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The interval between checks for a listener's address.
+/// The interval at which a starting node checks whether a configured listen address has been
+/// assigned to this machine.
 const BIND_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A missing address is logged once a minute.
+/// The number of checks between warnings that a listen address is still missing. This gives one
+/// warning per minute.
 const BIND_CHECKS_PER_WARNING: u32 = 120;
 
-/// The K2V API's port. It opens once requests can be served, because a node that has just started
-/// must first contact the others.
+/// The K2V API's listening port. It is opened only once requests can be served, because a node that
+/// has just started must first contact the other nodes.
 #[derive(Default)]
 pub(super) struct K2vPort {
-    /// `Some` until the port is opened.
+    /// The server that is waiting to be started. `None` once the port has been opened or the
+    /// opening was cancelled.
     closed: Rc<RefCell<Option<UnopenedPort>>>,
     opening: Option<JoinHandle<()>>,
 }
@@ -51,9 +56,9 @@ pub(super) struct K2vPort {
 pub(super) struct UnopenedPort {
     pub(super) server: Server,
     pub(super) gate: AcceptGate,
-    /// The line to log on opening.
+    /// The message to log when the port opens.
     pub(super) line: String,
-    /// Set when it is open.
+    /// The flag to set when the port opens.
     pub(super) is_open: Arc<AtomicBool>,
     pub(super) failures: UnboundedSender<NodeError>,
 }
@@ -66,7 +71,8 @@ impl K2vPort {
         }
     }
 
-    /// Opens the port as soon as the node can serve: at once if it needs no other node.
+    /// Opens the K2V port immediately if the node needs no other node to serve. Otherwise spawns a
+    /// task that opens the port once requests can be served, or after a timeout.
     pub(super) fn open(&mut self, prober: Prober) {
         if prober.control.status().readiness == Readiness::Alone {
             return UnopenedPort::open(&self.closed);
@@ -88,7 +94,8 @@ impl K2vPort {
         }));
     }
 
-    /// Cancels a pending opening. Returns whether the port had been opened.
+    /// Prevents the port from opening if it is still closed, and returns whether it had already
+    /// been opened. Call this only once, because any later call returns true.
     pub(super) fn was_opened(&mut self) -> bool {
         if let Some(opening) = self.opening.take() {
             opening.abort();
@@ -125,7 +132,8 @@ impl UnopenedPort {
     }
 }
 
-/// Returns once every shard can be read and written, or there is nothing to be served yet.
+/// Waits until the control plane is serving, and either every shard can be read and written or the
+/// cluster has no layout yet.
 async fn until_served(prober: Prober) {
     let mut checks = interval(CHECK_INTERVAL);
     loop {
@@ -139,11 +147,12 @@ async fn until_served(prober: Prober) {
     }
 }
 
-/// Waits until this machine has the address of every listener, which DHCP or a VPN may bring long
-/// after the start. Returns `false` if SIGTERM or SIGINT comes first.
+/// Waits until every configured listen address is assigned to this machine. With DHCP or a VPN,
+/// that can happen long after the process starts. Returns `false` if SIGTERM or SIGINT arrives
+/// first.
 ///
 /// # Errors
-/// [`NodeError::Signals`].
+/// [`NodeError::Signals`] if the signal handlers cannot be installed.
 pub async fn await_bind_addrs(config: &Config) -> Result<bool, NodeError> {
     let mut signals = StopSignals::listen()?;
     let listeners = [
@@ -180,8 +189,8 @@ async fn await_bind_addr(what: &str, addr: &str) {
             );
         }
         checks.tick().await;
-        // A lookup may take seconds, and must not delay a signal. After an error, binding reports
-        // what is wrong.
+        // Check on another thread, because a name lookup may take seconds and must not delay a
+        // signal. If the check cannot run, stop waiting and let the bind report the problem.
         let addr = addr.to_owned();
         reason = blocking::run_or_inline(move || why_absent(&addr))
             .await
@@ -190,7 +199,9 @@ async fn await_bind_addr(what: &str, addr: &str) {
     }
 }
 
-/// Why `addr` is not an address of this machine. `None` if it is one, or if waiting would not help.
+/// Returns the reason why `addr` cannot be bound yet: its name does not resolve, or no interface
+/// has the address. Returns `None` if the address is present, or if binding fails for a reason that
+/// waiting would not fix.
 fn why_absent(addr: &str) -> Option<String> {
     let mut found = match addr.to_socket_addrs() {
         Ok(found) => found,
@@ -205,8 +216,8 @@ fn why_absent(addr: &str) -> Option<String> {
         .then(|| "no interface of this machine has that address".to_owned())
 }
 
-/// Runs a server until it is stopped. Any other end, such as a failure to start its threads, is
-/// sent to `failures`.
+/// Runs `server` in a background task until it is stopped. If the server ends for any other reason,
+/// such as a failure to start its threads, the error is sent to `failures`.
 pub(super) fn run(what: &'static str, server: Server, failures: &UnboundedSender<NodeError>) {
     let server = actix_rt::spawn(server);
     let failures = failures.clone();
@@ -244,8 +255,8 @@ impl Certificates {
         })
     }
 
-    /// Reloads a certificate when its file changes, and all certificates on each signal. Open
-    /// connections are not affected.
+    /// Reloads a TLS certificate when its file changes, and reloads all certificates each time
+    /// `signal` (SIGHUP) arrives. Open connections are not affected.
     pub async fn follow(self, mut signal: Signal) {
         for certificate in self.k2v.iter().chain(&self.admin) {
             actix_rt::spawn(reload_on_change(Arc::clone(certificate)));

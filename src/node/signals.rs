@@ -3,8 +3,8 @@
 use super::NodeError;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// The handlers are installed at startup, so that no signal kills the node before it has closed its
-/// store.
+/// Listeners for SIGTERM and SIGINT. They are installed at startup, so that neither signal kills
+/// the node before it has closed its store.
 pub struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
@@ -21,7 +21,7 @@ impl StopSignals {
         })
     }
 
-    /// Returns the name of the next signal.
+    /// Waits for the next SIGTERM or SIGINT, and returns the signal's name.
     pub async fn wait(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",

@@ -1,4 +1,4 @@
-//! Snapshots of this node's data, taken while it runs.
+//! On-disk snapshots of this node's data, taken while the node runs.
 //!
 //! ```text
 //! metadata_dir/snapshots/20300131T120000Z             requested by an operator
@@ -6,8 +6,8 @@
 //!                       /20310201T000000Z.partial     being written or removed, or left by a crash
 //! ```
 //!
-//! Each is a `metadata_dir` that a node can start with: the store, the node's key and time, and
-//! their checksums.
+//! Each snapshot is a complete `metadata_dir` from which a node can start. It contains the store,
+//! the node's key, the node's last saved time, and checksums of these files.
 
 use super::identity;
 use jiff::Timestamp;
@@ -38,18 +38,19 @@ use troupe_store::StoreError;
 use troupe_store::journalled::NodeStore;
 use troupe_store::lmdb::CopyError;
 
-/// The default folder below the node's directory. `metadata_snapshots_dir` overrides it.
+/// The default snapshot directory, relative to `metadata_dir`. `metadata_snapshots_dir` overrides
+/// it.
 const FOLDER: &str = "snapshots";
 const NAME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const AUTOMATIC: &str = "-auto";
 const PARTIAL: &str = "partial";
 
-/// How many automatic snapshots are kept. On a disk without room for one more, all but the newest
-/// make way for it.
+/// The number of automatic snapshots that are kept. If the disk has no room for a new snapshot, all
+/// but the newest are deleted first, provided that this frees enough space.
 const AUTOMATIC_MAX: usize = 2;
 
-/// How often the node checks whether an automatic snapshot is due, and the delay before a failed
-/// one is retried.
+/// How often the node checks whether an automatic snapshot is due. Also the longest delay before a
+/// failed automatic snapshot is retried.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
@@ -80,7 +81,8 @@ pub(super) enum SnapshotError {
     Copy(#[from] CopyError),
 }
 
-/// Takes snapshots, one at a time.
+/// The handle for taking on-disk snapshots of the node's data. Only one snapshot is taken at a
+/// time.
 #[derive(Clone)]
 pub(super) struct Snapshots(Arc<SnapshotsInner>);
 
@@ -89,14 +91,15 @@ struct SnapshotsInner {
     metadata_dir: PathBuf,
     dir: PathBuf,
     stop: Stop,
-    /// Held while a snapshot is taken.
+    /// The lock that is held while a snapshot is being taken.
     taking: Mutex<()>,
     progress: Progress<SnapshotProgress>,
-    /// Held by a request, so that requests do not queue up on threads.
+    /// A single permit, held while an operator's snapshot request runs. A second request fails
+    /// immediately instead of blocking a thread.
     requested: Semaphore,
 }
 
-/// The progress of the current snapshot and the results of earlier ones.
+/// The progress of the snapshot being taken, and the results of earlier snapshots.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SnapshotProgress {
     pub(super) is_busy: bool,
@@ -105,7 +108,7 @@ pub(super) struct SnapshotProgress {
     pub(super) failures: u64,
     pub(super) consecutive_failures: u64,
     pub(super) last_failure: Option<(String, Instant)>,
-    /// Why the last automatic snapshot failed, if it did.
+    /// The error of the most recent automatic snapshot, or `None` if it succeeded.
     pub(super) automatic_failure: Option<String>,
     pub(super) last: Option<PathBuf>,
 }
@@ -136,7 +139,9 @@ impl Snapshots {
         self.0.progress.get()
     }
 
-    /// Takes a snapshot and returns its path. Blocks until it is durable.
+    /// Takes a snapshot that an operator requested, and returns its path. Blocks until the snapshot
+    /// is durable. Fails if another requested snapshot is in progress, or if
+    /// `SNAPSHOTS_REQUESTED_MAX` requested snapshots exist.
     pub(super) fn take(&self) -> Result<PathBuf, SnapshotError> {
         let _permit = self
             .0
@@ -151,8 +156,9 @@ impl Snapshots {
         self.0.take("")
     }
 
-    /// Takes a snapshot whenever the newest automatic one is older than `interval`, and keeps the
-    /// latest few.
+    /// Spawns a task that takes an automatic snapshot whenever the newest automatic snapshot is
+    /// older than `interval`. The task keeps the newest `AUTOMATIC_MAX` automatic snapshots and
+    /// deletes older snapshots of that kind.
     pub(super) fn keep_taking(&self, interval: Duration) {
         let parts = Arc::clone(&self.0);
         actix_rt::spawn(job::repeat(async move || {
@@ -174,7 +180,8 @@ impl Snapshots {
 }
 
 impl SnapshotsInner {
-    /// Takes an automatic snapshot if one is due. Returns the time until the next check.
+    /// Takes an automatic snapshot if one is due, and then deletes the oldest automatic snapshots
+    /// beyond `AUTOMATIC_MAX`. Returns the time until the next check.
     fn take_if_due(&self, interval: Duration) -> Result<Duration, SnapshotError> {
         let wait = self.until_due(interval);
         if !wait.is_zero() {
@@ -190,8 +197,8 @@ impl SnapshotsInner {
         Ok(Duration::ZERO)
     }
 
-    /// The time until the next automatic snapshot is due. Snapshots dated in the future are
-    /// ignored, because the clock was wrong.
+    /// Returns the time until the next automatic snapshot is due. Snapshots dated in the future are
+    /// ignored, because they were taken with a wrong clock.
     fn until_due(&self, interval: Duration) -> Duration {
         let newest = of_kind(&self.dir, AUTOMATIC).pop();
         let age = newest.and_then(|(taken, _)| age(taken));
@@ -255,14 +262,14 @@ impl SnapshotsInner {
                 .map_err(failed(&path))
         });
         if let Err(error) = written {
-            // If this fails, the next snapshot removes it.
+            // If this fails, the next snapshot removes the partial directory.
             let _ = fs::remove_dir_all(&partial);
             return Err(error);
         }
         Ok(path)
     }
 
-    /// The approximate size of a snapshot.
+    /// Returns the approximate size in bytes of a snapshot taken now.
     fn bytes(&self) -> Result<u64, StoreError> {
         let stats = self.store.stats()?;
         Ok(stats.tree.used_bytes + stats.journal.memtable_bytes)
@@ -288,7 +295,7 @@ impl SnapshotsInner {
                 return ControlFlow::Break(());
             }
 
-            // Leave half of the disk's time to writers.
+            // Sleep for as long as the copying took, to leave half of the disk's time to writers.
             std::thread::sleep(job::delay_for_share(began, 1));
             began = Instant::now();
             ControlFlow::Continue(())
@@ -304,8 +311,8 @@ impl SnapshotsInner {
                 .and_then(|_| File::open(&path)?.sync_all())
         };
         copy(identity::KEY_FILE).map_err(failed(partial))?;
-        // With it, a start from the snapshot notices an older clock. A node whose disk was full has
-        // none.
+        // The saved time lets a node that starts from the snapshot detect a clock that is behind.
+        // The file may be missing if the disk was full.
         let _ = copy(last_time::FILE);
         checksums::write(partial).map_err(failed(partial))
     }
@@ -322,14 +329,15 @@ fn now() -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(cluster_now().0)
 }
 
-/// `None` for a date in the future. A name may be a little ahead: see [`unused_name`].
+/// Returns the age of a snapshot dated `taken`, or `None` if the date is more than `CHECK_INTERVAL`
+/// in the future. The tolerance exists because [`unused_name`] may date a snapshot slightly ahead.
 fn age(taken: SystemTime) -> Option<Duration> {
     let now = now();
     (taken <= now + CHECK_INTERVAL).then(|| now.duration_since(taken).unwrap_or_default())
 }
 
-/// The snapshots of one kind and when they were taken, the newest last. Those dated in the future
-/// count as the oldest.
+/// Returns the date and path of each snapshot in `dir` whose name has the suffix `kind`, oldest
+/// first. Snapshots dated in the future are sorted as the oldest.
 fn of_kind(dir: &Path, kind: &str) -> Vec<(SystemTime, PathBuf)> {
     let taken = |name: &OsStr| {
         let name = name.to_str()?.strip_suffix(kind)?;
@@ -347,7 +355,8 @@ fn of_kind(dir: &Path, kind: &str) -> Vec<(SystemTime, PathBuf)> {
     found
 }
 
-/// The first unused name, starting from the current second.
+/// Returns the path for a new snapshot in `dir`: the current time followed by the suffix `kind`. If
+/// a snapshot with that time exists, the next unused second is used.
 fn unused_name(dir: &Path, kind: &str) -> PathBuf {
     let now = Timestamp::try_from(now()).unwrap_or(Timestamp::MAX);
     let names = (0..).map(|later| now.saturating_add(Duration::from_secs(later)));
@@ -361,15 +370,16 @@ fn unused_name(dir: &Path, kind: &str) -> PathBuf {
     dir.join(format!("{name}{kind}"))
 }
 
-/// Removes a snapshot. A crash leaves it either complete or not recognisable as a snapshot.
+/// Deletes a snapshot. The directory is renamed first, so that after a crash the snapshot is either
+/// complete or no longer recognizable as a snapshot.
 fn discard(path: &Path) -> io::Result<()> {
     let partial = path.with_added_extension(PARTIAL);
     fs::rename(path, &partial)?;
     fs::remove_dir_all(partial)
 }
 
-/// Removes the automatic snapshots before the newest one, if that frees at least `missing_bytes`.
-/// Returns the bytes freed.
+/// Deletes all automatic snapshots except the newest, but only if that frees at least
+/// `missing_bytes`. Returns the number of bytes freed.
 fn make_room(dir: &Path, missing_bytes: u64) -> io::Result<u64> {
     let mut older = of_kind(dir, AUTOMATIC);
     older.pop();
@@ -408,7 +418,8 @@ fn remove_partial(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// If the disk does not tell, a write finds out.
+/// Returns the free space in bytes on the disk that contains `dir`. If the free space is unknown,
+/// returns `u64::MAX`, so that the snapshot is attempted and a write fails if the disk is full.
 fn free_bytes(dir: &Path) -> u64 {
     free_space(dir).map_or(u64::MAX, |space| space.available)
 }

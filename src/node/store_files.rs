@@ -14,10 +14,11 @@ use troupe_store::segments::SegmentDigests;
 use troupe_store::timelines::Timelines;
 use troupe_store::{CommitError, Epoch, Store, StoreError, StoreSnapshot, Write};
 
-/// The files that hold the store's data, relative to `metadata_dir`.
+/// The files that contain the store's data, relative to `metadata_dir`.
 ///
-/// The store must keep each file open, so that its inode number is not reused, and must not
-/// replace it while the committer runs. A compaction replaces `data.mdb` and `data.sums` only after that.
+/// The store must keep each file open, so that its inode number is not reused, and must not replace
+/// a file while the committer runs. A compaction replaces `data.mdb` and `data.sums` only after the
+/// committer has stopped.
 const FILES: &[&str] = &[
     "store/db/data.mdb",
     "store/db/data.sums",
@@ -33,7 +34,7 @@ pub(super) struct StoreFiles(Vec<(PathBuf, FileId)>);
 pub(super) struct GuardedStore {
     store: Arc<dyn Store>,
     files: StoreFiles,
-    /// The result of the last check, so that only a change is logged.
+    /// Whether a file was missing at the last check. Used to log only when that changes.
     was_missing: AtomicBool,
 }
 
@@ -52,7 +53,8 @@ impl StoreFiles {
         files.collect::<io::Result<_>>().map(StoreFiles)
     }
 
-    /// Returns the first path that no longer leads to its file.
+    /// Returns the first of the store's paths that no longer refers to the file that the store has
+    /// open, or `None` if all files are in place.
     pub(super) fn first_missing(&self) -> Option<&Path> {
         let missing = self.0.iter().find(|(path, id)| id.is_gone_from(path));
         missing.map(|(path, _)| path.as_path())
@@ -96,8 +98,9 @@ impl FileId {
         })
     }
 
-    /// Returns whether `path` certainly does not lead to this file. Other errors, such as a denied
-    /// permission or a lack of memory, say nothing about the file.
+    /// Returns whether `path` certainly no longer refers to this file, because it is missing or
+    /// refers to another file. Returns false after an inconclusive error, such as a denied
+    /// permission or a lack of memory.
     fn is_gone_from(self, path: &Path) -> bool {
         match FileId::at(path) {
             Ok(found) => found != self,

@@ -1,4 +1,4 @@
-//! Answers the admin API's queries of the cluster's items.
+//! Answers the admin API's queries about the items stored in the cluster.
 
 use futures_util::future::LocalBoxFuture;
 use std::collections::BTreeMap;
@@ -21,13 +21,14 @@ use troupe_store::partition::PartitionState;
 use troupe_store::range::KeyRange;
 use troupe_store::totals::Growth;
 
-/// The delay between attempts.
+/// The interval between attempts of a query for which too few replicas are available.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Attempts before the call fails because too few replicas respond: five seconds in total.
+/// The number of attempts after which a query fails because too few replicas respond. The attempts
+/// take about five seconds in total.
 const TRIES: u32 = 25;
 
-/// The most partitions in one response.
+/// The maximum number of partitions with conflicts that are listed in one response.
 const CONFLICTS_MAX: usize = 1000;
 
 pub(super) struct ClusterData {
@@ -38,8 +39,8 @@ pub(super) struct ClusterData {
 
 impl StoredData for ClusterData {
     fn usage(&self, bucket: BucketId) -> BucketRead<'_, BucketUsage> {
-        // Calls that change a bucket or a permission also return its usage, and their change is
-        // already applied.
+        // Retry, because calls that change a bucket or a permission also return its usage, and
+        // should not fail after their change has been applied.
         Box::pin(retried(move || async move {
             let mut found = self.replicas.bucket_totals(&[bucket]).await;
             let usage = found.held.remove(&bucket).unwrap_or_default().into();
@@ -165,7 +166,8 @@ impl StoredData for ClusterData {
     }
 }
 
-/// `None` if a node has reported a key that no partition can have.
+/// Builds the admin API's size report for the partition `key`. Returns `None` if `key`, which
+/// another node reported, is not a valid partition key.
 fn partition_size(bucket: BucketId, key: String, state: PartitionState) -> Option<PartitionSize> {
     let partition = Partition::new(bucket, PartitionKey::new(&key).ok()?);
     let charged = Growth::of(&partition, PartitionState::default().to(state));
@@ -179,7 +181,9 @@ fn partition_size(bucket: BucketId, key: String, state: PartitionState) -> Optio
     })
 }
 
-/// Right after the first layout, replicas may need a moment before they can be read.
+/// Runs `query`, and retries it for up to `TRIES` attempts while it fails with
+/// `ReadError::Unavailable`. Right after the first layout is applied, replicas may need a moment
+/// before they serve reads.
 async fn retried<T, F: Future<Output = Result<T, ReadError>>>(
     query: impl Fn() -> F,
 ) -> Result<T, ReadError> {

@@ -1,17 +1,18 @@
-//! How many threads a node runs.
+//! Chooses how many threads a node runs.
 
 use std::num::NonZeroUsize;
 use troupe_config::Config;
 
-/// Cores for each shard thread. Shards take less than half of a node's processor time under any
-/// measured load.
+/// The number of CPU cores per shard thread by default. Shards use less than half of a node's CPU
+/// time under every measured load.
 const CORES_PER_SHARD_THREAD: usize = 2;
 
-/// The most shard threads by default. All of them feed one committer, and shards take at most twice
-/// the committer's processor time. Further threads would only make their batches smaller.
+/// The maximum number of shard threads by default. All shard threads feed one committer, and
+/// together they use at most twice its CPU time. More threads would only make their batches
+/// smaller.
 const SHARD_THREADS_DEFAULT_MAX: usize = 4;
 
-/// The threads whose number depends on the machine.
+/// The numbers of HTTP threads and shard threads, whose defaults depend on the machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ThreadCounts {
     pub(super) http: usize,
@@ -19,7 +20,8 @@ pub(super) struct ThreadCounts {
 }
 
 impl ThreadCounts {
-    /// Respects the affinity mask and the processor quota of the cgroup.
+    /// Returns the configured thread counts, or defaults derived from the number of available
+    /// cores. That number respects the CPU affinity mask and the cgroup's CPU quota.
     pub(super) fn of(config: &Config) -> ThreadCounts {
         let default = ThreadCounts::for_cores(
             std::thread::available_parallelism().map_or(1, NonZeroUsize::get),

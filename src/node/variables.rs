@@ -37,8 +37,8 @@ struct Rates {
 }
 
 impl Variables {
-    /// Applies the saved values. A line that this version does not understand is logged and
-    /// ignored.
+    /// Reads the worker variables saved in `metadata_dir`, and applies them to anti-entropy and
+    /// repairs. A line that this version does not understand is logged and ignored.
     pub(super) fn start(metadata_dir: &Path, entropy: AntiEntropy, repairs: Repairs) -> Variables {
         let variables = Variables {
             metadata_dir: metadata_dir.to_owned(),
@@ -84,7 +84,8 @@ impl Variables {
         self.repairs.set_bytes_per_s(rates.repair_bytes_per_s);
     }
 
-    /// Sets a variable. Returns its value in display format.
+    /// Sets the worker variable `name`, saves all variables to disk, and applies the change.
+    /// Returns the new value in display format.
     pub(super) fn set(&self, name: &str, value: &str) -> Result<String, VariableError> {
         let rates = changed(self.rates(), name, value)?;
         let formatted = formatted(rates);

@@ -1,16 +1,17 @@
-//! The protocol of one link after the handshake: what each frame means, and when the link ends. It
-//! does no I/O.
+//! The protocol of one link after the handshake: what each frame means, and when the link closes.
+//! This module does no I/O.
 //!
 //! ```text
 //! frames ──▶ receive ──▶ effect        tick ──▶ ping, expired requests, silence
 //! ```
 //!
-//! Every byte that arrives is a sign of life, since a pong may wait behind other bytes. The peer
-//! enforces the deadlines of requests, and replies to each one. So a request on a working link
-//! needs no estimate of how long its bytes will take.
+//! Every received byte counts as proof that the peer is alive, because a pong may be queued behind
+//! other data. The peer enforces the deadlines of requests and replies to every request. The sender
+//! therefore does not have to estimate the transfer time of a request on a working link.
 //!
-//! Headers are most of an idle link's bytes. So the pings of both sides share packets, and a bulk
-//! link *rests* while it carries nothing: it seldom pings, and its silence does not count.
+//! Packet headers make up most of an idle link's traffic. To reduce it, one side sends its ping in
+//! the same packet as its pong. In addition, a bulk link *rests* while it carries no messages: it
+//! pings rarely, and is not closed for being silent.
 
 use super::frame::{self, Frame, FrameError, Head};
 use super::hello::Goodbye;
@@ -31,11 +32,12 @@ use troupe_base::limits::{
 };
 use troupe_base::request_context::RequestOrigin;
 
-/// The action that a frame causes. `A` is the recipient of a request's outcome.
+/// The action that the caller must take for a received frame. `A` is the recipient of a request's
+/// result.
 #[derive(PartialEq, Eq, Debug)]
 pub enum Effect<A> {
-    /// Serve a request, then call `LinkProtocol::served` with its size. It is given up after
-    /// `deadline`.
+    /// Serve a request, and abandon it after `deadline`. Afterwards, call `LinkProtocol::served`
+    /// with the size of `body`.
     Serve {
         id: u64,
         subsystem: Subsystem,
@@ -49,38 +51,43 @@ pub enum Effect<A> {
         recipient: A,
         result: Result<Bytes, RequestError>,
     },
-    /// Send this back.
+    /// Send this message to the peer.
     Reply(OutgoingMessage<A>),
-    /// Tell the peer where this node sees `node`, if the roster knows that.
+    /// Send the peer the address at which this node sees `node`, if the roster (the table of known
+    /// peers) has that address.
     AddrWanted { node: NodeId },
-    /// Pass this address to the roster.
+    /// Record in the roster (the table of known peers) that the peer sees `node` at `addr`.
     AddrSeen { node: NodeId, addr: SocketAddr },
-    /// Answer the ping with the same number, compare cluster ids, and record the peer's condition.
+    /// Reply to a ping with a pong that echoes `sent_us`, compare the cluster ids, and record the
+    /// peer's condition.
     Pinged {
         sent_us: u64,
         cluster: Option<ClusterId>,
         condition: NodeCondition,
     },
-    /// The ping with this number was answered, and the round trip measured. Record the peer's count
-    /// of `pings`.
+    /// A pong for the ping `sent_us` arrived, and the round-trip time was measured. Record `pings`,
+    /// the number of this node's pings that the peer's process has answered.
     Measured { sent_us: u64, pings: u64 },
-    /// The peer skipped a frame of this kind, because it runs an older version.
+    /// The peer skipped a frame of type `kind`, because it runs an older build that does not know
+    /// the type.
     NotUnderstood { kind: u8 },
 }
 
-/// Why a link ended.
+/// The reason why a link was closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LinkError {
     /// The received bytes are not valid frames.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// A frame has an older format version than was agreed on, or an unknown one.
+    /// A frame's format version is older than the version agreed in the handshake, or is not
+    /// supported.
     #[error("a frame of format version {0}")]
     Version(u8),
-    /// The pieces of a message exceed the message limit.
+    /// A message that is being reassembled from several frames exceeds the message size limit.
     #[error("a message of more than {MESSAGE_BYTES_MAX} bytes")]
     MessageTooLong,
-    /// A frame that is not allowed after the handshake.
+    /// The peer sent a frame that is not allowed at this point, such as a hello after the
+    /// handshake.
     #[error("an unexpected frame")]
     OutOfPlace,
     /// The peer closed the link with a reason.
@@ -90,11 +97,11 @@ pub enum LinkError {
     Silent(Duration),
 }
 
-/// The work that is due at a tick.
+/// The work that a timer tick of a link produces: a ping to send, and requests to fail.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Due<A> {
     pub(crate) ping: Option<u64>,
-    /// These requests have not been answered in time.
+    /// The recipients of the requests that got no response in time.
     pub(crate) expired: Vec<A>,
 }
 
@@ -103,35 +110,39 @@ pub struct LinkProtocol<A> {
     version: u8,
     timeouts: LinkTimeouts,
     link: Link,
-    /// Whether this side pings first.
+    /// Whether this side pings first. The other side then sends its own ping together with its
+    /// pong.
     is_leading: bool,
     opened: Instant,
     last_received: Instant,
-    /// The last tick at which the link was resting.
+    /// The time of the last tick at which this was an idle (resting) bulk link. Silence before this
+    /// time does not count towards the timeout.
     rested: Instant,
-    /// Whether a part of a frame has arrived.
+    /// Whether the bytes received so far end with an incomplete frame.
     is_within_frame: bool,
     pinged: Option<Instant>,
     ticked: Instant,
-    /// When the first ping after `last_received` was sent, plus the time for which this node has
-    /// been paused since.
+    /// The send time of the first ping since `last_received`, moved forward by any time for which
+    /// this process was paused. `None` if no ping has been sent since then.
     unanswered: Option<Instant>,
-    /// Since when the socket has not kept up with the queue.
+    /// The time since which the socket has been unable to accept all queued data. `None` while the
+    /// socket keeps up.
     blocked: Option<Instant>,
     pending: Pending<A>,
     round_trip: RoundTrip,
     /// The pieces of a long message received so far.
     assembly: Vec<u8>,
     served: usize,
-    /// Bytes of the short and of the long requests that are being served.
+    /// The total body size of the peer's requests that are being served: short requests at index 0,
+    /// and requests longer than `PIECE_BYTES_MAX` at index 1.
     served_bytes: [usize; 2],
-    /// The error of the requests that are pending when the link ends.
+    /// The error to report for the requests that are still pending when the link closes.
     unanswered_error: RequestError,
 }
 
 impl<A> LinkProtocol<A> {
-    /// A link on which both sides have agreed on the format version `version`. Exactly one side
-    /// `is_leading`.
+    /// Creates the state of a link whose two sides have agreed on the format version `version`.
+    /// `is_leading` selects the side that pings first, and must be true on exactly one side.
     pub fn new(
         now: Instant,
         version: u8,
@@ -161,17 +172,17 @@ impl<A> LinkProtocol<A> {
         }
     }
 
-    /// The version with which the link began.
+    /// Returns the format version that was agreed in the handshake.
     pub(crate) fn version(&self) -> u8 {
         self.version
     }
 
-    /// Requests that wait for their answers.
+    /// Returns the requests that were sent on this link and are waiting for a response.
     pub fn pending(&mut self) -> &mut Pending<A> {
         &mut self.pending
     }
 
-    /// The peer's response times.
+    /// Returns the link's statistics of ping and response times.
     pub(crate) fn round_trip(&self) -> &RoundTrip {
         &self.round_trip
     }
@@ -183,34 +194,39 @@ impl<A> LinkProtocol<A> {
         self.unanswered = None;
     }
 
-    /// Records whether the bytes so far end within a frame.
+    /// Records whether the bytes received so far end with an incomplete frame.
     pub(crate) fn set_within_frame(&mut self, is_within_frame: bool) {
         self.is_within_frame = is_within_frame;
     }
 
-    /// Records whether the socket has left anything unwritten. Returns whether the link is working
-    /// off a backlog.
+    /// Records whether the last write to the socket left data unwritten (`is_blocked`). Returns
+    /// whether the link is draining a backlog: the socket has been blocked for at least
+    /// `LINK_BACKLOG_MS`, and the peer is not suspected to be down.
     pub(crate) fn wrote(&mut self, now: Instant, is_blocked: bool) -> bool {
         self.blocked = is_blocked.then(|| self.blocked.unwrap_or(now));
         let is_lasting = |since| now >= since + Duration::from_millis(LINK_BACKLOG_MS);
         self.blocked.is_some_and(is_lasting) && !self.is_suspected(now)
     }
 
-    /// See [`crate::LinkState::is_backlogged`].
+    /// Returns whether the socket has been blocked for at least `LINK_BACKLOG_MS`, but for less
+    /// than the transfer timeout. See [`crate::LinkState::is_backlogged`].
     pub(crate) fn is_backlogged(&self, now: Instant) -> bool {
         let lasting = Duration::from_millis(LINK_BACKLOG_MS)..self.timeouts.transfer;
         self.blocked
             .is_some_and(|since| lasting.contains(&now.saturating_duration_since(since)))
     }
 
-    /// Handles a frame. `answer_bytes` is the size of the answers that wait to be sent.
+    /// Handles a received frame, and returns the action that the caller must take, if any.
+    /// `answer_bytes` is the total size of the responses that are waiting to be sent. New requests
+    /// are rejected while that size exceeds its limit.
     pub fn receive(
         &mut self,
         now: Instant,
         frame: Frame<'_>,
         answer_bytes: usize,
     ) -> Result<Option<Effect<A>>, LinkError> {
-        // The peer switches as soon as it learns that the cluster's version has risen.
+        // The peer switches to a newer format version as soon as it learns that the cluster's
+        // version was raised.
         let has_risen =
             frame.version > self.version && SUPPORTED.contains(FormatVersion(frame.version));
         if frame.version != self.version && !has_risen {
@@ -285,7 +301,8 @@ impl<A> LinkProtocol<A> {
             Head::AddrSeen { node, addr } => Ok(Some(Effect::AddrSeen { node, addr })),
             Head::NotUnderstood { kind } => Ok(Some(Effect::NotUnderstood { kind })),
             Head::Goodbye(goodbye) => {
-                // A stopping peer has replied to every request that it began.
+                // A stopping peer has replied to every request that it started, so the requests
+                // that are still pending were not executed.
                 if goodbye == Goodbye::Stopping {
                     self.unanswered_error = Refusal::Stopping.into();
                 }
@@ -311,9 +328,11 @@ impl<A> LinkProtocol<A> {
             })
         };
 
-        // A refusal also counts, until it is encoded like any answer.
+        // A rejected request also counts as being served, until its rejection is encoded like any
+        // other response.
         self.served += 1;
-        // Short and long requests have a budget each, and the first request always fits.
+        // Short and long requests have separate byte budgets. A request is always within an unused
+        // budget, whatever its size.
         let held_bytes = &mut self.served_bytes[usize::from(body.len() > PIECE_BYTES_MAX)];
         let is_too_much = *held_bytes > 0 && *held_bytes + body.len() > LINK_SERVED_BYTES_MAX;
         if self.served > LINK_SERVED_MAX || is_too_much || answer_bytes > LINK_ANSWER_BYTES_MAX {
@@ -333,7 +352,9 @@ impl<A> LinkProtocol<A> {
         }
     }
 
-    /// Records that a request of `body_bytes` was answered or timed out.
+    /// Records that this node has finished serving a request whose body had `body_bytes` bytes, and
+    /// releases those bytes from the budget. If `is_answered`, the request still counts as being
+    /// served until its response is encoded.
     pub(crate) fn served(&mut self, body_bytes: usize, is_answered: bool) {
         self.served_bytes[usize::from(body_bytes > PIECE_BYTES_MAX)] -= body_bytes;
         if !is_answered {
@@ -345,7 +366,8 @@ impl<A> LinkProtocol<A> {
         );
     }
 
-    /// Records that queued messages were encoded as frames.
+    /// Records that queued messages were encoded as frames. The requests whose responses were among
+    /// them no longer count as being served.
     pub(crate) fn record_encoded(&mut self, encoded: &Encoded<A>) {
         debug_assert!(
             encoded.answers <= self.served,
@@ -367,11 +389,13 @@ impl<A> LinkProtocol<A> {
         Some(Effect::Ended { recipient, result })
     }
 
-    /// Returns the work that is due, or an error if the link timed out. Ticks are at most
-    /// [`PING_INTERVAL_MS`] apart, unless this node is paused.
+    /// Handles a timer tick. Returns the ping to send and the requests that have expired, or an
+    /// error if the peer has been silent for too long. Ticks must be at most [`PING_INTERVAL_MS`]
+    /// apart: a longer gap is treated as a pause of this process.
     pub(crate) fn tick(&mut self, now: Instant) -> Result<Due<A>, LinkError> {
         let since = |moment| now.saturating_duration_since(moment);
-        // The answer to a ping may have arrived while this node could not read it.
+        // Do not count a pause of this process against the peer: the pong may have arrived while
+        // this node could not read it.
         let paused = since(std::mem::replace(&mut self.ticked, now))
             .saturating_sub(Duration::from_millis(PING_INTERVAL_MS));
         self.unanswered = self.unanswered.map(|sent| sent + paused);
@@ -393,8 +417,9 @@ impl<A> LinkProtocol<A> {
         })
     }
 
-    /// The time from the tick at `now` to the next one. Deadlines and an overdue pong need a finer
-    /// tick than pings.
+    /// Returns the delay from the tick at `now` to the next tick. The delay is `LINK_TICK_MS` while
+    /// requests are pending or a pong is overdue. Otherwise the next tick is when a ping is due,
+    /// but at most `PING_INTERVAL_MS` away.
     pub(crate) fn until_tick(&self, now: Instant) -> Duration {
         let fine = Duration::from_millis(LINK_TICK_MS);
         if self.pending.is_any_waiting() || self.unanswered.is_some_and(|sent| now >= sent + fine) {
@@ -427,14 +452,18 @@ impl<A> LinkProtocol<A> {
         self.link == Link::Bulk && !is_receiving && !is_working && self.unanswered.is_none()
     }
 
-    /// The number of a ping to send together with a pong, if one would be due soon.
+    /// Records a ping to send in the same packet as a pong, and returns the ping's number. Returns
+    /// `None` on the side that pings first, or if this side has pinged within
+    /// `PING_INTERVAL_BUSY_MS`.
     pub(crate) fn ping_with_pong(&mut self, now: Instant) -> Option<u64> {
         let is_recent = |pinged| now < pinged + Duration::from_millis(PING_INTERVAL_BUSY_MS);
         (!self.is_leading && !self.pinged.is_some_and(is_recent)).then(|| self.ping(now))
     }
 
-    /// The request link was lost, so the silence of this link counts after all. If it stays, it
-    /// pings at the next tick.
+    /// Checks this bulk link after the request link to the same peer was lost.
+    ///
+    /// Returns an error if no requests are pending and the link has been silent for the ping
+    /// timeout, even if it was idle (resting). Otherwise the link sends a ping at the next tick.
     pub(crate) fn doubt(&mut self, now: Instant) -> Result<(), LinkError> {
         self.pinged = None;
         let silence = now.saturating_duration_since(self.last_received);
@@ -444,9 +473,11 @@ impl<A> LinkProtocol<A> {
         Ok(())
     }
 
-    /// What every wait for a sign of life adds for the distance. It follows the latest round trip
-    /// and not an average, because a modem's queue fills within seconds, and a peer's pause must be
-    /// forgotten as quickly.
+    /// Returns the extra time that liveness timeouts allow for network latency: `LINK_ROUND_TRIPS`
+    /// times the latest ping round-trip time.
+    ///
+    /// The latest value is used instead of an average, because a modem's queue can fill within
+    /// seconds, and the effect of a peer's pause must wear off just as quickly.
     pub(crate) fn allowance(&self) -> Duration {
         self.round_trip
             .latest
@@ -454,7 +485,8 @@ impl<A> LinkProtocol<A> {
             * LINK_ROUND_TRIPS
     }
 
-    /// How long past their deadlines requests may wait for their turn or for their reply.
+    /// Returns how long past its deadline a request may wait to be sent or to get its response: the
+    /// transfer timeout, or zero if the peer is suspected to be down.
     pub(crate) fn grace(&self, now: Instant) -> Duration {
         if self.is_suspected(now) {
             Duration::ZERO
@@ -463,14 +495,16 @@ impl<A> LinkProtocol<A> {
         }
     }
 
-    /// Whether nothing has arrived after a ping for [`LINK_SUSPECT_MS`] and the allowance.
+    /// Returns whether the peer is suspected to be down, because nothing has arrived after a ping
+    /// for [`LINK_SUSPECT_MS`] plus the allowance for latency.
     pub(crate) fn is_suspected(&self, now: Instant) -> bool {
         self.unanswered.is_some_and(|sent| {
             now >= sent + Duration::from_millis(LINK_SUSPECT_MS) + self.allowance()
         })
     }
 
-    /// Records a ping and returns its number. The numbers ascend.
+    /// Records that a ping is sent, and returns its number: the microseconds since the link opened.
+    /// The numbers therefore ascend.
     pub(crate) fn ping(&mut self, now: Instant) -> u64 {
         debug_assert!(
             self.pinged.is_none_or(|pinged| pinged <= now),
@@ -481,7 +515,8 @@ impl<A> LinkProtocol<A> {
         self.micros(now)
     }
 
-    /// Closes the link. Returns the recipients of all pending requests, and the error for them.
+    /// Closes the link. Returns the recipients of all pending requests, and the error to report to
+    /// them.
     pub(crate) fn close(&mut self) -> (impl Iterator<Item = A> + use<A>, RequestError) {
         (
             std::mem::replace(&mut self.pending, Pending::new()).into_recipients(),
@@ -494,23 +529,27 @@ impl<A> LinkProtocol<A> {
     }
 }
 
-/// The action for a frame of a kind that this version does not know.
+/// Returns the reply that tells the peer that this build does not know the frame type `kind`.
 pub(crate) fn not_understood<A>(kind: u8) -> Effect<A> {
     Effect::Reply(OutgoingMessage::Link(Head::NotUnderstood { kind }))
 }
 
-/// The error for a request that timed out in the queue, or found too many in flight.
+/// The error for a request that was never sent, because it timed out in the send queue or too many
+/// requests were in flight.
 pub(crate) const LATE: RequestError = RequestError::NotSent(NotSent::QueueFull);
 
-/// The window of the percentile: an eighth of a second at a thousand requests per second.
+/// The number of recent response times from which the 95th percentile is computed. At 1,000
+/// requests per second, this covers an eighth of a second.
 const ANSWERS: usize = 128;
 
-/// How many pongs the smoothed time of a new link takes to settle. A pong can be late but never
-/// early, and a peer that has just started is busy. So until then a faster pong replaces the
-/// estimate, instead of moving it by an eighth (RFC 6298).
+/// The number of initial pongs on a link during which a faster pong replaces the smoothed
+/// round-trip time, instead of moving it by an eighth (RFC 6298).
+///
+/// A peer that has just started is busy, so the first samples can be too high, whereas a sample can
+/// never be too low.
 const SETTLING_PONGS: u8 = 8;
 
-/// The response times of one link.
+/// Statistics of the ping round-trip times and the response times of one link.
 #[derive(Default)]
 pub(crate) struct RoundTrip {
     latest: Duration,
@@ -522,7 +561,7 @@ pub(crate) struct RoundTrip {
 }
 
 impl RoundTrip {
-    /// A pong came after `time`.
+    /// Records a ping round-trip time.
     fn pong(&mut self, time: Duration) {
         self.latest = time;
         let time_us = micros(time);
@@ -535,7 +574,8 @@ impl RoundTrip {
         });
     }
 
-    /// An answer came after `time`.
+    /// Records the response time of a request. Once `ANSWERS` samples are stored, replaces the
+    /// oldest sample.
     pub(crate) fn answer(&mut self, time: Duration) {
         let time_us = u32::try_from(micros(time)).unwrap_or(u32::MAX);
         if self.answers_us.len() < ANSWERS {
@@ -546,21 +586,22 @@ impl RoundTrip {
         }
     }
 
-    /// The smoothed ping time, in microseconds.
+    /// Returns the smoothed ping round-trip time in microseconds, or `None` before the first pong.
     pub(crate) fn smoothed_us(&self) -> Option<u64> {
         self.smoothed_us
     }
 
-    /// The shortest ping time, in microseconds.
+    /// Returns the shortest ping round-trip time in microseconds, or `None` before the first pong.
     pub(crate) fn least_us(&self) -> Option<u64> {
         self.least_us
     }
 
-    /// The 95th percentile of the latest answers, in microseconds.
+    /// Returns the 95th percentile of the recent response times in microseconds, or `None` before
+    /// the first response.
     pub(crate) fn answer_p95_us(&self) -> Option<u64> {
         let mut sorted = self.answers_us.clone();
         sorted.sort_unstable();
-        // Of up to 20 answers, this is the slowest.
+        // With up to 20 samples, this selects the slowest.
         let at = (sorted.len() * 19 / 20).min(sorted.len().checked_sub(1)?);
         sorted.get(at).map(|time_us| u64::from(*time_us))
     }

@@ -16,26 +16,27 @@ use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::FRAME_BYTES_MAX;
 use troupe_base::request_context::RequestOrigin;
 
-/// Bytes of a frame's length and format version.
+/// The size in bytes of a frame's prefix, which contains the length and the format version.
 const PREFIX_BYTES: usize = 5;
 
-/// The kind and header of a frame. The variant order is the wire format: append only.
+/// The type and header fields of a frame. The variant order is part of the wire format, so only
+/// append variants.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Head {
-    /// The first frame of either side. Trailing bytes are fields of a newer version, and are
-    /// ignored.
+    /// The first frame that each side sends. Trailing bytes are fields that a newer version added,
+    /// and are ignored.
     Hello(Box<Hello>),
-    /// The last frame of a side that rejects the other.
+    /// The reason why the sender closes the connection. This is the sender's last frame.
     Goodbye(Goodbye),
-    /// A request, with a body. The receiver may work on it for `deadline_ms`, on behalf of
-    /// `origin`.
+    /// A request, whose payload is the frame's body. The receiver may work on it for `deadline_ms`.
+    /// `origin` identifies the client request on whose behalf it is sent.
     Request {
         id: u64,
         deadline_ms: u32,
         subsystem: u8,
         origin: RequestOrigin,
     },
-    /// The answer to the request with this id, with its body.
+    /// The response to the request `id`. The payload is the frame's body.
     Answer {
         id: u64,
     },
@@ -47,44 +48,45 @@ pub enum Head {
     Tell {
         subsystem: u8,
     },
-    /// Requests a pong with the same number, and reports the sender's condition. One ping of a link
-    /// names the cluster.
+    /// Requests a pong that echoes `sent_us`, and reports the sender's health. The sender's cluster
+    /// id is included in only one ping per link.
     Ping {
         sent_us: u64,
         cluster: Option<ClusterId>,
         condition: NodeCondition,
     },
-    /// Answers a ping. The sender's process has now answered `pings` of the receiver's pings, on
-    /// all links together.
+    /// The reply to a ping. `pings` is the total number of the receiver's pings that the sender's
+    /// process has answered, on all links together.
     Pong {
         sent_us: u64,
         pings: u64,
     },
-    /// Bytes of a message that is longer than a frame, as the frame's body.
+    /// One piece of a message that is too long for a single frame. The piece is the frame's body.
     Piece {
         is_last: bool,
     },
-    /// A frame of a kind that the sender does not know was skipped.
+    /// Reports that the sender skipped a frame because it does not know the frame type `kind`.
     NotUnderstood {
         kind: u8,
     },
-    /// The request with this id was given up at its deadline, and may be partly executed.
+    /// Reports that the sender abandoned the request `id` at its deadline. The request may be
+    /// partly executed.
     Expired {
         id: u64,
     },
-    /// Asks where the receiver sees `node`, which advertises no address. A receiver that cannot
-    /// tell does not answer.
+    /// Asks for the address at which the receiver sees `node`, a node that advertises no address. A
+    /// receiver that does not know the address does not reply.
     AddrWanted {
         node: NodeId,
     },
-    /// The sender has a link with `node`, and sees it at `addr`.
+    /// Reports that the sender has a link to `node` and sees that node at `addr`.
     AddrSeen {
         node: NodeId,
         addr: SocketAddr,
     },
 }
 
-/// How many variants [`Head`] has.
+/// The number of variants of [`Head`].
 const KINDS: u8 = 13;
 
 impl Head {
@@ -110,13 +112,13 @@ impl Head {
 /// The result of decoding the first frame of a buffer.
 #[derive(PartialEq, Eq, Debug)]
 pub enum Read<'a> {
-    /// There is no whole frame yet.
+    /// The buffer does not contain a complete frame yet.
     Incomplete,
     Frame(Frame<'a>),
-    /// A frame of a kind that only newer versions know, to be skipped.
+    /// A frame of a type that only newer versions know. The caller must skip the frame.
     Unknown {
         kind: u8,
-        /// Its encoded length.
+        /// The encoded length of the frame, including its prefix.
         bytes: usize,
     },
 }
@@ -126,21 +128,21 @@ pub struct Frame<'a> {
     pub version: u8,
     pub head: Head,
     pub body: &'a [u8],
-    /// Its encoded length.
+    /// The encoded length of the frame, including its prefix.
     pub bytes: usize,
 }
 
 /// Why received bytes are not a valid frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FrameError {
-    /// The announced length exceeds the limit.
+    /// The frame's length field exceeds `FRAME_BYTES_MAX`.
     #[error("a frame of {0} bytes, and at most {FRAME_BYTES_MAX} are allowed")]
     TooLong(usize),
     #[error("a frame that cannot be read")]
     Malformed,
 }
 
-/// Reads the first frame of `bytes`. Nothing is allocated for a body.
+/// Decodes the first frame in `bytes`. The body is borrowed from `bytes`, not copied.
 pub fn read(bytes: &[u8]) -> Result<Read<'_>, FrameError> {
     let Some((length, rest)) = bytes.split_first_chunk::<4>() else {
         return Ok(Read::Incomplete);
@@ -180,7 +182,7 @@ pub(crate) fn read_message(message: &[u8]) -> Result<(Head, &[u8]), FrameError> 
     Ok((head, body))
 }
 
-/// The head as the bytes of a message.
+/// Encodes `head` as the first bytes of a message, without a frame prefix.
 pub(crate) fn head_bytes(head: &Head) -> Vec<u8> {
     // Encoding a head into memory cannot fail.
     postcard::to_allocvec(head).unwrap_or_default()

@@ -6,10 +6,11 @@
 //!   ◀── Hello, proof ──        the link is up
 //! ```
 //!
-//! Before the hellos, TLS has given each side the other's node id. The proof is an HMAC of the TLS
-//! session under `rpc_secret`. It is valid for one session and one side, so it can be neither
-//! replayed nor reflected. During a rotation a node proves both of its secrets, and two nodes link
-//! if they have one in common.
+//! Before the hellos, the TLS handshake has given each side the node id of its peer. The proof is
+//! an HMAC of the TLS session's keying material, keyed with `rpc_secret`. A proof is valid for only
+//! one session and one side, so it can be neither replayed nor reflected. While the secret is being
+//! rotated, a node sends a proof for each of its two secrets, and two nodes connect if they have a
+//! secret in common.
 
 use super::{Duplicate, Link, PingCount};
 use hmac::{Hmac, KeyInit, Mac};
@@ -20,49 +21,54 @@ use troupe_base::format::{FormatRange, FormatVersion, SUPPORTED};
 use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::PEER_ADDR_BYTES_MAX;
 
-/// The version of the frames of a handshake. It never changes, so that any two programs can tell
-/// why they do not link.
+/// The format version of handshake frames. It never changes, so that any two builds can tell each
+/// other why they cannot connect.
 pub(crate) const HANDSHAKE_VERSION: u8 = FormatVersion::FIRST.0;
 
-/// A node's first message on a connection. Fields are only ever appended.
+/// The first message that a node sends on a connection. New fields may only be appended.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Hello {
-    /// The format versions that it supports.
+    /// The format versions that the sender's build supports.
     pub(crate) build: FormatRange,
-    /// Proof that it knows `rpc_secret`: HMAC-SHA256 over its side and this TLS session.
+    /// Proof that the sender knows `rpc_secret`: an HMAC-SHA256 over the sender's side (dialer or
+    /// listener) and this TLS session.
     pub(crate) proof: [u8; 32],
-    /// Its cluster, once it has one.
+    /// The id of the sender's cluster, or `None` if the sender has not joined a cluster yet.
     pub(crate) cluster: Option<ClusterId>,
-    /// Its boot number, which increases with each start.
+    /// The sender's boot number, which increases with each start.
     pub(crate) boot: u64,
-    /// A random id of its process.
+    /// A random id of the sender's process.
     pub(crate) run: u64,
-    /// The uptime of its process in microseconds. Of two processes with one key, the older one
-    /// stays.
+    /// The uptime of the sender's process in microseconds. If two processes use the same node key,
+    /// the process with the longer uptime keeps running.
     pub(crate) uptime_us: u64,
-    /// What the connection is for.
+    /// Whether this connection is the request link or the bulk link.
     pub(crate) link: Link,
-    /// Its advertised address as `host:port`, if one is configured.
+    /// The sender's advertised address as `host:port`, if one is configured.
     pub(crate) public_addr: Option<String>,
-    /// Set if the receiver is rejected because an older process with its key is running. The
-    /// receiver must exit.
+    /// Set if the sender rejects the receiver because an older process with the receiver's node key
+    /// is running. The receiver must exit.
     pub(crate) duplicate: Option<Box<Duplicate>>,
-    /// The same proof under `rpc_secret_previous`, while the secret is rotated.
+    /// A second proof, computed like `proof` but with `rpc_secret_previous`. Set only while the
+    /// secret is being rotated.
     pub(crate) previous_proof: Option<[u8; 32]>,
-    /// The format version of its cluster, once it has one.
+    /// The format version of the sender's cluster, or `None` if the sender has not joined a cluster
+    /// yet.
     pub(crate) format: Option<FormatVersion>,
-    /// How many of its pings the receiver's latest processes have answered. A receiver that is
-    /// behind must exit.
+    /// The number of the sender's pings that each of the receiver's most recent processes has
+    /// answered. If the receiver's own count is lower, its memory was rolled back (for example by a
+    /// VM snapshot) and it must exit.
     pub(crate) ping_counts: Vec<PingCount>,
-    /// The port on which it listens. Without `public_addr`, peers dial this port at the address
-    /// that its connection comes from.
+    /// The port on which the sender listens. If `public_addr` is not set, peers dial this port at
+    /// the source IP address of the connection.
     pub(crate) port: u16,
 }
 
-/// Why a node rejects another. The variant order is the wire format: append only.
+/// The reason why a node rejects or closes a connection. The variant order is part of the wire
+/// format, so only append variants.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum Goodbye {
-    /// The proof is not that of this node's `rpc_secret`.
+    /// The proof in the hello does not match the `rpc_secret` of the node that checked it.
     #[error("the nodes have different values of `rpc_secret`")]
     RpcSecretMismatch,
     #[error(
@@ -71,7 +77,8 @@ pub enum Goodbye {
          `metadata_dir`, run `troupe node init`, and start it"
     )]
     ClusterIdMismatch,
-    /// One of the programs is too old or too new.
+    /// The build of one of the two nodes is too old or too new for the format version that the link
+    /// must use.
     #[error("{0}")]
     FormatVersionMismatch(VersionMismatch),
     #[error("the node was removed from the cluster: `node connect` readmits it")]
@@ -106,13 +113,14 @@ impl RpcSecret {
         }
     }
 
-    /// The same, with a second secret that is valid during a rotation.
+    /// Adds the previous secret, which is also accepted while the secret is being rotated.
     #[must_use]
     pub fn with_previous(self, previous: Option<[u8; 32]>) -> RpcSecret {
         RpcSecret { previous, ..self }
     }
 
-    /// The proof of `side` for the TLS session that exports `session`.
+    /// Computes the proof that `side` knows the current secret. `session` is the keying material
+    /// exported from the TLS session.
     pub(crate) fn prove(&self, side: ConnectionSide, session: &[u8; 32]) -> [u8; 32] {
         mac(&self.current, side, session)
             .finalize()
@@ -120,7 +128,8 @@ impl RpcSecret {
             .into()
     }
 
-    /// The same under the previous secret.
+    /// Computes the proof that `side` knows the previous secret, or returns `None` if no previous
+    /// secret is configured.
     pub(crate) fn prove_previous(
         &self,
         side: ConnectionSide,
@@ -130,8 +139,8 @@ impl RpcSecret {
             .map(|previous| RpcSecret::new(previous).prove(side, session))
     }
 
-    /// Whether the hello of `side` proves one of the secrets. Takes the same time for every wrong
-    /// proof.
+    /// Returns whether `hello`, sent by `side`, contains a valid proof of the current or the
+    /// previous secret. The check takes the same time for every wrong proof.
     fn is_proven(&self, side: ConnectionSide, session: &[u8; 32], hello: &Hello) -> bool {
         [self.current].iter().chain(&self.previous).any(|secret| {
             let is_right =
@@ -142,7 +151,7 @@ impl RpcSecret {
 }
 
 fn mac(secret: &[u8; 32], side: ConnectionSide, session: &[u8; 32]) -> Hmac<Sha256> {
-    // An HMAC takes keys of every length.
+    // HMAC accepts keys of any length.
     let mut mac = match Hmac::<Sha256>::new_from_slice(secret) {
         Ok(mac) => mac,
         Err(impossible) => unreachable!("{impossible}"),
@@ -155,23 +164,24 @@ fn mac(secret: &[u8; 32], side: ConnectionSide, session: &[u8; 32]) -> Hmac<Sha2
     mac
 }
 
-/// The local facts against which a peer's hello is checked.
+/// The local node's state, against which a peer's hello is checked.
 pub struct HelloCheck<'a> {
     pub own: NodeId,
-    /// The id of its process.
+    /// The random id of the local process.
     pub run: u64,
     pub secret: &'a RpcSecret,
-    /// This node's cluster, once it has one.
+    /// The id of the local node's cluster, or `None` if the node has not joined a cluster yet.
     pub cluster: Option<ClusterId>,
-    /// That cluster's format version.
+    /// The format version of the local node's cluster, or `None` if the node has not joined a
+    /// cluster yet.
     pub format: Option<FormatVersion>,
     /// The keying material that TLS exports for this session.
     pub session: [u8; 32],
 }
 
 impl HelloCheck<'_> {
-    /// Checks the hello that `peer` sent from `side`, and returns the format version with which the
-    /// link begins.
+    /// Checks the hello that `peer` sent as `side`. Returns the format version that the link starts
+    /// with, or the reason to reject the peer.
     pub fn admit(&self, peer: NodeId, side: ConnectionSide, hello: &Hello) -> Result<u8, Goodbye> {
         if !self.secret.is_proven(side, &self.session, hello) {
             return Err(Goodbye::RpcSecretMismatch);
@@ -190,7 +200,8 @@ impl HelloCheck<'_> {
             (Some(own), Some(other)) if own != other => return Err(Goodbye::ClusterIdMismatch),
             (Some(_) | None, Some(_) | None) => {}
         }
-        // One of the two may not know yet that the version has risen.
+        // Use the higher version, because one of the two nodes may not know yet that the cluster's
+        // version was raised.
         let agreed = agree(self.format.max(hello.format), SUPPORTED, hello.build);
         agreed
             .map(|version| version.0)
@@ -201,8 +212,9 @@ impl HelloCheck<'_> {
 #[cfg(test)]
 mod tests;
 
-/// Two nodes cannot speak with each other. It is sent as the sender sees it, and its fields never
-/// change.
+/// The details of two nodes that have no usable format version in common. On the wire, `own` and
+/// `peer` are from the sender's point of view. The fields must never change, so that every build
+/// can decode them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct VersionMismatch {
     cluster: Option<FormatVersion>,
@@ -211,7 +223,7 @@ pub struct VersionMismatch {
 }
 
 impl VersionMismatch {
-    /// The same, as the other node sees it.
+    /// Returns the mismatch from the other node's point of view, by swapping `own` and `peer`.
     pub(crate) fn reversed(self) -> VersionMismatch {
         VersionMismatch {
             own: self.peer,
@@ -251,8 +263,9 @@ impl fmt::Display for VersionMismatch {
     }
 }
 
-/// The version to speak: that of the `cluster`, if either node has one, and otherwise the oldest
-/// that both support.
+/// Chooses the format version of a link: the version of the `cluster` if either node has joined
+/// one, and otherwise the oldest version that both nodes support. Fails if either node does not
+/// support the chosen version.
 pub(crate) fn agree(
     cluster: Option<FormatVersion>,
     own: FormatRange,

@@ -1,6 +1,7 @@
-//! The send queue of a link, and its requests that await their answers. Each of three sizes of
-//! messages has its own queue and gets a turn in every round, so that a small message waits for one
-//! round at most.
+//! The send queue of a link, and the table of its requests that are waiting for a response.
+//!
+//! Messages are divided into three size classes, each with its own queue. The queues are served
+//! round-robin, so a small message waits for at most one pass over the queues.
 //!
 //! ```text
 //! small   ▪▪▪▪▪▪▪ ─┐
@@ -19,13 +20,14 @@ use troupe_base::limits::{
 };
 use troupe_base::request_context::RequestOrigin;
 
-/// The memory that a message costs in addition to its body.
+/// The bytes that a queued message counts towards the queue limit in addition to its body.
 const MESSAGE_OVERHEAD_BYTES: usize = 128;
 
-/// A message to be sent. `A` is the recipient of a request's outcome.
+/// A message to be sent to a peer. `A` is the recipient of a request's result.
 #[derive(PartialEq, Eq, Debug)]
 pub enum OutgoingMessage<A> {
-    /// A request that was made at `asked`, and on which the peer may work for `deadline`.
+    /// A request. `asked` is the time at which the caller made it, and `deadline` is how long the
+    /// peer may work on it.
     Request {
         subsystem: u8,
         body: Bytes,
@@ -38,9 +40,9 @@ pub enum OutgoingMessage<A> {
         id: u64,
         answer: Result<Bytes, Refusal>,
     },
-    /// A message without an answer.
+    /// A one-way message, which gets no response.
     Tell { subsystem: u8, body: Bytes },
-    /// A message about the link itself.
+    /// A control message of the link protocol, such as a ping.
     Link(Head),
 }
 
@@ -63,14 +65,15 @@ impl<A> OutgoingMessage<A> {
     fn size(&self) -> Size {
         match self.body_bytes() {
             bytes if bytes > PIECE_BYTES_MAX => Size::Long,
-            // One-way messages that fit into a frame keep their order.
+            // All one-way messages that fit into a frame use the same queue, so that they stay in
+            // order.
             _ if matches!(self, OutgoingMessage::Tell { .. }) => Size::Small,
             bytes if bytes > SMALL_MESSAGE_BYTES_MAX => Size::Medium,
             _ => Size::Small,
         }
     }
 
-    /// Whether it is a request whose deadline has passed by `grace`.
+    /// Returns whether this message is a request whose deadline passed at least `grace` ago.
     fn is_overdue(&self, now: Instant, grace: Duration) -> bool {
         matches!(self, OutgoingMessage::Request { asked, deadline, .. } if *asked + *deadline + grace <= now)
     }
@@ -89,11 +92,12 @@ impl<A> OutgoingMessage<A> {
 enum Size {
     Small,
     Medium,
-    /// Sent in pieces, one message at a time.
+    /// A message whose body exceeds `PIECE_BYTES_MAX`. Such messages are sent in pieces, one
+    /// message at a time.
     Long,
 }
 
-/// A long message that is partly encoded.
+/// A long message of which only some pieces have been encoded so far.
 struct PartialMessage {
     head: Vec<u8>,
     body: Bytes,
@@ -102,19 +106,20 @@ struct PartialMessage {
     answers: usize,
 }
 
-/// The queue of one link.
+/// The send queue of one link.
 pub(crate) struct Outbox<A> {
-    /// By [`Size`].
+    /// The queued messages, with one queue for each [`Size`].
     queues: [VecDeque<OutgoingMessage<A>>; 3],
-    /// By [`Size`]. A long message counts until its last piece is encoded.
+    /// The usage of each queue, indexed by [`Size`]. A long message counts until its last piece is
+    /// encoded.
     loads: [QueueLoad; 3],
     partial: Option<PartialMessage>,
     answer_bytes: usize,
     refuses: Option<NotSent>,
 }
 
-/// The queued volume of one size. The limits are separate, so that larger messages do not keep
-/// smaller ones out.
+/// The number and total size of the queued messages of one size class. Each class is limited
+/// separately, so that large messages cannot fill the queue and block small messages.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 struct QueueLoad {
     bytes: usize,
@@ -145,15 +150,15 @@ impl QueueLoad {
 
 /// The result of encoding queued messages.
 pub(crate) struct Encoded<A> {
-    /// Requests that were not sent, because too many are in flight.
+    /// The recipients of the requests that were not sent because too many requests are in flight.
     pub(crate) late: Vec<A>,
-    /// The number of answers that are fully encoded.
+    /// The number of responses that were completely encoded.
     pub(crate) answers: usize,
     pub(crate) frames: u64,
 }
 
 impl<A> Outbox<A> {
-    /// An empty queue.
+    /// Creates an empty send queue.
     pub(crate) fn new() -> Outbox<A> {
         Outbox {
             queues: Default::default(),
@@ -164,7 +169,8 @@ impl<A> Outbox<A> {
         }
     }
 
-    /// Queues a message, unless a limit refuses it.
+    /// Queues a message. Fails if the link is closed, the message is too long, or the queue of its
+    /// size class is full.
     pub(crate) fn push(&mut self, message: OutgoingMessage<A>) -> Result<(), NotSent> {
         if let Some(why) = self.refuses {
             return Err(why);
@@ -179,8 +185,10 @@ impl<A> Outbox<A> {
         Ok(())
     }
 
-    /// Queues a message that is bounded elsewhere: answers by the requests being served, pings by
-    /// time. Does nothing once the link is closed.
+    /// Queues a message without checking the queue limits. Does nothing if the link is closed.
+    ///
+    /// Use this only for messages whose number is bounded in another way: responses by the limit on
+    /// requests being served, and pings by their interval.
     pub(crate) fn push_always(&mut self, message: OutgoingMessage<A>) {
         if self.refuses.is_some() {
             return;
@@ -193,18 +201,21 @@ impl<A> Outbox<A> {
         self.queues[size].push_back(message);
     }
 
-    /// Whether every message is encoded, also the last piece of a long one.
+    /// Returns whether every queued message has been encoded, including the last piece of a long
+    /// message.
     pub(crate) fn is_empty(&self) -> bool {
         self.queues.iter().all(VecDeque::is_empty) && self.partial.is_none()
     }
 
-    /// Bytes of the queued answers.
+    /// Returns the total size in bytes of the queued responses, including the overhead per message.
     pub(crate) fn answer_bytes(&self) -> usize {
         self.answer_bytes
     }
 
-    /// Appends one round of frames to `to`: about [`PIECE_BYTES_MAX`] of each size. It appends
-    /// nothing only if the queue is empty afterwards.
+    /// Encodes queued messages as frames and appends them to `to`, taking about [`PIECE_BYTES_MAX`]
+    /// bytes from each size class. Registers the encoded requests in `pending`.
+    ///
+    /// If nothing is appended, the queue is empty afterwards.
     pub(crate) fn fill(
         &mut self,
         now: Instant,
@@ -232,7 +243,8 @@ impl<A> Outbox<A> {
             }
         }
 
-        // A long message gets one piece a round, so that it holds up no shorter one.
+        // Encode only one piece of a long message per call, so that it does not delay shorter
+        // messages.
         if let Some(partial) = self
             .partial
             .take()
@@ -252,8 +264,9 @@ impl<A> Outbox<A> {
         encoded
     }
 
-    /// The head and body of a message that is sent now. `None` for a request beyond the limit of
-    /// those in flight.
+    /// Converts a dequeued message into the head and body to send, and registers a request in
+    /// `pending`. If too many requests are in flight, adds the request's recipient to
+    /// `encoded.late` and returns `None`.
     fn send(
         &mut self,
         now: Instant,
@@ -313,7 +326,7 @@ impl<A> Outbox<A> {
                 continue;
             };
 
-            // An answer counts as encoded with its last piece.
+            // A response counts as encoded only when its last piece is encoded.
             let answers = encoded.answers - answers_before;
             encoded.answers = answers_before;
             return Some(PartialMessage {
@@ -359,7 +372,8 @@ impl<A> Outbox<A> {
         }
     }
 
-    /// Removes the requests whose deadlines have passed by `grace`.
+    /// Removes the queued requests whose deadlines passed at least `grace` ago, and returns their
+    /// recipients.
     pub(crate) fn expired(&mut self, now: Instant, grace: Duration) -> Vec<A> {
         let mut expired = Vec::new();
         for (queue, load) in self.queues.iter_mut().zip(&mut self.loads) {
@@ -377,7 +391,8 @@ impl<A> Outbox<A> {
         expired
     }
 
-    /// Refuses all further messages, and returns the recipients of the queued requests.
+    /// Closes the queue, so that further messages are rejected with `why`. Discards the queued
+    /// messages, and returns the recipients of the requests among them.
     pub(crate) fn close(&mut self, why: NotSent) -> Vec<A> {
         let closed = Outbox {
             refuses: self.refuses.or(Some(why)),
@@ -388,7 +403,8 @@ impl<A> Outbox<A> {
     }
 }
 
-/// Pending requests by id. `A` is the recipient of a request's outcome.
+/// The requests that were sent on a link and are waiting for a response, by request id. `A` is the
+/// recipient of a request's result.
 pub struct Pending<A> {
     last_id: u64,
     waiting: BTreeMap<u64, PendingRequest<A>>,
@@ -401,7 +417,7 @@ struct PendingRequest<A> {
 }
 
 impl<A> Pending<A> {
-    /// An empty table.
+    /// Creates a table with no pending requests.
     pub(crate) fn new() -> Pending<A> {
         Pending {
             last_id: 0,
@@ -409,17 +425,18 @@ impl<A> Pending<A> {
         }
     }
 
-    /// Whether one more request is within the limit.
+    /// Returns whether another request can be sent without exceeding `LINK_REQUESTS_IN_FLIGHT_MAX`.
     fn has_capacity(&self) -> bool {
         self.waiting.len() < LINK_REQUESTS_IN_FLIGHT_MAX
     }
 
-    /// Whether any request is pending.
+    /// Returns whether any request is waiting for a response.
     pub(crate) fn is_any_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Registers a request that is sent now, and returns its id.
+    /// Registers a request that is sent at `now` and has the deadline `until`. Returns the id of
+    /// the request.
     pub fn ask(&mut self, now: Instant, until: Instant, recipient: A) -> u64 {
         debug_assert!(self.has_capacity(), "too many requests are in flight");
         self.last_id += 1;
@@ -434,8 +451,8 @@ impl<A> Pending<A> {
         self.last_id
     }
 
-    /// Removes request `id`, and returns its recipient and its duration. `None` if it is no longer
-    /// pending.
+    /// Removes the request `id` because its response has arrived. Returns the request's recipient
+    /// and the time since it was sent, or `None` if the request is no longer pending.
     pub(crate) fn answered(&mut self, now: Instant, id: u64) -> Option<(A, Duration)> {
         let waiting = self.waiting.remove(&id)?;
         Some((
@@ -444,7 +461,8 @@ impl<A> Pending<A> {
         ))
     }
 
-    /// Removes the requests whose deadlines have passed by `grace`.
+    /// Removes the pending requests whose deadlines passed at least `grace` ago, and returns their
+    /// recipients.
     pub(crate) fn expired(
         &mut self,
         now: Instant,
@@ -456,7 +474,8 @@ impl<A> Pending<A> {
         expired.map(|(_, waiting)| waiting.recipient)
     }
 
-    /// The recipients of all pending requests, for when the link is lost.
+    /// Returns the recipients of all pending requests, so that the requests can be failed when the
+    /// link is lost.
     pub(crate) fn into_recipients(self) -> impl Iterator<Item = A> {
         self.waiting.into_values().map(|waiting| waiting.recipient)
     }

@@ -1,18 +1,18 @@
-//! The known peers and addresses: when to dial each, and which of two connections to keep. It does
-//! no I/O.
+//! The roster: the table of known peers and their addresses. It decides when to dial each address,
+//! and which of two connections to keep. This module does no I/O.
 //!
 //! ```text
 //! address ──▶ connecting ──▶ greeting ──▶ link up ──▶ link down ─┐
 //!                  └─────────────┴──▶ failed: later ◀────────────┘
 //! ```
 //!
-//! All addresses of a peer are dialed at once, so that a dead one delays no other. Only the first
-//! connection that reaches the peer sends a hello.
+//! All addresses of a peer are dialed concurrently, so that an unreachable address does not delay
+//! the rest. Only the first connection that reaches the peer sends a hello.
 //!
-//! If both sides dial at once, each independently keeps the link that the node with the smaller id
-//! dialed. The other link gets no new messages, and stays open for those under way. A newer process
-//! of a peer replaces the links of its older one. If the older one is still running, the node was
-//! copied: see [`PeerProcess`].
+//! If two nodes dial each other at the same time, each independently keeps the link that was dialed
+//! by the node with the smaller id. The redundant link gets no new messages, but stays open for the
+//! messages in flight. Links to a newer process of a peer replace the links to its older process.
+//! If the older process is still running, the node was cloned: see [`PeerProcess`].
 
 use super::hello::{ConnectionSide, Goodbye, Hello};
 use super::{Duplicate, Link, LinkState};
@@ -26,18 +26,20 @@ use troupe_base::limits::{
 };
 use troupe_base::probation::Probation;
 
-/// Where an address comes from. That decides when it is forgotten.
+/// How a peer's address was learned. The source determines which later addresses replace the
+/// address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AddrSource {
-    /// Another node passed it on, or the peer connected from there. It may be stale or wrong, so it
-    /// supersedes only earlier gossip.
+    /// Another node reported the address, or the peer connected from it. Such an address may be
+    /// stale or wrong, so it replaces only earlier gossip addresses.
     Gossip,
-    /// The peer advertised it. It supersedes gossip, and what the peer advertised before.
+    /// The peer advertised the address in its hello. It replaces gossip addresses and the peer's
+    /// previously advertised address.
     Hello,
-    /// `node connect`. It may work where the advertised address does not, so only the next such
-    /// call supersedes it.
+    /// An operator gave the address with `node connect`. It may work where the advertised address
+    /// does not, so only a later `node connect` replaces it.
     Operator,
-    /// `bootstrap_peers`. Nothing supersedes it.
+    /// The address is listed in `bootstrap_peers`, and is never replaced.
     Configuration,
 }
 
@@ -55,56 +57,60 @@ impl AddrSource {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KnownAddr {
     pub node: NodeId,
-    /// As `host:port`.
+    /// The address as `host:port`.
     pub addr: String,
     pub source: AddrSource,
 }
 
-/// A connection to be made.
+/// An outgoing connection attempt that the roster asks the transport to make.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Dial {
     pub(crate) addr: String,
-    /// The node that must answer there.
+    /// The node id that the server at `addr` must have, or `None` to accept any node.
     pub(crate) expects: Option<NodeId>,
     pub(crate) link: Link,
-    /// How many dials in a row have failed before this one.
+    /// The number of consecutive failed dials before this attempt.
     pub(crate) failures: u32,
 }
 
 /// A link that has completed its handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct EstablishedLink {
-    /// Unique among the links of this process.
+    /// The link's number, which is unique among the links of this process.
     pub(crate) sequence_number: u64,
     pub(crate) dialer: NodeId,
-    /// The peer's process.
+    /// The random id of the peer's process.
     pub(crate) run: u64,
 }
 
-/// A process with a peer's key, as described by its hello. Two that run at once are a node and its
-/// copy, and the one that has run longer stays. Every peer that sees both reaches the same decision
+/// A process that uses a peer's node key, as described by its hello.
+///
+/// If two such processes run at the same time, one is a clone of the other, and only the process
+/// that has run longer may continue. Every peer that sees both processes reaches the same decision
 /// independently.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct PeerProcess {
     /// The process's random id.
     pub(crate) id: u64,
-    /// Its location, for display.
+    /// The process's network location, for messages to operators.
     pub(crate) location: String,
-    /// Where this node sees it: the address that was dialed, or else its port at the address that
-    /// it connected from. `None` for this node's own process.
+    /// The address at which this node sees the process: the dialed address for an outgoing
+    /// connection, or the source IP address with the process's listening port for an incoming
+    /// connection. `None` for this node's own process.
     pub(crate) addr: Option<SocketAddr>,
-    /// When its hello arrived.
+    /// The time at which the process's hello arrived.
     pub(crate) seen_at: Instant,
-    /// Its uptime at that moment.
+    /// The process's uptime at `seen_at`.
     pub(crate) uptime: Duration,
 }
 
 impl PeerProcess {
-    /// The process that sent `hello`, and is seen at `addr`.
+    /// Describes the process that sent `hello` and is seen at `addr`.
     pub(crate) fn of(now: Instant, hello: &Hello, addr: SocketAddr) -> PeerProcess {
         let from = addr.ip();
         let location = match &hello.public_addr {
-            // Copies of a configuration name the same address.
+            // Clones that share a configuration advertise the same address, so add the source
+            // address if it differs.
             Some(addr) if from.is_loopback() || addr.contains(&from.to_string()) => addr.clone(),
             Some(addr) => format!("{addr} (connected from {from})"),
             None => from.to_string(),
@@ -119,7 +125,7 @@ impl PeerProcess {
         }
     }
 
-    /// Whether this process has run longer than `other`.
+    /// Returns whether this process has run longer than `other`. Ties are broken by process id.
     pub(crate) fn is_older_than(&self, other: &PeerProcess) -> bool {
         let now = self.seen_at.max(other.seen_at);
         let age = |run: &PeerProcess| {
@@ -129,7 +135,8 @@ impl PeerProcess {
         (age(self), self.id) > (age(other), other.id)
     }
 
-    /// The report about this process and `other` as duplicates of `node`.
+    /// Builds the report that this process and `other` both run as `node`, stating which of the two
+    /// is older.
     pub(crate) fn duplicate_with(&self, node: NodeId, other: &PeerProcess) -> Duplicate {
         let (older, newer) = if self.is_older_than(other) {
             (self, other)
@@ -144,39 +151,41 @@ impl PeerProcess {
     }
 }
 
-/// How a new link relates to the existing link of the same kind.
+/// How a new link relates to the existing link of the same kind (request or bulk) to the same peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LinkConflict {
-    /// There is no other link.
+    /// There is no existing link.
     First,
-    /// It replaces the other link, which is dead.
+    /// The new link replaces the existing link, which is dead.
     Replaces,
-    /// It was dialed at the same time as the other link, and is kept.
+    /// Both nodes dialed at the same time, and the new link is kept.
     Wins,
-    /// It was dialed at the same time as another link, which is kept instead.
+    /// Both nodes dialed at the same time, and the existing link is kept.
     Loses,
 }
 
 struct DialTarget {
-    /// The node that must answer there, as configured or given by an operator.
+    /// The only node that is accepted at this address, if the configuration or an operator
+    /// specified a node.
     pinned: Option<NodeId>,
-    /// The node that was last seen there.
+    /// The node that was last seen at this address.
     learned: Option<NodeId>,
     source: AddrSource,
     attempts: [Attempt; 2],
-    /// When it was last dialed.
+    /// The time at which this address was last dialed.
     dialed_at: Instant,
     problem: Option<DialError>,
 }
 
-/// Why there is no link to an address.
+/// The reason why the last dial of an address failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct DialError {
     /// A description for display.
     pub(crate) text: String,
-    /// The reason, if a node there rejected this one.
+    /// The reason for the rejection, if a node at the address rejected the local node.
     pub(crate) goodbye: Option<Goodbye>,
-    /// Whether a node answered there.
+    /// Whether a Troupe node responded at the address, as opposed to a closed port or another
+    /// service.
     pub(crate) is_from_node: bool,
 }
 
@@ -190,10 +199,11 @@ struct Attempt {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum DialStage {
     Idle,
-    /// Name resolution, TCP and TLS.
+    /// Name resolution, the TCP connection or the TLS handshake is in progress.
     Connecting,
-    /// The hellos. Two at once could reach the two sides in different orders, and each would end
-    /// the other's link.
+    /// The hellos are being exchanged. Only one dial per peer and link kind may be in this stage.
+    /// Otherwise the two nodes could see two connections in different orders, and each would close
+    /// the link that the other kept.
     Greeting,
 }
 
@@ -202,12 +212,13 @@ impl DialTarget {
         self.pinned.or(self.learned)
     }
 
-    /// Whether it is configured for whichever node answers there.
+    /// Returns whether this address comes from the configuration without a node id, so that any
+    /// node is accepted there.
     fn is_for_any_node(&self) -> bool {
         self.source == AddrSource::Configuration && self.pinned.is_none()
     }
 
-    /// The node and the kinds of link for which hellos are being exchanged.
+    /// Returns the node and the link kind of each hello exchange in progress at this address.
     fn greetings(&self) -> impl Iterator<Item = (NodeId, Link)> {
         let links = Link::ALL
             .into_iter()
@@ -219,7 +230,7 @@ impl DialTarget {
 #[derive(Default)]
 struct KnownPeer {
     links: [Option<EstablishedLink>; 2],
-    /// The process that the links lead to.
+    /// The peer's process to which the links are, or were last, connected.
     run: Option<PeerProcess>,
     state: LinkState,
 }
@@ -230,24 +241,25 @@ impl KnownPeer {
     }
 }
 
-/// The latest question for the address of a node.
+/// The most recent request for a node's address: which peer was asked, and when.
 struct AddrQuestion {
     peer: NodeId,
     asked_at: Instant,
 }
 
-/// Peers and addresses.
+/// The table of known peers, their links and the addresses to dial.
 pub(crate) struct Roster {
     own: NodeId,
     targets: BTreeMap<String, DialTarget>,
     peers: BTreeMap<NodeId, KnownPeer>,
-    /// By the node whose address is wanted.
+    /// The most recent address requests, keyed by the node whose address is wanted.
     questions: BTreeMap<NodeId, AddrQuestion>,
     removed: BTreeSet<NodeId>,
 }
 
 impl Roster {
-    /// The roster of node `own`, which refuses the nodes in `removed`.
+    /// Creates an empty roster for the local node `own`. Links to the nodes in `removed` are
+    /// rejected.
     pub(crate) fn new(own: NodeId, removed: BTreeSet<NodeId>) -> Roster {
         Roster {
             own,
@@ -258,8 +270,12 @@ impl Roster {
         }
     }
 
-    /// Adds an address to dial, with the node last seen there if known. Returns whether the address
-    /// was new.
+    /// Adds an address to dial, or updates a known address. `node` is the node last seen there, if
+    /// known.
+    ///
+    /// Returns whether the address was added. An address is not added if it is too long, if it
+    /// belongs to the local node or a removed node, or if the table is full and the address is not
+    /// from the configuration.
     pub(crate) fn learn(
         &mut self,
         now: Instant,
@@ -307,16 +323,18 @@ impl Roster {
         true
     }
 
-    /// Records the address that `node` advertises in its hello, and forgets those that it
-    /// supersedes.
+    /// Records the address that `node` advertises in its hello, and forgets the node's gossip
+    /// addresses and previously advertised addresses.
     pub(crate) fn advertised(&mut self, now: Instant, node: NodeId, addr: &str) {
         self.supersede(node, addr, AddrSource::Hello);
         self.learn(now, addr, Some(node), AddrSource::Hello);
         self.note(node, |state| state.addr = Some(addr.to_owned()));
     }
 
-    /// Records the address that gossip names for `node`, unless a linked node's own hello says more
-    /// about either. Returns whether the address was new.
+    /// Records an address that gossip reports for `node`, and returns whether the address was new.
+    ///
+    /// The report is ignored if `node` is connected, or if `addr` is the current address of another
+    /// connected node, because a node's own hello is more reliable than gossip.
     pub(crate) fn gossiped(&mut self, now: Instant, node: NodeId, addr: &str) -> bool {
         let owner = self
             .targets
@@ -334,22 +352,26 @@ impl Roster {
         is_new
     }
 
-    /// Records that the hello of `node` names no address. The one at which it is seen stands in.
-    /// `side` is this node's side of the connection.
+    /// Records that the hello of `node` advertises no address, and uses the address at which the
+    /// node is seen instead. `side` is the local node's side of the connection.
     pub(crate) fn advertised_nothing(&mut self, now: Instant, node: NodeId, side: ConnectionSide) {
         let Some(addr) = self.seen_addr(node) else {
             return;
         };
         self.note(node, |state| state.addr = Some(addr.to_string()));
 
-        // A dialer has an address that works already.
+        // If the local node dialed, it already has a working address for `node`.
         if matches!(side, ConnectionSide::Listener) {
             self.guess(now, node, addr);
         }
     }
 
-    /// The linked peer to ask now where it sees `node`. Peers take turns, because they may see it
-    /// in different networks, and each answer gets the time of a handshake.
+    /// Chooses the connected peer to ask for the address of `node`, and records the request.
+    /// Returns `None` if `node` is connected or removed, if no peer is connected, or if the last
+    /// request was less than `HANDSHAKE_MS_MAX` ago.
+    ///
+    /// Peers are asked in turn, because they may see `node` on different networks. The interval
+    /// leaves time to try each reported address.
     pub(crate) fn peer_to_ask(&mut self, now: Instant, node: NodeId) -> Option<NodeId> {
         if self.is_up(node) || self.removed.contains(&node) {
             self.questions.remove(&node);
@@ -366,7 +388,8 @@ impl Roster {
         let next = last.and_then(|last| linked().find(|peer| *peer > last.peer));
         let peer = next.or_else(|| linked().next())?;
 
-        // Nodes that have left the cluster are never asked for again.
+        // Drop old entries, because nothing else removes the entry of a node that has left the
+        // cluster.
         self.questions
             .retain(|_, question| now < question.asked_at + 2 * pause);
         self.questions.insert(
@@ -379,15 +402,17 @@ impl Roster {
         Some(peer)
     }
 
-    /// Where this node sees `node`, if that can be of use to `asker`.
+    /// Returns the address at which this node sees `node`, to be sent to `asker`. Returns `None` if
+    /// either node is not connected, or if the address is a loopback address and `asker` is on
+    /// another machine.
     pub(crate) fn addr_to_pass_on(&self, node: NodeId, asker: NodeId) -> Option<SocketAddr> {
         let addr = self.seen_addr(node)?;
         let is_asker_local = self.seen_addr(asker)?.ip().is_loopback();
         (is_asker_local || !addr.ip().is_loopback()).then_some(addr)
     }
 
-    /// Records that `peer` sees `node` at `addr`, if it was asked. Returns whether the address was
-    /// new.
+    /// Records the report of `peer` that it sees `node` at `addr`. The report is ignored unless
+    /// `peer` was the last peer asked for that node's address. Returns whether the address was new.
     pub(crate) fn passed_on(
         &mut self,
         now: Instant,
@@ -399,16 +424,18 @@ impl Roster {
         question.is_some_and(|question| question.peer == peer) && self.guess(now, node, addr)
     }
 
-    /// Where a linked node is seen.
+    /// Returns the address at which this node sees `node`, or `None` if `node` is not connected.
     fn seen_addr(&self, node: NodeId) -> Option<SocketAddr> {
         let peer = self.peers.get(&node).filter(|peer| peer.is_up())?;
         peer.run.as_ref()?.addr
     }
 
-    /// Dials `node` also at an address that it was seen at. Returns whether the address was new.
+    /// Adds an address at which `node` was observed, but which it did not advertise, to the
+    /// addresses to dial. Returns whether the address was new.
     fn guess(&mut self, now: Instant, node: NodeId, addr: SocketAddr) -> bool {
-        // Behind NAT several nodes are seen at one address, which leads to one of them at most. So
-        // a guess takes an address only from a node that has since been seen elsewhere.
+        // Behind NAT, several nodes are seen at the same address, which reaches at most one of
+        // them. A known address is therefore reassigned only if its current node has since been
+        // seen elsewhere.
         let text = addr.to_string();
         if let Some(target) = self.targets.get(&text) {
             let owner_seen_at = target.node().and_then(|owner| self.seen_addr(owner));
@@ -422,8 +449,8 @@ impl Roster {
         self.learn(now, &text, Some(node), AddrSource::Gossip)
     }
 
-    /// Forgets the addresses of `node` that `addr` from `source` supersedes, except one that is
-    /// just being greeted.
+    /// Forgets the addresses of `node` that are replaced by the new address `addr` from `source`.
+    /// Keeps any address at which a hello exchange is in progress.
     pub(crate) fn supersede(&mut self, node: NodeId, addr: &str, source: AddrSource) {
         self.targets.retain(|other, target| {
             let is_older =
@@ -432,14 +459,14 @@ impl Roster {
         });
     }
 
-    /// Accepts only `node` at the known address `addr`, or any node for `None`. Returns the
-    /// previous pin.
+    /// Sets the only node that is accepted at the known address `addr`. With `None`, any node is
+    /// accepted. Returns the previous setting.
     pub(crate) fn pin(&mut self, addr: &str, node: Option<NodeId>) -> Option<NodeId> {
         let target = self.targets.get_mut(addr)?;
         std::mem::replace(&mut target.pinned, node)
     }
 
-    /// Stops dialing `addr`, and drops any node that was known only through it.
+    /// Stops dialing `addr`, and forgets any node that was known only through that address.
     pub(crate) fn forget_addr(&mut self, addr: &str) {
         self.targets.remove(addr);
         let named: BTreeSet<NodeId> = self.targets.values().filter_map(DialTarget::node).collect();
@@ -458,8 +485,8 @@ impl Roster {
         }
     }
 
-    /// The result of dialing `addr`: the linked node or an error. `None` until a node answers
-    /// there.
+    /// Returns the result of dialing `addr`: the connected node or an error message. Returns `None`
+    /// as long as no Troupe node has responded at the address.
     pub(crate) fn result(&self, addr: &str) -> Option<Result<NodeId, String>> {
         let Some(target) = self.targets.get(addr) else {
             return Some(Err(
@@ -468,14 +495,14 @@ impl Roster {
             ));
         };
         if let Some(problem) = &target.problem {
-            // A closed port, a silent one and another service must look alike, also in time:
-            // callers could scan ports.
+            // A closed port, a port that does not respond and another service must be
+            // indistinguishable, in timing too. Otherwise callers could use this to scan ports.
             return problem.is_from_node.then(|| Err(problem.text.clone()));
         }
 
         let node = target.node()?;
         if node == self.own {
-            // While a dial is in progress, a copy of this node may still answer.
+            // While a dial is in progress, a clone of this node may still respond.
             return (target.attempts[Link::Request as usize].stage == DialStage::Idle)
                 .then_some(Ok(node));
         }
@@ -492,17 +519,18 @@ impl Roster {
         self.peers.get(&node).is_some_and(KnownPeer::is_up)
     }
 
-    /// Accepts a removed node again.
+    /// Allows links to the previously removed `node` again.
     pub(crate) fn readmit(&mut self, node: NodeId) {
         self.removed.remove(&node);
     }
 
-    /// Refuses `node` from now on. The caller must end its links.
+    /// Marks `node` as removed, so that its links are rejected from now on, and stops dialing it.
+    /// The caller must close the node's existing links.
     pub(crate) fn remove(&mut self, node: NodeId) {
         self.removed.insert(node);
         self.targets
             .retain(|_, target| target.node() != Some(node) || target.is_for_any_node());
-        // Its successor may get the same name.
+        // Keep dialing a configured address, because a replacement node may get the same host name.
         for target in self
             .targets
             .values_mut()
@@ -512,7 +540,8 @@ impl Roster {
         }
     }
 
-    /// The dials that are due. Each must be followed by [`Roster::dialed`] or [`Roster::failed`].
+    /// Returns the dials that should start now, and marks them as in progress. For each dial, the
+    /// caller must later call [`Roster::dialed`] or [`Roster::failed`].
     pub(crate) fn due(&mut self, now: Instant) -> Vec<Dial> {
         let greetings: BTreeSet<_> = self
             .targets
@@ -562,7 +591,8 @@ impl Roster {
         dials
     }
 
-    /// How long [`Roster::due`] need not be called, unless a link or an address changes.
+    /// Returns how long the caller can wait before calling [`Roster::due`] again, provided that no
+    /// link or address changes.
     pub(crate) fn until_due(&self, now: Instant) -> Duration {
         let attempts = self.targets.values().flat_map(|target| &target.attempts);
         let pauses = attempts.filter_map(|attempt| match attempt.stage == DialStage::Idle {
@@ -575,8 +605,11 @@ impl Roster {
         pauses.fold(Duration::from_millis(*DIAL_BACKOFF_MS.end()), Duration::min)
     }
 
-    /// Records that `peer` answered at the address of `dial`. Returns whether this connection is to
-    /// become the link.
+    /// Records that `peer` completed the TLS handshake at the address of `dial`. Returns whether to
+    /// continue with the hello exchange.
+    ///
+    /// Returns false if the link already exists, if another dial is exchanging hellos with `peer`,
+    /// or if `peer` is the local node or a removed node.
     pub(crate) fn found(&mut self, dial: &Dial, peer: NodeId) -> bool {
         debug_assert!(
             dial.expects.is_none_or(|expected| expected == peer),
@@ -602,7 +635,8 @@ impl Roster {
         true
     }
 
-    /// Records that a dial succeeded or was not needed.
+    /// Records that a dial succeeded or turned out to be unnecessary, and resets the address's
+    /// backoff.
     pub(crate) fn dialed(&mut self, dial: &Dial) {
         if let Some(target) = self.targets.get_mut(&dial.addr) {
             let attempt = &mut target.attempts[dial.link as usize];
@@ -612,8 +646,8 @@ impl Roster {
         }
     }
 
-    /// Records a failed dial and schedules a retry, with `jitter` as jitter. Returns whether the
-    /// problem is new.
+    /// Records a failed dial and schedules a retry with exponential backoff, randomized by
+    /// `jitter`. Returns whether `problem` differs from the address's previous error.
     pub(crate) fn failed(
         &mut self,
         now: Instant,
@@ -633,7 +667,8 @@ impl Roster {
         is_new
     }
 
-    /// The addresses at which a node rejected this one, with the reason.
+    /// Returns the addresses at which a node rejected the local node, each with the reason. Omits
+    /// the addresses of nodes that are now connected.
     pub(crate) fn rejections(&self) -> Vec<(String, Goodbye)> {
         let apart = self
             .targets
@@ -644,16 +679,17 @@ impl Roster {
             .collect()
     }
 
-    /// The process that the links to `peer` lead to.
+    /// Returns the process of `peer` to which the links are, or were last, connected.
     pub(crate) fn process(&self, peer: NodeId) -> Option<PeerProcess> {
         self.peers.get(&peer)?.run.clone()
     }
 
-    /// Registers a link that has completed its handshake. Any other linked process of `peer` must
-    /// be known to be dead or newer.
+    /// Registers a link that has completed its handshake, and returns how it relates to the
+    /// existing link of the same kind. The caller must already have established that any other
+    /// connected process of `peer` is dead or is the newer of the two.
     ///
     /// # Errors
-    /// The reason for rejecting the link.
+    /// Returns `Goodbye::Removed` if `peer` was removed from the cluster.
     pub(crate) fn link_up(
         &mut self,
         peer: NodeId,
@@ -683,11 +719,13 @@ impl Roster {
         Ok(conflict)
     }
 
-    /// Records the process that an accepted link to `peer` leads to. `new` is its kind, unless it
-    /// has crossed another.
+    /// Records that an accepted link to `peer` leads to the process `run`, and updates the peer's
+    /// record of link failures (its probation). `new` is the kind of the link, or `None` if both
+    /// nodes dialed at the same time.
     ///
-    /// A new request link to the same process means that one has failed. A new bulk link only
-    /// prolongs a probation. A new process cannot know of one, and so has none.
+    /// A new request link to the same process counts as a failure, because the previous link must
+    /// have been lost. A new bulk link counts only if there are recent failures already. A new
+    /// process starts without failures, because it cannot know about the earlier ones.
     pub(crate) fn set_process(&mut self, peer: NodeId, run: PeerProcess, new: Option<Link>) {
         let now = run.seen_at;
         let KnownPeer {
@@ -703,7 +741,8 @@ impl Roster {
         *known = Some(run);
     }
 
-    /// Records that a link ended. Returns whether it was the current one.
+    /// Records that the link with `sequence_number` has closed. Returns whether it was the current
+    /// link of its kind to `peer`, rather than a link that had already been replaced.
     pub(crate) fn link_down(
         &mut self,
         now: Instant,
@@ -734,14 +773,15 @@ impl Roster {
         true
     }
 
-    /// Updates the published state of `peer`, if it is known.
+    /// Applies `change` to the link state that is published for `peer`. Does nothing if the peer is
+    /// unknown.
     pub(crate) fn note(&mut self, peer: NodeId, change: impl FnOnce(&mut LinkState)) {
         if let Some(peer) = self.peers.get_mut(&peer) {
             change(&mut peer.state);
         }
     }
 
-    /// The published state of every peer.
+    /// Returns the link state of every known peer that has not been removed.
     pub(crate) fn states(&self) -> BTreeMap<NodeId, LinkState> {
         let peers = self
             .peers
@@ -760,7 +800,7 @@ impl Roster {
             .collect()
     }
 
-    /// The addresses whose node is known.
+    /// Returns the addresses that are known to belong to a particular peer.
     pub(crate) fn addrs(&self) -> Vec<KnownAddr> {
         let known = self.targets.iter().filter_map(|(addr, target)| {
             let node = target.node().filter(|node| *node != self.own)?;
@@ -773,14 +813,15 @@ impl Roster {
         known.collect()
     }
 
-    /// Nodes that were removed.
+    /// Returns the nodes that were removed from the cluster, whose links are rejected.
     pub(crate) fn removed(&self) -> &BTreeSet<NodeId> {
         &self.removed
     }
 }
 
-/// Whether node `own` should dial `link`, given the existing `links`. The node that dialed the
-/// request link also dials the bulk link, as it is known to get through.
+/// Returns whether the local node `own` should dial `link`, given its existing `links` to a peer.
+/// Only the node that dialed the request link dials the bulk link, because connections in that
+/// direction are known to work.
 fn is_missing(own: NodeId, links: &[Option<EstablishedLink>; 2], link: Link) -> bool {
     let is_ready = match link {
         Link::Request => true,
@@ -789,7 +830,8 @@ fn is_missing(own: NodeId, links: &[Option<EstablishedLink>; 2], link: Link) -> 
     is_ready && links[link as usize].is_none()
 }
 
-/// Decides between the links `present` and `new` of nodes `own` and `peer`.
+/// Decides which link to keep when the nodes `own` and `peer` establish the link `new` while the
+/// link `present` of the same kind exists.
 fn resolve_conflict(
     own: NodeId,
     peer: NodeId,
@@ -806,7 +848,8 @@ fn resolve_conflict(
     }
 }
 
-/// The retry delay. It doubles with each failure, and `jitter` adds up to half as jitter.
+/// Returns the backoff before the next dial. It doubles with each failure up to the end of
+/// `DIAL_BACKOFF_MS`, and the random number `jitter` adds up to 50%.
 fn pause(failures: u32, jitter: u32) -> Duration {
     let doubled_ms = DIAL_BACKOFF_MS
         .start()

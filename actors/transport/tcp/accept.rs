@@ -1,8 +1,8 @@
-//! The thread `handshakes`: accepts connections, and hands those that prove the secret to the
-//! transport's thread.
+//! The `handshakes` thread, which accepts incoming connections. It passes a connection to the
+//! transport's thread once the client has proven that it knows `rpc_secret`.
 //!
-//! All work that an unauthenticated client can cause is done here, at a bounded rate, so that it
-//! delays no link.
+//! All work that an unauthenticated client can cause is done on this thread at a limited rate, so
+//! that it cannot delay established links.
 
 use super::handshake::{Handshake, ProvenConnection, in_time};
 use super::network::{PeerSocket, jitter};
@@ -21,10 +21,12 @@ use tokio::task::AbortHandle;
 use tokio::time::{Interval, MissedTickBehavior};
 use troupe_base::limits::{HANDSHAKES_MAX, HANDSHAKES_PER_SECOND_MAX};
 
-/// How long to wait when no connection can be accepted, as when all file descriptors are in use.
+/// The delay before retrying after `accept` fails, for example because all file descriptors are in
+/// use.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Runs until the receiver of `hand_over` is dropped.
+/// Accepts and authenticates connections on `listener`, and sends the authenticated connections to
+/// `hand_over`. Runs until the receiver of `hand_over` is dropped.
 pub(super) async fn accept_links(
     handshake: Handshake,
     listener: std::net::TcpListener,
@@ -49,7 +51,9 @@ pub(super) async fn accept_links(
     }
 }
 
-/// Like [`accept_links`] for connections that were accepted elsewhere, and without its limits.
+/// Authenticates connections that were accepted elsewhere, and sends the authenticated connections
+/// to `hand_over`. Unlike [`accept_links`], this limits neither the rate nor the number of
+/// handshakes.
 pub(super) async fn verify_all(
     handshake: Handshake,
     mut accepted: Receiver<Box<dyn PeerSocket>>,
@@ -68,12 +72,13 @@ pub(super) async fn verify_all(
 
 struct HandshakeAcceptor {
     handshake: Handshake,
-    /// One tick for each TLS handshake. The mutex serves waiters in order of arrival.
+    /// The rate limiter: each TLS handshake waits for one tick. The mutex serves waiters in order
+    /// of arrival.
     ticks: Mutex<Interval>,
     hand_over: Sender<ProvenConnection>,
 }
 
-/// A connection that has not proven the secret yet.
+/// An accepted connection whose client has not yet proven that it knows `rpc_secret`.
 struct UnprovenConnection {
     from: SocketAddr,
     is_silent: AtomicBool,
@@ -106,7 +111,8 @@ impl HandshakeAcceptor {
             });
             let task = tokio::spawn(Arc::clone(self).verify(tcp, Arc::clone(&unproven)));
             pending.push((unproven, task.abort_handle()));
-            // The evicted task closes its socket, and the new one looks for its first byte.
+            // Yield, so that the evicted task closes its socket and the new task checks for its
+            // first byte.
             tokio::task::yield_now().await;
         }
     }
@@ -121,7 +127,7 @@ impl HandshakeAcceptor {
             self.handshake.verify(Box::new(tcp)).await
         });
         match verified.await {
-            // Without a receiver the node is stopping.
+            // Sending fails only if the node is stopping.
             Ok(proven) => drop(self.hand_over.send(proven).await),
             Err(error) => log_rejection(&error, unproven.from),
         }
@@ -129,7 +135,8 @@ impl HandshakeAcceptor {
 }
 
 impl UnprovenConnection {
-    /// The IPv4 address, or the IPv6 /64 network, of which one machine can use every address.
+    /// Returns the source by which connections are counted: the IPv4 address, or the /64 network
+    /// for IPv6, because one machine can use every address of such a network.
     fn source(&self) -> IpAddr {
         match self.from.ip().to_canonical() {
             IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & (u128::MAX << 64)).into(),
@@ -138,17 +145,20 @@ impl UnprovenConnection {
     }
 }
 
-/// Chooses which of `pending` (oldest first, not empty) to evict.
+/// Returns the index of the unauthenticated connection to close when there are too many. `pending`
+/// must be non-empty and ordered oldest first.
 ///
-/// The sources with the most connections lose one: the oldest that has sent nothing, or else a
-/// random one. Age alone would always select the most distant node. The newest connection does not
-/// count as silent, as its first bytes may be about to arrive.
+/// The candidates are the connections from the sources with the most connections. The oldest
+/// candidate that has sent nothing is chosen, or a random candidate if all have sent data. Choosing
+/// by age alone would always evict the node with the highest latency. The newest connection never
+/// counts as silent, because its first bytes may be about to arrive.
 fn to_evict(pending: &[&UnprovenConnection], random: u32) -> usize {
     let mut by_source: BTreeMap<IpAddr, usize> = BTreeMap::new();
     pending
         .iter()
         .for_each(|unproven| *by_source.entry(unproven.source()).or_default() += 1);
-    // A node dials all of its links at once, and must not stand out for that.
+    // A legitimate node dials all of its links at once, so that many connections weigh no more than
+    // a single connection.
     let weight = |at: usize| by_source[&pending[at].source()].max(Link::ALL.len());
     let most = (0..pending.len()).map(weight).max();
     let candidates: Vec<usize> = (0..pending.len())

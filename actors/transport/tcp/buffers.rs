@@ -7,8 +7,8 @@ use troupe_base::limits::FRAME_BYTES_MAX;
 /// The initial buffer size, which suffices for most reads of most links.
 const FIRST_BYTES: usize = 16 << 10;
 
-/// Received bytes that are not consumed yet: at most the longest frame and the bytes read along
-/// with it.
+/// A buffer of received bytes that have not been consumed yet. It contains at most one frame of the
+/// maximum size plus the bytes that were read along with that frame.
 #[derive(Default)]
 pub(super) struct Incoming {
     buffer: Vec<u8>,
@@ -17,12 +17,12 @@ pub(super) struct Incoming {
 }
 
 impl Incoming {
-    /// The unconsumed bytes.
+    /// Returns the received bytes that have not been consumed yet.
     pub(super) fn bytes(&self) -> &[u8] {
         &self.buffer[self.start..self.end]
     }
 
-    /// Consumes the first `bytes`.
+    /// Marks the first `bytes` bytes of the buffer as consumed.
     pub(super) fn take(&mut self, bytes: usize) {
         self.start += bytes;
         if self.start == self.end {
@@ -31,8 +31,8 @@ impl Incoming {
         }
     }
 
-    /// Reads more and returns the count, which is 0 at the end of the stream. Complete frames must
-    /// be consumed first.
+    /// Reads from `stream` into the buffer, and returns the number of bytes read, which is 0 at the
+    /// end of the stream. The caller must consume all complete frames first.
     pub(super) fn poll_read<S: AsyncRead + Unpin>(
         &mut self,
         stream: &mut S,
@@ -55,8 +55,8 @@ impl Incoming {
             self.end -= self.start;
             self.start = 0;
         }
-        // A frame that fills the buffer is not whole, so the buffer is shorter than the longest
-        // frame.
+        // The buffer contains only an incomplete frame here, so growing it up to twice the maximum
+        // frame size always makes room.
         if self.end * 2 > self.buffer.len() || self.buffer.is_empty() {
             let longer_bytes = (self.buffer.len() * 2).clamp(FIRST_BYTES, 2 * FRAME_BYTES_MAX);
             self.buffer.resize(longer_bytes, 0);
@@ -64,7 +64,7 @@ impl Incoming {
     }
 }
 
-/// Encoded frames that are not fully written yet.
+/// A buffer of encoded frames that have not been completely written to the socket yet.
 #[derive(Default)]
 pub(super) struct Unsent {
     frames: Vec<u8>,
@@ -72,12 +72,13 @@ pub(super) struct Unsent {
 }
 
 impl Unsent {
-    /// Whether all is written.
+    /// Returns whether all buffered frames have been written.
     pub(super) fn is_empty(&self) -> bool {
         self.written_bytes == self.frames.len()
     }
 
-    /// The cleared buffer for the next frames. Call it only when all is written.
+    /// Clears the buffer and returns it, so that the next frames can be encoded into it. Call this
+    /// only after all buffered frames have been written.
     pub(super) fn next(&mut self) -> &mut Vec<u8> {
         debug_assert!(self.is_empty(), "frames would be lost");
         self.frames.clear();

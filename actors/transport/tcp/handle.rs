@@ -1,4 +1,4 @@
-//! The end of a link that the rest of the node holds.
+//! The handle through which the rest of the node uses a link.
 
 use crate::outbox::{Outbox, OutgoingMessage};
 use crate::{NotSent, OnResult};
@@ -12,7 +12,8 @@ use troupe_base::format::FormatRange;
 use troupe_base::lock;
 use troupe_base::wake::wake_soon;
 
-/// The end of a link that the rest of the node holds.
+/// The handle through which other tasks and threads queue messages on a link and signal the link's
+/// task.
 pub(super) struct LinkHandle {
     sequence_number: u64,
     run: u64,
@@ -25,16 +26,18 @@ pub(super) struct LinkHandle {
 }
 
 pub(super) enum LinkSignal {
-    /// Nothing that comes over the link is processed any more.
+    /// Close the link immediately, without processing anything more that arrives on it.
     End,
-    /// It ends once its requests are answered, because another link between the same processes is
-    /// kept.
+    /// Close the link once its requests are answered, because another link between the same two
+    /// processes is kept.
     Retire,
-    /// It is a bulk link, and the request link was lost.
+    /// Check whether this bulk link is still alive, because the request link to the same peer was
+    /// lost.
     Doubt,
 }
 
-/// Numbered probes of whether the peer's process is still running.
+/// The state of a link's liveness probes: numbered pings that check whether the peer's process is
+/// still running.
 #[derive(Clone, Copy, Debug, Default)]
 struct Probes {
     asked: u64,
@@ -58,7 +61,8 @@ impl LinkHandle {
         }
     }
 
-    /// Whether the peer's process answers a new ping within `timeout`.
+    /// Asks the link's task to send a ping, and returns whether the peer answers within `timeout`.
+    /// Returns false early if the link closes.
     pub(super) async fn is_answered_within(&self, timeout: Duration) -> bool {
         let mut changes = self.probes_changed.subscribe();
         let number = {
@@ -79,12 +83,13 @@ impl LinkHandle {
         self.probes_changed.notify();
     }
 
-    /// The number of the newest probe by [`LinkHandle::is_answered_within`], or 0 before the first.
+    /// Returns the number of the newest liveness probe that [`LinkHandle::is_answered_within`] has
+    /// requested, or 0 if there has been none.
     pub(super) fn newest_probe(&self) -> u64 {
         lock(&self.probes).asked
     }
 
-    /// Records that the probes up to `number` are answered.
+    /// Records that the peer has answered all liveness probes up to and including `number`.
     pub(super) fn probe_answered(&self, number: u64) {
         let mut probes = lock(&self.probes);
         probes.answered = number.max(probes.answered);
@@ -96,17 +101,17 @@ impl LinkHandle {
         self.sequence_number
     }
 
-    /// The random id of the peer's process.
+    /// Returns the random id of the peer's process.
     pub(super) fn run(&self) -> u64 {
         self.run
     }
 
-    /// The format versions that the peer supports.
+    /// Returns the format versions that the peer supports.
     pub(super) fn build(&self) -> FormatRange {
         self.build
     }
 
-    /// Queues a message.
+    /// Queues a message on the link and wakes the link's task.
     pub(super) fn send(&self, message: OutgoingMessage<OnResult>) -> Result<(), NotSent> {
         self.outbox().push(message)?;
         wake_soon(&self.waker);
@@ -118,7 +123,7 @@ impl LinkHandle {
         self.waker.wake();
     }
 
-    /// Whether the signal was given since the last call.
+    /// Returns whether `signal` is pending, and clears it.
     pub(super) fn take(&self, signal: LinkSignal) -> bool {
         self.signals[signal as usize].swap(false, Ordering::AcqRel)
     }

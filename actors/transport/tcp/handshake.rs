@@ -1,4 +1,4 @@
-//! From a connection to a link: TLS, then hellos.
+//! The handshake that turns a connection into a link: first TLS, then the exchange of hellos.
 
 use super::buffers::{Incoming, Unsent};
 use super::handle::LinkHandle;
@@ -47,7 +47,8 @@ pub(super) enum HandshakeError {
 }
 
 impl HandshakeError {
-    /// The reason, if either side rejected the other.
+    /// Returns the reason for the rejection if either side rejected the other, and `None` for any
+    /// other error.
     pub(super) fn goodbye(&self) -> Option<Goodbye> {
         match self {
             HandshakeError::Rejected(goodbye) | HandshakeError::NotAdmitted(goodbye) => {
@@ -64,7 +65,7 @@ impl HandshakeError {
     }
 }
 
-/// The state that dialing and accepting share.
+/// The state needed to perform handshakes, shared by outgoing and incoming connections.
 #[derive(Clone)]
 pub(super) struct Handshake {
     hub: Arc<Hub>,
@@ -79,13 +80,13 @@ pub(super) struct ProvenConnection {
     opened: TlsSession,
     peer: NodeId,
     hello: Box<Hello>,
-    /// This node's hello, not sent yet.
+    /// The local node's hello, which has not been sent yet.
     own: Hello,
     version: u8,
 }
 
 impl ProvenConnection {
-    /// The address that the connection comes from.
+    /// Returns the source address of the connection.
     pub(super) fn remote_addr(&self) -> SocketAddr {
         self.from
     }
@@ -114,11 +115,15 @@ impl Handshake {
         &self.hub
     }
 
-    /// Dials a peer. Its name is resolved on every call. Returns `None` if the link is not needed.
+    /// Connects to the address of `dial` and performs the handshake. The host name is resolved on
+    /// every call. Returns the task that runs the new link, or `None` if the link turns out to be
+    /// unnecessary.
     pub(super) async fn dial(&self, dial: &Dial) -> Result<Option<LinkTask>, HandshakeError> {
-        // Not part of the handshake's time: a resolver takes as long to skip one dead name server.
+        // Name resolution does not count towards the handshake timeout, because a resolver can take
+        // that long just to skip one dead name server.
         let mut addrs = resolve(&dial.addr).await?;
-        // One of a name's addresses may accept connections without being the peer.
+        // Start with a different address after each failure, because one of the name's addresses
+        // may accept connections without being the peer.
         let first = dial.failures as usize % addrs.len().max(1);
         addrs.rotate_left(first);
 
@@ -130,7 +135,8 @@ impl Handshake {
             if dial.expects.is_some_and(|expected| expected != peer) {
                 return Err(HandshakeError::OtherNode(peer));
             }
-            // A peer with this node's key is either this process or a copy of it.
+            // A peer with this node's key is either this process or a clone. Continue with the
+            // hellos to find out which.
             if !self.hub.roster().found(dial, peer) && peer != self.hub.own() {
                 return Ok(None);
             }
@@ -192,7 +198,9 @@ impl Handshake {
         .await
     }
 
-    /// Does the work that an unauthenticated client can cause: TLS, and the check of the proof.
+    /// Authenticates an incoming connection: performs the TLS handshake, receives the client's
+    /// hello and checks its proof of `rpc_secret`. This is all the work that an unauthenticated
+    /// client can cause.
     pub(super) async fn verify(
         &self,
         tcp: Box<dyn PeerSocket>,
@@ -232,7 +240,9 @@ impl Handshake {
         })
     }
 
-    /// Turns an authenticated connection into a link. Runs on the transport's thread.
+    /// Completes the handshake of an authenticated incoming connection and registers the link,
+    /// unless the peer or this process turns out to be a clone. Returns the task that runs the
+    /// link. Must run on the transport's thread.
     pub(super) async fn answer(
         &self,
         proven: ProvenConnection,
@@ -251,7 +261,8 @@ impl Handshake {
 
         in_time(async {
             if peer == self.hub.own() || self.hub.competitor(peer, hello.run).is_some() {
-                // The hello may have been queued since before its sender died.
+                // Check that the sender is still running, because it may have died while its hello
+                // was queued.
                 opened.probe_peer().await?;
             }
 
@@ -292,8 +303,9 @@ impl Handshake {
         .await
     }
 
-    /// Refuses the link if `hello` proves that this process was reverted, before anything is sent
-    /// or served over it.
+    /// Fails if `hello` proves that this process was resumed from an older memory snapshot, and
+    /// also stops the transport if `peer` is trusted. Must be called before anything is sent or
+    /// served on the link.
     fn check_not_reverted(&self, peer: NodeId, hello: &Hello) -> Result<(), HandshakeError> {
         if !self.hub.ping_counts().is_reverted(peer, &hello.ping_counts) {
             return Ok(());
@@ -305,13 +317,15 @@ impl Handshake {
         Err(HandshakeError::Reverted)
     }
 
-    /// Resolves a conflict between the sender of `hello`, which is known to be running, and another
-    /// process with the key of `peer`. The older process stays. If that is the sender, the links to
-    /// the other one end.
+    /// Checks whether another running process uses the same node key as the sender of `hello`, and
+    /// if so decides which process continues. The sender must be known to be running.
+    ///
+    /// The older process continues. If that is the sender, the links to the other process are
+    /// closed.
     ///
     /// # Errors
-    /// [`HandshakeError::Duplicate`] if the sender must exit, [`HandshakeError::NotAdmitted`] if
-    /// this process must.
+    /// [`HandshakeError::Duplicate`] if the sender must exit, or [`HandshakeError::NotAdmitted`] if
+    /// the local process must exit.
     async fn resolve_duplicate(
         &self,
         peer: NodeId,
@@ -326,7 +340,8 @@ impl Handshake {
             let Some((competitor, handle)) = hub.competitor(peer, hello.run) else {
                 return Ok(());
             };
-            // A rival that does not answer is taken for dead, and the sender for its restart.
+            // If the previously connected process does not respond, assume that it died and that
+            // the sender is the restarted node.
             if !handle
                 .is_answered_within(Duration::from_millis(COMPETITOR_ANSWER_MS_MAX))
                 .await
@@ -378,7 +393,7 @@ impl Handshake {
     }
 }
 
-/// A TLS session before both hellos.
+/// A TLS session on which the exchange of hellos is not complete yet.
 struct TlsSession {
     stream: TlsStream<Box<dyn PeerSocket>>,
     incoming: Incoming,
@@ -414,7 +429,9 @@ impl TlsSession {
         }
     }
 
-    /// Receives the reply to this node's hello, and answers the peer's liveness probes meanwhile.
+    /// Receives the reply to this node's hello: the peer's hello, or its reason for rejecting this
+    /// node. While waiting, answers the pings with which the peer checks that this process is
+    /// running.
     async fn receive_hello(&mut self) -> Result<Result<Box<Hello>, Goodbye>, HandshakeError> {
         loop {
             match self.receive().await? {
@@ -463,13 +480,13 @@ async fn resolve(addr: &str) -> io::Result<Vec<SocketAddr>> {
     found.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
 
-/// Connects to whichever of `addrs` accepts first. Each has a head start over the next, as in
-/// RFC 8305.
+/// Connects to the first of `addrs` that accepts the connection. The attempts start one after
+/// another with a short delay and then run concurrently, as in RFC 8305 (Happy Eyeballs).
 async fn connect(
     dialer: &dyn SocketDialer,
     addrs: Vec<SocketAddr>,
 ) -> Result<Box<dyn PeerSocket>, HandshakeError> {
-    // The last one must still have time for its handshake.
+    // Shorten the delay so that the last address still has time for its handshake.
     let head_start_ms =
         DIAL_HEAD_START_MS.min(HANDSHAKE_MS_MAX.div_ceil(2 * addrs.len().max(1) as u64));
     let mut addrs = addrs.into_iter();

@@ -36,25 +36,27 @@ pub(super) struct Hub {
     run: u64,
     started: Instant,
     timeouts: LinkTimeouts,
-    /// The last moment at which a link was working off a backlog.
+    /// The last time at which any link was draining a send backlog.
     backlog: Mutex<Option<Instant>>,
     disk: Arc<dyn Fn() -> DiskState + Send + Sync>,
-    /// The duplicate nodes that this node saw, with the time of the last sighting.
+    /// The duplicate nodes (two processes running with one node key) that this node has seen, each
+    /// with the time at which it was last seen.
     duplicates: Mutex<BTreeMap<NodeId, (Duplicate, Instant)>>,
     /// Set when an older process with this node's key is running. This process must then exit.
     superseded: watch::Sender<Option<Duplicate>>,
     ping_counts: Mutex<PingCounts>,
-    /// Set when a peer has proven that this process was reverted. It must then exit.
+    /// Set when a peer has proven that this process was resumed from an older memory snapshot. This
+    /// process must then exit.
     is_reverted: watch::Sender<bool>,
     cluster: Mutex<Option<ClusterId>>,
-    /// The cluster's format version; 0 without a cluster.
+    /// The cluster's format version, or 0 if the node has not joined a cluster yet.
     format: AtomicU8,
     roster: Mutex<Roster>,
     routes: ArcSwap<BTreeMap<NodeId, PeerLinks>>,
     states: ArcSwap<BTreeMap<NodeId, LinkState>>,
-    /// Whether `states` lags behind the roster.
+    /// Whether the roster has changes that have not been published in `states` yet.
     is_stale: AtomicBool,
-    /// The uptime in milliseconds from which stale `states` are published again.
+    /// The earliest time, in milliseconds of uptime, at which stale `states` are published again.
     publish_at_ms: AtomicU64,
     last_sequence_number: AtomicU64,
     wanted: Notify,
@@ -123,7 +125,9 @@ impl Hub {
         *lock(&self.backlog) = Some(now);
     }
 
-    /// See [`crate::Transport::time_left`].
+    /// Returns the time that remains of the timeout `limit` after `waited`. The part of the wait up
+    /// to the most recent send backlog is not counted, up to the transfer timeout. See
+    /// [`crate::Transport::time_left`].
     pub(super) fn time_left(&self, waited: Duration, limit: Duration) -> Duration {
         let backlog = *lock(&self.backlog);
         let since_backlog = backlog.map_or(waited, |at| {
@@ -163,9 +167,11 @@ impl Hub {
         self.format.fetch_max(version.0, Ordering::AcqRel);
     }
 
-    /// The health that this node reports to its peers.
+    /// Returns the health that this node reports to its peers in pings. `of_disk` is the recent
+    /// health of its disk.
     pub(super) fn condition(&self, of_disk: RecentHealth) -> NodeCondition {
-        // Probations change only when a link comes up, which is published at once.
+        // The published states are current enough: a link's failure count changes only when the
+        // link comes up, which is published immediately.
         let links = self.states.load();
         let probations = links.values().map(|link| link.probation);
         NodeCondition {
@@ -175,7 +181,8 @@ impl Hub {
         }
     }
 
-    /// The duplicate nodes that this node saw in the last minutes.
+    /// Returns the duplicate nodes that this node has seen within `DUPLICATE_REPORTED_MS`, and
+    /// forgets older entries.
     pub(super) fn duplicates(&self) -> Vec<Duplicate> {
         let now = clock::monotonic_now();
         let mut seen = lock(&self.duplicates);
@@ -186,7 +193,8 @@ impl Hub {
             .collect()
     }
 
-    /// Records a duplicate node, and logs it unless it is already reported.
+    /// Records that two processes run with the same node key, and logs an error unless the same
+    /// report was recorded recently.
     pub(super) fn record_duplicate(&self, duplicate: &Duplicate) {
         let is_new = !self.duplicates().contains(duplicate);
         let mut seen = lock(&self.duplicates);
@@ -202,7 +210,7 @@ impl Hub {
         clock::monotonic_now().saturating_duration_since(self.started)
     }
 
-    /// This process, as its hello describes it.
+    /// Returns a description of the local process, for comparing its age with that of a clone.
     pub(super) fn own_run(&self) -> PeerProcess {
         let location = self
             .public_addr
@@ -217,7 +225,8 @@ impl Hub {
         }
     }
 
-    /// A linked process of `peer` other than `run`, and its link.
+    /// Returns the connected process of `peer` and a link to it, if its process id differs from
+    /// `run`.
     pub(super) fn competitor(
         &self,
         peer: NodeId,
@@ -228,7 +237,7 @@ impl Hub {
             .zip(self.handles(peer, Some(run)).next())
     }
 
-    /// Ends the links to `peer`, except those to the process `spared`.
+    /// Closes the links to `peer`, except for links to the process with the id `spared`.
     pub(super) fn end_links(&self, peer: NodeId, spared: Option<u64>) {
         self.handles(peer, spared)
             .for_each(|handle| handle.signal(LinkSignal::End));
@@ -248,7 +257,8 @@ impl Hub {
         self.stopping.subscribe()
     }
 
-    /// Records that an older process with this node's key is running, so that this one must exit.
+    /// Records that an older process with this node's key is running, which means that the local
+    /// process must exit.
     pub(super) fn supersede(&self, duplicate: Duplicate) {
         self.superseded.send_replace(Some(duplicate));
     }
@@ -257,7 +267,8 @@ impl Hub {
         self.superseded.subscribe()
     }
 
-    /// Records that this process was reverted. All links end at once, and no new one comes up.
+    /// Stops the transport because this process was resumed from an older memory snapshot. All
+    /// links are closed immediately, and no new link is accepted.
     pub(super) fn stop_as_reverted(&self) {
         self.stop();
         self.all_handles()
@@ -284,7 +295,7 @@ impl Hub {
             .collect()
     }
 
-    /// Notifies the subscribers of the roster.
+    /// Notifies subscribers that the roster (the table of peers and addresses) has changed.
     pub(super) fn changed(&self) {
         self.changes.send_modify(|changes| *changes += 1);
     }
@@ -298,12 +309,13 @@ impl Hub {
         self.wanted.notify_one();
     }
 
-    /// Waits for [`Hub::want_dial`].
+    /// Waits until [`Hub::want_dial`] is called.
     pub(super) async fn dial_wanted(&self) {
         self.wanted.notified().await;
     }
 
-    /// The check of a peer's hello in a session.
+    /// Returns the local state against which a peer's hello is checked. `session` is the keying
+    /// material exported from the TLS session.
     pub(super) fn hello_check(&self, session: [u8; 32]) -> HelloCheck<'_> {
         HelloCheck {
             own: self.own,
@@ -315,7 +327,8 @@ impl Hub {
         }
     }
 
-    /// This node's hello to `peer` in a session.
+    /// Builds the hello that this node sends to `peer`, including its proof of `rpc_secret` for the
+    /// TLS session `session`.
     pub(super) fn hello(
         &self,
         peer: NodeId,
@@ -340,7 +353,7 @@ impl Hub {
         }
     }
 
-    /// The link to `peer`.
+    /// Returns the handle of the current `link` to `peer`. Fails if that link is down.
     pub(super) fn route(&self, peer: NodeId, link: Link) -> Result<Arc<LinkHandle>, NotSent> {
         let routes = self.routes.load();
         let handle = routes
@@ -355,7 +368,8 @@ impl Hub {
         })
     }
 
-    /// The states of the links, at most a tick old. The caller must not hold the roster.
+    /// Returns the state of the link to each peer, at most `LINK_TICK_MS` out of date. The caller
+    /// must not hold the roster's lock.
     pub(super) fn states(&self) -> Arc<BTreeMap<NodeId, LinkState>> {
         if self.is_stale.load(Ordering::Relaxed) {
             let now_ms = u64::try_from(self.uptime().as_millis()).unwrap_or(u64::MAX);
@@ -370,8 +384,10 @@ impl Hub {
         self.states.load_full()
     }
 
-    /// Registers a link that has completed its handshake. This method and its callbacks run only on
-    /// the transport's thread.
+    /// Registers a link that has completed its handshake, and returns its handle. Closes any link
+    /// that it replaces, and notifies `services` if it is a new request link.
+    ///
+    /// Must be called on the transport's thread, where the callbacks of `services` then also run.
     pub(super) fn link_up(
         &self,
         services: &Services,
@@ -462,7 +478,7 @@ impl Hub {
         }
     }
 
-    /// The current links to `peer`, except those to the process `spared`.
+    /// Returns the current links to `peer`, except for links to the process with the id `spared`.
     fn handles(
         &self,
         peer: NodeId,
@@ -475,7 +491,11 @@ impl Hub {
             .filter(move |handle| Some(handle.run()) != spared)
     }
 
-    /// The roster is locked meanwhile, so that routes change in the order in which links do.
+    /// Sets or clears the handle used to send on `link` to `peer`, publishes the link states and
+    /// notifies subscribers.
+    ///
+    /// Takes the roster's lock guard, so that routes are updated in the same order as the roster's
+    /// links.
     fn set_route(
         &self,
         roster: MutexGuard<'_, Roster>,
@@ -492,7 +512,7 @@ impl Hub {
         self.want_dial();
     }
 
-    /// Marks the link states as stale.
+    /// Marks the published link states as stale, so that a later call of `states` refreshes them.
     pub(super) fn publish_soon(&self) {
         self.is_stale.store(true, Ordering::Relaxed);
     }
@@ -505,13 +525,14 @@ impl Hub {
 /// The traffic on all links of a node since it started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Traffic {
-    /// Frames sent. A message is one frame unless it is longer than a piece.
+    /// The number of frames sent. Each message is one frame, unless it is long enough to be split
+    /// into pieces.
     pub frames_sent: u64,
-    /// Bytes of these frames, before TLS.
+    /// The total size in bytes of the frames sent, before TLS encryption.
     pub bytes_sent: u64,
-    /// Socket writes for these frames. Fewer writes mean better batching.
+    /// The number of socket writes used to send the frames. Fewer writes mean better batching.
     pub writes: u64,
     pub frames_received: u64,
-    /// Bytes of these frames, after TLS.
+    /// The total size in bytes of the frames received, after TLS decryption.
     pub bytes_received: u64,
 }

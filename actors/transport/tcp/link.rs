@@ -1,5 +1,6 @@
-//! The task of one link, which reads, serves requests and writes. A message passes through no
-//! channel and wakes no other task. All messages queued since the last poll go out in one write.
+//! The task that runs one link: it reads frames, serves requests and writes frames. A received
+//! message is handled on this task, without passing through a channel or waking another task.
+//! Messages that were queued since the last poll are batched into one write.
 
 use super::buffers::{Incoming, Unsent};
 use super::handle::{LinkHandle, LinkSignal};
@@ -42,7 +43,8 @@ pub(super) enum LinkEnd {
     ClusterIdMismatch,
 }
 
-/// A connection after its handshake, with the bytes that the handshake left in its buffers.
+/// A connection whose handshake is complete, together with the bytes that the handshake left in its
+/// read and write buffers.
 pub(super) struct LinkSocket {
     pub(super) stream: TlsStream<Box<dyn PeerSocket>>,
     pub(super) incoming: Incoming,
@@ -61,14 +63,17 @@ pub(super) struct LinkTask {
     unsent: Unsent,
     serving: FuturesUnordered<BoxFuture<'static, FinishedRequest>>,
     tick: Pin<Box<Sleep>>,
-    /// The number of the newest liveness probe, and the number of the ping that carries it.
+    /// The number of the newest liveness probe that was sent, and the `sent_us` of the ping that
+    /// was sent for it.
     probe: (u64, u64),
-    /// From when the link serves no new request, if it is retired in favour of another.
+    /// If another link is kept in place of this link, the time from which this link rejects new
+    /// requests.
     retires: Option<Instant>,
-    /// Until when the peer may close the link, once this side has said goodbye.
+    /// After this side has sent a goodbye, the deadline for the peer to close the connection. This
+    /// side closes it after the deadline.
     closes: Option<Instant>,
     has_named_cluster: bool,
-    /// Bytes of frames that the peer's published state does not count yet.
+    /// The bytes of frames sent that have not been added to the peer's published `LinkState` yet.
     sent_bytes: u64,
     received_bytes: u64,
 }
@@ -150,7 +155,8 @@ impl LinkTask {
         }
         self.write(cx)?;
 
-        // The goodbye is short, and would overtake the pieces of a long answer.
+        // Send the goodbye only after everything else is written. It is a short message, so it
+        // would otherwise be sent before the remaining pieces of a long response.
         let is_done =
             || self.serving.is_empty() && self.unsent.is_empty() && self.handle.outbox().is_empty();
         if self.is_closing()
@@ -158,9 +164,9 @@ impl LinkTask {
             && is_done()
             && (self.hub.is_stopping() || !self.connection.pending().is_any_waiting())
         {
-            // This tells the peer that its requests on the wire are not executed. The peer closes
-            // the link: closing a socket with unread bytes here would reset it, and could discard
-            // the last answers.
+            // The goodbye tells the peer that its requests in transit will not be executed. Let the
+            // peer close the connection: closing a socket that has unread bytes resets the
+            // connection, which could discard the last responses.
             self.send(OutgoingMessage::Link(Head::Goodbye(Goodbye::Stopping)));
             self.closes = Some(Instant::now() + Duration::from_millis(PING_INTERVAL_MS));
             self.write(cx)?;
@@ -168,7 +174,8 @@ impl LinkTask {
         Ok(())
     }
 
-    /// Whether the link only finishes the requests that are under way.
+    /// Returns whether the link rejects new requests and only finishes the requests in flight,
+    /// because the node is stopping or another link has taken over.
     fn is_closing(&self) -> bool {
         self.hub.is_stopping() || self.retires.is_some_and(|at| at <= Instant::now())
     }
@@ -181,7 +188,7 @@ impl LinkTask {
         }
     }
 
-    /// Sends a ping if a liveness probe is waiting.
+    /// Sends a ping if a new liveness probe has been requested.
     fn probe_peer(&mut self) {
         let asked = self.handle.newest_probe();
         if asked > self.probe.0 {
@@ -192,7 +199,8 @@ impl LinkTask {
     }
 
     fn ping(&mut self, sent_us: u64) {
-        // The side that joins a cluster last names it to a peer that has one.
+        // Sending the cluster id once is enough to detect a mismatch: the side that joins a cluster
+        // last sends its id to a peer that already has its own id.
         let cluster = self.hub.cluster().filter(|_| !self.has_named_cluster);
         self.has_named_cluster |= cluster.is_some();
         let condition = self.hub.condition(self.services.disk_health());
@@ -250,8 +258,8 @@ impl LinkTask {
         Ok(())
     }
 
-    /// Moves the next tick forward, because a request with a deadline is pending or a backlog may
-    /// begin.
+    /// Schedules the next tick at most `LINK_TICK_MS` from now. Called when a request with a
+    /// deadline is pending or a send backlog may be starting.
     fn tick_soon(&mut self) {
         let soon = Instant::now() + Duration::from_millis(LINK_TICK_MS);
         if self.tick.deadline() > soon {
@@ -387,7 +395,8 @@ impl LinkTask {
         Ok(())
     }
 
-    /// Handles the answer to the ping of `sent_us`, which has the peer's count of `pings`.
+    /// Handles the pong for the ping `sent_us`: records the peer's count of answered `pings`,
+    /// completes any waiting liveness probe, and publishes the request link's timing statistics.
     fn on_pong(&mut self, sent_us: u64, pings: u64) {
         let count = PingCount {
             run: self.handle.run(),
@@ -395,7 +404,8 @@ impl LinkTask {
         };
         self.hub.ping_counts().record(self.peer, count);
 
-        // An earlier ping's answer does not prove that the peer was running at the probe.
+        // The pong for an earlier ping does not prove that the peer was running when the probe was
+        // requested.
         let (number, asked_us) = self.probe;
         if sent_us >= asked_us {
             self.handle.probe_answered(number);
@@ -425,8 +435,11 @@ impl LinkTask {
         });
     }
 
-    /// A request that finishes at once needs no slot and no timer. Another one is polled again in
-    /// this same poll of the task, which registers the waker.
+    /// Runs the future `answer` of a peer's request until it completes or `deadline` passes, and
+    /// then queues the reply.
+    ///
+    /// A future that is ready immediately needs no slot in `serving` and no timer. Any other future
+    /// is polled again during the same poll of the link's task, which registers its waker.
     fn serve(&mut self, id: u64, body_bytes: usize, deadline: Duration, mut answer: PendingAnswer) {
         if let Some(answer) = (&mut answer).now_or_never() {
             return self.answer((id, body_bytes, Some(answer)));
@@ -451,8 +464,8 @@ impl LinkTask {
 
     fn write(&mut self, cx: &mut Context<'_>) -> Result<(), LinkEnd> {
         let is_blocked = loop {
-            // Nothing is encoded before the socket has taken the last round, so that later messages
-            // can still pass.
+            // Encode more messages only after the socket has accepted the previous batch, so that
+            // small messages queued later can still be sent before large messages.
             if self.unsent.poll_write(&mut self.stream, cx)?.is_pending() {
                 break true;
             }
@@ -528,11 +541,13 @@ impl Drop for LinkTask {
     }
 }
 
-/// The id of a peer's request, the bytes of its body, and its answer unless the deadline has passed
-/// first.
+/// A peer's request that this node has finished serving: its id, the size of its body in bytes, and
+/// the response, which is `None` if the deadline passed first.
 type FinishedRequest = (u64, usize, Option<Result<Bytes, Refusal>>);
 
-/// A request may wait for other peers in turn, as a forwarded write does.
+/// Waits until the `deadline` of a request that is being served has passed. The deadline is
+/// extended while a link is draining a backlog, because the request may itself be waiting for other
+/// peers, as a forwarded write does.
 async fn time_is_up(hub: Arc<Hub>, deadline: Duration) {
     let began = Instant::now();
     let mut left = deadline;

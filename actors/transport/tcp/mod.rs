@@ -1,4 +1,5 @@
-//! Nodes linked over TCP: TLS 1.3, a request and a bulk connection to each peer, all on one thread.
+//! The transport over TCP and TLS 1.3. It keeps a request connection and a bulk connection to each
+//! peer, and runs all established links on one thread.
 //!
 //! ```text
 //! any thread ── request ─▶ outbox of the link ─▶ ┌──────────────────────────┐
@@ -52,28 +53,31 @@ use troupe_base::request_context::RequestOrigin;
 /// The identity and initial peers of a node's transport.
 pub struct TcpOptions {
     pub node: NodeId,
-    /// The secret key of that id.
+    /// The node's Ed25519 secret key, whose public key is `node`.
     pub key: [u8; 32],
     /// The secret that all nodes of the cluster share.
     pub secret: RpcSecret,
-    /// The cluster, once there is one. Nodes of other clusters are rejected.
+    /// The id of the node's cluster, or `None` if the node has not joined a cluster yet. Nodes of
+    /// other clusters are rejected.
     pub cluster: Option<ClusterId>,
-    /// The boot number: higher than that of every earlier start.
+    /// The node's boot number, which must be higher than at every earlier start.
     pub boot: u64,
     /// A random id of this process.
     pub run: u64,
     /// The advertised address as `host:port`, if one is configured.
     pub public_addr: Option<String>,
     pub timeouts: LinkTimeouts,
-    /// Returns the current state of the node's disk. Called for every ping.
+    /// A function that returns the current state of the node's disk. It is called for every ping.
     pub disk: Arc<dyn Fn() -> DiskState + Send + Sync>,
-    /// The peers to dial. If an address has an id, no other node is accepted there.
+    /// The configured peers to dial. If an entry includes a node id, no other node is accepted at
+    /// that address.
     pub peers: Vec<PeerAddr>,
-    /// The peers that the node was connected to before its restart.
+    /// The addresses of the peers that the node knew before its restart.
     pub remembered: Vec<KnownAddr>,
-    /// The nodes to refuse.
+    /// The nodes that were removed from the cluster, whose connections are rejected.
     pub removed: BTreeSet<NodeId>,
-    /// The [`KnownPeers::ping_counts`] from before the restart.
+    /// The peers' counts of answered pings, as saved from [`KnownPeers::ping_counts`] before the
+    /// restart.
     pub ping_counts: Vec<(NodeId, PingCount)>,
 }
 
@@ -84,7 +88,7 @@ pub enum TcpError {
     Key,
     #[error("TLS cannot be set up: {0}")]
     Tls(#[from] rustls::Error),
-    /// The port or the thread cannot be used.
+    /// The listening socket cannot be used, or a thread cannot be started.
     #[error("the transport between nodes cannot be started: {0}")]
     Io(#[from] io::Error),
 }
@@ -94,21 +98,23 @@ pub enum TcpError {
 pub struct KnownPeers {
     pub addrs: Vec<KnownAddr>,
     pub removed: BTreeSet<NodeId>,
-    /// How many pings the latest processes of each node have answered, the oldest process first.
+    /// The number of this node's pings that the most recent processes of each peer have answered,
+    /// oldest process first. Used to detect a peer that was resumed from a memory snapshot.
     pub ping_counts: Vec<(NodeId, PingCount)>,
 }
 
-/// The links of one node.
+/// The TCP transport of one node, which manages the links to all of its peers.
 pub struct Tcp {
     hub: Arc<Hub>,
     tls: Tls,
-    /// Held until the transport starts.
+    /// The listening socket, which is kept here until the transport starts.
     port: Mutex<Option<TcpListener>>,
     stopped: watch::Sender<bool>,
 }
 
 impl Tcp {
-    /// Creates the transport. It neither accepts nor dials before [`Tcp::start`].
+    /// Creates the transport. It does not accept or dial connections until [`Tcp::start`] is
+    /// called.
     ///
     /// # Errors
     /// [`TcpError`] if the key or the listener is unusable.
@@ -119,7 +125,8 @@ impl Tcp {
         Ok(tcp)
     }
 
-    /// Creates a transport for [`Tcp::start_over`], which peers reach at `port`.
+    /// Creates a transport without a listening socket, to be started with [`Tcp::start_over`].
+    /// `port` is the port that it announces to peers.
     ///
     /// # Errors
     /// [`TcpError`] if the key is unusable.
@@ -132,8 +139,8 @@ impl Tcp {
         }))
     }
 
-    /// Serves peers with `services` and connects to them, on threads of its own. A second call
-    /// changes nothing.
+    /// Starts the transport's threads, which connect to peers and pass their messages to
+    /// `services`. A second call does nothing.
     ///
     /// # Errors
     /// If a thread cannot be started.
@@ -156,8 +163,9 @@ impl Tcp {
         )
     }
 
-    /// Like [`Tcp::start`], but on the current runtime, and over the caller's sockets: those that
-    /// `dialer` opens, and those that were `accepted`. The simulator calls it, once.
+    /// Starts the transport like [`Tcp::start`], but on the current runtime and with sockets that
+    /// the caller provides: `dialer` opens outgoing connections, and `accepted` delivers incoming
+    /// connections. Used by the simulator. Call it only once.
     pub fn start_over(
         self: &Arc<Self>,
         services: Services,
@@ -173,7 +181,8 @@ impl Tcp {
         });
     }
 
-    /// The transport counts as running until the second result is dropped.
+    /// Marks the transport as running. Returns the state for handshakes, and a guard that marks the
+    /// transport as stopped when its last clone is dropped.
     fn begin(
         self: &Arc<Self>,
         services: Services,
@@ -184,11 +193,15 @@ impl Tcp {
         (handshake, Arc::new(Stopped(Arc::clone(self))))
     }
 
-    /// Connects to a peer and stays connected, also to one that was removed. Returns once there is
-    /// a link, or after [`CONNECT_MS_MAX`]. This node itself is always connected.
+    /// Connects to `peer`, keeps the address for reconnecting, and returns the peer's node id. If
+    /// `peer` names a removed node, that node is readmitted.
+    ///
+    /// Waits until the link is up, for at most [`CONNECT_MS_MAX`]. Connecting to the local node
+    /// always succeeds.
     ///
     /// # Errors
-    /// A message for the operator. An address that was new is dropped again.
+    /// Returns a message for the operator. If this call added the address, the address is forgotten
+    /// again.
     pub async fn connect(&self, peer: &PeerAddr) -> Result<NodeId, String> {
         let hub = &self.hub;
         if let Some(own) = peer.node.filter(|node| *node == hub.own()) {
@@ -224,8 +237,8 @@ impl Tcp {
         match &result {
             Ok(node) => {
                 roster.supersede(*node, &peer.addr, AddrSource::Operator);
-                // Only the configuration reserves an address for good. Another node may be given
-                // this one later.
+                // Only the configuration reserves an address for a node permanently. This address
+                // may be assigned to another node later.
                 if peer.node.is_some() && expected.is_none() {
                     roster.pin(&peer.addr, None);
                 }
@@ -242,8 +255,8 @@ impl Tcp {
         result
     }
 
-    /// Whether `peer`, one of [`TcpOptions::peers`], is this node itself. Waits until a node
-    /// answers there.
+    /// Returns whether `peer`, an entry of [`TcpOptions::peers`], is the local node. If the entry
+    /// has no node id, waits until a node responds at its address.
     pub async fn is_self(&self, peer: &PeerAddr) -> bool {
         let node = match peer.node {
             Some(node) => Ok(node),
@@ -270,7 +283,7 @@ impl Tcp {
         }
     }
 
-    /// Returns once a peer reports that an older process with this node's key is running. This
+    /// Waits until a peer reports that an older process with this node's key is running. This
     /// process must then exit.
     pub async fn superseded(&self) -> Duplicate {
         let mut superseded = self.hub.subscribe_superseded();
@@ -284,10 +297,10 @@ impl Tcp {
         }
     }
 
-    /// Returns once a peer has proven that this process continues from a snapshot of its memory.
-    /// The transport has then stopped, and the process must exit.
+    /// Waits until a peer proves that this process was resumed from an older memory snapshot, such
+    /// as a VM snapshot. The transport has then stopped, and the process must exit.
     pub async fn reverted(&self) {
-        // The hub keeps the sender.
+        // This cannot fail, because the hub owns the sender.
         let _ = self
             .hub
             .subscribe_reverted()
@@ -295,18 +308,20 @@ impl Tcp {
             .await;
     }
 
-    /// The duplicate nodes that this node saw in the last minutes.
+    /// Returns the duplicate nodes (two processes running with one node key) that this node has
+    /// seen in the last few minutes.
     pub fn duplicates(&self) -> Vec<Duplicate> {
         self.hub.duplicates()
     }
 
-    /// The addresses at which a node rejected this one, with the reason.
+    /// Returns the addresses at which a node rejected the local node, each with the reason.
     pub fn rejections(&self) -> Vec<(String, Goodbye)> {
         self.hub.roster().rejections()
     }
 
-    /// Dials `node` also at `addr`, which another node has passed on, and no longer at the last
-    /// such address.
+    /// Adds `addr`, which another node has reported by gossip, to the addresses at which `node` is
+    /// dialed. It replaces the node's previous gossip address. Does nothing while `node` is
+    /// connected.
     pub fn learn(&self, node: NodeId, addr: &str) {
         if self
             .hub
@@ -318,19 +333,23 @@ impl Tcp {
         }
     }
 
-    /// Asks a peer where it sees `node`, and dials that address, unless `node` has a link. Call it
-    /// repeatedly: every few seconds a call asks the next peer.
+    /// Asks a connected peer for the address at which it sees `node`, and dials the reported
+    /// address. Does nothing while `node` is connected.
+    ///
+    /// Call this repeatedly. Calls are rate-limited to one request every few seconds, and each
+    /// request goes to the next peer.
     pub fn ask_for_addr(&self, node: NodeId) {
         let peer = self.hub.roster().peer_to_ask(clock::monotonic_now(), node);
         if let Some(peer) = peer
             && let Ok(link) = self.hub.route(peer, Link::Request)
         {
-            // A later call makes up for a question that is lost.
+            // If the request is lost, a later call sends another.
             let _ = link.send(OutgoingMessage::Link(Head::AddrWanted { node }));
         }
     }
 
-    /// Ends the links to `node`, drops its learned addresses and rejects it from now on.
+    /// Closes the links to `node`, forgets its learned addresses, and rejects its connections from
+    /// now on.
     pub fn forget(&self, node: NodeId) {
         self.hub.roster().remove(node);
         self.hub.end_links(node, None);
@@ -345,13 +364,13 @@ impl Tcp {
         self.hub.want_dial();
     }
 
-    /// Rejects nodes of other clusters from now on.
+    /// Sets the id of this node's cluster. From now on, nodes of other clusters are rejected.
     pub fn set_cluster(&self, cluster: ClusterId) {
         self.hub.set_cluster(cluster);
     }
 
-    /// Speaks this format version from now on, also on the links that are up. Peers that do not
-    /// support it are rejected.
+    /// Raises the format version that the transport uses to `version`, on existing links too. Peers
+    /// that do not support this version are rejected.
     pub fn raise_format(&self, version: FormatVersion) {
         self.hub.raise_format(version);
     }
@@ -366,7 +385,7 @@ impl Tcp {
         }
     }
 
-    /// The traffic on all links since the start.
+    /// Returns the total traffic on all links since the transport started.
     pub fn traffic(&self) -> Traffic {
         *self.hub.traffic()
     }
@@ -377,7 +396,8 @@ impl Tcp {
         self.hub.subscribe_changes()
     }
 
-    /// Refuses new requests, answers those already accepted, and ends all links.
+    /// Stops the transport and waits for its threads to exit. New requests are rejected, requests
+    /// that were already accepted are answered, and then all links are closed.
     pub async fn stop(&self) {
         self.hub.stop();
         // If the transport never started, dropping the listener closes the port.
@@ -400,8 +420,8 @@ fn spawn_thread(
         .spawn(move || {
             // Dropped last, also after a panic.
             let _stopped = stopped;
-            // Built on the new thread: if the spawn failed, the caller's async context could not
-            // drop a runtime.
+            // Build the runtime on the new thread. Otherwise a failed spawn would drop the runtime
+            // in the caller's async context, which panics.
             let runtime = match tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()
@@ -412,7 +432,7 @@ fn spawn_thread(
             drop(made.send(Ok(())));
 
             runtime.block_on(work);
-            // Closes the connections that are left.
+            // Dropping the runtime closes the remaining connections.
             drop(runtime);
         })?;
 
@@ -421,7 +441,8 @@ fn spawn_thread(
         .unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
 }
 
-/// Signals on drop that the transport's threads have ended.
+/// A guard that marks the transport as stopped when it is dropped, which happens after the
+/// transport's threads have finished.
 struct Stopped(Arc<Tcp>);
 
 impl Drop for Stopped {
@@ -476,13 +497,13 @@ impl Transport for Tcp {
 /// accepted.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct PeerAddr {
-    /// The node that must answer there.
+    /// The id that the node at this address must have, or `None` to accept any node.
     pub node: Option<NodeId>,
-    /// A name or an address, and a port.
+    /// The host name or IP address and the port, as `host:port`.
     pub addr: String,
 }
 
-/// Why a text is not a peer address.
+/// The reason why a string is not a valid peer address.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NotAPeerAddr {
     /// The part before the `@` is not a node id.

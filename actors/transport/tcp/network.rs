@@ -1,4 +1,5 @@
-//! What lies under TLS: the system's sockets, or those of the simulator.
+//! The sockets on which TLS runs: either the operating system's TCP sockets or the simulator's
+//! sockets.
 
 use crate::platform;
 use futures_util::future::BoxFuture;
@@ -9,27 +10,30 @@ use std::os::fd::AsFd;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-/// Opens connections.
+/// Opens outgoing connections to peers. Implemented by the operating system's TCP stack and by the
+/// simulator.
 pub trait SocketDialer: Send + Sync {
-    /// The future may never end, because the caller has a timeout.
+    /// Opens a connection to `addr`. The future does not have to complete, because the caller
+    /// applies a timeout.
     fn connect(&self, addr: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn PeerSocket>>>;
 
-    /// A random number, which varies the pause after a failure.
+    /// Returns a random number, used as jitter for the backoff after a failed dial.
     fn jitter(&self) -> u32;
 }
 
-/// One end of a connection.
+/// The local end of a connection to a peer, before TLS is applied.
 pub trait PeerSocket: AsyncRead + AsyncWrite + Unpin + Send + Sync {
-    /// The address of the other end.
+    /// Returns the address of the remote end of the connection.
     fn remote_addr(&self) -> io::Result<SocketAddr>;
 
-    /// Keeps short messages from waiting in the socket, for more bytes or behind long messages.
+    /// Configures the socket for low latency, so that a short message waits neither for more data
+    /// (Nagle's algorithm) nor behind long messages in the send buffer.
     fn minimise_delay(&self) -> io::Result<()> {
         Ok(())
     }
 
-    /// Registers the socket with the current runtime. Otherwise the thread that accepted it would
-    /// deliver all of its events.
+    /// Registers the socket with the current thread's runtime. Otherwise all of the socket's I/O
+    /// events would be delivered by the thread that accepted it.
     fn move_to_this_thread(&mut self) -> io::Result<()> {
         Ok(())
     }

@@ -14,17 +14,19 @@ use troupe_base::limits::{HANDSHAKES_MAX, LINK_TICK_MS};
 use troupe_base::tenant::cpu::run_scheduler;
 use troupe_base::wake::batch_wakes;
 
-/// How long a stopping node waits for its peers to read their answers.
+/// How long a stopping node waits for its peers to read the remaining responses.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// [`run`], on a thread that does nothing else.
+/// Calls [`run`] on a thread that is dedicated to the transport, after spawning the thread's helper
+/// tasks.
 pub(super) async fn run_on_own_thread(handshake: Handshake, proven: Receiver<ProvenConnection>) {
     tokio::spawn(batch_wakes());
     tokio::spawn(run_scheduler());
     run(handshake, proven).await;
 }
 
-/// Runs until the node stops.
+/// Runs the transport's main loop, which dials peers and turns authenticated incoming connections
+/// into links. When the node stops, waits up to `STOP_TIMEOUT` for the links to close.
 pub(super) async fn run(handshake: Handshake, proven: Receiver<ProvenConnection>) {
     let hub = Arc::clone(handshake.hub());
     let listening = tokio::spawn(answer_all(handshake.clone(), proven));
@@ -47,10 +49,10 @@ pub(super) async fn run(handshake: Handshake, proven: Receiver<ProvenConnection>
         }
     }
 
-    // This also ends the thread `handshakes`, which closes the port.
+    // This also stops the `handshakes` thread, which closes the listening port.
     listening.abort();
 
-    // Links end by themselves once their answers are sent.
+    // Each link closes by itself once its responses are sent.
     let all_over = async {
         while hub.has_links() {
             tokio::time::sleep(Duration::from_millis(LINK_TICK_MS)).await;
@@ -61,7 +63,8 @@ pub(super) async fn run(handshake: Handshake, proven: Receiver<ProvenConnection>
     }
 }
 
-/// Dials one connection and runs its link.
+/// Performs one dial and records its result in the roster. If the dial produces a link, runs the
+/// link until it closes.
 async fn dial_and_run(handshake: Handshake, dial: Dial) {
     let hub = handshake.hub();
     let result = handshake.dial(&dial).await;
@@ -99,7 +102,8 @@ async fn dial_and_run(handshake: Handshake, dial: Dial) {
     }
 }
 
-/// Turns the connections that the thread `handshakes` has authenticated into links.
+/// Completes the handshake of each connection that the `handshakes` thread has authenticated, and
+/// spawns a task for the resulting link.
 async fn answer_all(handshake: Handshake, mut proven: Receiver<ProvenConnection>) {
     let handshake = &handshake;
     let answer = |proven: ProvenConnection| async move {
@@ -114,8 +118,8 @@ async fn answer_all(handshake: Handshake, mut proven: Receiver<ProvenConnection>
         .await;
 }
 
-/// Logs a rejected connection. Only nodes with the right secret cause a warning, as anyone can
-/// cause the other errors in bulk.
+/// Logs a rejected incoming connection. Only errors caused by a node that knows `rpc_secret` are
+/// logged as warnings, because anyone could flood the log with the other errors.
 pub(super) fn log_rejection(error: &HandshakeError, from: std::net::SocketAddr) {
     let level = match error {
         HandshakeError::NotAdmitted(Goodbye::ClusterIdMismatch | Goodbye::FormatVersionMismatch(_) | Goodbye::Removed)

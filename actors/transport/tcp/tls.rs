@@ -26,22 +26,23 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use troupe_base::ids::NodeId;
 
-/// `SubjectPublicKeyInfo { algorithm: id-Ed25519, subjectPublicKey: 32 bytes }` up to the key (RFC
-/// 8410, section 4).
+/// The DER bytes that precede the key in `SubjectPublicKeyInfo { algorithm: id-Ed25519,
+/// subjectPublicKey: 32 bytes }` (RFC 8410, section 4).
 const PUBLIC_KEY_PREFIX: [u8; 12] = [
     0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00,
 ];
 
-/// `PrivateKeyInfo { version: 0, algorithm: id-Ed25519, privateKey: 32 bytes }` up to the key (RFC
-/// 8410, section 7).
+/// The DER bytes that precede the key in `PrivateKeyInfo { version: 0, algorithm: id-Ed25519,
+/// privateKey: 32 bytes }` (RFC 8410, section 7).
 const PRIVATE_KEY_PREFIX: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 
-/// The exporter label for the proofs of `rpc_secret`.
+/// The label for exporting the TLS keying material over which a node proves that it knows
+/// `rpc_secret`.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-troupe-rpc-secret";
 
-/// This node's client and server configuration.
+/// This node's TLS configuration for outgoing and incoming connections.
 #[derive(Clone)]
 pub(super) struct Tls {
     connector: TlsConnector,
@@ -49,16 +50,18 @@ pub(super) struct Tls {
 }
 
 impl Tls {
-    /// For the node with the public key `node`, whose secret key is `key`.
+    /// Creates the TLS configuration for the node whose public key is `node` and whose secret key
+    /// is `key`.
     pub(super) fn new(node: NodeId, key: &[u8; 32]) -> Result<Tls, TcpError> {
         #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
         let mut provider = rustls::crypto::ring::default_provider();
-        // The shorter AES key is the faster one, and no weaker than the other keys here.
+        // AES-128 is faster than AES-256, and no weaker than the other keys used here.
         provider.cipher_suites = vec![
             cipher_suite::TLS13_AES_128_GCM_SHA256,
             cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
         ];
-        // The dialer chooses the group, and an attacker would choose the most expensive one.
+        // Offer only one key exchange group, because the client chooses the group and an attacker
+        // would choose the most expensive.
         provider.kx_groups = vec![kx_group::X25519];
         let provider = Arc::new(provider);
 
@@ -91,8 +94,8 @@ impl Tls {
         })
     }
 
-    /// Runs the TLS handshake. Returns the stream, the peer's id, and the exported keying material
-    /// for proofs.
+    /// Performs the TLS handshake. Returns the stream, the peer's node id, and the exported keying
+    /// material over which both sides prove that they know `rpc_secret`.
     pub(super) async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         side: ConnectionSide,
@@ -103,8 +106,8 @@ impl Tls {
                 // The name is not checked: a node is identified by its key.
                 let name = ServerName::try_from("node.invalid").map_err(io::Error::other)?;
                 let mut stream = self.connector.connect(name, tcp).await?;
-                // A link bounds its writes itself. The default limit would split each into several
-                // system calls.
+                // The link limits the size of its own writes. The default buffer limit would split
+                // each write into several system calls.
                 stream.get_mut().1.set_buffer_limit(None);
                 let (node, session) = peer_identity(stream.get_ref().1)?;
                 Ok((TlsStream::Client(stream), node, session))
@@ -139,8 +142,8 @@ fn node_of(presented: &CertificateDer<'_>) -> Option<NodeId> {
     key.try_into().ok().map(NodeId)
 }
 
-/// Accepts every peer that proves its key. The hello decides afterwards whether that node is
-/// admitted.
+/// A TLS verifier that accepts any peer that proves ownership of its Ed25519 key. Whether the node
+/// is admitted is decided afterwards, from its hello.
 #[derive(Debug)]
 struct AnyNode(Arc<CryptoProvider>);
 
@@ -163,7 +166,7 @@ impl AnyNode {
     }
 }
 
-/// Only TLS 1.3 is offered.
+/// The error for a TLS 1.2 signature, which is never accepted because only TLS 1.3 is offered.
 const TLS12: Error = Error::PeerIncompatible(PeerIncompatible::ServerDoesNotSupportTls12Or13);
 
 impl ServerCertVerifier for AnyNode {

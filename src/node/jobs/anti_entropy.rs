@@ -1,4 +1,4 @@
-//! Reports on the comparison of replicas, and on shards that move.
+//! Status reports on anti-entropy, and on shards that are moving between nodes.
 
 use super::{WorkerId, of_worker, short, worker};
 use troupe_admin::JobReport;
@@ -87,7 +87,8 @@ pub(super) fn rounds(progress: &AntiEntropyProgress) -> JobReport {
     report
 }
 
-/// One worker for each node that shares shards with this one.
+/// Reports the progress of anti-entropy with each peer that shares shards with this node, as one
+/// worker per peer. The workers are numbered after `last_worker`.
 pub(super) fn comparisons(progress: &AntiEntropyProgress, last_worker: WorkerId) -> JobReport {
     let mut report = JobReport::default();
     for (number, (node, peer)) in (1..).zip(&progress.peers) {
@@ -117,8 +118,11 @@ pub(super) fn comparisons(progress: &AntiEntropyProgress, last_worker: WorkerId)
     report
 }
 
-/// Shards that are being received, removed, or recovered after a data loss. `without_vote` comes
-/// from the shards, so that the metric agrees with the node's health.
+/// Reports on the shards that this node is receiving, removing, or recovering after a data loss.
+///
+/// `without_vote` is the number of shards that are excluded from quorums while they recover. It is
+/// taken from the shards instead of `progress`, so that the metric agrees with the node's health
+/// status.
 pub(super) fn hand_over(progress: &AntiEntropyProgress, without_vote: usize) -> JobReport {
     let AntiEntropyProgress {
         held,
@@ -166,7 +170,8 @@ pub(super) fn hand_over(progress: &AntiEntropyProgress, without_vote: usize) -> 
     report
 }
 
-/// The items of a fill, its rate and the time that is left, as far as they are known.
+/// Formats the progress of receiving shards as a suffix for the worker's progress text: the items
+/// stored so far, the rate and the remaining time, as far as they are known.
 fn filled(fill: &FillProgress) -> String {
     let FillProgress {
         items,

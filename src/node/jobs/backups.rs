@@ -1,4 +1,4 @@
-//! Reports on the continuous backup, and on this node's snapshots.
+//! Status reports on the continuous backup and on this node's snapshots.
 
 use super::{WorkerId, of_worker, short, worker};
 use crate::snapshots::SnapshotProgress;
@@ -8,7 +8,9 @@ use troupe_backup::{BackupStatus, BackupStopped};
 use troupe_base::ids::NodeId;
 use troupe_config::{Bytes, duration};
 
-/// Its worker is busy unless another node ships.
+/// Reports the worker, metrics and alarms of the continuous backup. The worker is shown as busy
+/// unless another node is writing the backup. Alarms are raised only if the local `node` has a
+/// role.
 pub(super) fn continuous(status: &BackupStatus, node: NodeId, has_role: bool) -> JobReport {
     let mut worker = worker(
         WorkerId::Backup,

@@ -1,4 +1,4 @@
-//! Reports on the removal of tombstones and expired values.
+//! Status reports on the removal of tombstones and expired values.
 
 use super::{WorkerId, of_worker, worker};
 use troupe_admin::JobReport;

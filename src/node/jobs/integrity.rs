@@ -1,4 +1,4 @@
-//! Reports on lost and damaged data, and on the repairs that an operator orders.
+//! Status reports on lost and damaged data, and on the repairs that an operator starts.
 
 use super::{WorkerId, of_worker, worker};
 use crate::salvages::{REPORT_FILE, Salvages};
@@ -30,7 +30,8 @@ pub(super) fn data_loss(engine: &Engine) -> JobReport {
     report
 }
 
-/// Reports the number of salvages, and an alarm until the node has recovered from them.
+/// Reports how often the store was salvaged or replaced, and raises an alarm until the node has
+/// recovered from the damage.
 pub(super) fn salvages(salvages: &Salvages, engine: &Engine) -> JobReport {
     let mut report = JobReport::default();
     let help = "How often damage has made the node salvage or replace its store.";
@@ -62,7 +63,8 @@ pub(super) fn salvages(salvages: &Salvages, engine: &Engine) -> JobReport {
     report
 }
 
-/// Why the node is excluded from quorums after a data loss.
+/// Returns a message that explains why this node is excluded from data or control-plane quorums
+/// after a data loss, or `None` if it is not excluded.
 pub(crate) fn data_loss_warning(engine: &Engine) -> Option<String> {
     let of_control = "this node lost its disk, and votes on no change of buckets, keys or the layout until it has \
                       recovered its earlier votes from the other storage nodes: start those that are down. If they will \
@@ -77,7 +79,8 @@ pub(crate) fn data_loss_warning(engine: &Engine) -> Option<String> {
     engine.data_loss.warning().or_else(of_control)
 }
 
-/// The current or last repair.
+/// Reports the progress of the current scrub, recount or compaction, or the result of the most
+/// recent of these repairs.
 pub(super) fn repair(progress: RepairProgress) -> JobReport {
     let RepairProgress {
         kind,

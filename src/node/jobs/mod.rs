@@ -1,4 +1,5 @@
-//! The report of each job of a node: its workers, its metrics and its alarms.
+//! Builds the status reports of a node's background tasks and subsystems. Each report lists
+//! workers, metrics and alarms.
 
 mod anti_entropy;
 mod backups;
@@ -23,8 +24,10 @@ use troupe_config::duration;
 use troupe_garage::FollowerStatus;
 use troupe_garage::limits::AGE_ALARM;
 
-/// The id of a worker. The comparisons with other nodes follow the last one, so all others are
-/// stable while the node runs.
+/// The id under which a background task is listed by `troupe worker list`.
+///
+/// The per-peer anti-entropy workers, whose number varies, are numbered after the last of these
+/// ids. These ids are therefore stable while the node runs.
 #[derive(Clone, Copy)]
 enum WorkerId {
     AntiEntropy = 1,
@@ -39,7 +42,8 @@ enum WorkerId {
     Backup,
 }
 
-/// The reports of all jobs, in the order of `troupe stats`.
+/// Collects the workers, metrics and alarms of all of the node's subsystems, in the order in which
+/// `troupe stats` shows them.
 pub(super) fn report(node: &NodeParts) -> JobReport {
     let NodeParts {
         engine,

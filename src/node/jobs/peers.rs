@@ -1,4 +1,4 @@
-//! Reports on the contact with other nodes: links, the control plane and membership.
+//! Status reports on the connectivity to other nodes: links, the control plane and membership.
 
 use super::{WorkerId, of_worker, short, worker};
 use crate::rpc::Peering;

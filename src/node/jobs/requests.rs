@@ -1,4 +1,4 @@
-//! Reports on the requests of clients: their queues, their leaders and their quotas.
+//! Status reports on client requests: queues, transaction leaders and quotas.
 
 use troupe_admin::limits::QUOTA_NOTICE_PERCENT;
 use troupe_admin::{AlarmKind, JobReport};
@@ -72,7 +72,9 @@ pub(super) fn counts(shards: &Shards, counts: ReplicaCounts) -> JobReport {
     report
 }
 
-/// What slows transactions down.
+/// Reports metrics on the events that slow transactions down, such as new ballots and leader
+/// changes. Also raises an alarm for each node that is demoted as a leader because of a slow disk
+/// or unreliable links.
 pub(super) fn leaders(engine: &Engine) -> JobReport {
     let mut report = JobReport::default();
     let counts = engine.replicas.counts();
@@ -115,7 +117,8 @@ pub(super) fn leaders(engine: &Engine) -> JobReport {
             HealthRank::WasSlow | HealthRank::WasCutOff => {
                 "it leads again by itself, within ten minutes"
             }
-            // Such a node answers again, or has an alarm of its own within seconds.
+            // No alarm is needed: within seconds, such a node either responds again or triggers
+            // another alarm.
             HealthRank::Healthy | HealthRank::Silent | HealthRank::Unreachable => continue,
         };
         let text =
@@ -127,7 +130,9 @@ pub(super) fn leaders(engine: &Engine) -> JobReport {
     report
 }
 
-/// The buckets and keys that have nearly used up a quota, by this node's last count.
+/// Raises an alarm for each bucket and access key that has nearly used up a quota, according to
+/// this node's most recent count. Also reports the size of the idempotency records, with an alarm
+/// if they have run out of space.
 pub(super) fn quotas(engine: &Engine) -> JobReport {
     let Engine {
         control,

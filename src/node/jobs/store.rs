@@ -1,4 +1,4 @@
-//! Reports on the store: its size, its journal, and its reads from the disk.
+//! Status reports on the store: its size, its journal, and its disk reads.
 
 use super::{WorkerId, of_worker, worker};
 use troupe_admin::JobReport;
@@ -10,7 +10,9 @@ use troupe_store::journalled::JournalStats;
 use troupe_store::lmdb::StoreStats;
 use troupe_store::readers::ReaderStats;
 
-/// An unreadable store has no statistics. Item reads report the error.
+/// Reports the process's memory limit and the size of the store. If the store is unreadable (`tree`
+/// is `None`), its statistics are omitted without an alarm, because reads of items already report
+/// the error.
 pub(super) fn size(tree: Option<StoreStats>) -> JobReport {
     let mut report = JobReport::default();
     let help = "The memory that the process may use, page cache included: its cgroup's limit, or the machine's.";
@@ -152,7 +154,7 @@ pub(super) fn readers(pool: ReaderStats) -> JobReport {
             bytes,
         ),
     ];
-    // An unknown count is not zero.
+    // Omit a count that is unknown instead of reporting zero.
     for (name, help, count) in counters {
         if let Some(count) = count {
             report.statistic(name, help, count as f64);
@@ -161,7 +163,8 @@ pub(super) fn readers(pool: ReaderStats) -> JobReport {
     report
 }
 
-/// The counts since the start. The files that it reads are not on a disk.
+/// Returns the counters of disk reads since the process started: reads on the reader pool, major
+/// page faults and bytes read. This reads only files in `/proc`, so it never waits for a disk.
 pub(crate) fn disk_reads(pool: ReaderStats) -> DiskReadsResp {
     DiskReadsResp {
         waits: Some(pool.reads),
@@ -170,8 +173,9 @@ pub(crate) fn disk_reads(pool: ReaderStats) -> DiskReadsResp {
     }
 }
 
-/// The twelfth field. The second one is the program's name in parentheses, and may contain
-/// anything.
+/// Extracts the number of major page faults, which is the twelfth field of `/proc/self/stat`.
+/// Fields are counted from the last `)`, because the second field is the process name in
+/// parentheses and may contain any character.
 fn major_faults(stat: &str) -> Option<u64> {
     stat.rsplit_once(')')?
         .1

@@ -1,4 +1,4 @@
-//! Reports on a clock that may be wrong, and on revocations that are dated in the future.
+//! Status reports on a clock that may be wrong, and on revocations that are dated in the future.
 
 use troupe_admin::{AlarmKind, JobReport};
 use troupe_base::clock::wall_now;
@@ -58,7 +58,8 @@ pub(super) fn revocations(control: &ControlSnapshot, clock: &ClusterClock) -> Jo
     let up_to_ms = keys.filter_map(|key| control.all_revoked_up_to_ms(key, now));
     let ahead_ms = up_to_ms.max().unwrap_or(0).saturating_sub(now.0);
     if ahead_ms > CLOCK_OFF_MS {
-        // A correction lifts only the revocations that are further ahead than an issuer may be.
+        // A clock correction affects only revocations that are more than `ISSUED_AHEAD_MS_MAX` in
+        // the future.
         let next_step = if ahead_ms > ISSUED_AHEAD_MS_MAX {
             "set the clock, or if it is right, run `troupe repair trust-clock`"
         } else {
