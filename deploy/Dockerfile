@@ -6,14 +6,14 @@ ARG BUILD_IMAGE=rust:1.95-slim-bookworm
 ARG RUNTIME_IMAGE=debian:bookworm-slim
 
 FROM ${BUILD_IMAGE} AS build
-# The allocator's own build uses it.
+# The build script of the jemalloc allocator needs `make`.
 RUN apt-get update && apt-get install --yes --no-install-recommends make && rm -rf /var/lib/apt/lists/*
 WORKDIR /build
 COPY . .
-# What `--version` names.
+# The commit that `troupe --version` reports.
 ARG TROUPE_COMMIT=unknown
-# One compiler for each 2 GB of free memory. The profile `dist` would need 2.8 GB in one process.
-# There are no cache mounts, because a Docker without the plugin buildx refuses them.
+# Run one compiler job per 2 GB of available memory. The `dist` profile is not used, because it would need 2.8 GB in a
+# single process. There are no cache mounts, because Docker rejects them without the buildx plugin.
 RUN jobs=$(awk '/^MemAvailable:/ { print int($2 / 2000000) }' /proc/meminfo) \
     && jobs=$((jobs < 1 ? 1 : jobs > $(nproc) ? $(nproc) : jobs)) \
     && cargo build --jobs "$jobs" --release --locked --no-default-features --features jemalloc \
@@ -23,21 +23,22 @@ RUN jobs=$(awk '/^MemAvailable:/ { print int($2 / 2000000) }' /proc/meminfo) \
     && mkdir /out/empty \
     && rm -rf target
 
-# deploy/release.sh uses this stage too, also for other architectures, so it must have no RUN.
+# This stage must not contain RUN, because deploy/release.sh also builds the stage for other architectures.
 FROM ${RUNTIME_IMAGE}
 COPY --from=build --chown=10001:10001 /out/empty /var/lib/troupe
 COPY --from=build /out/bin/ /usr/local/bin/
-# For backups to an S3 store over https.
+# The CA certificates are needed for backups to an S3 object store over https.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /out/troupe.toml /etc/
 USER 10001:10001
-# A restore sorts in a temporary file, and only the volume may be writable.
+# TMPDIR is on the volume, because a restore sorts data in a temporary file and the rest of the file system may be
+# read-only.
 ENV HOME=/var/lib/troupe TMPDIR=/var/lib/troupe
 VOLUME /var/lib/troupe
-# `troupe dev` creates its folder here.
+# `troupe dev` creates its data directory here.
 WORKDIR /var/lib/troupe
 EXPOSE 3901 3903 3904
-# SIGTERM stops the node gracefully; it drains for ten seconds at most.
+# SIGTERM stops the node gracefully. The node waits at most ten seconds for requests in flight.
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=30s --start-period=60s --retries=3 CMD ["troupe", "healthcheck"]
 ENTRYPOINT ["troupe"]

@@ -1,5 +1,5 @@
-# Troupe's K2V beside a Garage that serves S3, for programs that use both: one key, one bucket name, two endpoints. From the
-# folder that holds deploy/:
+# Runs Troupe for K2V beside a Garage that serves S3. An application that uses both APIs has one access key, one bucket
+# name and two endpoints. Run these commands in the directory that contains deploy/:
 #
 #   install -d -m 700 deploy/secrets
 #   once() { [ -s "deploy/secrets/$1" ] || "${@:2}" > "deploy/secrets/$1"; }
@@ -11,13 +11,15 @@
 #       --scope ListKeys,GetKeyInfo,ListKeysInfo,ListBuckets,GetBucketInfo,ListBucketsInfo
 #   docker compose -f deploy/docker-compose.garage.yml up --wait
 #
-# K2V is at http://127.0.0.1:3904, served by Troupe; S3 at http://127.0.0.1:3900, served by Garage (2.3 or newer, which creates
-# its first layout, bucket and key automatically). Both know the bucket `data` and the key, in the region `garage`. Manage keys,
-# buckets and grants in Garage: Troupe follows within seconds. See docs/how-to/beside-garage.md.
-# Troupe's metrics are at http://127.0.0.1:3903/metrics; the admin API there needs a token.
+# Troupe serves K2V at http://127.0.0.1:3904, and Garage serves S3 at http://127.0.0.1:3900. Garage must be 2.3 or
+# newer, so that it creates its first layout, bucket and key automatically. Both servers have the bucket `data` and the
+# same access key, in the region `garage`. Manage keys, buckets and permissions in Garage: Troupe copies each change
+# within seconds. See docs/how-to/beside-garage.md. Troupe's metrics are at http://127.0.0.1:3903/metrics. The admin API
+# on that port needs a token.
 #
-# Keep the files: a restart needs the same ones. The folder's mode protects them. Do not restrict the files themselves: the
-# containers' users are not their owner. Troupe's token can only read Garage's keys and buckets.
+# Keep the files in deploy/secrets, because a restart needs the same secrets. The mode of the directory protects them.
+# Do not restrict the modes of the files themselves, because the containers run as users who do not own the files. The
+# token in garage_token only allows Troupe to read Garage's keys and buckets.
 
 name: troupe-garage
 

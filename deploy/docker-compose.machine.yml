@@ -1,5 +1,5 @@
-# One node of a cluster on three machines. Its address, its peers and the secrets are in `.env`
-# beside this file: docs/how-to/compose.md, "Three machines".
+# Runs one node of a cluster that spans three machines. Put the node's address, its peers and the secrets into `.env`
+# beside this file. See docs/how-to/compose.md, "Three machines".
 
 name: troupe-machine
 
@@ -11,7 +11,7 @@ services:
     image: ${CLUSTER_IMAGE:-troupe}
     pull_policy: never
     command: [server]
-    # The machine's firewall then applies. Published ports would bypass it.
+    # Use the host's network, so that the machine's firewall applies. Ports published by Docker would bypass it.
     network_mode: host
     env_file: [.env]
     environment:

@@ -1,5 +1,5 @@
-# The first node of docker-compose.yml by itself, with the same volumes, ports and settings:
-# docs/how-to/compose.md, "A single node".
+# Runs only the first node of docker-compose.yml, with the same volumes, ports and settings. See docs/how-to/compose.md,
+# "A single node".
 
 name: troupe
 

@@ -1,9 +1,9 @@
-# Three nodes in three zones, each with a copy of everything:
+# Runs three nodes in three zones. Each node stores a replica of all data.
 #
 #   docker compose -f deploy/docker-compose.yml up --wait
 #   docker compose -f deploy/docker-compose.yml exec node1 client-settings
 #
-# Your settings, also those of backups, go into `.env` beside this file: docs/how-to/compose.md.
+# Put your settings, including those for backups, into `.env` beside this file. See docs/how-to/compose.md.
 
 name: troupe
 
@@ -25,7 +25,7 @@ x-node: &node
   healthcheck: &healthcheck
     test: [CMD, troupe, healthcheck]
     interval: 5s
-    # The command gives up by itself after 20 s. On a busy machine, starting it takes seconds.
+    # `troupe healthcheck` times out after 20 s, and on a busy machine it can take several seconds to start.
     timeout: 30s
     retries: 12
     start_period: 60s
@@ -38,7 +38,8 @@ x-environment: &environment
   TROUPE_RPC_BIND_ADDR: 0.0.0.0:3901
   TROUPE_RPC_SECRET_FILE: ${TROUPE_RPC_SECRET_FILE-/secrets/rpc_secret}
   TROUPE_DEFAULT_KEY_FILE: /secrets/default_key
-  # The nodes may have any `user:`. On the host, only Docker's own user can reach a volume.
+  # The secrets are world-readable so that the nodes can run as any `user:`. On the host, only the user that runs Docker
+  # can access a volume.
   TROUPE_ALLOW_WORLD_READABLE_SECRETS: "true"
   TROUPE_DEFAULT_BUCKET: ${TROUPE_DEFAULT_BUCKET:-data}
   TROUPE_ADMIN__METRICS_REQUIRE_TOKEN: ${TROUPE_ADMIN__METRICS_REQUIRE_TOKEN:-false}
@@ -49,11 +50,13 @@ x-environment: &environment
 
 x-mounts:
   - &secrets secrets:/secrets:ro
-  # A folder of the host or nothing, because `down --volumes` would delete backups in a volume.
+  # Backups go to a directory of the host, if one is set. They are not in a volume, because `down --volumes` would
+  # delete them.
   - &backups ${CLUSTER_BACKUPS:-/dev/null}:/backups
 
 services:
-  # Makes the secrets at the first start. It alone builds the image: builds of one tag collide.
+  # Generates the secrets at the first start. Only this service builds the image, because concurrent builds of the same
+  # tag conflict.
   setup:
     <<: *container
     build:
@@ -62,7 +65,7 @@ services:
     entrypoint: [make-secrets, "644"]
     network_mode: none
     healthcheck: { disable: true }
-    # A new volume gets the mode of its mount point, so any `user:` can write to it here.
+    # A new volume inherits the mode of its mount point. Mounted at /tmp, the volume is writable by any `user:`.
     volumes: ["secrets:/tmp"]
     working_dir: /tmp
     tmpfs: [/var/lib/troupe]
@@ -109,7 +112,7 @@ services:
   node4:
     <<: *node
     profiles: [node4]
-    # It also counts as healthy while it waits for its role, so that `up --wait` returns.
+    # This node also counts as healthy while it has no role yet, so that `up --wait` returns.
     healthcheck:
       <<: *healthcheck
       test: troupe healthcheck || case $$(troupe status) in *"this node has no role"*) ;; *) exit 1; esac

@@ -1,16 +1,16 @@
 #!/usr/bin/env bash
-# Makes the files of a release in target/artefacts, and publishes nothing. docs/how-to/install.md lists them.
+# Builds the files of a release in target/artefacts, without publishing them. docs/how-to/install.md lists the files.
 #
-#   deploy/release.sh             everything: `binaries`, then `packages`
+#   deploy/release.sh             runs `binaries`, then `packages`
 #   deploy/release.sh binaries    compiles both binaries into target/staging/amd64 or arm64
-#   deploy/release.sh packages    makes all files from the staged binaries, and compiles nothing
-#   deploy/release.sh STEP...     repeats steps of `packages`, such as `debs checksums`
+#   deploy/release.sh packages    builds all release files from the staged binaries, without compiling
+#   deploy/release.sh STEP...     runs single steps of `packages` again, such as `debs checksums`
 #
-# It runs on Debian or Ubuntu, and needs cargo, make, micromamba, buildah and mmdebstrap. It installs its other tools into
-# target/staging/tools. After `rustup target add aarch64-unknown-linux-gnu` it also builds for arm64.
+# The script runs on Debian or Ubuntu, and needs cargo, make, micromamba, buildah and mmdebstrap. It installs its other
+# tools into target/staging/tools. After `rustup target add aarch64-unknown-linux-gnu`, it also builds for arm64.
 #
-# DEBFULLNAME and DEBEMAIL name the maintainer of the package. TROUPE_SOURCE_URL is the address of the repository's files,
-# for the links of the book.
+# DEBFULLNAME and DEBEMAIL set the maintainer of the Debian package. TROUPE_SOURCE_URL is the base URL of the
+# repository's files, which the book uses for links to the source.
 set -euo pipefail
 shopt -s inherit_errexit
 cd -P "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -100,13 +100,13 @@ debs() {
             printf '%s: %s\n' Version "${version/-/\~}" Architecture "$arch" Maintainer "$maintainer" \
                 Depends "adduser, libc6 (>= $glibc), libgcc-s1 | libgcc1" Installed-Size "$(du -sk "$tree" | cut -f1)"
         } >"$tree/DEBIAN/control"
-        # Ubuntu's default is zstd, which Debian 11 cannot unpack.
+        # Compress with gzip, because Debian 11 cannot unpack zstd, which is Ubuntu's default.
         dpkg-deb --build --root-owner-group -Zgzip "$tree" "$out/troupe_${version}_$arch.deb"
     done
 }
 
-# The last stage of deploy/Dockerfile, on a base of a few Debian packages. No binary runs in it, so any machine builds it for
-# any architecture.
+# Builds the container images from the last stage of deploy/Dockerfile, on a base of a few Debian packages. That stage
+# runs no binary, so any machine can build the image for any architecture.
 images() {
     local arch context buildah=(buildah --root "$scratch/storage" --runroot "$scratch/run" --storage-driver vfs)
     require buildah mmdebstrap
@@ -115,7 +115,7 @@ images() {
         install -D -t "$context/out/bin" "$staging/$arch"/* deploy/image-bin/*
         install -m 644 deploy/image.toml "$context/out/troupe.toml"
         install -D -m 644 -t "$context/doc" LICENSE "$out/NOTICES.txt"
-        # Mozilla's authorities. The builder's own file may hold private ones.
+        # Use Mozilla's CA certificates, because the build machine's own bundle may contain private CAs.
         install -D -m 644 "$staging/tools/ssl/cacert.pem" "$context/etc/ssl/certs/ca-certificates.crt"
         mkdir "$context/out/empty"
         deploy/release/image-base.sh "$arch" >"$context/base.tar"
@@ -137,7 +137,7 @@ chart() {
 
 clients() {
     local file
-    # For pip, 0 switches the isolation off: hatchling is among the tools.
+    # For pip, the value 0 disables build isolation. pip then uses the hatchling that `install_tools` has installed.
     PIP_NO_BUILD_ISOLATION=0 client/package.sh "$out"
     for file in "troupe_k2v-$version-py3-none-any.whl" "troupe-k2v-$version.tgz" "troupe-k2v-$version.crate"; do
         [ -e "$out/$file" ] || fail "$file was not made: give each client the version of Cargo.toml"
@@ -163,7 +163,8 @@ run() { # STEP...
     done
 }
 
-# Part of `binaries`. Sets $compiled to the binaries' folder, and $gcc to the prefix of their C tools.
+# Compiles the binaries for one architecture, as part of `binaries`. Sets $compiled to the directory of the binaries,
+# and $gcc to the path prefix of the C toolchain.
 compile() { # ARCHITECTURE [RUSTFLAG...]
     local target=${cpu[$1]}-unknown-linux-gnu
     compiled=$built/$target/dist gcc=$staging/tools/bin/${cpu[$1]}-conda-linux-gnu
@@ -171,8 +172,9 @@ compile() { # ARCHITECTURE [RUSTFLAG...]
     [ "$(current_commit)" = "$commit" ] || fail "the source changed during the build of $commit: start again"
 }
 
-# Part of `binaries`: records which code the benchmark runs. All other code is optimised for size, so the benchmark
-# runs the common calls on one node and on three, and also fills a node and makes backups.
+# Records the profile for profile-guided optimisation by running the benchmark, as part of `binaries`. Code that the
+# benchmark does not run is optimised for size. The benchmark therefore runs the common calls on one node and on three,
+# and also refills a node and makes backups.
 train() {
     compile "$host" -Cprofile-generate
     rm -rf "$staging/counts"
@@ -184,7 +186,8 @@ train() {
     "$staging/llvm/bin/llvm-profdata" merge --output "$staging/troupe.profdata" "$staging"/counts/*.profraw
 }
 
-# Fails if Rust lacks the profiler's runtime, or conda-forge the tools of Rust's LLVM.
+# Installs the LLVM tools for profile-guided optimisation. Fails if the Rust toolchain lacks the profiler runtime, or if
+# conda-forge has no tools for Rust's version of LLVM.
 install_profiler() {
     local llvm
     llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
@@ -193,7 +196,7 @@ install_profiler() {
         || micromamba create --quiet --yes --prefix "$staging/llvm" --channel conda-forge "llvm-tools=$llvm"
 }
 
-# Those that Rust has a standard library for.
+# Prints the architectures for which Rust's standard library is installed, with the host's architecture last.
 installed_architectures() {
     local arch
     for arch in "${!cpu[@]}"; do
@@ -218,7 +221,7 @@ install_tools() {
 }
 
 current_commit() {
-    # Without .git, git might find a repository that the source was unpacked into.
+    # If the source has no .git, git might report the commit of an unrelated repository in a parent directory.
     [ -e .git ] || { echo unknown && return; }
     local commit changes
     commit=$(git rev-parse --short=12 HEAD)
@@ -230,11 +233,13 @@ staged_commit() {
     "$staging/$host/troupe" --version | sed -n 's/.*(commit \(.*\))/\1/p'
 }
 
-# Man pages, completions, licences, and the files that the guides use. zsh looks into one folder under /usr, and into another under /usr/local.
+# Installs the man pages, shell completions, licences, and the files that the guides use. The second argument is needed
+# because zsh's directory for completions has different names under /usr and under /usr/local.
 write_share() { # FOLDER ZSH-FOLDER
     local name binary file
     install -D -m 644 -t "$1/doc/troupe" LICENSE "$out/NOTICES.txt"
-    # They keep the paths that the guides name. The compose files lose their `build`, which needs the source.
+    # These files keep the relative paths that the guides use. The `build` sections are removed from the compose files,
+    # because building needs the source.
     for file in deploy/{docker-compose*.yml,garage.toml,prometheus/*,grafana/*} examples/shell/*.sh; do
         install -D -m 644 "$file" "$1/troupe/$file"
     done

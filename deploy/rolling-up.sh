@@ -1,6 +1,7 @@
 #!/bin/sh
-# `docker compose up`, one node at a time, so that the others serve. It applies a new image or new
-# settings to the cluster of its own folder, and ends at the first node that does not come back.
+# Applies a new image or new settings to the compose cluster in this script's directory. Runs `docker compose up` for
+# one node at a time, so that the other nodes keep serving requests. Stops at the first node that does not become
+# healthy again.
 set -eu
 cd "$(dirname "$0")"
 exec </dev/null
@@ -11,7 +12,8 @@ healthcheck() { # NODE [OPTION...]
     docker compose exec -T "$service" troupe healthcheck "$@"
 }
 
-# A container keeps the folder that it started with, also after the host has mounted a disk there.
+# Restarts the node if its /backups is no longer the host's backup directory. A container keeps the directory that it
+# was started with, even after the host has mounted a disk at that path.
 follow_backup_folder() { # NODE
     container=$(docker compose ps --quiet "$1") || return
     image=$(docker inspect --format '{{.Image}}' "$container") || return
@@ -27,7 +29,7 @@ follow_backup_folder() { # NODE
 services=$(docker compose config --services)
 nodes=$(echo "$services" | grep '^node' | sort)
 
-# Nodes that do not serve go first. That costs nothing, and the change may be what they need.
+# Update unhealthy nodes first. Restarting them costs no availability, and the change may be the fix that they need.
 for node in $nodes; do
     healthcheck "$node" 2>/dev/null || docker compose up --detach "$node"
 done

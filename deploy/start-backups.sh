@@ -1,10 +1,11 @@
 #!/bin/sh
-# Starts a continuous backup of the running cluster of its own folder, and is safe to repeat.
+# Starts a continuous backup of the running compose cluster in this script's directory. It is safe to run again.
 #
 #   ./start-backups.sh [--new-key] FOLDER KEY-FILE
 #
-# FOLDER gets the backups, and KEY-FILE holds their private key. The first run makes each if it is
-# missing. After that, only --new-key changes the key of the backups, to the last one in KEY-FILE.
+# The backups are written to FOLDER, and KEY-FILE contains their private key. The first run creates FOLDER and KEY-FILE
+# if they are missing. Later runs change the key of the backups only with --new-key, which selects the last key in
+# KEY-FILE.
 set -eu
 exec </dev/null
 
@@ -27,10 +28,11 @@ with_folder() { # PROGRAM ARGUMENT...
     docker run --rm --interactive --network none --user 0 --volume "$folder:/backups" --entrypoint "$program" "$image" "$@"
 }
 
-# The key file must fit the settings. If those are lost, it must fit the backups.
+# Checks that the key file matches the recipient in .env. If .env has no recipient, checks that the key can decrypt the
+# existing backups.
 check_key() {
     if [ -n "$recipient" ]; then
-        # The nodes do not need the key, so it may be in a safe.
+        # The key file may be missing: the nodes do not need the private key, so it may be stored offline.
         [ ! -e "$key" ] || age-keygen -y "$key" | grep -qxF "$recipient" ||
             refuse_key "$key is not the key that .env names, and opens none of the backups that the nodes make"
         return
@@ -71,7 +73,7 @@ container=$(docker compose ps --quiet "$node")
 image=$(docker inspect --format '{{.Image}}' "$container")
 user=$(docker exec "$container" id -u)
 
-# Only an empty folder changes its owner, so that a slip in the path gives nothing away.
+# Change the owner only of an empty directory, so that a mistyped path cannot give existing files to the node's user.
 # shellcheck disable=SC2016
 with_folder sh -ec '
     [ "$(stat --format %u /backups/.)" != "$1" ] || exit 0
@@ -103,7 +105,7 @@ if [ -n "$auth_keys" ]; then
 fi
 ./rolling-up.sh
 
-# The nodes themselves never change the key of a repository.
+# The nodes never change the key of a backup repository by themselves, so make one backup with --new-key.
 if $is_key_new; then
     # shellcheck disable=SC2016
     docker compose exec -T "$node" sh -ec 'echo "$TROUPE_BACKUP__AUTH_KEY" |

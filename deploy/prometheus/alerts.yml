@@ -1,13 +1,15 @@
-# Alerts for Prometheus. What each means and what to do: docs/reference/metrics.md, "Alerts".
-# Each cluster needs a job of its own. Every rule goes by that label, so a healthy cluster hides no other's trouble.
-# Garage also exports the metrics whose names do not start with "troupe". A rule that uses such a metric selects
-# Troupe's nodes with `and on (job, instance) troupe_shards_ok`.
+# Alerting rules for Prometheus. docs/reference/metrics.md, "Alerts", explains each alert and what to do about it.
+#
+# Give each cluster its own job. Every rule is evaluated per `job` label, so that a healthy cluster cannot hide the
+# problems of another cluster. Garage also exports the metrics whose names do not start with "troupe". A rule that uses
+# such a metric selects Troupe's nodes with `and on (job, instance) troupe_shards_ok`.
 groups:
   - name: troupe
     rules:
       - alert: TroupeDown
-        # The other rules need a node that reports. A dead cluster reports nothing, so its job is known by its name, or by
-        # its metrics of the last day. The last line covers a Prometheus that knows no such job.
+        # The other rules fire only if a node reports metrics. A cluster that is down reports nothing, so this rule
+        # recognises a Troupe job by its name or by its metrics of the last day. The last line fires if Prometheus has
+        # no such job at all.
         expr: |
           (count by (job) (up{job=~"troupe.*"}) or count by (job) (count_over_time(troupe_shards_ok[1d])))
             unless on (job) (troupe_shards_ok unless on (job, instance) (troupe_alarms{alarm=~"removed|no_layout|no_role"} > 0))
@@ -17,7 +19,7 @@ groups:
         annotations:
           summary: No node with a role answers Prometheus
       - alert: TroupeUnavailable
-        # Ignore nodes that were removed or have not joined yet: they see no cluster.
+        # Ignore nodes that were removed or have not joined yet, because they always report the cluster as unavailable.
         expr: |
           min by (job) (cluster_available and on (job, instance) troupe_shards_ok
             unless on (job, instance) (troupe_alarms{alarm=~"removed|no_layout|no_role"} > 0)) == 0
@@ -97,7 +99,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Requests through {{ $labels.instance }} find too few replicas
-      # The entries of a pipeline are counted as calls, so its own 200 would dilute their errors.
+      # Pipeline requests are excluded from the total. Each entry of a pipeline is already counted as a call, and the
+      # pipeline's own status 200 would lower the error rate.
       - alert: TroupeErrors
         expr: |
           sum by (job, instance) (rate(api_k2v_error_counter{status_code=~"5.."}[5m]))

@@ -1,22 +1,26 @@
-# How the binaries of a release are compiled. deploy/release.sh sources this file, and so does the long tier for its arm64 build.
+# Functions that compile the binaries of a release. deploy/release.sh sources this file, and so does the long CI for its
+# arm64 build.
 
-# That of Debian 10 and Red Hat Enterprise Linux 8.
+# The oldest supported glibc, which is the version in Debian 10 and Red Hat Enterprise Linux 8.
 glibc=2.28
 
-# Prints conda-forge's packages with a C compiler and the old glibc.
+# Prints the conda-forge packages that provide a C compiler and the oldest supported glibc.
 c_compiler_packages() { # CONDA-PLATFORM
     printf '%s\n' "gcc_impl_$1 14.*" "sysroot_$1 $glibc.*"
 }
 
-# conda-forge's compiler would make the binaries search its own folder for libraries.
+# Removes the rpath option from conda-forge's compiler. The binaries would otherwise search the compiler's directory for
+# libraries.
 remove_library_path() { # CONDA-PREFIX
     find "$1/lib/gcc" -name specs -exec sed -i 's/%{!static:-rpath [^}]*}//' {} +
 }
 
-# Builds both binaries with jemalloc, and without the features of the tests. jemalloc's page size is set in .cargo/config.toml.
+# Builds `troupe` and `k2v-cli` with jemalloc, and without the features that only tests use. jemalloc's page size is set
+# in .cargo/config.toml.
 build_binaries() { # TARGET PREFIX-OF-C-TOOLS RUSTFLAGS CARGO-ARGUMENT...
     local target=$1 gcc=$2
-    # Our RUSTFLAGS replace the builder's, which may select its own processor. The C libraries are hardened as Debian's are.
+    # Replace the RUSTFLAGS of the build machine, which may target that machine's CPU. The C libraries are compiled with
+    # the same hardening as Debian's packages.
     env RUSTFLAGS="--remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=/cargo $3" \
         "CC_${target//-/_}=$gcc-gcc" "AR_${target//-/_}=$gcc-ar" \
         "CFLAGS_${target//-/_}=-fstack-protector-strong -D_FORTIFY_SOURCE=2" \
@@ -24,7 +28,8 @@ build_binaries() { # TARGET PREFIX-OF-C-TOOLS RUSTFLAGS CARGO-ARGUMENT...
         --config "target.$target.linker='$gcc-gcc'" "${@:4}"
 }
 
-# Fails if a binary needs more than the libraries of a distribution with glibc $glibc, or if their C code is not hardened.
+# Fails if a binary needs a glibc newer than $glibc or a library outside the base system, or if the C code was compiled
+# without a stack protector.
 check_portable() { # OBJDUMP BINARY...
     local headers newest
     headers=$("$1" --private-headers "${@:2}")

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
-# Prints the base of a release's image as a tar file: Debian's C library, a shell and the core utilities.
+# Writes the base of a release's container image to standard output as a tar file. The base contains Debian's C library,
+# a shell and the core utilities.
 #
 #   deploy/release/image-base.sh ARCHITECTURE
 set -euo pipefail
 
-# Scanners for vulnerabilities read the list of packages. mmdebstrap copies the builder's host name and resolvers.
+# This hook writes dpkg's list of packages, which vulnerability scanners read. It also removes the build machine's host
+# name and resolver configuration, which mmdebstrap copies into the image.
 # shellcheck disable=SC2016
 finish='cd "$1"
     for deb in var/cache/apt/archives/*.deb; do

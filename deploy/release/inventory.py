@@ -1,9 +1,11 @@
-"""Lists what is linked into the two binaries: as an SBOM in the format of CycloneDX, and with the texts of its licences.
+"""Lists the libraries that are linked into the two binaries. Writes an SBOM in CycloneDX format, and a file with the
+licence texts.
 
     python3 deploy/release/inventory.py VERSION SBOM NOTICES
 
-Cargo.lock would also name the crates of tests and of other systems. The texts are the crates' own files, so they include
-those of the C libraries inside, such as LMDB, whose licence is not that of its crate.
+The list does not come from Cargo.lock, which also contains crates for tests and for other platforms. The licence texts
+are read from the crates' own files, so they also cover bundled C libraries such as LMDB, whose licence differs from
+that of its crate.
 """
 
 import json
@@ -24,7 +26,8 @@ from packageurl import PackageURL
 NOTICE_FILE = re.compile(r"((un)?licen[cs]e|copying|copyright|notice)(?!.*\.rs$)", re.IGNORECASE)
 RULE = "=" * 100
 STD_LICENCE = "(MIT OR Apache-2.0) AND Unicode-3.0"
-# The crates that the standard library links on Linux. The toolchain has no manifests of them.
+# The crates that the standard library links on Linux, with their licences. They are listed here because the toolchain
+# does not include their manifests.
 STD_CRATES = {
     "addr2line": "Apache-2.0 OR MIT",
     "adler2": "0BSD OR MIT OR Apache-2.0",
@@ -54,7 +57,9 @@ def linked_crates():
 
 
 def std_crates():
-    """Yields name, version and licence. The version is in the source paths that the compiled crate records."""
+    """Yields the name, version and licence of each crate in `STD_CRATES`. The version is read from the source paths
+    that are embedded in the compiled crate.
+    """
     folder = Path(output("rustc --print target-libdir").strip())
     for name, licence in STD_CRATES.items():
         compiled = b"".join(file.read_bytes() for file in folder.glob(f"lib{name.replace('-', '_')}-*"))
@@ -65,7 +70,9 @@ def std_crates():
 
 
 def c_libraries(crates):
-    """Yields name, version and licence. Two of the crates have their library's version behind their own."""
+    """Yields the name, version and licence of each bundled C library. The crates of jemalloc and Zstandard append the
+    library's version to their own, after a `+`.
+    """
     crate = {crate["name"]: crate for crate in crates}
     header = next(Path(crate["lmdb-master-sys"]["manifest_path"]).parent.rglob("lmdb.h")).read_text()
     yield "LMDB", ".".join(re.findall(r"#define MDB_VERSION_(?:MAJOR|MINOR|PATCH)\s+(\d+)", header)), "OLDAP-2.8"
@@ -107,7 +114,8 @@ def notices(rust, crates):
     for crate in crates:
         name, folder = f"{crate['name']} {crate['version']}", Path(crate["manifest_path"]).parent
         yield f"{name}: {crate['license']}"
-        # Some crates come without a text, and the MPL asks where the source is.
+        # List the authors and the repository, because some crates have no licence file, and the MPL requires stating
+        # where the source is.
         yield from (f"    {line}" for line in [*crate["authors"], crate["repository"]] if line)
         for file in sorted(folder.rglob("*")):
             path = file.relative_to(folder)

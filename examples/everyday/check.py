@@ -1,4 +1,4 @@
-"""Runs the same checks on both versions of the applications, and prints their lengths. See README.md."""
+"""Runs the same checks on with_troupe.py and with_redis.py, and prints the number of lines of each. See README.md."""
 
 import importlib
 import os
@@ -11,7 +11,7 @@ from pathlib import Path
 
 
 class Done(Exception):
-    """Ends a worker or a leader."""
+    """Raised by a callback to end the loop of a worker or a leader."""
 
 
 def session(app):

@@ -14,7 +14,7 @@ def user_of(token, idle):
     return r.getex(f"session:{token}", ex=idle)
 
 
-# A job queue: a job that fails, or whose worker dies, returns after its lease
+# A job queue: if a job fails or its worker dies, the job is delivered again when its lease expires
 def submit(text):
     r.xadd("jobs", {"text": text})
 
@@ -33,14 +33,14 @@ def allow(user, limit, window):
     return r.pipeline().incr(f"hits:{user}").expire(f"hits:{user}", window, nx=True).execute()[0] <= limit
 
 
-# A leader, which raises an error when it has lost its place
+# Leader election: the leader raises an error if it loses the lock
 def lead(step, term):
     with r.lock("leader", timeout=term) as lock:
         while lock.reacquire():
             step()
 
 
-# A live feed: the earlier posts, then the new ones, each with an id that sorts
+# A live feed: yields the existing posts and then the new posts, each with a sortable id
 def post(text):
     r.xadd("feed", {"text": text})
 

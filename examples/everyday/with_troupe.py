@@ -12,7 +12,7 @@ def user_of(token, idle):
     return kv["sessions"].transact([Op.touch(token, expires_in=idle, get=True)])[0].before.text()
 
 
-# A job queue: a job that fails, or whose worker dies, returns after its lease
+# A job queue: if a job fails or its worker dies, the job is delivered again when its lease expires
 def submit(text):
     Queue(kv["jobs"]).put(text)
 
@@ -28,14 +28,14 @@ def allow(user, limit, window):
     return RateLimit(kv["hits"], limit, window).hit(user).allowed
 
 
-# A leader, which raises an error when it has lost its place
+# Leader election: the leader raises an error if it loses the lock
 def lead(step, term):
     with Lock(kv["locks"], "leader", lease=term).hold() as lease:
         while lease.is_held:
             step()
 
 
-# A live feed: the earlier posts, then the new ones, each with an id that sorts
+# A live feed: yields the existing posts and then the new posts, each with a sortable id
 def post(text):
     kv["feed"].set(f"{kv['counters'].incr('feed'):020}", text)
 

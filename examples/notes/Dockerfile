@@ -1,4 +1,4 @@
-# The context is the root of the repository, which has the client.
+# The build context is the root of the repository, because the build needs the JavaScript client.
 ARG NODE_IMAGE=node
 ARG CADDY_IMAGE=caddy
 
@@ -13,6 +13,6 @@ COPY --from=packages /app/examples/notes/dist /srv/dist
 
 FROM packages AS backend
 COPY examples/notes/*.js ./
-# A new volume takes the owner and the mode of the folder that it covers.
+# A new volume inherits the owner and the mode of the directory at which it is mounted.
 RUN install -d -m 700 -o 10001 -g 10001 /run/notes
 USER 10001:10001

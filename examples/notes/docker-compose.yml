@@ -1,9 +1,9 @@
-# The whole application. In this folder:
+# Runs the whole application. In this directory, run:
 #
 #   docker compose up --wait
 #   docker compose exec proxy account set ann
 #
-# Your settings go into `.env` beside this file: docs/how-to/own-application.md.
+# Put your settings into `.env` beside this file. See docs/how-to/own-application.md.
 
 name: notes
 
@@ -25,7 +25,7 @@ x-build: &build
     CADDY_IMAGE: ${NOTES_CADDY_IMAGE:-caddy:2}
 
 services:
-  # Makes the backend's access key at the first start.
+  # Generates the backend's access key at the first start.
   setup:
     <<: *troupe
     build: { context: ../.., dockerfile: deploy/Dockerfile }
@@ -65,7 +65,7 @@ services:
     # As the first process of a container, Node.js would ignore SIGTERM.
     init: true
 
-  # The only service that other machines reach. Its volume holds the accounts and the certificate.
+  # The only service that other machines can reach. Its volume contains the accounts and the certificate.
   proxy:
     build: { <<: *build, target: proxy }
     depends_on:

@@ -1,5 +1,5 @@
-// The backend's HTTP: the calls of sharing.js, for users whom the proxy has signed in. It listens
-// on a Unix socket, so that nothing but the proxy reaches it.
+// The backend's HTTP server. It serves the calls in sharing.js to users whom the proxy has
+// authenticated. It listens on a Unix socket, so that only the proxy can reach it.
 //
 //   node server.js SOCKET
 
@@ -12,13 +12,14 @@ const BODY_BYTES_MAX = 1000
 
 async function answer(request, response) {
   const { url, headers } = request
-  // The proxy has signed the user in on the way here.
+  // The proxy has already signed the user in before this request arrives, so just go to the page.
   if (url === '/api/sign-in') return response.writeHead(303, { location: '/' }).end()
 
   const call = calls.get(url)
   if (!call) throw new Refusal(404, 'There is no such call.')
   const user = checkUser(headers['remote-user'])
-  // A browser also adds the password to the requests of other sites.
+  // Prevent cross-site request forgery: a browser also sends the password with requests that other
+  // sites make.
   if (request.method !== 'POST' || headers.origin !== `https://${headers.host}`) {
     throw new Refusal(403, "Only this site's page may call the backend.")
   }

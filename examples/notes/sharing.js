@@ -1,34 +1,44 @@
-// Who may open which notebook. A notebook is named `OWNER/TITLE`, and its members get credentials
-// for the prefix `notebooks/OWNER/TITLE/`. No name holds a slash, so no prefix begins with another.
+// Access control for notebooks. A notebook is named `OWNER/TITLE`, and its members get temporary
+// credentials for the prefix `notebooks/OWNER/TITLE/`. User names and titles cannot contain a
+// slash, so no notebook's prefix begins with the prefix of another notebook.
 //
-// All notes of a notebook are in one partition, because its members edit the same texts. So each
-// writer can change or delete any note, and no note proves its author. For entries that belong
-// to one member, use the layout of docs/how-to/groups.md instead.
+// All notes of a notebook are in one partition, because its members edit the same texts. Any member
+// with write access can therefore change or delete any note, and the author of a note cannot be
+// verified. For entries that belong to one member, use the key layout of docs/how-to/groups.md
+// instead.
 //
-// The partition `access` lies outside all of these prefixes. Its items are:
+// The partition `access` is outside all of these prefixes. Its items are:
 //
-//   member/USER/OWNER/TITLE   `{ state, mayWrite }`. The state is `member` if the user may open the
-//                             notebook. A guest is `invited` at first, an owner `deleting` at last
-//   guest/OWNER/TITLE/USER    the same for a guest, for the owner's list
-//   count/USER                how many notebooks the user owns
-//   created/USER              how many the user has ever created
+//   member/USER/OWNER/TITLE   a share: `{ state, mayWrite }`. The state is `member` if the user may
+//                             open the notebook, `invited` until a guest accepts, and `deleting`
+//                             while the owner deletes the notebook
+//   guest/OWNER/TITLE/USER    a guest's share again, so that the owner can list the guests
+//   count/USER                the number of notebooks that the user owns
+//   created/USER              the number of notebooks that the user has ever created
 //
-// A share that has ended is overwritten with the state `ended`, and never deleted. By default a
-// restore brings back deleted items, and would so admit a removed guest again.
+// A share that has ended is overwritten with the state `ended`, and never deleted. By default,
+// restoring a backup brings back deleted items, which would give a removed guest access again.
 
 import { Bucket, NEVER, PreconditionFailed } from 'troupe-k2v'
 
-/** A removed account or an old password is of use for at most this long. */
+/**
+ * The lifetime of temporary credentials. After an account is removed or its password is changed,
+ * existing credentials keep working for at most this long.
+ */
 const CREDENTIALS_SECONDS = 600
 /**
- * For each user, over all notebooks. A typist sends the whole note about five times a second, in
- * base64, and each device receives it. For 30 kB and two devices, that is 600 kB/s.
+ * The rate limits of each user, across all notebooks. While a user types, the page sends the whole
+ * note about five times per second, in base64, and each device receives it. For a note of 30 kB and
+ * two devices, that is 600 kB/s.
  */
 const RATES = { requestsPerSecond: 50, bytesPerSecond: 2_000_000 }
 const NOTEBOOK_BYTES_MAX = 200_000
-/** This bounds what a user can store. */
+/** The maximum number of notebooks that a user can own, which limits the user's storage. */
 const NOTEBOOKS_MAX = 50
-/** This bounds the ended shares that a user can leave behind, because those stay for good. */
+/**
+ * The maximum number of notebooks that a user can ever create. This limits the number of ended
+ * shares, which are never deleted.
+ */
 const NOTEBOOKS_EVER_MAX = 1000
 
 const ENDED = { state: 'ended' }
@@ -36,7 +46,10 @@ const ENDED = { state: 'ended' }
 const kv = Bucket.fromEnv()
 const access = kv.partition('access')
 
-/** Each call takes the signed-in user and the request's body, and is safe to repeat. */
+/**
+ * The backend's handlers, by path. Each handler takes the name of the signed-in user and the
+ * request body, and is safe to retry.
+ */
 export const calls = new Map([
   ['/api/account', account],
   ['/api/credentials', credentials],
@@ -48,7 +61,7 @@ export const calls = new Map([
   ['/api/delete', deleteNotebook],
 ])
 
-/** An error that the user is shown, with its HTTP status. */
+/** An error whose message is shown to the user, with the HTTP status of the response. */
 export class Refusal extends Error {
   constructor(status, message) {
     super(message)
@@ -73,18 +86,21 @@ async function account(user) {
 }
 
 async function credentials(user, { owner, title, forUser = user }) {
-  // A page starts with the copies of its last user, whose edits the next one must not send.
+  // A page starts with the local copies of the previous user. Their unsent edits must not be sent
+  // with the credentials of a different user.
   if (forUser !== user) throw new Refusal(403, 'Another user is signed in.')
 
   const notebook = nameOf(owner, title)
   const policy = {
     prefix: `notebooks/${notebook}/`,
-    // The store tells users apart by it: for their rates, in its console, and for a revocation.
+    // Troupe identifies the user by the subject: for rate limits, in the console, and for
+    // revocation.
     subject: user,
     expiresIn: CREDENTIALS_SECONDS,
     ...RATES,
   }
-  // They are issued before the check. So a withdrawal either fails the check, or revokes them.
+  // Issue the credentials before checking the membership. If the share ends concurrently, either
+  // the check fails or the revocation covers these credentials.
   const toRead = await kv.delegate(policy)
   const toWrite = await kv.delegate({ ...policy, write: true, storedBytes: NOTEBOOK_BYTES_MAX })
   const membership = await checkMember(user, notebook)
@@ -111,15 +127,16 @@ async function create(user, { title }) {
   }
 }
 
-/** Invites a guest, who gets no credentials before accepting. */
+/** Invites a guest to a notebook. The guest gets no credentials before accepting. */
 async function share(user, request) {
   const { notebook, guest, ownership } = await checkShare(user, request)
   const { mayWrite } = request
   if (typeof mayWrite !== 'boolean') throw new Refusal(400, '`mayWrite` must be true or false.')
-  // A mistyped name must not give the notebook to a future account.
+  // Reject unknown users, so that a mistyped name cannot share the notebook with a future account.
   if (!(await has(`count/${guest}`))) throw new Refusal(404, `${guest} has never signed in.`)
 
-  // Nothing changes if the guest has a share already, or if a deletion has begun since the check.
+  // The invitation is not written if the guest already has a share, or if the deletion of the
+  // notebook has begun since `checkShare`.
   const invitation = { state: 'invited', mayWrite }
   const listed = await access.get(`guest/${notebook}/${guest}`)
   if (!shareIn(listed)) {
@@ -145,7 +162,7 @@ async function accept(user, { owner, title }) {
   if (!isAccepted) throw new Refusal(403, 'You are not invited to this notebook.')
 }
 
-/** Also declines an invitation. */
+/** Ends the user's own share of a notebook. This also declines an invitation. */
 async function leave(user, { owner, title }) {
   await endShare(nameOf(owner, title), user)
 }
@@ -163,18 +180,20 @@ async function deleteNotebook(user, { title }) {
 
   const deleting = { state: 'deleting', mayWrite: true }
   const marked = await tryTransact([{ sortKey, set: deleting, condition: ownership.etag }])
-  // Another call has just begun the deletion.
+  // The condition failed, because a concurrent call has just begun the deletion.
   if (!marked) return
 
-  // Users are revoked, and not the prefix. The store keeps each revoked name for good, so ever new
-  // titles would use up the room for revocations.
+  // Revoke by user, not by prefix. Troupe keeps each revoked name permanently, so revoking the
+  // prefix of every deleted notebook would eventually reach the limit on revocations.
   for (const [guest] of await sharesUnder(`guest/${notebook}/`)) await endShare(notebook, guest)
   await kv.revoke({ subject: user })
 
-  // Nobody has credentials by now. This also deletes the writes that are still under way.
+  // All credentials for the notebook are revoked now. This call also deletes writes that are still
+  // in flight.
   await kv.deletePartitions(`notebooks/${notebook}/`)
 
-  // The owner sees the notebook, and can try again, until these steps have succeeded.
+  // End the owner's share last. Until all steps have succeeded, the owner still sees the notebook
+  // and can retry the deletion.
   await tryTransact([
     { sortKey, set: ENDED, condition: marked[0].etag },
     { sortKey: `count/${user}`, add: -1 },
@@ -183,30 +202,39 @@ async function deleteNotebook(user, { title }) {
 
 async function endShare(notebook, guest) {
   const listed = `guest/${notebook}/${guest}`
-  // This check also keeps an owner from ending their own membership.
+  // An owner has no `guest/` item, so this check also stops owners from ending their own
+  // membership.
   if (!(await shareAt(listed))) return
   const membership = `member/${guest}/${notebook}`
   const ended = await access.set(membership, ENDED)
 
-  // Only a guest who has accepted is revoked. Otherwise any owner could disturb any user.
+  // Revoke credentials only if the guest has accepted. Otherwise any owner could invalidate the
+  // credentials of any user by inviting and removing them.
   const share = await shareAt(listed)
   if (share?.state === 'member') {
-    // The other members notice nothing. The guest's page gets new credentials for other notebooks.
+    // The other members are not affected. The guest's page fetches new credentials for its other
+    // notebooks.
     await kv.revoke({ subject: guest })
     if (share.mayWrite) await removeHiddenWrites(`notebooks/${notebook}/`)
   }
 
-  // The owner sees the guest, and can try again, until these steps have succeeded.
+  // End the `guest/` item last. Until all steps have succeeded, the owner still sees the guest and
+  // can retry.
   await tryTransact([
     { sortKey: membership, condition: ended.etag },
     { sortKey: listed, set: ENDED },
   ])
 }
 
-/** Credentials also allow what the page does not show: receipts, expiries and other partitions. */
+/**
+ * Cleans up what a removed guest could have written under `prefix` without the page showing it: the
+ * receipts with which local copies track their writes, expiry times on notes, and items in other
+ * partitions.
+ */
 async function removeHiddenWrites(prefix) {
   const notes = kv.partition(`${prefix}notes`)
-  // Forged receipts look like real ones. The remaining devices write theirs anew.
+  // Delete all receipts, because forged receipts look like real ones. The remaining devices write
+  // their receipts again.
   await notes.deleteRange({ prefix: '~copy/' })
   for await (const { sortKey, expires } of notes.items()) {
     if (expires.some((time) => time !== null)) await notes.touch(sortKey, { expiresIn: NEVER })
@@ -216,7 +244,11 @@ async function removeHiddenWrites(prefix) {
   }
 }
 
-/** The request names only a title, so a user can share no notebook of another owner. */
+/**
+ * Checks that `user` may share the notebook `title` with `guest`, and returns the notebook's name,
+ * the guest and the owner's membership item. The owner is always `user`, so nobody can share
+ * another owner's notebook.
+ */
 async function checkShare(user, { title, guest }) {
   const notebook = nameOf(user, title)
   if (checkUser(guest) === user) throw new Refusal(400, 'You own this notebook.')
@@ -230,8 +262,9 @@ async function checkMember(user, notebook) {
 }
 
 /**
- * Allows e-mail addresses. Never allow braces: if a sign-in service names no user, some versions of
- * Caddy send a `{placeholder}`, which would be one account for everybody.
+ * Returns `name` if it is a valid user name, and throws otherwise. E-mail addresses are valid.
+ * Never allow braces: if a sign-in service supplies no user name, some versions of Caddy send a
+ * literal `{placeholder}`, and everybody would share that account.
  */
 export function checkUser(name) {
   if (typeof name === 'string' && /^[a-zA-Z0-9][\w.@+-]{0,63}$/.test(name)) return name
@@ -248,12 +281,14 @@ async function has(key) {
   return (await access.get(key)).exists
 }
 
-/** The condition that nobody has written the item since this read. */
+/** Returns a condition that holds only if the item has not been written since `item` was read. */
 function unchanged(item) {
   return item.exists ? item.etag : 'absent'
 }
 
-/** The item's share, unless it has none or that has ended. */
+/**
+ * Returns the share in `item`, or `undefined` if the item does not exist or the share has ended.
+ */
 function shareIn(item) {
   const share = item.exists ? item.json() : ENDED
   return share.state === ENDED.state ? undefined : share
@@ -263,7 +298,10 @@ async function shareAt(key) {
   return shareIn(await access.get(key))
 }
 
-/** Pairs of the rest of a key, and its share. */
+/**
+ * Returns the shares under `prefix` that have not ended, as pairs of the sort key without the
+ * prefix and the share.
+ */
 async function sharesUnder(prefix) {
   const shares = []
   for await (const item of access.items({ prefix })) {
@@ -273,7 +311,10 @@ async function sharesUnder(prefix) {
   return shares
 }
 
-/** Returns the operations' results, or false if a condition does not hold. */
+/**
+ * Runs a transaction on the partition `access`. Returns the results of the operations, or `false`
+ * if a condition fails.
+ */
 async function tryTransact(operations) {
   try {
     return await access.transact(operations)

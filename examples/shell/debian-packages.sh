@@ -1,18 +1,21 @@
 #!/bin/sh
-# Loads this machine's Debian package list into K2V, and checks that everything comes back.
+# Loads this machine's Debian package list into K2V, and checks that all data can be read back.
 #
 #   sh examples/shell/debian-packages.sh
 #
-# Partition = section, sort key = package, value = the package's stanza, byte for byte: of the installed packages
-# (/var/lib/dpkg/status) and, in partitions that begin with `available/`, of those that apt's lists offer. The variables that
-# `troupe dev` prints say where the server is. The script makes two buckets, `debian-packages` and `debian-packages-copy`,
-# loads the first one, and exports it into the second. TROUPE and K2V_CLI name the programs if they are not on the PATH.
+# The partition key is the section, the sort key is the package name, and the value is the package's stanza, byte for
+# byte. The script loads the installed packages (/var/lib/dpkg/status), and loads the packages in apt's lists into
+# partitions that begin with `available/`. It creates the bucket `debian-packages`, loads it, and exports it into a
+# second bucket, `debian-packages-copy`.
+#
+# Set the variables that `troupe dev` prints, so that the script finds the server. Set TROUPE and K2V_CLI to the paths
+# of the binaries if they are not on the PATH.
 set -eu
 
 troupe=${TROUPE:-troupe}
 cli=${K2V_CLI:-k2v-cli}
 copy=debian-packages-copy
-# The URL names another bucket.
+# K2V_URL contains the name of a different bucket.
 unset K2V_URL
 export K2V_BUCKET=debian-packages
 work=$(mktemp -d)
@@ -24,7 +27,8 @@ fail() {
     exit 1
 }
 
-# An item a line, as `k2v-cli import` reads them, sorted; and the count of values and bytes.
+# Converts the stanzas on standard input to the format of `k2v-cli import`, with one item per line. The argument is a
+# prefix for the partition keys.
 stanzas_to_items() {
     perl -MMIME::Base64=encode_base64 -e '
         use strict;
@@ -34,7 +38,7 @@ stanzas_to_items() {
             $stanza =~ s/\n+\z/\n/;
             my ($package) = $stanza =~ /^Package: *(\S+)/m or next;
             my ($section) = $stanza =~ /^Section: *(\S+)/m;
-            # The same package in several lists: the last one stays.
+            # If a package occurs in several lists, the last stanza wins.
             $items{$ARGV[0] . ($section // "none")}{$package} = $stanza;
         }
         my $json = sub { my $text = shift; $text =~ s/(["\\])/\\$1/g; $text };
@@ -58,7 +62,7 @@ stanzas_to_items "" </var/lib/dpkg/status >"$work/unsorted"
 for list in /var/lib/apt/lists/*_Packages*; do
     [ -e "$list" ] || continue
     [ -n "${DEBIAN_INSTALLED_ONLY:-}" ] && continue
-    # Lists may be compressed in several ways; apt knows them all.
+    # The lists may use several compression formats, and apt-helper reads all of them.
     /usr/lib/apt/apt-helper cat-file "$list" && echo
 done | stanzas_to_items "available/" >>"$work/unsorted"
 LC_ALL=C sort "$work/unsorted" >"$work/items"

@@ -1,5 +1,5 @@
-//! `troupe activity`: the traffic of the last hour, and the last refused and slow requests of all
-//! nodes.
+//! `troupe activity`: shows the traffic of the last hour, and the most recent failed and slow
+//! requests of all nodes.
 
 use super::client::Client;
 use super::delegation::user_cell;
@@ -65,7 +65,8 @@ fn requests(
             .milliseconds
             .map(|ms| format!("{ms} ms, "))
             .unwrap_or_default();
-        // The detail may quote a client: its control characters must not reach the terminal.
+        // The detail may contain text from a client, so keep control characters away from the
+        // terminal.
         let detail = request.detail.replace(char::is_control, " ");
         vec![
             request.time.clone(),

@@ -16,14 +16,14 @@ pub(super) enum AdminTokenCommand {
     List,
     /// Show a token, without its secret
     Info {
-        /// An id, a name, or the beginning of an id
+        /// The token's id, name or id prefix
         token: String,
     },
     /// Create a token; its secret is shown only once
     Create(CreateTokenArgs),
     /// Rename a token
     Rename {
-        /// An id, a name, or the beginning of an id
+        /// The token's id, name or id prefix
         token: String,
         /// The new name
         new_name: String,
@@ -32,10 +32,10 @@ pub(super) enum AdminTokenCommand {
     Set(SetTokenArgs),
     /// Delete a token
     Delete {
-        /// An id, a name, or the beginning of an id
+        /// The token's id, name or id prefix
         token: String,
-        /// Also delete the tokens that it created, and theirs. Otherwise the command asks, or keeps
-        /// them with --yes
+        /// Also delete the tokens that this token created, directly or indirectly. Without this
+        /// option the command asks, or keeps them if --yes is given
         #[arg(long)]
         with_descendants: bool,
         /// Do not ask for confirmation
@@ -56,19 +56,20 @@ pub(super) struct CreateTokenArgs {
     name: Option<String>,
     #[command(flatten)]
     expiration: Expiration,
-    /// Names of calls, separated by commas; `*` for all of them. Without this option the token may
-    /// make every call, as in Garage, and the command prints a warning
+    /// The admin API calls that the token may make, separated by commas, or `*` for all calls.
+    /// Without this option the token may make every call, as in Garage, and the command prints a
+    /// warning
     #[arg(long, value_delimiter = ',')]
     scope: Option<Vec<String>>,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct SetTokenArgs {
-    /// An id, a name, or the beginning of an id
+    /// The token's id, name or id prefix
     token: String,
     #[command(flatten)]
     expiration: NewExpiration,
-    /// Names of calls, separated by commas; `*` for all of them
+    /// The admin API calls that the token may make, separated by commas, or `*` for all calls
     #[arg(long, value_delimiter = ',')]
     scope: Option<Vec<String>>,
 }
@@ -260,8 +261,8 @@ fn expiration_of(token: &GetAdminTokenInfoResponse) -> String {
     expiration_text(token.expiration.as_deref(), token.expired)
 }
 
-/// The API accepts unknown names, which tools for newer servers send. Here they are marked, as they
-/// may be typing errors.
+/// Formats a token's scope, and marks unknown call names because they may be typing errors. The
+/// admin API accepts unknown names, because tools written for newer servers send them.
 fn scope_text(scope: &[String]) -> String {
     let marked = |name: &String| {
         if is_scope(name) {

@@ -1,4 +1,4 @@
-//! `troupe alarms`: the alarms of all nodes, for operators and for checks that use the exit code.
+//! `troupe alarms`: lists the alarms of all nodes. Monitoring scripts can use the exit code.
 
 use super::client::Client;
 use super::each_node::{failure, nodes, short};

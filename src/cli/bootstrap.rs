@@ -1,11 +1,12 @@
-//! Sets up a cluster without an operator: the first layout, if the configuration gives the number
-//! of nodes to expect, and then the default bucket and key.
+//! Sets up a new cluster without an operator. Creates the first layout if `bootstrap_expect` is
+//! configured, and then the default bucket and key.
 //!
-//! Every node stages its own role, and staged roles spread to the other nodes. When the expected
-//! number of roles is known, a node that is linked with all of them applies them as the first
-//! layout, because each has to accept it. The nodes take turns by their ids. Only one version can
-//! become the first. A node that joins later, or with an empty disk, receives the layout from the
-//! others, which discards its staged role.
+//! Every node stages its own role, and staged roles propagate to the other nodes. Once a node has
+//! seen the expected number of roles, it applies them as the first layout. The node must be
+//! connected to all nodes with a staged role, because each of them has to accept that layout. The
+//! nodes try one after another, in the order of their ids, and only one layout can become
+//! version 1. A node that joins later, or with an empty disk, receives the layout from the other
+//! nodes, and its staged role is discarded.
 
 use super::provision::{Defaults, ProvisionError, audit, provision_defaults, role_of_disk};
 use serde_json::json;
@@ -19,13 +20,14 @@ use troupe_control::{Command, Control};
 /// The interval between checks of the staged roles, and the delay before a failed step is retried.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How much later each node tries the first layout than the one before it, and how long a link may
-/// be missing before the log names it. Nodes that try at once only delay each other, so the time
-/// need not suit the network.
+/// The delay between the attempts of consecutive nodes to apply the first layout. A missing
+/// connection is also logged after this long. The value does not need to match the network's
+/// latency, because simultaneous attempts only delay each other.
 const TURN: Duration = Duration::from_secs(2);
 
-/// Returns once the cluster has a layout and its default bucket and key. Unless the node
-/// `may_found_cluster`, it only waits for the layout, and offers no role for a first one.
+/// Runs the bootstrap, retrying after errors, until the cluster has a layout and its default bucket
+/// and key. If `may_found_cluster` is false, the node does not stage a role or create the first
+/// layout, and waits for a layout instead.
 pub(super) async fn bootstrap(
     config: &Config,
     control: Control,
@@ -67,7 +69,10 @@ pub(super) async fn bootstrap(
     }
 }
 
-/// One step towards the first layout. `complete_since` is when all offers had arrived.
+/// Takes the next step towards the first layout: stages the role of `node`, or applies the staged
+/// roles once there are `expect` of them and it is this node's turn.
+///
+/// `complete_since` records when this node first saw the expected number of roles.
 async fn offer_role_or_apply_layout(
     control: &Control,
     node: NodeId,

@@ -21,36 +21,36 @@ pub(super) enum BucketCommand {
     List,
     /// Show a bucket, its usage and its access keys
     Info {
-        /// A name, an id, or the beginning of an id
+        /// The bucket's name, id or id prefix
         bucket: String,
     },
     /// Show the partitions of a bucket with the most stored bytes and tombstone bytes
     Largest {
-        /// A name, an id, or the beginning of an id
+        /// The bucket's name, id or id prefix
         bucket: String,
     },
     /// Create a bucket
     Create {
-        /// Its name
+        /// The name of the new bucket
         name: String,
     },
     /// Delete an empty bucket
     Delete {
-        /// A name, an id, or the beginning of an id
+        /// The bucket's name, id or id prefix
         bucket: String,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
-    /// Bring back a bucket within a day of its deletion, with its names, permissions, quotas and
-    /// CORS rules
+    /// Restore a bucket within a day of its deletion, with its names, permissions, quotas and CORS
+    /// rules
     ///
-    /// Only an empty bucket can be deleted. Items that were deleted before it come back with
-    /// `troupe backup restore`.
+    /// The restored bucket is empty, because only an empty bucket can be deleted. Use
+    /// `troupe backup restore` to recover items that were deleted earlier.
     Undelete {
-        /// A name that it had, or its id; without it, the deleted buckets are listed
+        /// A former name or the id of the bucket; omit it to list the deleted buckets
         bucket: Option<String>,
-        /// A new name, if another bucket has taken an old one
+        /// A new name for the bucket, if another bucket now uses one of its former names
         #[arg(long = "as", value_name = "NAME", requires = "bucket")]
         alias: Option<String>,
     },
@@ -76,11 +76,11 @@ pub(super) struct QuotaArgs {
     /// The limit on items; `none` removes it
     #[arg(long, value_name = "COUNT", value_parser = bound::<u64>)]
     max_objects: Option<Bound<u64>>,
-    /// The bucket: a name, an id, or the beginning of an id
+    /// The bucket's name, id or id prefix
     bucket: String,
 }
 
-/// A quota, or `None` to remove it.
+/// The value of a quota option. `None` stands for the argument `none`, which removes the quota.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bound<T>(pub(super) Option<T>);
 
@@ -97,7 +97,7 @@ pub(super) struct AliasArgs {
     /// Make the alias local to this access key
     #[arg(long, value_name = "KEY")]
     local: Option<String>,
-    /// The bucket: a name, an id, or the beginning of an id
+    /// The bucket's name, id or id prefix
     existing: String,
     /// The new name
     new: String,
@@ -108,24 +108,24 @@ pub(super) struct UnaliasArgs {
     /// The alias is local to this access key
     #[arg(long, value_name = "KEY")]
     local: Option<String>,
-    /// The name
+    /// The alias to remove
     name: String,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct PermissionArgs {
-    /// Read items, list partitions, poll
+    /// The permission to read items, list partitions and poll
     #[arg(long)]
     read: bool,
-    /// Insert and delete items
+    /// The permission to insert and delete items
     #[arg(long)]
     write: bool,
-    /// Change the bucket itself
+    /// The permission to change the bucket itself
     #[arg(long)]
     owner: bool,
-    /// The bucket: a name, an id, or the beginning of an id
+    /// The bucket's name, id or id prefix
     bucket: String,
-    /// The key: an id or a name
+    /// The access key's id or name
     #[arg(long)]
     key: String,
 }
@@ -140,19 +140,19 @@ pub(super) struct AllowArgs {
 
 #[derive(Debug, Default, Args)]
 struct Extent {
-    /// Restrict the named permissions to partition keys with this prefix, which replaces their
-    /// former one
+    /// Restrict the given permissions to partition keys with this prefix, replacing any previous
+    /// prefix
     #[arg(long, conflicts_with_all = ["owner", "whole_bucket"], value_parser = NonEmptyStringValueParser::new())]
     prefix: Option<String>,
-    /// Lift the restriction of the named permissions. Without this option, a restricted key stays
-    /// restricted
+    /// Remove the prefix restriction from the given permissions. Without this option, a restricted
+    /// key stays restricted
     #[arg(long)]
     whole_bucket: bool,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct CorsArgs {
-    /// The bucket: a name, an id, or the beginning of an id
+    /// The bucket's name, id or id prefix
     bucket: String,
     #[command(flatten)]
     action: CorsAction,
@@ -266,7 +266,8 @@ async fn largest(client: &Client, bucket: &str) -> Result<Report, CliError> {
     let id = find_bucket(client, bucket).await?.id;
     let found: ListLargestPartitionsResponse =
         client.get("ListLargestPartitions", &[("id", &id)]).await?;
-    // Tenants choose partition keys: their control characters must not reach the terminal.
+    // Clients choose the partition keys, so escape control characters before they reach the
+    // terminal.
     let rows = found.partitions.iter().map(|row| {
         vec![
             Bytes(row.stored_bytes).to_string(),
@@ -437,7 +438,8 @@ async fn unalias(client: &Client, args: UnaliasArgs) -> Result<Report, CliError>
     ))
 }
 
-/// The alias is local if there is a key.
+/// Builds a request for an alias that is local to `access_key_id`, or for a global alias if
+/// `access_key_id` is `None`.
 fn alias_request(
     bucket_id: String,
     access_key_id: Option<String>,
@@ -500,7 +502,7 @@ pub(super) fn or_none(quota: Option<impl ToString>) -> String {
     quota.map_or("none".to_owned(), |max| max.to_string())
 }
 
-/// A quota that is not given stays unchanged.
+/// Updates the quotas of a bucket. A quota that `args` omits keeps its current value.
 async fn set_quotas(client: &Client, args: QuotaArgs) -> Result<Report, CliError> {
     let bucket = find_bucket(client, &args.bucket).await?;
     let quotas = ApiBucketQuotas {
@@ -529,7 +531,7 @@ async fn cors(client: &Client, args: CorsArgs) -> Result<Report, CliError> {
         None if args.action.get => {
             return Ok(Report::json(&bucket.cors_rules));
         }
-        // The third action: `--clear`.
+        // Neither `--set` nor `--get` was given, so the action is `--clear`.
         None => Vec::new(),
     };
 
@@ -572,8 +574,8 @@ fn read_rules(path: &Path) -> Result<Vec<ApiCorsRule>, CliError> {
     }
 }
 
-/// `RWO`, with a dash for what is not allowed, followed by the prefixes to which reading and
-/// writing are restricted.
+/// Formats permissions as `RWO` (read, write, owner), with a dash for each missing permission.
+/// Appends the prefixes to which reads and writes are restricted, if any.
 pub(super) fn permission_text(
     permissions: ApiBucketKeyPerm,
     read_prefix: Option<&str>,

@@ -1,8 +1,9 @@
-//! The commands' client of the admin API: HTTP over the Unix socket in `metadata_dir`, or over the
-//! admin port.
+//! The admin API client that the commands use. It sends HTTP requests over the Unix socket in
+//! `metadata_dir`, or to the admin port.
 //!
-//! A call has no fixed time limit, because a snapshot may take hours. While it waits, the client
-//! probes the node, and gives up when the probes go unanswered.
+//! A call has no fixed timeout, because a snapshot may take hours. While the client waits for a
+//! response, it sends liveness probes to the node, and fails the call if the node stops responding
+//! to them.
 
 use super::limits::{CONNECT_TIMEOUT, PROBE_INTERVAL, PROBES_MISSED_MAX};
 use reqwest::header::{CONTENT_TYPE, HeaderValue};
@@ -20,30 +21,32 @@ use troupe_admin::model::ErrorBody;
 use troupe_admin::path_of;
 use troupe_admin::socket::ShortPath;
 
-/// Calls one node.
+/// A client for the admin API of one node.
 #[derive(Clone)]
 pub(super) struct Client {
     http: reqwest::Client,
-    /// Its path is a prefix of each call's path, for proxies.
+    /// The base URL. Its path is prepended to the path of each call, so that the API can be behind
+    /// a reverse proxy.
     url: Url,
-    /// `None` for the admin port.
+    /// The node's admin socket, or `None` if the client connects to the admin port.
     socket: Option<Arc<Socket>>,
 }
 
 /// The admin socket of a node on this machine.
 struct Socket {
-    /// As errors name it.
+    /// The full path of the socket, for error messages.
     path: PathBuf,
-    /// What `http` connects to.
+    /// A path to the socket that is short enough for a socket address. The HTTP client connects to
+    /// this path, which may be a temporary link that is removed on drop.
     _short: ShortPath,
 }
 
-/// The next step after a call whose outcome is unknown. The check comes first, because repeating a
-/// command such as `key create` would make its change twice.
+/// Advice for error messages about a call with an unknown outcome. The user should check before
+/// retrying, because running a command such as `key create` again would make its change twice.
 const UNKNOWN_RESULT_ADVICE: &str = "If the command makes a change, check for the change with the matching `list` or \
     `info` command, such as `troupe bucket list`, and run the command again if the change is missing";
 
-/// A call failed.
+/// An error from a call to the admin API.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ClientError {
     #[error(
@@ -90,8 +93,9 @@ pub(super) enum ClientError {
     UnexpectedResponse { status: StatusCode },
 }
 
-/// Returns advice for a node that may still be running, if the directory of its `socket` is
-/// missing. A restart would destroy the last copy of that node's data.
+/// Returns extra advice for the "not running" error if the directory of `socket` is missing, and an
+/// empty string otherwise. The node may still be running with its directory deleted, and a restart
+/// would then destroy the last copy of its data.
 fn removal_hint(socket: &Path) -> &'static str {
     if socket.parent().is_none_or(Path::exists) {
         return "";
@@ -120,14 +124,17 @@ impl Client {
         })
     }
 
-    /// `builder` holds the token and the certificate authorities.
+    /// Creates a client for the admin API at `url`. The caller must already have configured the
+    /// admin token and the certificate authorities in `builder`.
     pub(super) fn at_port(url: Url, builder: ClientBuilder) -> Result<Client, reqwest::Error> {
-        // It fails only if a provider is installed already.
+        // Ignore the result: this call fails only if a provider is already installed.
         #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
         let _ = rustls::crypto::ring::default_provider().install_default();
-        // Secrets travel both ways, so only the named host is asked.
+        // Requests and responses contain secrets, so use no proxy and follow no redirect to another
+        // host.
         let builder = builder.no_proxy().redirect(Policy::none());
-        // A reused connection may close as the call is sent, which would leave its outcome unknown.
+        // Do not reuse connections. An idle connection may close just as a call is sent, which
+        // would leave the call's outcome unknown.
         let builder = builder.http1_only().pool_max_idle_per_host(0);
         Ok(Client {
             http: builder.connect_timeout(CONNECT_TIMEOUT).build()?,
@@ -163,7 +170,8 @@ impl Client {
         self.send(Method::POST, call, &[], body).await
     }
 
-    /// Succeeds if the node answers at all.
+    /// Checks that the node is reachable. Any HTTP response counts as success, even an error
+    /// status.
     pub(super) async fn reach(&self) -> Result<(), ClientError> {
         self.exchange(self.probe()).await.map(drop)
     }
@@ -182,7 +190,7 @@ impl Client {
         })
     }
 
-    /// Returns the body of a successful response.
+    /// Sends a call and returns the response body. Returns an error unless the status is 2xx.
     async fn send(
         &self,
         method: Method,
@@ -205,7 +213,8 @@ impl Client {
             ..
         } = serde_json::from_slice(&body)
             .map_err(|_| ClientError::UnexpectedResponse { status })?;
-        // Name the call: a command makes several, and the token's scope must contain each.
+        // Include the name of the call, because a command may make several calls and the token's
+        // scope must contain each of them.
         let message = if status == StatusCode::FORBIDDEN {
             format!("{call}: {message}")
         } else {
@@ -246,7 +255,8 @@ impl Client {
         }
     }
 
-    /// A call that needs no scope, and waits for no disk and no other node.
+    /// Builds a liveness probe. The call `Live` needs no token scope, and does not wait for the
+    /// disk or for other nodes.
     fn probe(&self) -> RequestBuilder {
         self.http.get(self.url_of("Live", &[]))
     }
@@ -292,8 +302,9 @@ impl Client {
     }
 }
 
-/// Returns when several probes in a row have failed. It counts probes and not time, so that a
-/// command that was suspended does not blame the node.
+/// Probes the node periodically, and returns once [`PROBES_MISSED_MAX`] consecutive probes have
+/// failed. Counts probes instead of elapsed time, so that suspending the command does not make the
+/// node look unresponsive.
 async fn until_silent(is_answered: impl AsyncFn() -> bool) {
     let mut missed = 0;
     while missed < PROBES_MISSED_MAX {

@@ -1,4 +1,4 @@
-//! `troupe console`: a link that signs a browser in.
+//! `troupe console`: prints a link that signs a browser in to the web console.
 
 use super::client::Client;
 use super::error::CliError;
@@ -8,8 +8,8 @@ use troupe_admin::model::CreateConsoleLinkResponse;
 
 #[derive(Debug, Args)]
 pub(super) struct ConsoleArgs {
-    /// Where the browser reaches this node's admin port, such as `https://node1:3903` [default:
-    /// --endpoint, or `admin.public_endpoint`, or else the port's own address]
+    /// The URL at which the browser reaches this node's admin port, such as `https://node1:3903`
+    /// [default: --endpoint, or `admin.public_endpoint`, or else the port's own address]
     #[arg(long, value_name = "URL")]
     url: Option<String>,
 }
@@ -23,7 +23,9 @@ pub(super) async fn run(client: &Client, args: ConsoleArgs) -> Result<Report, Cl
     Ok(Report::new(&link, text).short(url))
 }
 
-/// A new link, as a URL and as the node describes it.
+/// Creates a sign-in link for the web console, and returns its full URL and the node's response.
+/// The URL begins with `url` if given, otherwise with the client's endpoint or the origin that the
+/// node reports.
 pub(super) async fn link(
     client: &Client,
     url: Option<String>,

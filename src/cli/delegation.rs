@@ -1,5 +1,5 @@
-//! `troupe key delegate` derives temporary credentials from a key's secret, and `troupe key revoke`
-//! ends them.
+//! `troupe key delegate` derives temporary credentials from an access key's secret, and
+//! `troupe key revoke` revokes them.
 
 use super::client::Client;
 use super::error::CliError;
@@ -20,16 +20,16 @@ use troupe_gateway::http::sigv4::session_secret;
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("scope").required(true))]
 struct ScopeArgs {
-    /// The parent key: an id, a name, or the beginning of an id
+    /// The parent key's id, name or id prefix
     key: String,
-    /// The bucket; not needed if the key has permissions on only one
+    /// The bucket; may be omitted if the key has permissions on only one bucket
     #[arg(long)]
     bucket: Option<String>,
     /// The prefix of the partition keys to which the credentials are restricted
     #[arg(long, value_parser = NonEmptyStringValueParser::new(), group = "scope")]
     prefix: Option<String>,
-    /// Instead of --prefix: only credentials without a prefix, which reach all partitions that the
-    /// key may use
+    /// Instead of --prefix: select only credentials without a prefix, which can access all
+    /// partitions that the key can access
     #[arg(long, group = "scope")]
     all_partitions: bool,
 }
@@ -38,8 +38,8 @@ struct ScopeArgs {
 pub(super) struct DelegateArgs {
     #[command(flatten)]
     scope: ScopeArgs,
-    /// Who gets the credentials. Rates, the log and `troupe top` then count this name as the user,
-    /// and not the prefix. It grants nothing
+    /// The name of the user who gets the credentials. Rate limits, the log and `troupe top` then
+    /// identify the user by this name instead of the prefix. The name grants no permissions
     #[arg(long)]
     subject: Option<Subject>,
     /// The time until the credentials expire, such as 1h or 15m
@@ -59,12 +59,13 @@ pub(super) struct DelegateArgs {
 pub(super) struct RevokeArgs {
     #[command(flatten)]
     scope: ScopeArgs,
-    /// Instead of --prefix: the credentials with this subject, whatever their prefix
+    /// Instead of --prefix: revoke the credentials with this subject, whatever their prefix
     #[arg(long, group = "scope")]
     subject: Option<Subject>,
 }
 
-/// The text form sets the variables that clients read. The short form is `id:secret:token`.
+/// Derives temporary credentials from an access key. The report's text consists of shell commands
+/// that set the clients' environment variables, and its short form is `id:secret:token`.
 pub(super) async fn delegate(client: &Client, args: DelegateArgs) -> Result<Report, CliError> {
     let key = find_key_with_secret(client, &args.scope.key).await?;
     let id = &key.access_key_id;
@@ -157,8 +158,9 @@ pub(super) async fn revoke(client: &Client, args: RevokeArgs) -> Result<Report, 
     Ok(Report::done(text))
 }
 
-/// The user of temporary credentials in a table, or a dash. Its name is quoted, so that it cannot
-/// forge a column or reach the terminal.
+/// Formats the user of temporary credentials for a table cell: the subject, else the prefix, else a
+/// dash. The name is quoted and escaped, so that it cannot imitate another column or send control
+/// characters to the terminal.
 pub(super) fn user_cell(prefix: Option<&str>, subject: Option<&str>) -> String {
     match (subject, prefix) {
         (Some(subject), _) => format!("subject {subject:?}"),
@@ -167,7 +169,8 @@ pub(super) fn user_cell(prefix: Option<&str>, subject: Option<&str>) -> String {
     }
 }
 
-/// The cluster does not know which credentials exist, so it cannot refuse a mistyped name.
+/// Returns the confirmation of a revocation, which states exactly which credentials were revoked.
+/// The cluster does not track issued credentials, so it cannot reject a mistyped prefix or subject.
 fn revoked_text(key: &str, prefix: Option<&str>, subject: Option<&str>) -> String {
     const NEW_ONES: &str = "New ones will work: at once, unless a clock was just set back.";
     if let Some(subject) = subject {
@@ -191,8 +194,10 @@ fn revoked_text(key: &str, prefix: Option<&str>, subject: Option<&str>) -> Strin
     text
 }
 
-/// Refuses a policy under which every request would be denied. The bucket is named by its id, which
-/// cannot come to mean another bucket.
+/// Builds the policy for temporary credentials. Fails if the parent key lacks a requested
+/// permission everywhere under the requested prefix.
+///
+/// The policy identifies the bucket by id, because a name could later refer to a different bucket.
 fn policy(args: &DelegateArgs, bucket: &KeyInfoBucketResponse) -> Result<Policy, &'static str> {
     let asked = args.scope.prefix.as_deref().unwrap_or_default();
     let overlaps = |granted: Option<&str>| {

@@ -19,16 +19,16 @@ use troupe_node::{Node, reachable};
 
 #[derive(Debug, Args)]
 pub(super) struct DevArgs {
-    /// The folder for all data; created if it does not exist, with a .gitignore
+    /// The directory for all data; created with a .gitignore if it does not exist
     #[arg(long, default_value = "troupe-dev")]
     dir: PathBuf,
-    /// Where the K2V API listens; port 0 picks a free one
+    /// The listen address of the K2V API; port 0 picks a free port
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:3904")]
     k2v_addr: SocketAddr,
-    /// Where the admin API listens
+    /// The listen address of the admin API
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:3903")]
     admin_addr: SocketAddr,
-    /// Where other nodes would connect
+    /// The listen address for RPC connections from other nodes
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:3901")]
     rpc_addr: SocketAddr,
 }
@@ -61,14 +61,16 @@ pub(super) async fn run(args: DevArgs, build: Build, uptime: &Uptime) -> Result<
     let client = Client::at_socket(config.admin_socket())?;
     let mut node = Node::prepare(&config, build).await?;
     uptime.start();
-    // The folder is locked now, so this cannot overwrite the file of another node.
+    // The node has locked the directory, so this cannot overwrite the configuration of another
+    // running node.
     let ready = match whole_file::replace(&args.dir, CONFIG_FILE, text.as_bytes()) {
         Ok(()) => provision(&config, &node).await,
         Err(source) => Err(unwritable(source)),
     };
 
     let link = console::link(&client, None).await;
-    // In a long path it holds a temporary link, which a node that is killed would leave behind.
+    // Drop the client now. If the socket's path is long, the client owns a temporary symbolic link,
+    // which would be left behind if the process were killed.
     drop(client);
 
     let shown = ready.and_then(|credentials| {
@@ -86,14 +88,16 @@ pub(super) async fn run(args: DevArgs, build: Build, uptime: &Uptime) -> Result<
     }
 }
 
-/// The absolute path of the configuration file. Creates the folder if it does not exist.
+/// Returns the absolute path of the configuration file in `dir`. Creates `dir` if it does not
+/// exist.
 fn config_file(dir: &Path) -> io::Result<PathBuf> {
     whole_file::create_dir(dir)?;
     Ok(dir.canonicalize()?.join(CONFIG_FILE))
 }
 
-/// Keeps `git add` from staging the node's secrets. Only an empty folder gets the file: in another
-/// one, such as that of `--dir .`, it would hide the user's own files too.
+/// Writes a `.gitignore` into `dir`, so that `git add` does not stage the node's secrets. Writes
+/// the file only if `dir` is empty, because otherwise, as with `--dir .`, it would also hide the
+/// user's own files.
 fn hide_from_git(dir: &Path) -> io::Result<()> {
     if fs::read_dir(dir)?.next().is_none() {
         return fs::write(dir.join(GITIGNORE_FILE), GITIGNORE);
@@ -112,7 +116,7 @@ fn hide_from_git(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The configuration that the node starts from.
+/// Generates the contents of the development node's configuration file.
 fn config_text(args: &DevArgs, file: &Path) -> io::Result<String> {
     let dir = file.parent().and_then(Path::to_str);
     let dir = dir.ok_or_else(|| io::Error::other("the folder's path is not UTF-8"))?;
@@ -135,7 +139,8 @@ async fn provision(config: &Config, node: &Node) -> Result<Credentials, CliError
     Ok(provision::development(&node.control, &BUCKET.parse()?, &KEY_NAME.parse()?).await?)
 }
 
-/// Lines to paste into a shell.
+/// Returns the shell commands that set the connection variables for clients, preceded by comments
+/// with the URLs of the admin API and the console.
 fn exports(
     config: &Config,
     node: &Node,
@@ -174,7 +179,7 @@ fn exports(
     text
 }
 
-/// Quotes a word for a shell, if it needs that.
+/// Quotes `word` for a POSIX shell, unless it contains only safe characters.
 pub(super) fn quoted(word: &str) -> String {
     if word
         .bytes()

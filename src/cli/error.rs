@@ -12,8 +12,10 @@ use troupe_node::identity::IdentityError;
 use troupe_store::DAMAGE_ADVICE;
 use troupe_transport::PeerAddr;
 
-/// Why a command fails. Exit codes: 1 the node refused or failed, 2 the command or the
-/// configuration is wrong, 3 the node cannot be reached, 4 a restore has skipped damaged objects.
+/// An error that ends a command.
+///
+/// The exit code is 2 for an invalid command line or configuration, 3 if the node cannot be
+/// reached, 4 if a restore has skipped damaged objects, and 1 for any other failure.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CliError {
     #[error(transparent)]
@@ -215,7 +217,7 @@ impl CliError {
     }
 }
 
-/// Why a node is not replaced. Nothing was changed.
+/// The reason why `troupe layout replace` cannot replace a node.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReplaceError {
     #[error(
@@ -256,7 +258,7 @@ pub(super) enum ReplaceError {
     TakenBack(String),
 }
 
-/// Why an import from Garage is not complete. Repeating it is safe.
+/// The reason why an import from Garage did not complete. It is safe to run the import again.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ImportError {
     #[error("--garage-k2v must name the K2V port of Garage, and --k2v that of Troupe: check both")]

@@ -1,4 +1,5 @@
-//! The expiration of a key or a token: a date, or a duration from now.
+//! Command-line options for the expiration of an access key or admin token, given as a date or as a
+//! duration from now.
 
 use super::client::Client;
 use super::error::CliError;
@@ -13,16 +14,16 @@ use troupe_base::clock::wall_now;
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 pub(super) struct Expiration {
-    /// The date at which it expires, in RFC 3339
+    /// The expiration date, in RFC 3339 format
     #[arg(long, value_name = "DATE")]
     expires_at: Option<String>,
-    /// The time until it expires, such as 30d or 12h
+    /// The time until expiration, such as 30d or 12h
     #[arg(long, value_name = "TIME", value_parser = from_now)]
     expires_in: Option<String>,
 }
 
 impl Expiration {
-    /// The date in RFC 3339; `None` for never.
+    /// Returns the expiration date in RFC 3339 format, or `None` if the key or token never expires.
     pub(super) fn date(self) -> Option<String> {
         self.expires_at.or(self.expires_in)
     }
@@ -32,10 +33,10 @@ impl Expiration {
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 pub(super) struct NewExpiration {
-    /// The date at which it expires, in RFC 3339
+    /// The expiration date, in RFC 3339 format
     #[arg(long, value_name = "DATE")]
     expires_at: Option<String>,
-    /// The time until it expires, such as 30d or 12h
+    /// The time until expiration, such as 30d or 12h
     #[arg(long, value_name = "TIME", value_parser = from_now)]
     expires_in: Option<String>,
     /// Remove the expiration
@@ -44,7 +45,7 @@ pub(super) struct NewExpiration {
 }
 
 impl NewExpiration {
-    /// The new date, and whether the expiration is removed.
+    /// Returns the new expiration date, if one was given, and whether `--never-expires` was given.
     pub(super) fn change(self) -> (Option<String>, bool) {
         (self.expires_at.or(self.expires_in), self.never_expires)
     }
@@ -81,7 +82,8 @@ pub(super) fn time_from_now(time: &str) -> Result<Timestamp, String> {
     Ok(end.timestamp())
 }
 
-/// Deletes the expired keys or tokens one by one with `call`.
+/// Asks for confirmation, then deletes the expired keys or tokens in `ids`, with one admin API
+/// `call` for each. `what` is the kind of object, for messages.
 pub(super) async fn delete_all(
     client: &Client,
     what: &str,

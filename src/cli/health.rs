@@ -1,5 +1,5 @@
-//! `troupe healthcheck`: a yes or no for container engines, service managers and rolling restarts.
-//! `troupe health` shows the numbers behind it.
+//! `troupe healthcheck` reports the node's health through its exit code, for container engines,
+//! service managers and rolling restarts. `troupe health` shows the underlying numbers.
 
 use super::client::{Client, ClientError};
 use super::error::CliError;
@@ -12,12 +12,12 @@ use tokio::time::{sleep, timeout};
 use troupe_admin::model::{GetClusterHealthResponse, GetClusterLayoutHistoryResponse};
 use troupe_base::clock::monotonic_now;
 
-/// The interval between checks.
+/// The interval between the checks of `troupe healthcheck --wait`.
 const PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 pub(super) struct HealthcheckArgs {
-    /// Wait up to this long, such as 5m, until every replica of every shard is up and complete, so
+    /// Wait up to this long, such as 5m, until every replica of every shard is up and in sync, so
     /// that the next node can be restarted
     #[arg(long, value_name = "TIME", value_parser = time)]
     wait: Option<Duration>,
@@ -49,12 +49,13 @@ pub(super) async fn healthcheck(
             sleep(PAUSE).await;
         }
     };
-    // A check that is cut off leaves the outcome of the one before.
+    // If the timeout interrupts a check, return the result of the previous check.
     let _ = timeout(time_limit.max(HEALTH_WAIT_MIN), checks).await;
     last
 }
 
-/// Shows the health of the cluster. A degraded cluster serves every shard, so it is no failure.
+/// Reports the health of the cluster, and makes the command fail if any shard lacks a quorum. A
+/// degraded cluster still has a quorum for every shard, so the command succeeds.
 pub(super) async fn show(client: &Client) -> Result<Report, CliError> {
     let health: GetClusterHealthResponse = client.get("GetClusterHealth", &[]).await?;
     let served = health.partitions_quorum;
@@ -83,7 +84,7 @@ pub(super) async fn show(client: &Client) -> Result<Report, CliError> {
     )
 }
 
-/// Succeeds if a read and a write through this node would succeed now, so that a load balancer may
+/// Checks that the node reports itself ready to serve reads and writes, so that a load balancer may
 /// send it requests.
 async fn serves(client: &Client) -> Result<Report, CliError> {
     let health: GetClusterHealthResponse = client.get("GetClusterHealth", &[]).await?;
@@ -95,8 +96,9 @@ async fn serves(client: &Client) -> Result<Report, CliError> {
     }
 }
 
-/// Succeeds if any node can be restarted without affecting clients. While a layout change moves
-/// shards, reads still need the replicas of the older version.
+/// Checks that any one node can be restarted without affecting clients: the cluster is healthy, no
+/// layout change is in progress, and this node is ready. A layout change matters because reads
+/// still need the replicas of the older version while shards move.
 async fn is_whole(client: &Client) -> Result<Report, CliError> {
     let health: GetClusterHealthResponse = client.get("GetClusterHealth", &[]).await?;
     if health.status != "healthy" {
@@ -112,6 +114,6 @@ async fn is_whole(client: &Client) -> Result<Report, CliError> {
             version: layout.current_version,
         });
     }
-    // The replicas may be ready a moment before this node's port opens.
+    // The replicas may be ready shortly before this node's K2V port opens, so check the node too.
     serves(client).await
 }

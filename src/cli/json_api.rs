@@ -1,4 +1,4 @@
-//! Any call of the admin API, as JSON in and JSON out.
+//! `troupe json-api`: makes any call of the admin API, with JSON input and output.
 
 use super::client::Client;
 use super::error::CliError;
@@ -13,8 +13,8 @@ use troupe_admin::json_calls;
 pub(super) struct JsonApiArgs {
     /// The name of the call, such as GetClusterHealth: docs/reference/admin-api.md lists them
     endpoint: String,
-    /// Its parameters and body in one object, such as '{"name": "app"}'; `-` reads it from standard
-    /// input
+    /// The call's parameters and body in one object, such as '{"name": "app"}'; `-` reads the
+    /// object from standard input
     #[arg(value_name = "JSON")]
     payload: Option<String>,
 }
@@ -41,8 +41,8 @@ pub(super) async fn run(client: &Client, args: JsonApiArgs) -> Result<Report, Cl
         }
         payload => payload.map(str::to_owned),
     };
-    // An empty text is an error, not an omitted one: `CreateAdminToken "$UNSET"` would allow every
-    // call.
+    // Treat an empty argument as invalid JSON, not as omitted input. Otherwise
+    // `CreateAdminToken "$UNSET"` would create a token that may make every call.
     let given = payload.map(|text| serde_json::from_str(&text));
     let given = given
         .transpose()
@@ -82,8 +82,9 @@ pub(super) async fn run(client: &Client, args: JsonApiArgs) -> Result<Report, Cl
     ))
 }
 
-/// Splits the input into query parameters and a body. The body is the remaining members, or the
-/// member `body` if only that remains.
+/// Splits the JSON input into the query parameters named in `parameters` and a request body. The
+/// body is an object of the remaining members, or the value of `body` if that is the only remaining
+/// member.
 fn split(parameters: &[&str], given: Value) -> (Vec<(String, String)>, Value) {
     let Value::Object(mut members) = given else {
         return (Vec::new(), given);

@@ -25,7 +25,7 @@ pub(super) enum KeyCommand {
     List,
     /// Show an access key and the buckets that it may use
     Info {
-        /// An id, a name, or the beginning of an id
+        /// The key's id, name or id prefix
         key: String,
         /// Show the secret as well
         #[arg(long)]
@@ -39,20 +39,20 @@ pub(super) enum KeyCommand {
     },
     /// Print an access key, the region and the public endpoints as environment variables
     ExportEnv {
-        /// An id, a name, or the beginning of an id
+        /// The key's id, name or id prefix
         key: String,
     },
     /// Create an access key
     Create(CreateKeyArgs),
     /// Rename an access key
     Rename {
-        /// An id, a name, or the beginning of an id
+        /// The key's id, name or id prefix
         key: String,
         /// The new name
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         new_name: String,
     },
-    /// Set or remove an expiration or limits
+    /// Set or remove the expiration or the limits of an access key
     Set(SetKeyArgs),
     /// Grant an access key permissions that are not tied to a bucket
     Allow(AllowArgs),
@@ -60,15 +60,16 @@ pub(super) enum KeyCommand {
     Deny(AllowArgs),
     /// Derive temporary credentials for a bucket, or a part of it, from an access key
     Delegate(DelegateArgs),
-    /// Revoke the temporary credentials that were derived so far for exactly one prefix or subject
+    /// Revoke all temporary credentials issued so far for exactly one prefix or subject
     ///
     /// --all-partitions revokes only credentials without a prefix: users with a prefix keep their
     /// access. To lock out everybody, disable the key with `troupe key set KEY --expires-in 1s`,
-    /// and give the backend a new one.
+    /// and give the backend a new key.
     Revoke(RevokeArgs),
-    /// Delete an access key permanently; `key set KEY --expires-in 1s` disables one reversibly
+    /// Delete an access key permanently; to disable it reversibly, use
+    /// `key set KEY --expires-in 1s`
     Delete {
-        /// An id, a name, or the beginning of an id
+        /// The key's id, name or id prefix
         key: String,
         /// Do not ask for confirmation
         #[arg(long)]
@@ -99,7 +100,7 @@ pub(super) struct CreateKeyArgs {
     "expires_at", "expires_in", "never_expires", "requests_per_second", "bytes_per_second", "stored_bytes",
 ])))]
 pub(super) struct SetKeyArgs {
-    /// An id, a name, or the beginning of an id
+    /// The key's id, name or id prefix
     key: String,
     #[command(flatten)]
     expiration: NewExpiration,
@@ -109,31 +110,32 @@ pub(super) struct SetKeyArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct AllowArgs {
-    /// An id, a name, or the beginning of an id
+    /// The key's id, name or id prefix
     key: String,
-    /// Let the key learn which buckets exist: a missing one is a 404 instead of a 403. Troupe has
-    /// no S3 API to create buckets
+    /// Let the key learn which buckets exist: a request for a missing bucket gets 404 instead
+    /// of 403. The key cannot create buckets, because Troupe has no S3 API
     #[arg(long, required = true)]
     create_bucket: bool,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct ImportArgs {
-    /// 8 to 128 ASCII letters, digits, `-`, `_` and `.`
+    /// The key's id: 8 to 128 ASCII letters, digits, `-`, `_` and `.`
     key_id: String,
-    /// 16 to 256 visible ASCII characters, or `-` to read them from standard input, which keeps
-    /// them out of the process list
+    /// The secret: 16 to 256 visible ASCII characters, or `-` to read it from standard input, which
+    /// keeps it out of the process list
     #[arg(allow_hyphen_values = true)]
     secret_key: String,
     /// The name of the key
     #[arg(short, default_value = "Imported key")]
     name: String,
-    /// Confirm that the key comes from another server; use `key create` for a new one
+    /// Confirm that the key comes from another server; use `key create` for a new key
     #[arg(long)]
     yes: bool,
 }
 
-/// `config` is the node's, unless the command runs on another machine.
+/// Runs a `troupe key` command. `config` is the local node's configuration, which `key create` uses
+/// to print a connection URL. It is `None` with `--endpoint`.
 pub(super) async fn run(
     client: &Client,
     command: KeyCommand,
@@ -239,7 +241,9 @@ fn bare(text: &str) -> Report {
     Report::new(&text, text).short(text)
 }
 
-/// Garage prints `AWS_DEFAULT_REGION`, and Troupe's clients read `AWS_REGION`.
+/// Reports an access key, the region and the public endpoints as `NAME=value` lines. The region
+/// appears twice, because Garage prints `AWS_DEFAULT_REGION` and Troupe's clients read
+/// `AWS_REGION`.
 async fn export_env(client: &Client, search: &str) -> Result<Report, CliError> {
     let key = find_key_with_secret(client, search).await?;
     let own: MultiResponse<LocalGetNodeInfoResponse> = client.get("GetNodeInfo", &[]).await?;
@@ -272,7 +276,8 @@ async fn export_env(client: &Client, search: &str) -> Result<Report, CliError> {
             "K2V_ENDPOINT",
             node.and_then(|node| node.k2v_endpoint.as_ref()),
         ),
-        // Clients would prefer the URL of another key, if the shell has one.
+        // Clear `K2V_URL`, because clients prefer it and the shell may still have the URL of
+        // another key.
         ("K2V_URL", Some(&String::new())),
     ];
 
@@ -288,8 +293,8 @@ async fn export_env(client: &Client, search: &str) -> Result<Report, CliError> {
     Ok(Report::new(&set().collect::<Value>(), &text).short(text))
 }
 
-/// Describes a key. The short form is its id, with the secret if present, as
-/// `server --default-key-file` reads it.
+/// Builds the report for an access key. The short form is the id, or `ID:SECRET` if the response
+/// includes the secret, which is the format that `server --default-key-file` reads.
 fn show(key: &GetKeyInfoResponse) -> Report {
     let secret = key
         .secret_access_key
@@ -360,7 +365,8 @@ fn show(key: &GetKeyInfoResponse) -> Report {
     Report::new(key, text).short(short)
 }
 
-/// The line that gives a client the key. Words in capitals stand for what the command cannot know.
+/// Returns a heading and an `export K2V_URL=…` command with the key's credentials. The URL has the
+/// placeholder `BUCKET`, and `HOST:PORT` if `config` does not give the node's address.
 fn export_url(key: &GetKeyInfoResponse, config: Option<&Config>) -> String {
     let k2v = config.map(|config| &config.k2v);
     let host = match k2v.and_then(|k2v| k2v.bind_addr.as_ref()) {

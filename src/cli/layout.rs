@@ -23,7 +23,7 @@ pub(super) enum LayoutCommand {
     Assign(AssignArgs),
     /// Stage the removal of a node
     Remove {
-        /// The node's id, or the beginning of it
+        /// The node's id, or a prefix of the id
         node: String,
     },
     /// Stage the replication factor, the zone redundancy, the consistency mode and the leader zones
@@ -36,23 +36,26 @@ pub(super) enum LayoutCommand {
         /// The number of the new version, as `layout show -q` prints it
         #[arg(long)]
         version: u64,
-        /// Proceed although storage nodes of the new version are down
+        /// Proceed even if storage nodes of the new version are down
         #[arg(long)]
         allow_down_nodes: bool,
     },
-    /// Replace a node, such as a dead one, with another one, and wait until that has taken over
+    /// Replace a node, such as a dead node, with a new node, and wait until the new node has its
+    /// data
     Replace(ReplaceArgs),
-    /// Withdraw a version that has not taken over yet, such as one whose new nodes died
+    /// Cancel a layout version that does not serve reads yet, for example because its new nodes
+    /// have died
     #[command(disable_version_flag = true)]
     Cancel {
-        /// The newest version
+        /// The number of the version to cancel, which must be the newest version
         #[arg(long)]
         version: u64,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
-    /// Discard the staged changes, and end the alarm about a version that the nodes withdrew
+    /// Discard the staged changes, and clear the alarm about a version that the nodes have
+    /// cancelled
     Revert {
         /// Accepted for scripts; no confirmation is needed
         #[arg(long)]
@@ -63,11 +66,11 @@ pub(super) enum LayoutCommand {
     /// Stop a layout change from waiting for nodes that are down and will not come back
     #[command(disable_version_flag = true)]
     SkipDeadNodes {
-        /// The version that should stop waiting for them
+        /// The layout version that should stop waiting for the dead nodes
         #[arg(long)]
         version: u64,
-        /// Proceed even if only dead nodes may hold some data, which is then lost. Revokes all
-        /// temporary credentials
+        /// Proceed even if some data may exist only on the dead nodes; that data is lost. Revokes
+        /// all temporary credentials
         #[arg(long)]
         allow_missing_data: bool,
     },
@@ -75,19 +78,19 @@ pub(super) enum LayoutCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct AssignArgs {
-    /// The ids of the nodes, or their beginnings
+    /// The ids of the nodes, or prefixes of the ids
     #[arg(required = true)]
     nodes: Vec<String>,
-    /// The zone; nodes of one zone may fail together
+    /// The zone, which groups nodes that may fail together
     #[arg(short, long)]
     zone: Option<String>,
     /// The capacity of each node, such as 100G
     #[arg(short, long, conflicts_with = "gateway")]
     capacity: Option<Bytes>,
-    /// Hold no shards
+    /// Make the nodes gateways, which serve requests but store no shards
     #[arg(short, long)]
     gateway: bool,
-    /// A node that leaves in the same version, such as a dead one; may be repeated
+    /// A node to remove in the same version, such as a dead node; may be repeated
     #[arg(long, value_name = "NODE")]
     replace: Vec<String>,
     /// A free-form label; may be repeated, and replaces the existing tags
@@ -170,7 +173,8 @@ async fn assign(client: &Client, args: AssignArgs) -> Result<Report, CliError> {
     .await
 }
 
-/// An option that is not given keeps its staged value, or else its current value.
+/// Computes the role that `layout assign` stages for node `id`. An omitted option keeps the value
+/// of the node's staged role, or else of its current role.
 fn next_role(
     layout: &GetClusterLayoutResponse,
     id: &str,
@@ -258,7 +262,8 @@ async fn show(client: &Client) -> Result<Report, CliError> {
     Ok(Report::new(&layout, text).short(next.to_string()))
 }
 
-/// Whether a node is up, or for how long it has been down.
+/// Describes the state of node `id` for a table, including for how long the node has been down.
+/// Returns "never seen" for an unknown node.
 fn state_of(status: &GetClusterStatusResponse, id: &str) -> String {
     let node = status.nodes.iter().find(|node| node.id == id);
     match node.and_then(|node| Some((node.is_up, node.state.as_deref()?, node.state_secs))) {
@@ -325,13 +330,15 @@ fn change_row(change: &NodeRoleChange, status: &GetClusterStatusResponse) -> Vec
     }
 }
 
-/// Nodes that leave in the new version may be down, because that is how a dead node is removed.
+/// Applies the staged changes as layout version `version`. Fails if a storage node of the new
+/// version is down, unless `allow_down_nodes` is set. Nodes that the version removes may be down,
+/// so that a dead node can be removed.
 async fn apply(client: &Client, version: u64, allow_down_nodes: bool) -> Result<Report, CliError> {
     if !allow_down_nodes {
         let preview = client
             .post("PreviewClusterLayoutChanges", &[], &json!({}))
             .await?;
-        // A change that cannot be applied at all is refused below, with the reason.
+        // Ignore an error in the preview: `ApplyClusterLayout` below then fails with the reason.
         if let PreviewClusterLayoutChangesResponse::Success {
             new_layout,
             down_nodes,
@@ -433,8 +440,8 @@ async fn skip_dead_nodes(
     Ok(Report::new(&skipped, text))
 }
 
-/// The only known node whose id starts with `prefix`. A full id need not be known, because a node
-/// may get its role before it connects.
+/// Resolves `prefix` to the full id of a known node, and fails unless exactly one node matches. A
+/// full id is accepted even if it is unknown, because a node may get its role before it connects.
 async fn find_node(client: &Client, prefix: &str) -> Result<String, CliError> {
     let status: GetClusterStatusResponse = client.get("GetClusterStatus", &[]).await?;
     let layout: GetClusterLayoutResponse = client.get("GetClusterLayout", &[]).await?;

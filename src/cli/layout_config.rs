@@ -1,4 +1,4 @@
-//! `troupe layout config`: the parameters of the next version.
+//! `troupe layout config`: stages the parameters of the next layout version.
 
 use super::client::Client;
 use super::error::CliError;
@@ -15,19 +15,21 @@ use troupe_control::layout::LayoutParameters;
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("changes").required(true).multiple(true))]
 pub(super) struct ConfigArgs {
-    /// The number of zones over which the copies of a shard are spread, or `max`
+    /// The number of zones over which the replicas of a shard are spread, or `max`
     #[arg(short, long, group = "changes")]
     redundancy: Option<String>,
     /// The number of nodes that store each item
     #[arg(long, value_name = "COPIES", group = "changes")]
     replication_factor: Option<u8>,
-    /// How many copies reads and writes need
+    /// The consistency mode, which determines how many replicas must respond to a read or a write
     #[arg(long, value_name = "MODE", group = "changes")]
     consistency_mode: Option<ConsistencyMode>,
-    /// The zones that lead transactions while they can be reached, such as `north,east`, or `all`
+    /// The zones whose nodes lead transactions while they are reachable, such as `north,east`, or
+    /// `all`
     #[arg(long, value_name = "ZONES", value_delimiter = ',', group = "changes")]
     leader_zones: Option<Vec<String>>,
-    /// Do not ask for confirmation before staging fewer copies or a weaker mode
+    /// Do not ask for confirmation before staging a lower replication factor or a weaker
+    /// consistency mode
     #[arg(long)]
     yes: bool,
 }
@@ -65,7 +67,7 @@ pub(super) async fn config(client: &Client, args: ConfigArgs) -> Result<Report, 
         .staged_parameters
         .map_or(before.clone(), Into::into)
         .changed(changes.clone().into());
-    // Before the first version there is nothing to lose.
+    // Before the first layout version there is no data to put at risk, so do not ask.
     if layout.version > 0 && are_weaker(&before, &after) {
         let question = format!(
             "This protects the data less.\n    Now:   {}.\n    After: {}.\nStage it?",
@@ -101,7 +103,7 @@ fn has_zone(layout: &GetClusterLayoutResponse, zone: &str) -> bool {
         || layout.staged_role_changes.iter().any(is_staged)
 }
 
-/// The parameters in one line.
+/// Describes the layout parameters in one line of text.
 pub(super) fn described(parameters: &ApiLayoutParameters) -> String {
     let zones = match parameters.zone_redundancy {
         ApiZoneRedundancy::Maximum => "as many zones as there are".to_owned(),

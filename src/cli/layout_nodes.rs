@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use troupe_admin::model::{DownNode, GetClusterLayoutResponse, GetClusterStatusResponse};
 use troupe_config::duration;
 
-/// The ids of all nodes that are connected, have a role, or are to get one.
+/// Returns the ids of all nodes that appear in the cluster status, have a role, or have a staged
+/// role change.
 pub(super) fn known_nodes(
     status: &GetClusterStatusResponse,
     layout: &GetClusterLayoutResponse,
@@ -22,7 +23,8 @@ pub(super) fn known_nodes(
         .collect()
 }
 
-/// The only id in `known` that starts with `prefix`, or else `prefix` itself if it is a full id.
+/// Returns the only id in `known` that starts with `prefix`. If no id matches and `prefix` has the
+/// length of a full id, returns `prefix` itself. Fails otherwise.
 pub(super) fn pick_node(known: BTreeSet<String>, prefix: &str) -> Result<String, CliError> {
     // Accept the output of `troupe node id` unchanged.
     let prefix = prefix
@@ -45,8 +47,8 @@ pub(super) fn pick_node(known: BTreeSet<String>, prefix: &str) -> Result<String,
     }
 }
 
-/// Describes the storage nodes of the next version that are down, and the effect of applying it
-/// anyway.
+/// Returns a warning that lists the storage nodes of layout version `version` that are down, and
+/// explains the effect of applying the version anyway.
 pub(super) fn describe_down_nodes(
     version: u64,
     nodes: &[DownNode],

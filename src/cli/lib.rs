@@ -1,8 +1,8 @@
-//! The command line, with Garage's commands, flags and argument order.
+//! The `troupe` command line. It uses Garage's commands, flags and argument order.
 //!
-//! `server` and `dev` run a node. The other commands call a running node, through the admin socket
-//! that the configuration file leads to or through `--endpoint`. Each returns a `report`, which is
-//! printed as text, as JSON or in a short form for scripts.
+//! `server` and `dev` run a node. The other commands call a running node, either through the admin
+//! socket in the configured `metadata_dir` or through `--endpoint`. Each of these commands returns
+//! a `Report`, which is printed as text, as JSON or in a short form for scripts.
 
 // `note!` replaces `eprintln!`, which would pass control characters to the terminal.
 #![warn(clippy::print_stderr)]
@@ -61,7 +61,7 @@ use troupe_config::{Config, cleaned};
 use troupe_gateway::edge::check_descriptors;
 use troupe_node::NodeError;
 
-/// A K2V store: a cluster of actors behind Garage's K2V API.
+/// A distributed key-key-value store that serves Garage's K2V API.
 #[derive(Debug, Parser)]
 #[command(name = "troupe", version, arg_required_else_help = true)]
 pub struct Cli {
@@ -90,18 +90,19 @@ pub struct Cli {
 enum Command {
     /// Run a node
     Server(server::ServerArgs),
-    /// Run a single node in a folder, and print how to reach it
+    /// Run a single node for development, and print its connection settings
     Dev(dev::DevArgs),
-    /// Print a link that opens the web console in a browser; it works once
+    /// Print a single-use link that opens the web console in a browser
     Console(console::ConsoleArgs),
     /// Show the nodes and their roles
     Status,
-    /// List what needs attention on any node; fails if there is a warning or worse
+    /// List the alarms of all nodes; fails if any alarm is a warning or critical
     Alarms,
-    /// Count requests for some seconds, and show the busiest partitions, buckets, access keys and
+    /// Count requests for a few seconds, and show the busiest partitions, buckets, access keys and
     /// users
     Top(top::TopArgs),
-    /// Show the traffic of the last hour, and the last refused and slow requests with their reasons
+    /// Show the traffic of the last hour, and the most recent failed and slow requests with their
+    /// reasons
     Activity,
     /// Show the statistics of the cluster and its nodes
     Stats {
@@ -109,10 +110,11 @@ enum Command {
         #[arg(short, long)]
         all_nodes: bool,
     },
-    /// Show how many nodes are up and how many shards are served; fails if the cluster is
+    /// Show how many nodes are up and how many shards are available; fails if the cluster is
     /// unavailable
     Health,
-    /// Succeed if the node runs and its cluster serves requests; for container engines
+    /// Succeed if the node is running and its cluster can serve requests; intended for container
+    /// health checks
     Healthcheck(health::HealthcheckArgs),
     /// Show this node's id, or connect it to other nodes
     #[command(subcommand)]
@@ -120,13 +122,13 @@ enum Command {
     /// Show background workers and change their rate limits
     #[command(subcommand)]
     Worker(worker::WorkerCommand),
-    /// Back up the cluster to a folder or an S3 store, and restore from there
+    /// Back up the cluster to a directory or an S3 object store, and restore backups
     #[command(subcommand)]
     Backup(backup::BackupCommand),
-    /// Move in from a Garage, or follow its keys and buckets
+    /// Import data from Garage, or follow Garage's keys and buckets
     #[command(subcommand)]
     Garage(garage::GarageCommand),
-    /// Take snapshots, or create a new cluster from one
+    /// Take snapshots, or create a new cluster from a snapshot
     #[command(subcommand)]
     Meta(meta::MetaCommand),
     /// Check and repair a node's data, or accept a data loss
@@ -134,7 +136,7 @@ enum Command {
     /// Manage the layout, which assigns shards to nodes
     #[command(subcommand)]
     Layout(layout::LayoutCommand),
-    /// Show how far an upgrade is, or finalise it
+    /// Show the progress of an upgrade, or finalise the upgrade
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
     /// Manage buckets, their aliases and their permissions
@@ -146,25 +148,25 @@ enum Command {
     /// Manage tokens of the admin API
     #[command(subcommand)]
     AdminToken(admin_token::AdminTokenCommand),
-    /// Make any call of the admin API, with JSON
+    /// Call any operation of the admin API, with JSON input and output
     JsonApi(json_api::JsonApiArgs),
-    /// Print the completions of a shell: `troupe completions bash >
+    /// Print a shell completion script: `troupe completions bash >
     /// ~/.local/share/bash-completion/completions/troupe`
     Completions {
         /// The shell
         #[arg(value_enum)]
         shell: Shell,
     },
-    /// Write the man pages into a folder: `troupe man ~/.local/share/man/man1`
+    /// Write the man pages into a directory: `troupe man ~/.local/share/man/man1`
     Man {
-        /// The folder; created if it does not exist
+        /// The directory; created if it does not exist
         #[arg(value_name = "DIR")]
         folder: PathBuf,
     },
 }
 
-/// The definitions of all arguments. The configuration file can also be given after any command,
-/// with `-c` where that flag is free.
+/// Returns the clap definition of the command line. Every subcommand also gets a hidden `--config`
+/// option, with the short form `-c` unless the subcommand uses that flag for something else.
 fn definitions() -> clap::Command {
     fn with_config(command: clap::Command) -> clap::Command {
         let config = Arg::new("config")
@@ -182,7 +184,7 @@ fn definitions() -> clap::Command {
     Cli::command().mut_subcommands(with_config)
 }
 
-/// The configuration file that was named last.
+/// Returns the `--config` value of the innermost subcommand that has one.
 fn config_after(command: &ArgMatches) -> Option<PathBuf> {
     let (_, command) = command.subcommand()?;
     config_after(command).or_else(|| command.get_one("config").cloned())
@@ -198,7 +200,8 @@ impl Cli {
     }
 }
 
-/// The secret that an argument or a configured path holds by mistake, and where it belongs.
+/// Checks whether a command-line argument, or a path in an environment variable, contains a secret
+/// by mistake. If so, returns text that names the kind of secret and says how to pass it instead.
 fn misplaced_secret() -> Option<&'static str> {
     let paths = [
         "TROUPE_CONFIG_FILE",
@@ -219,9 +222,10 @@ fn misplaced_secret() -> Option<&'static str> {
     })
 }
 
-/// Runs the command that the arguments of this process name.
+/// Parses the arguments of this process, runs the command, and returns the exit code.
 pub fn main(build: Build) -> ExitCode {
-    // Any later error about such an argument or path would repeat it.
+    // Check this first, because any later error message about the argument or path would print the
+    // secret.
     if let Some(secret) = misplaced_secret() {
         note!("error: an argument or a path holds {secret}");
         return ExitCode::from(2);
@@ -237,7 +241,7 @@ pub fn main(build: Build) -> ExitCode {
     // Files and sockets that this process creates are private to its user.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     if is_node {
-        // Before the first thread starts and before any file is opened.
+        // Install the panic hook before the first thread starts and before any file is opened.
         troupe_node::end_with_critical_threads();
     }
     let ready = if is_node {

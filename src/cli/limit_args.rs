@@ -1,4 +1,5 @@
-//! The options that limit an access key or temporary credentials.
+//! Command-line options for the rate limits and the storage quota of an access key or of temporary
+//! credentials.
 
 use super::bucket::{Bound, bound};
 use clap::Args;
@@ -8,19 +9,20 @@ use troupe_config::Bytes;
 
 #[derive(Debug, Args)]
 pub(super) struct LimitArgs {
-    /// The limit on requests a second, at each node, or `none`
+    /// The maximum number of requests per second at each node, or `none`
     #[arg(long, value_name = "COUNT", value_parser = bound::<NonZeroU64>)]
     requests_per_second: Option<Bound<NonZeroU64>>,
-    /// The limit on bytes a second in requests and answers, at each node, such as 1MiB, or `none`
+    /// The maximum bytes per second of requests and responses at each node, such as 1MiB, or `none`
     #[arg(long, value_name = "SIZE", value_parser = size)]
     bytes_per_second: Option<Bound<NonZeroU64>>,
-    /// The limit on bytes that are stored where it may write, such as 10GiB, or `none`
+    /// The maximum bytes stored in the partitions that the key or credentials may write to, such as
+    /// 10GiB, or `none`
     #[arg(long, value_name = "SIZE", value_parser = size)]
     stored_bytes: Option<Bound<NonZeroU64>>,
 }
 
 impl LimitArgs {
-    /// `None` if no option is given.
+    /// Returns the requested changes to the limits, or `None` if no limit option was given.
     pub(super) fn changes(&self) -> Option<ApiKeyLimitChanges> {
         let changes = ApiKeyLimitChanges {
             requests_per_second: self.requests_per_second.map(|max| max.0),

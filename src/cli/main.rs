@@ -4,15 +4,15 @@ use git_version::git_version;
 use std::process::ExitCode;
 use troupe_admin::Build;
 
-/// Returns free memory to the system: a background thread releases pages that were unused for ten
-/// seconds, even in an idle process. The C library's allocator keeps everything below the last used
-/// block of each heap, so a node stayed at its peak size.
+/// The global allocator. jemalloc returns free memory to the system: a background thread releases
+/// pages that have been unused for ten seconds, even in an idle process. The C library's allocator
+/// keeps everything below the last used block of each heap, so a node would stay at its peak size.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
-    // The variable is for a source tree without its history.
+    // `TROUPE_COMMIT` supplies the commit when the source tree has no git history.
     let commit = option_env!("TROUPE_COMMIT").unwrap_or(git_version!(
         args = [
             "--always",

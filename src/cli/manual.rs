@@ -12,7 +12,7 @@ pub(super) fn completions(shell: Shell) -> Report {
     Report::done(String::from_utf8_lossy(&script).into_owned())
 }
 
-/// Writes a page for each command.
+/// Writes a man page for each command into the directory `path`, which is created if needed.
 pub(super) fn man(path: PathBuf) -> Result<Report, CliError> {
     match std::fs::create_dir_all(&path)
         .and_then(|()| clap_mangen::generate_to(definitions(), &path))

@@ -10,8 +10,9 @@ use troupe_config::Config;
 use troupe_control::NewCluster;
 use troupe_node::{NewClusterPlan, RebuildResult};
 
-/// A node cannot know which writes the others have acknowledged without it, so this holds for every
-/// node of a cluster.
+/// The warning that `troupe meta snapshot` prints unless the cluster has a single node. It applies
+/// to every node of a cluster, because a node cannot know which writes were acknowledged without
+/// it.
 const INCOMPLETE: &str = "warning: a snapshot has only one node's data. In a cluster it may lack acknowledged writes, \
                           above all after the node was down. `troupe backup create` backs up all of them.";
 
@@ -25,11 +26,11 @@ Rebuild the checksums?";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum MetaCommand {
-    /// Take a snapshot of a running node: a folder that the node can be started with
+    /// Take a snapshot of a running node, as a directory from which the node can be started
     ///
-    /// It holds what this node has stored. In a cluster that may lack acknowledged writes, above
-    /// all after the node was down, and it lacks the shards of other nodes. `troupe backup` backs
-    /// up a whole cluster.
+    /// The snapshot contains only this node's data. In a cluster, it lacks the shards of other
+    /// nodes, and may lack acknowledged writes, especially if the node was down recently. Use
+    /// `troupe backup` to back up a whole cluster.
     Snapshot {
         /// Take a snapshot on every node, each on its own disk
         #[arg(short, long)]
@@ -37,19 +38,19 @@ pub(super) enum MetaCommand {
     },
     /// Turn the data of this stopped node, or of a snapshot, into a new cluster
     ///
-    /// Use it when the majority of a cluster is permanently lost, or to experiment on a copy.
-    /// Buckets, keys and grants are kept. The nodes of the old cluster are refused, and new nodes
-    /// join as usual.
+    /// Use this command if the majority of a cluster is permanently lost, or to experiment on a
+    /// clone. Buckets, keys and permissions are kept. The new cluster rejects the nodes of the old
+    /// cluster, and new nodes join as usual.
     NewCluster {
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
-    /// Recompute the page checksums of this stopped node, trusting the present content of its store
+    /// Recompute the page checksums of this stopped node, trusting the current content of its store
     ///
-    /// Use it only if the node does not start because `data.sums` is missing or damaged, and it can
-    /// neither fetch its data from other nodes nor be restored. The next start checks every row,
-    /// and needs disk space for a copy of the store.
+    /// Use this command only if the node does not start because `data.sums` is missing or damaged,
+    /// and the node can neither fetch its data from other nodes nor be restored. The next start
+    /// checks every row, and needs disk space for a copy of the store.
     RebuildChecksums {
         /// Do not ask for confirmation
         #[arg(long)]
@@ -106,7 +107,8 @@ pub(super) async fn new_cluster(config: &Config, is_confirmed: bool) -> Result<R
         return Err(declined);
     }
 
-    // The new cluster has taken one version.
+    // Creating the new cluster uses layout version `version + 1`, so the operator's next version is
+    // `version + 2`.
     let node = plan.node.to_string();
     let next_version = version + 2;
     let answer = json!({ "node": node, "shardsHeld": shards_held, "oldLayoutVersion": version });

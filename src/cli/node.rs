@@ -14,14 +14,14 @@ use troupe_transport::PeerAddr;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum NodeCommand {
-    /// Create a new node in `metadata_dir` unless one is there, and print its id
+    /// Create a new node in `metadata_dir` unless it already contains one, and print the node's id
     Init,
     /// Print this node's id and address; works whether or not it is running
     Id,
     /// Connect to another node, and stay connected
     Connect {
-        /// The other node, as `troupe node id` prints it there: ID@HOST:PORT, or HOST:PORT for any
-        /// node that knows `rpc_secret`
+        /// The other node, as `troupe node id` prints it on that node: ID@HOST:PORT. With only
+        /// HOST:PORT, any node that knows `rpc_secret` is accepted
         #[arg(value_name = "ID@ADDR")]
         peer: PeerAddr,
     },
@@ -68,7 +68,8 @@ async fn id(client: &Client) -> Result<Report, CliError> {
     Ok(show_id(&id, &addr.unwrap_or_default(), ""))
 }
 
-/// The id of this machine's node, which need not run.
+/// Reports the local node's id and address from its files and configuration, so the node need not
+/// be running. Creates the node's identity if it is missing and `config` allows that.
 pub(super) fn id_from_files(config: &Config) -> Result<Report, CliError> {
     identity::prepare_dir(config)?;
     let node = identity::read_or_create(&config.metadata_dir)?.node;

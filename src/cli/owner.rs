@@ -1,7 +1,7 @@
-//! Only the owner of a node's folder opens it.
+//! Makes sure that a node's directory is opened as the user who owns it, and not as root.
 //!
-//! Root would follow any link that the node's user has put there, and overwrite its target. It
-//! would also leave files that the node cannot use.
+//! Root would follow any symbolic link that the node's user has put into the directory, and
+//! overwrite the link's target. Root would also create files that the node cannot use.
 
 use super::error::CliError;
 use crate::report::note;
@@ -13,14 +13,14 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-/// If root runs this process and `dir` belongs to another user, replaces the process with the same
-/// command as that user.
+/// Switches to the user who owns `dir` if the process runs as root. The switch replaces the process
+/// with the same command, so the function then does not return.
 ///
 /// # Errors
-/// [`CliError::OtherOwner`] if this user may not write to another user's folder, or root cannot
-/// become that user.
+/// [`CliError::OtherOwner`] if `dir` belongs to another user and the current user may not write to
+/// it, or if root cannot switch to that user.
 pub(super) fn assume(dir: &Path) -> Result<(), CliError> {
-    // The node creates a folder that is missing, and reports any other error.
+    // Ignore errors here: the node creates a missing directory, and reports any other error itself.
     let Ok(folder) = dir.metadata() else {
         return Ok(());
     };

@@ -1,7 +1,7 @@
 //! Provisions a node or a new cluster at startup with a layout, a bucket and a key.
 //!
-//! Provisioning is idempotent and may run on every node: a layout is created only if there is none,
-//! and the rest happens once in the lifetime of a cluster.
+//! Provisioning is idempotent and may run on every node. A layout is created only if there is none,
+//! and the default bucket and key are created only once in the lifetime of a cluster.
 
 use serde_json::{Value, json};
 use std::path::Path;
@@ -24,11 +24,11 @@ pub(crate) struct Credentials {
     pub(crate) secret: SecretKey,
 }
 
-/// A bucket and a key that are created with a new node or cluster.
+/// The default bucket and access key, which are created once for a new cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Defaults {
     pub(crate) bucket: Option<Alias>,
-    /// The key; it may do everything with the bucket.
+    /// The default access key, which gets all permissions on the default bucket.
     pub(crate) key: Option<Credentials>,
 }
 
@@ -42,7 +42,8 @@ pub(crate) enum ProvisionError {
         "the layout gives shards to other nodes: a node with such a layout does not start with --single-node"
     )]
     OtherNodes,
-    /// The node has peers, which may have a layout.
+    /// `--single-node` was given, but the node has bootstrap peers that it has not reached and that
+    /// may already have a layout.
     #[error(
         "--single-node makes a cluster of its own, and this node has `bootstrap_peers`: to join them, run `troupe server` without \
          it. It is part of the image's default command"
@@ -52,7 +53,8 @@ pub(crate) enum ProvisionError {
         "this node has replaced its damaged store, and must fetch its data from its cluster: start it with `troupe server`"
     )]
     StoreReplaced,
-    /// The ids of nodes that have offered a role through others.
+    /// The first layout cannot be applied, because this node has no direct connection to some nodes
+    /// that have staged a role. The string lists those nodes.
     #[error(
         "this node has no link with {0}. Of every two nodes, one must reach the other's `rpc_public_addr`: behind NAT, forward \
          its port or use a VPN. The first layout needs one node that is linked with all others"
@@ -62,21 +64,23 @@ pub(crate) enum ProvisionError {
     Control(#[from] ControlError),
 }
 
-/// The zone of a node without a configured one.
+/// The zone that a node uses if none is configured.
 const ZONE_DEFAULT: &str = "dc1";
 
 const KEY_NAME: &str = "default key";
 
-/// The capacity of a node whose disk size is unknown.
+/// The capacity that a node uses if none is configured and the size of its disk is unknown.
 const CAPACITY_BYTES_DEFAULT: u64 = 1_000_000_000_000;
 
 /// The delay before a single node tries again to apply its layout.
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Assigns every shard to `node`, unless the layout does so already.
+/// Creates a first layout that assigns every shard to `node`. Does nothing if a layout exists in
+/// which `node` is a storage node.
 ///
 /// # Errors
-/// [`ProvisionError`] if a layout gives shards to others.
+/// [`ProvisionError`] if the existing layout gives `node` no storage role. Without a layout, if
+/// `replication_factor` is not 1 or the node cannot reach its bootstrap peers.
 pub(crate) async fn single_node_layout(
     control: &Control,
     node: NodeId,
@@ -97,8 +101,8 @@ pub(crate) async fn single_node_layout(
         };
     }
 
-    // Only a new layout is checked. If an existing one differs from the configuration, that is a
-    // warning: see `src/admin/health.rs`.
+    // Check the replication factor only for a new layout. If an existing layout differs from the
+    // configuration, the node raises a warning instead: see `src/admin/health.rs`.
     if replication_factor != 1 {
         return Err(ProvisionError::ReplicationFactor);
     }
@@ -114,7 +118,8 @@ pub(crate) async fn single_node_layout(
         })
         .await?;
 
-    // A node that is its own bootstrap peer finds that out by connecting.
+    // Retry for a while, because a node that lists itself in `bootstrap_peers` discovers this only
+    // when it has connected to that address.
     let apply = || {
         control.change(Command::ApplyLayout {
             version: current.number + 1,
@@ -138,12 +143,13 @@ pub(crate) async fn single_node_layout(
     Ok(())
 }
 
-/// Writes the audit line of a step that has succeeded.
+/// Writes an audit log entry for a provisioning step that has succeeded.
 pub(crate) fn audit(action: &'static str, details: Value) {
     Initiator::this_node("startup").record(action, details);
 }
 
-/// The role that a node offers: as configured, or else derived from its disk.
+/// Returns the role that a node stages for itself in the first layout. The zone and the capacity
+/// come from `configured`, and default to [`ZONE_DEFAULT`] and the size of the disk.
 pub(crate) fn role_of_disk(metadata_dir: &Path, configured: &BootstrapConfig) -> StagedRole {
     let capacity_bytes = configured
         .capacity_bytes
@@ -187,8 +193,8 @@ pub(crate) async fn provision_defaults(
     Ok(())
 }
 
-/// Warns if the configured bucket or key has been deleted or has expired, or if the key has a
-/// predecessor.
+/// Logs a warning if the configured default bucket or key has been deleted, if the key has expired,
+/// or if an earlier default key still exists.
 fn warn_of_changes(control: &Control, defaults: &Defaults) {
     let snapshot = control.snapshot();
     if let Some(name) = defaults
@@ -230,8 +236,8 @@ fn disk_bytes(folder: &Path) -> Option<u64> {
     Some(troupe_admin::local::free_space(folder)?.total).filter(|bytes| *bytes >= 1_000_000)
 }
 
-/// Creates a bucket named `bucket` and a key named `key` with all permissions on it, unless they
-/// exist. Returns the key's credentials.
+/// Provisions `troupe dev`: creates a bucket named `bucket` and a key named `key` with all
+/// permissions on the bucket, unless they exist. Returns the key's credentials.
 pub(crate) async fn development(
     control: &Control,
     bucket: &Alias,
@@ -291,7 +297,9 @@ async fn bucket_called(control: &Control, name: &Alias) -> Result<BucketId, Prov
     Ok(id)
 }
 
-/// The key may create buckets, so that a mistyped bucket name is reported as a missing bucket.
+/// Creates an access key with a random id and secret. The key gets the permission to create
+/// buckets, so that a mistyped bucket name is reported as a missing bucket instead of as denied
+/// access.
 async fn create_key(control: &Control, name: &FreeText) -> Result<Credentials, ProvisionError> {
     let id = KeyId::from_random(rand::random());
     let secret = SecretKey::from_random(rand::random());

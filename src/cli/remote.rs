@@ -1,4 +1,5 @@
-//! The admin port of a node on another machine: `--endpoint`, the token, and TLS.
+//! Options for calling a node on another machine through its admin port: `--endpoint`, the admin
+//! token, and TLS.
 
 use super::client::Client;
 use clap::Args;
@@ -8,13 +9,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use troupe_config::cleaned;
 
-/// The same variable that gives a node its `admin_token`.
+/// The environment variable from which the commands read the admin token. A node reads its
+/// `admin_token` from the same variable.
 const TOKEN_VARIABLE: &str = "TROUPE_ADMIN__ADMIN_TOKEN";
 const HEADING: &str = "From another machine";
 
 #[derive(Debug, Args)]
 pub(super) struct RemoteArgs {
-    /// The admin port of a node, such as `https://node1:3903`; no configuration file is read then
+    /// The URL of a node's admin port, such as `https://node1:3903`; with this option, no
+    /// configuration file is read
     #[arg(long = "endpoint", global = true, value_name = "URL", help_heading = HEADING)]
     admin_url: Option<String>,
     /// The admin token; set TROUPE_ADMIN__ADMIN_TOKEN instead to keep it out of the process list
@@ -25,7 +28,7 @@ pub(super) struct RemoteArgs {
     ca_file: Option<PathBuf>,
 }
 
-/// The options do not describe an admin port.
+/// An error in the options for calling a node on another machine.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RemoteError {
     #[error("--admin-token and --ca-file are for another machine: name it with --endpoint")]
@@ -54,7 +57,8 @@ pub(super) enum RemoteError {
 }
 
 impl RemoteArgs {
-    /// `None` for the node of this machine.
+    /// Validates the options, and returns a client for the admin port at `--endpoint`. Returns
+    /// `None` without `--endpoint`, in which case the command uses the local node.
     pub(super) fn resolve(self) -> Result<Option<Client>, RemoteError> {
         let Some(url) = self.admin_url else {
             let is_local = self.admin_token.is_none() && self.ca_file.is_none();
@@ -92,7 +96,8 @@ impl RemoteArgs {
         let builder =
             builder.default_headers(HeaderMap::from_iter([(AUTHORIZATION, authorization)]));
 
-        // Only the authorities can be wrong by now.
+        // Everything else has been validated, so a failure here can only come from the certificate
+        // authorities.
         Client::at_port(url, builder)
             .map(Some)
             .map_err(|_| RemoteError::NoAuthority)

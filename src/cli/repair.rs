@@ -20,7 +20,7 @@ pub(super) struct RepairArgs {
     /// Do not ask for confirmation
     #[arg(long, global = true)]
     yes: bool,
-    /// On every node; not for `accept-data-loss`
+    /// Run on every node; not allowed for `accept-data-loss`
     #[arg(short, long, global = true)]
     all_nodes: bool,
     #[command(subcommand)]
@@ -33,31 +33,31 @@ enum Repair {
     Tables,
     /// Continue moving the shards of a layout change now
     Rebalance,
-    /// Abort the comparisons and repairs of replicas in progress, and restart them
+    /// Abort the anti-entropy comparisons and repairs in progress, and restart them
     ClearResyncQueue,
-    /// Verify every page of the store, and do what `recount` does; on damage, the node restarts and
-    /// repairs itself
+    /// Verify every page of the store, and also run `recount`; if damage is found, the node
+    /// restarts and repairs itself
     Scrub(RepairOrder),
     /// Verify counters and digests against the rows, and correct them
     Recount(RepairOrder),
     /// Rewrite the store's file without its free space; the node uses the new file after its next
     /// stop
     Compact(RepairOrder),
-    /// Let this node serve reads again after it has lost data, although it could not fetch that data
-    /// from other replicas
+    /// Let this node serve reads again after a data loss, even though it could not fetch the lost
+    /// data from other replicas
     AcceptDataLoss,
-    /// Confirm that the clock is right after a jump or a long stop, so that expired values are
+    /// Confirm that the clock is correct after a jump or a long downtime. Expired values are then
     /// deleted at once, and no revocation, time to live or job stays dated in the future
     TrustClock,
 }
 
 #[derive(Clone, Copy, Debug, Args)]
 struct RepairOrder {
-    /// The action
+    /// What to do with the repair
     #[arg(value_enum, default_value_t = ScrubCommand::Start)]
     command: ScrubCommand,
-    /// After `start` or `resume`, show the progress until the repair ends, and fail unless it has
-    /// finished
+    /// After `start` or `resume`, show the progress until the repair ends, and fail if it did not
+    /// complete
     #[arg(long)]
     wait: bool,
 }
@@ -71,7 +71,8 @@ impl Repair {
     }
 }
 
-/// It follows every `trust-clock`, because no node knows what the clock of a backend has shown.
+/// Advice that is printed after every `trust-clock`. It is unconditional because no node knows
+/// whether the clock of a backend that issues temporary credentials was ahead.
 const NEW_KEY_ADVICE: &str = "\
 If a clock was more than ten minutes ahead, a sign-out may not end the temporary credentials that it has issued.
 Then give their issuer a new key with `troupe key create`, and end the old one with `troupe key delete`.";
@@ -163,7 +164,8 @@ fn next_step(repair_type: RepairType) -> &'static str {
     }
 }
 
-/// Waits until the node's repair has finished, and returns what the node says about it.
+/// Polls the repair worker of `node` and updates `bar` until the repair ends. Returns the worker's
+/// summary, or an error if the repair was paused or cancelled, or has failed.
 async fn wait(client: &Client, node: &str, bar: &ProgressBar) -> Result<String, CliError> {
     loop {
         let worker = repair_worker(client, node).await?;
@@ -192,7 +194,8 @@ async fn repair_worker(client: &Client, node: &str) -> Result<WorkerInfoResp, Cl
         .ok_or_else(|| failure(&answer.error).unwrap_or_else(|| CliError::NoSuchNode(short(node))))
 }
 
-/// It is drawn only in a terminal, and disappears when it is dropped.
+/// Creates a progress bar for a repair on `node`. The bar is drawn only on a terminal and not in
+/// quiet mode, and disappears when it is dropped.
 fn progress_bar(node: &str, is_quiet: bool) -> ProgressBar {
     if is_quiet {
         return ProgressBar::hidden();

@@ -26,7 +26,8 @@ pub(super) enum Format {
     Json,
 }
 
-/// The result of a command.
+/// The result of a command: its JSON, text and short forms, and an optional error to exit with
+/// after printing.
 pub(super) struct Report {
     answer: Value,
     text: String,
@@ -35,7 +36,7 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// A response of the node with its text form.
+    /// Creates a report with `answer` as its JSON form and `text` as its text form.
     pub(super) fn new(answer: &impl Serialize, text: impl Into<String>) -> Report {
         let answer =
             serde_json::to_value(answer).expect("the bodies of the admin API have a JSON form");
@@ -47,12 +48,13 @@ impl Report {
         }
     }
 
-    /// The result of an action that has no response body.
+    /// Creates a report for an action that has no response body. The JSON form is
+    /// `{"message": text}`.
     pub(super) fn done(text: String) -> Report {
         Report::new(&json!({ "message": text }), text)
     }
 
-    /// A response whose text form is JSON too.
+    /// Creates a report that prints `answer` as JSON in both output formats.
     pub(super) fn json(answer: &impl Serialize) -> Report {
         let report = Report::new(answer, "");
         Report {
@@ -61,7 +63,7 @@ impl Report {
         }
     }
 
-    /// Sets the short form for scripts: the id or the secret.
+    /// Sets the short form that `--quiet` prints for scripts, such as an id or a secret.
     pub(super) fn short(self, short: impl Into<String>) -> Report {
         Report {
             short: Some(short.into()),
@@ -77,12 +79,14 @@ impl Report {
         }
     }
 
-    /// Makes the command fail after the report is printed.
+    /// Sets the error with which the command fails after printing the report. With `None`, the
+    /// command succeeds.
     pub(super) fn failing(self, failure: Option<CliError>) -> Report {
         Report { failure, ..self }
     }
 
-    /// Prints the report. In quiet mode, a report without a short form prints nothing.
+    /// Prints the report, then returns the report's error if it has one. In quiet mode, a report
+    /// without a short form prints nothing.
     pub(super) fn print(self, format: Format, is_quiet: bool) -> Result<(), CliError> {
         let text = self.output(format, is_quiet);
         if !text.is_empty() {
@@ -125,7 +129,8 @@ pub(super) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) 
     trimmed(&table)
 }
 
-/// Lines of a name and a value. A line without a name continues the previous value.
+/// Formats `rows` as aligned `name: value` lines. A row with an empty name continues the previous
+/// value.
 pub(super) fn fields(rows: &[(&str, String)]) -> String {
     let mut table = plain();
     let head = |name: &str| {
@@ -142,7 +147,7 @@ pub(super) fn fields(rows: &[(&str, String)]) -> String {
     trimmed(&table)
 }
 
-/// A cell whose value may be unknown.
+/// Formats an optional value for a table cell, with `-` for `None`.
 pub(super) fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or("-".to_owned(), |value| value.to_string())
 }
@@ -153,7 +158,7 @@ pub(super) fn harmless_line(text: &str) -> String {
     harmless(text).replace('\n', "\\n")
 }
 
-/// Escapes the characters that control a terminal or reverse the text, but keeps line feeds. Output
+/// Escapes terminal control characters and Unicode direction controls, but keeps line feeds. Output
 /// needs this because it contains names and error messages from other users and programs.
 fn harmless(cell: &str) -> String {
     cell.chars()
@@ -167,7 +172,9 @@ fn harmless(cell: &str) -> String {
         .collect()
 }
 
-/// The same for JSON, which has such characters only within strings.
+/// Pretty-prints `value` as JSON, with terminal control characters and Unicode direction controls
+/// as `\u` escapes. The result is still valid JSON, because these characters can occur only inside
+/// strings.
 fn harmless_json(value: &Value) -> String {
     let escaped = |c: char| {
         if is_command(c) {
@@ -200,7 +207,8 @@ fn trimmed(table: &Table) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Asks for confirmation of an irreversible action. Without a terminal, `--yes` is required.
+/// Asks `question` on the terminal unless `is_confirmed` (`--yes`) is set. Fails if the user does
+/// not answer yes, or if there is no terminal.
 pub(super) fn confirm(is_confirmed: bool, question: &str) -> Result<(), CliError> {
     if is_confirmed {
         return Ok(());

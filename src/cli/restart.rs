@@ -1,7 +1,7 @@
 //! Restarts a node that has found damage in its store.
 //!
-//! A store is salvaged only while it is opened. The process therefore replaces itself with a new
-//! run of the same command, which keeps its process id and needs no service manager.
+//! A damaged store can be salvaged only when it is opened. The process therefore uses `exec` to run
+//! the same command again, which keeps the process id and needs no service manager.
 
 use super::error::CliError;
 use std::cell::Cell;
@@ -15,22 +15,25 @@ use tokio::time::timeout;
 use troupe_base::clock::monotonic_now;
 use troupe_node::{NodeError, StopSignals};
 
-/// The environment variable in which a process tells its successor how many restarts have happened
-/// in a row. It is not a setting, and a file would not do, because the disk may reject writes.
+/// The environment variable that passes the number of consecutive restarts to the restarted
+/// process. It is not a configuration setting. A file would not work, because the disk may reject
+/// writes.
 const COUNT_VARIABLE: &str = "_TROUPE_DAMAGE_RESTARTS";
 
-/// The number of restarts in a row after which the node gives up.
+/// The maximum number of consecutive restarts because of store damage. If the store is damaged
+/// again after that, the node exits with an error.
 const RESTARTS_MAX: u32 = 3;
 
-/// A node whose store has been open for this long before it finds damage begins a new count of
-/// restarts.
+/// The count of consecutive restarts is reset if the store was open for at least this long before
+/// damage was found.
 const COUNT_RESET_AFTER: Duration = Duration::from_secs(600);
 
-/// The time that the runtime gets to deliver a signal that has already arrived.
+/// How long to wait before a restart, so that the async runtime can deliver a stop signal that has
+/// already arrived.
 const SIGNAL_DELIVERY: Duration = Duration::from_millis(10);
 
-/// The time since the node has opened its store. A salvage does not count, because the salvage of a
-/// large store alone takes longer than [`COUNT_RESET_AFTER`].
+/// Measures how long the node's store has been open. Time spent salvaging is excluded, because
+/// salvaging a large store can by itself take longer than [`COUNT_RESET_AFTER`].
 #[derive(Debug, Default)]
 pub(super) struct Uptime(Cell<Option<Instant>>);
 
@@ -45,7 +48,7 @@ impl Uptime {
     }
 }
 
-/// Returns whether this process has replaced one that found damage.
+/// Returns whether this process was started by an automatic restart after store damage.
 pub(super) fn has_happened() -> bool {
     restart_count() > 0
 }
@@ -69,7 +72,7 @@ pub(super) async fn after_damage(
         ended => return ended,
     };
 
-    // The next process would not know of the signal.
+    // Check for a pending stop signal, which would be lost in the restart.
     if let Ok(signal) = timeout(SIGNAL_DELIVERY, signals.wait()).await {
         log::error!(
             "the store is damaged: {damage}. The node stays stopped because of {signal}, and \
@@ -99,8 +102,9 @@ fn restart_count() -> u32 {
 
 /// Replaces this process with the same command. Returns only if that fails.
 fn exec_again(restarts: u32) -> io::Error {
-    // After a package upgrade, the running binary no longer has a path, but Linux can still execute
-    // it. The path comes first, because it also becomes the name of the process.
+    // Prefer the binary's path, because it also becomes the name of the process. After a package
+    // upgrade, the running binary no longer has a path, but Linux can still execute it through
+    // `/proc/self/exe`.
     let binary = env::current_exe().ok().filter(|path| path.exists());
     let mut command = Command::new(binary.unwrap_or_else(|| PathBuf::from("/proc/self/exe")));
     let mut arguments = env::args_os();

@@ -20,7 +20,7 @@ pub(super) async fn find_key(
     Ok(client.get("GetKeyInfo", &[("search", search)]).await?)
 }
 
-/// Like [`find_key`], and the answer includes the secret.
+/// Finds a key by id, name or id prefix, and includes its secret in the response.
 pub(super) async fn find_key_with_secret(
     client: &Client,
     search: &str,

@@ -13,7 +13,8 @@ use troupe_node::{Node, NodeError, await_bind_addrs};
 
 #[derive(Debug, Args)]
 pub(super) struct ServerArgs {
-    /// Run as a single-node cluster: take every shard, unless a layout has been applied before
+    /// Run as a single-node cluster: assign every shard to this node, unless a layout already
+    /// exists
     #[arg(long)]
     single_node: bool,
     /// Create a bucket of this name, once in the lifetime of the cluster [env:
@@ -24,17 +25,18 @@ pub(super) struct ServerArgs {
     /// the cluster [env: TROUPE_DEFAULT_KEY]
     #[arg(long, value_name = "ID:SECRET")]
     default_key: Option<KeyPair>,
-    /// Read that ID:SECRET from this file, which only its owner may read [env:
+    /// Read the default key's ID:SECRET from this file, which only its owner may read [env:
     /// TROUPE_DEFAULT_KEY_FILE]
     #[arg(long, value_name = "FILE", conflicts_with = "default_key")]
     default_key_file: Option<PathBuf>,
-    /// Create the key in GARAGE_DEFAULT_ACCESS_KEY and GARAGE_DEFAULT_SECRET_KEY, and refuse to
-    /// start without a default key
+    /// Create the default key from GARAGE_DEFAULT_ACCESS_KEY and GARAGE_DEFAULT_SECRET_KEY, and
+    /// fail to start if there is no default key
     #[arg(long)]
     default_access_key: bool,
 }
 
-/// `ID:SECRET`. It is never printed, not even in clap's error for an invalid value.
+/// An access key given as `ID:SECRET`, or `None` if the text is invalid. Parsing never fails, so
+/// that clap cannot print the secret in an error message.
 #[derive(Clone, Debug)]
 struct KeyPair(Option<Credentials>);
 
@@ -72,7 +74,8 @@ pub(super) async fn run(
         return Err(CliError::DefaultKeyMissing { prefix: "GARAGE" });
     }
 
-    // After a restart, the service manager still regards the node as running and expects pings.
+    // After an automatic restart for store damage, the service manager still regards the node as
+    // running and expects watchdog pings.
     let keep_alive = restart::has_happened().then(|| actix_web::rt::spawn(watchdog::keep_alive()));
     if !await_bind_addrs(&config).await? {
         return Ok(());
@@ -112,7 +115,9 @@ pub(super) async fn run(
     Ok(ended?)
 }
 
-/// An operator who only swaps the program expects to find the data.
+/// Logs a warning if the cluster has no buckets and `metadata_dir` contains a Garage database. An
+/// operator who has only replaced Garage's binary with Troupe's would expect to find the data, but
+/// it must be imported.
 fn warn_if_empty_beside_garage(config: &Config, node: &Node) {
     let mut databases = ["db.lmdb", "db.sqlite"]
         .into_iter()
@@ -128,8 +133,9 @@ fn warn_if_empty_beside_garage(config: &Config, node: &Node) {
     }
 }
 
-/// The default bucket, from the argument or from Troupe's or Garage's variable. An argument without
-/// a value takes the name from the variable.
+/// Returns the name of the default bucket from `--default-bucket`, or else from
+/// `TROUPE_DEFAULT_BUCKET` or `GARAGE_DEFAULT_BUCKET`. If the flag has no value and neither
+/// variable is set, the name is [`BUCKET_DEFAULT`].
 fn default_bucket(argument: Option<String>) -> Result<Option<Alias>, CliError> {
     let from_environment =
         || variable("TROUPE_DEFAULT_BUCKET").or_else(|| variable("GARAGE_DEFAULT_BUCKET"));
@@ -143,8 +149,10 @@ fn default_bucket(argument: Option<String>) -> Result<Option<Alias>, CliError> {
     Ok(name.map(|name| cleaned(&name).parse()).transpose()?)
 }
 
-/// The default key, from an argument or a variable (inline or as a file), or from a pair of
-/// Troupe's or Garage's variables.
+/// Returns the default access key from the first source that is set: `argument`, `file`,
+/// `TROUPE_DEFAULT_KEY`, `TROUPE_DEFAULT_KEY_FILE`, or the variables `*_DEFAULT_ACCESS_KEY` and
+/// `*_DEFAULT_SECRET_KEY` of Troupe or Garage. `may_be_open` allows a key file that other users can
+/// read.
 fn default_key(
     argument: Option<KeyPair>,
     file: Option<PathBuf>,
@@ -180,15 +188,17 @@ fn default_key(
     Ok(None)
 }
 
-/// Provisions a single node before it serves. Returns false if provisioning has to wait for the
-/// cluster's layout.
+/// With `--single-node`, creates the layout and the default bucket and key before the node serves
+/// requests. Returns `true` if provisioning is complete, and `false` if it needs other nodes or an
+/// operator and must continue in the background.
 async fn prepare(
     config: &Config,
     node: &Node,
     single_node: bool,
     defaults: &Defaults,
 ) -> Result<bool, CliError> {
-    // A node that has replaced its store receives the layout from its peers.
+    // A node that has replaced its damaged store must get the layout from its peers instead of
+    // creating one.
     let awaits_layout = !node.may_found_cluster && !node.control.snapshot().layout.is_assigned();
     if !single_node || awaits_layout {
         return Ok(false);

@@ -30,8 +30,9 @@ const HEAD: [&str; 14] = [
     "State",
 ];
 
-/// Shows the cluster. It succeeds in any state: `healthcheck` is the command that checks whether
-/// requests are served.
+/// Runs `troupe status`, which reports the nodes, their sync progress and the alarms. The command
+/// succeeds even if the cluster is unhealthy. Use `healthcheck` to test whether requests are
+/// served.
 pub(super) async fn status(client: &Client) -> Result<Report, CliError> {
     let status: GetClusterStatusResponse = client.get("GetClusterStatus", &[]).await?;
     let health: GetClusterHealthResponse = client.get("GetClusterHealth", &[]).await?;
@@ -94,14 +95,15 @@ pub(super) async fn status(client: &Client) -> Result<Report, CliError> {
     Ok(Report::new(&answer, text))
 }
 
-/// The round trip in milliseconds to the nearest running storage node of each zone.
+/// Returns, for each zone, the round-trip time in milliseconds from the queried node to the zone's
+/// nearest running storage node.
 fn zone_round_trips(status: &GetClusterStatusResponse) -> BTreeMap<&str, u64> {
     let mut zones = BTreeMap::new();
     for node in status.nodes.iter().filter(|node| node.is_up) {
         let Some(role) = node.role.as_ref().filter(|role| role.capacity.is_some()) else {
             continue;
         };
-        // The node that answered has no link to itself.
+        // The queried node has no link to itself, so its round-trip time is 0.
         let ms = node.link.map_or(0, |link| link.round_trip_micros / 1000);
         zones
             .entry(role.zone.as_str())
@@ -111,7 +113,8 @@ fn zone_round_trips(status: &GetClusterStatusResponse) -> BTreeMap<&str, u64> {
     zones
 }
 
-/// Suggests leader zones if some zone is much farther away than a majority of the replicas.
+/// Returns a notice that suggests `--leader-zones` if some zone is much farther away than a
+/// majority of the replicas, and `None` otherwise.
 fn far_leaders(round_trips_ms: &BTreeMap<&str, u64>, replication_factor: u8) -> Option<String> {
     let mut sorted: Vec<u64> = round_trips_ms.values().copied().collect();
     sorted.sort_unstable();
@@ -133,8 +136,8 @@ fn far_leaders(round_trips_ms: &BTreeMap<&str, u64>, replication_factor: u8) -> 
     ))
 }
 
-/// The progress of the nodes that are repairing or moving shards. Nodes that do not respond appear
-/// only in the node table.
+/// Formats a table with the progress of the workers that are repairing or moving shards, or returns
+/// an empty string if there are none. Nodes that do not respond appear only in the node table.
 fn syncing(workers: &BTreeMap<String, Vec<WorkerInfoResp>>) -> String {
     let rows = workers.iter().flat_map(|(node, workers)| {
         let syncing = workers.iter().filter(|worker| worker.is_syncing());

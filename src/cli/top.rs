@@ -1,4 +1,5 @@
-//! `troupe top`: the samples of all nodes, added up.
+//! `troupe top`: samples the requests on all nodes, and shows the totals for the busiest
+//! partitions, buckets, keys and users.
 
 use super::client::Client;
 use super::delegation::user_cell;
@@ -18,7 +19,7 @@ pub(super) struct TopArgs {
     #[arg(short, long, default_value_t = TOP_SECONDS_DEFAULT)]
     #[arg(value_parser = value_parser!(u8).range(1..=i64::from(TOP_SECONDS_MAX)))]
     seconds: u8,
-    /// Rows of each table
+    /// The maximum number of rows in each table
     #[arg(short = 'n', long, default_value_t = 10)]
     #[arg(value_parser = value_parser!(u8).range(1..=TOP_REPORTED_MAX as i64))]
     rows: u8,
@@ -49,7 +50,8 @@ pub(super) async fn run(client: &Client, args: &TopArgs) -> Result<Report, CliEr
     Ok(Report::new(&answers, text).failing(failure(&answers.error)))
 }
 
-/// The whole section, or nothing if no temporary credentials were used.
+/// Formats the section of `troupe top` about users of temporary credentials. Returns an empty
+/// string if `users` is empty.
 fn users(args: &TopArgs, users: &[TopUser]) -> String {
     if users.is_empty() {
         return String::new();
@@ -106,7 +108,8 @@ fn busiest<'r>(args: &TopArgs, id_title: &str, rows: impl Iterator<Item = &'r To
     let mut rows: Vec<TopRow> = sums.into_values().collect();
     rows.sort_by_key(|row| Reverse(row.reads.saturating_add(row.writes)));
     let rate = |count| rate(args, count);
-    // Tenants choose partition keys: their control characters must not reach the terminal.
+    // Clients choose the partition keys, so escape control characters before they reach the
+    // terminal.
     let cells = |row: TopRow| {
         vec![
             rate(row.reads),

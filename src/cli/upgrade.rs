@@ -1,4 +1,4 @@
-//! `troupe upgrade`: the cluster's format version.
+//! `troupe upgrade`: shows or raises the cluster's format version.
 
 use super::client::Client;
 use super::error::CliError;
@@ -10,9 +10,9 @@ use troupe_admin::model::{
 
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub(super) enum UpgradeCommand {
-    /// Show the format version of the cluster, and which nodes support a newer one
+    /// Show the format version of the cluster, and which nodes support a newer version
     Status,
-    /// Use the formats of the new program; no node can go back to the old one afterwards
+    /// Switch to the formats of the new build; afterwards no node can go back to the old build
     Finalize {
         /// Do not ask for confirmation
         #[arg(long)]

@@ -16,12 +16,12 @@ pub(super) enum WorkerCommand {
     List(ListArgs),
     /// Show the details of a worker
     Info {
-        /// Its id, as `worker list` prints it
+        /// The worker's id, as `worker list` prints it
         tid: u64,
     },
     /// Show the worker variables
     Get {
-        /// Ask every node
+        /// Show the variables of every node
         #[arg(short, long)]
         all_nodes: bool,
         /// Show only this variable
@@ -29,10 +29,10 @@ pub(super) enum WorkerCommand {
     },
     /// Set a worker variable; it persists across restarts
     Set {
-        /// On every node
+        /// Set the variable on every node
         #[arg(short, long)]
         all_nodes: bool,
-        /// Its name, as `worker get` prints it
+        /// The variable's name, as `worker get` prints it
         variable: String,
         /// The new value
         value: String,
@@ -123,7 +123,8 @@ async fn list(client: &Client, args: &ListArgs) -> Result<Report, CliError> {
     Ok(Report::new(&answers, text).failing(failure(&answers.error)))
 }
 
-/// Formats a variable for display, in the unit that its name implies.
+/// Formats the value of a worker variable. If the variable's name contains "bytes", appends the
+/// size in readable units.
 fn in_units(name: &str, value: &str) -> String {
     match value.parse() {
         Ok(bytes) if name.contains("bytes") => format!("{value} ({})", Bytes(bytes)),

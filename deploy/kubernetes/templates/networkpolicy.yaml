@@ -1,4 +1,5 @@
-# Who may connect, if the cluster's network plugin enforces policies. The kubelet's probes are always allowed.
+# Restricts who may connect to the nodes, if the cluster's network plugin enforces policies. The kubelet's probes are
+# always allowed.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -9,16 +10,16 @@ spec:
     matchLabels: {{ include "troupe.labels" . }}
   policyTypes: [Ingress]
   ingress:
-    # Any client: requests are signed.
+    # The K2V port is open to any client, because requests are signed.
     - ports:
         - port: 3904
-    # Only the other nodes.
+    # The RPC port is open only to the other nodes.
     - ports:
         - port: 3901
       from:
         - podSelector:
             matchLabels: {{ include "troupe.labels" . }}
-    # Only Prometheus and admin tools.
+    # The admin port is open only to Prometheus and admin tools.
     - ports:
         - port: 3903
       from:

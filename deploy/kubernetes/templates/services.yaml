@@ -1,4 +1,5 @@
-# The names of the pods. Nodes must reach each other before they are ready, because readiness needs a quorum.
+# A headless service that gives each pod a DNS name. It includes pods that are not ready, because nodes must reach each
+# other to form the quorum that readiness requires.
 apiVersion: v1
 kind: Service
 metadata:
@@ -12,7 +13,7 @@ spec:
     - name: rpc
       port: 3901
 ---
-# The service for clients: any ready node answers any request.
+# The service for clients. Any ready node can serve any request.
 apiVersion: v1
 kind: Service
 metadata:

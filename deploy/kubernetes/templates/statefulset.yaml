@@ -10,7 +10,7 @@ metadata:
 spec:
   serviceName: {{ .Release.Name }}-nodes
   replicas: {{ .Values.replicas }}
-  # No node gets ready before it has found the others.
+  # Start all pods at once, because no node becomes ready before it has connected to the other nodes.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
@@ -23,9 +23,11 @@ spec:
     spec:
       # Nodes never call the Kubernetes API.
       automountServiceAccountToken: false
-      # The variables for the service `troupe`, such as TROUPE_PORT, would look like misspelt settings.
+      # Kubernetes would otherwise set variables such as TROUPE_PORT for the service `troupe`, which the node would
+      # treat as misspelt settings.
       enableServiceLinks: false
-      # A stopping node reports that it is not ready for five seconds, then drains for ten at most.
+      # A stopping node reports for five seconds that it is not ready, then waits at most ten seconds for requests in
+      # flight.
       terminationGracePeriodSeconds: 40
       securityContext: {{ toJson .Values.podSecurityContext }}
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
@@ -53,7 +55,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            # Machines fail independently, so each is its own zone. This applies to the first layout.
+            # Machines fail independently, so each machine is its own zone. This setting affects only the first layout.
             - name: TROUPE_ZONE
               valueFrom:
                 fieldRef:
@@ -62,7 +64,8 @@ spec:
               value: $(POD_NAME).{{ .Release.Name }}-nodes:3901
             - name: TROUPE_RPC_SECRET_FILE
               value: /etc/troupe-secrets/rpc_secret
-            # The volume's mode lets the pod's group read them, and nobody else.
+            # The secret files are readable by the pod's group, which the node rejects by default. Nobody else can read
+            # them.
             - name: TROUPE_ALLOW_WORLD_READABLE_SECRETS
               value: "true"
             {{- if gt (len $peers) 1 }}
@@ -75,10 +78,11 @@ spec:
               value: {{ min 3 .Values.replicas | quote }}
             - name: TROUPE_CAPACITY
               value: {{ .Values.storage.size }}B
-            # For probes and Prometheus. Without a token it serves only health and metrics.
+            # The admin port serves the probes and Prometheus. Without a token, only health checks and metrics are
+            # accessible.
             - name: TROUPE_ADMIN__API_BIND_ADDR
               value: "[::]:3903"
-            # Metrics need a token only if the Secret has one.
+            # Metrics require a token only if the Secret contains `metrics_token`.
             - name: TROUPE_ADMIN__METRICS_REQUIRE_TOKEN
               value: "false"
             - name: TROUPE_ADMIN__METRICS_TOKEN

@@ -1,19 +1,26 @@
-// Calls the backend. The proxy lets only the calls of a signed-in user through.
+// The page's client for the backend. The proxy forwards calls only from signed-in users.
 
 import { Bucket, Denied } from './libraries.js'
 
-/** The client waits out a short rate limit by itself. A longer one is shown as an error. */
+/**
+ * The deadline of a K2V request. The client retries a rate-limited request until this deadline, and
+ * the page shows an error after that.
+ */
 const DEADLINE_SECONDS = 15
 
-/** The server has not answered, not even with an error. */
+/** Thrown if the server sent no response at all, not even an error response. */
 export class Unreachable extends Error {}
 
-/** Once it is true no call is sent, because each would open a dialog or begin another sign-in. */
+/**
+ * Whether the server has asked the user to sign in. Once this is true, no more calls are sent,
+ * because each call would open a password dialog or start another sign-in.
+ */
 export let isSignedOut = false
 
 export async function call(name, body = {}, signal = undefined) {
   if (isSignedOut) throw new Denied('You are not signed in.')
-  // A sign-in service redirects to its own site. Following that would fail like a lost network.
+  // Do not follow redirects. A sign-in service redirects to its own site, and following that
+  // redirect would fail with the same error as a network outage.
   const request = { method: 'POST', body: JSON.stringify(body), redirect: 'manual', signal }
   const response = await fetch(`/api/${name}`, request).catch((cause) => {
     throw new Unreachable('The server cannot be reached.', { cause })
@@ -26,7 +33,10 @@ export async function call(name, body = {}, signal = undefined) {
   throw response.status === 403 ? new Denied(message, { code: 'NotShared' }) : new Error(message)
 }
 
-/** The backend gives its reason as plain text. The proxy or a sign-in service may send a page. */
+/**
+ * Returns the message to show for an error response. The backend sends its reason as plain text,
+ * but the proxy or a sign-in service may send an HTML page.
+ */
 async function reasonOf(response) {
   const isText = response.headers.get('content-type')?.startsWith('text/plain')
   const reason = isText && await response.text()
@@ -35,7 +45,10 @@ async function reasonOf(response) {
   return `The backend or the sign-in service has failed with status ${response.status}.`
 }
 
-/** Makes no request. The client asks for credentials when it has none that are valid. */
+/**
+ * Returns the partition that contains a notebook's notes, without making a request. The client
+ * fetches credentials from the backend whenever it has no valid credentials.
+ */
 export function partitionOf(user, owner, title) {
   const kv = new Bucket({
     bucket: 'notes',

@@ -1,12 +1,15 @@
-// Binds an <input> or a <textarea> to a `Y.Text`. Both count in UTF-16 code units.
+// Binds an <input> or a <textarea> to a `Y.Text`. Both measure positions in UTF-16 code units.
 
 import { Y } from './libraries.js'
 
-/** Edits with shorter pauses between them are undone together. */
+/** Edits that are less than this far apart are undone in one step. */
 const UNDO_DELAY_MS = 500
 
 export class Field {
-  /** Whether an input method has an unfinished word here. A change of the value would break it. */
+  /**
+   * Whether an input method is composing text in this field. Changing the element's value would
+   * interrupt the composition.
+   */
   isComposing = false
   #text
   #history
@@ -16,7 +19,8 @@ export class Field {
     this.element = element
     this.#text = text
     this.#onEdit = onEdit
-    // The browser's own history cannot tell this user's edits from those of others.
+    // Use Yjs's undo history, because the browser's history cannot distinguish this user's edits
+    // from remote edits.
     this.#history = new Y.UndoManager(text, {
       trackedOrigins: new Set([this]),
       captureTimeout: UNDO_DELAY_MS,
@@ -32,7 +36,8 @@ export class Field {
   /** The selection as relative positions, which stay with their characters when the text changes. */
   get selection() {
     const { selectionStart, selectionEnd, selectionDirection } = this.element
-    // A caret stays with the character before it, so two people's words do not interleave.
+    // Attach the caret to the character before it, so that the words of two people who type at the
+    // same position do not interleave.
     const end = Y.createRelativePositionFromTypeIndex(this.#text, selectionEnd, -1)
     const start = selectionStart === selectionEnd
       ? end
@@ -40,19 +45,25 @@ export class Field {
     return { start, end, direction: selectionDirection }
   }
 
-  /** Shows the text after a change from elsewhere, with the `selection` from before that change. */
+  /**
+   * Updates the element after a remote change, and restores the `selection` that was saved before
+   * that change.
+   */
   redraw({ start, end, direction }) {
     if (this.#typed === this.#expected) return
     this.#draw()
     this.element.setSelectionRange(this.#indexOf(start), this.#indexOf(end), direction)
   }
 
-  /** Half a surrogate pair cannot be stored. */
+  /** The element's value, with lone surrogates replaced because they cannot be stored. */
   get #typed() {
     return this.element.value.toWellFormed()
   }
 
-  /** The element would drop these line breaks, which would shift every position behind them. */
+  /**
+   * The text that the element should show. Line breaks that the element would drop are replaced
+   * with spaces, so that the positions after them do not shift.
+   */
   get #expected() {
     return this.#text.toString().replace(this.element.type === 'textarea' ? /\r/g : /[\r\n]/g, ' ')
   }
@@ -61,7 +72,7 @@ export class Field {
     return Y.createAbsolutePositionFromRelativePosition(position, this.#text.doc).index
   }
 
-  /** Leaves the caret behind the change. */
+  /** Updates the element to match the `Y.Text`, and places the caret after the changed range. */
   #draw() {
     const { start, removed, inserted } = difference(this.#typed, this.#expected)
     this.element.setRangeText(inserted, start, start + removed.length, 'end')
@@ -84,7 +95,10 @@ export class Field {
     this.#onEdit()
   }
 
-  /** A composed word is undone in one step, however long the user took to choose it. */
+  /**
+   * Records the start or end of a composition. A composed word becomes one undo step, however long
+   * the user took to choose it.
+   */
   #setComposing(isComposing) {
     this.isComposing = isComposing
     this.#history.captureTimeout = isComposing ? Infinity : UNDO_DELAY_MS
@@ -92,16 +106,22 @@ export class Field {
   }
 }
 
-/** A browser sends no `beforeinput` for these keys while its own history is empty. */
+/**
+ * Returns `historyUndo` or `historyRedo` if a key event is such a shortcut. A browser sends no
+ * `beforeinput` event for these keys while its own undo history is empty.
+ */
 function shortcutOf({ ctrlKey, metaKey, altKey, shiftKey, keyCode }) {
   if (altKey || !(ctrlKey || metaKey)) return undefined
-  // Unlike `key`, this is a Latin letter on a Greek or Cyrillic keyboard too.
+  // Unlike `key`, `keyCode` gives a Latin letter on a Greek or Cyrillic keyboard too.
   const letter = String.fromCharCode(keyCode)
   if (letter === 'Z') return shiftKey ? 'historyRedo' : 'historyUndo'
   return letter === 'Y' && ctrlKey ? 'historyRedo' : undefined
 }
 
-/** The range in which two texts differ. The `caret` in `text` decides between equal letters. */
+/**
+ * Returns the single replacement that turns `old` into `text`. If repeated letters make its
+ * position ambiguous, `caret`, the caret's position in `text`, decides.
+ */
 function difference(old, text, caret = text.length) {
   const shorter = Math.min(old.length, text.length)
   const startMax = shorter - (text.length - caret)
@@ -110,7 +130,8 @@ function difference(old, text, caret = text.length) {
   let tail = 0
   while (start + tail < shorter && old.at(-1 - tail) === text.at(-1 - tail)) tail++
 
-  // Two emoji can share half of a surrogate pair, and Yjs destroys a pair that is split.
+  // Widen the range to whole surrogate pairs. Two emoji can have one surrogate in common, and Yjs
+  // corrupts a pair that is split.
   if (splitsPair(old, start)) start--
   if (splitsPair(old, old.length - tail)) tail--
   const removed = old.slice(start, old.length - tail)
@@ -121,7 +142,10 @@ function splitsPair(text, index) {
   return text.codePointAt(index - 1) > 0xffff
 }
 
-/** Lines that a paste brings back are kept, and with them other people's carets and edits. */
+/**
+ * Converts a replacement into a Yjs delta. Lines that occur in both the removed and the inserted
+ * text are retained, so that a paste preserves other users' carets and edits in those lines.
+ */
 function deltaOf({ start, removed, inserted }) {
   const delta = [{ retain: start }]
   let rest = inserted

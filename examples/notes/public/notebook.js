@@ -1,5 +1,6 @@
-// Shows the notes of a `LocalCopy` as cards. Each item is a Yjs document with a title and a body.
-// A third text is not empty while the note is in the trash, so that this merges like any edit.
+// Shows the notes of a `LocalCopy` as cards. Each item is a Yjs document with the texts `title`,
+// `body` and `trash`. The text `trash` is non-empty while the note is in the trash, so that moving
+// a note to the trash merges like any other edit.
 
 import { partitionOf } from './backend.js'
 import { Field } from './field.js'
@@ -9,13 +10,13 @@ import { mergeValues, Unreadable } from './sandbox.js'
 const HUES = [90, 150, 240, 20, 300]
 
 export class Notebook {
-  /** Why the device could not store the last edit, or read the notes. */
+  /** The error of the last failed attempt to read or write the notes on this device, if any. */
   error
-  /** Whether the copy has caught up with the store at least once since the page opened. */
+  /** Whether the local copy has caught up with the server at least once since the page opened. */
   hasBeenLive = false
   #element
   #cards = new Map()
-  /** The ids of the notes that wait for `#reconcile`. */
+  /** The ids of the notes that are queued for `#reconcile`. */
   #scheduled = new Set()
   #lastTask = Promise.resolve()
   #onChange
@@ -23,7 +24,7 @@ export class Notebook {
   static async open(user, name, mayWrite, onChange) {
     // A deleted note has no values, so an edit wins over a deletion.
     const merge = (_base, local, remote) => mergeValues([...local.values, ...remote.values])
-    // A copy stores what it has merged, which a reader may not.
+    // Only a writer gets a merge function, because a local copy writes the merged value back.
     const options = mayWrite ? { user, merge } : { user }
     const copy = await LocalCopy.open(partitionOf(user, ...name.split('/')), options)
     return new Notebook(copy, mayWrite, onChange)
@@ -52,7 +53,10 @@ export class Notebook {
     return Math.max(0, ...[...this.#cards.values()].map((card) => card.unsentBytes))
   }
 
-  /** Returns the element with the cards. They are drawn only from the first call on. */
+  /**
+   * Returns the element that contains the cards. The first call creates the element and starts to
+   * draw the cards.
+   */
   show() {
     if (this.#element) return this.#element
     this.#element = document.createElement('section')
@@ -70,7 +74,9 @@ export class Notebook {
     this.#save(card)
   }
 
-  /** Tasks run one at a time, so that an old read never brings back a deleted card. */
+  /**
+   * Queues `task`. Tasks run one at a time, so that a stale read cannot bring back a deleted card.
+   */
   #inTurn(task) {
     const done = this.#lastTask.then(task).catch((error) => (this.error = error))
     this.#lastTask = done
@@ -92,7 +98,10 @@ export class Notebook {
     })
   }
 
-  /** Gives the card what only its item has, and the item what only its card has. */
+  /**
+   * Merges a note's card with its item in the local copy: shows the item's changes in the card, and
+   * writes the card's unsaved edits to the item.
+   */
   async #reconcile(id, { discardUnreadable = false } = {}) {
     const item = await this.copy.get(id)
     if (!item.exists && !this.#cards.get(id)?.unsavedEdits) return this.#removeCard(id)
@@ -102,22 +111,28 @@ export class Notebook {
     const { merged, isDamaged } = await mergeReadable(card.value, item.values)
     card.show(merged, { isDamaged, isUnsent: item.isUnsent })
 
-    // A faster device may be able to read the rest, so only the user discards it.
+    // Never discard an unreadable value unless the user asks, because a faster device may be able
+    // to read it.
     if (edits === 0 && !(isDamaged && discardUnreadable)) return
     if (isDamaged && !discardUnreadable) {
-      // What was typed before the damage showed must reach the disk, so it becomes a second note.
+      // Save the edits that were made before the damage was detected as a second note, so that they
+      // are not lost.
       await this.copy.set(card.spareId, merged)
     } else if (!(await this.#replace(item, merged))) {
       return this.#schedule(id)
     } else {
-      // The user may edit the second note, so a later damage must not overwrite it.
+      // Choose a new spare id. The user may edit the second note, so it must not be overwritten if
+      // this note is damaged again.
       card.spareId = newId()
     }
     card.unsavedEdits -= edits
     this.error = undefined
   }
 
-  /** Returns false, and writes nothing, if another tab or device has changed the item meanwhile. */
+  /**
+   * Replaces the item's `values` with `value`. Returns `false` and writes nothing if another tab or
+   * device has changed the item since it was read.
+   */
   async #replace({ sortKey, values }, value) {
     const changed = new Error('The item has changed.')
     try {
@@ -130,7 +145,8 @@ export class Notebook {
       throw error
     }
 
-    // The copy holds back an edit that it may have sent before. Yjs applies none twice.
+    // The local copy does not resend an edit that it may already have sent. Resending is safe here,
+    // because Yjs never applies an edit twice.
     const refusal = this.copy.status.refused.find((refusal) => refusal.sortKey === sortKey)
     if (refusal?.error.code === 'MaybeSent') await this.copy.set(sortKey, value)
     return true
@@ -169,11 +185,11 @@ export class Notebook {
 
 class Card {
   element = document.getElementById('note').content.firstElementChild.cloneNode(true)
-  /** The number of edits that are not on the disk yet. */
+  /** The number of edits that have not been written to the local copy yet. */
   unsavedEdits = 0
-  /** The size of its value while the store has yet to confirm an edit, and otherwise 0. */
+  /** The size of the note's value while the server has not confirmed an edit, and otherwise 0. */
   unsentBytes = 0
-  /** Where its edits go while its own item is damaged. */
+  /** The id under which the card's edits are saved while the note's own item is damaged. */
   spareId = newId()
   #doc = new Y.Doc()
   #trash = this.#doc.getText('trash')
@@ -212,14 +228,14 @@ class Card {
   show(value, { isDamaged, isUnsent }) {
     this.element.classList.toggle('unsent', isUnsent)
     this.unsentBytes = isUnsent ? value.length : 0
-    // The end of the composition shows the note again.
+    // Do not interrupt a composition. The note is redrawn when the composition ends.
     if (this.#fields.some((field) => field.isComposing)) return
 
     const selections = this.#fields.map((field) => field.selection)
     Y.applyUpdate(this.#doc, value)
     this.#fields.forEach((field, at) => field.redraw(selections[at]))
 
-    // Only now is it known whether the card belongs into the trash.
+    // Show the card only now, when it is known whether the note is in the trash.
     this.element.hidden = false
     this.element.classList.toggle('trashed', this.isTrashed)
     this.element.classList.toggle('damaged', isDamaged)
@@ -228,12 +244,16 @@ class Card {
   }
 }
 
-/** Ids sort by the time of their creation. */
+/** Returns a new note id. Ids sort by creation time. */
 function newId() {
   return `${Date.now()}-${crypto.randomUUID().slice(0, 8)}`
 }
 
-/** Takes the stored values one by one, so that an unreadable one does not hide its siblings. */
+/**
+ * Merges the card's value `own` with the `stored` values, and reports whether any stored value was
+ * unreadable. The values are added one at a time, so that an unreadable value does not hide its
+ * siblings.
+ */
 async function mergeReadable(own, stored) {
   const readable = [own]
   let merged

@@ -1,8 +1,9 @@
-// A service worker that keeps the page's files. It opens the page without waiting for the network,
-// which may be silent for minutes. Each visit downloads the files for the next one. They are put to
-// use only when a page opens, so that it does not load parts of two releases.
+// A service worker that caches the page's files, so that the page opens without waiting for the
+// network, which may not respond for minutes. Each visit downloads the files for the next visit.
+// Downloaded files replace the files in use only when a page opens, so that a page never mixes
+// files of two releases.
 
-/** A reload asks for the newest files, so it waits this long for them. */
+/** How long a reload waits for the newest files before it uses the cached files. */
 const RELOAD_WAIT_MS = 3_000
 
 addEventListener('install', (event) => event.waitUntil(download().then(() => skipWaiting())))
@@ -21,7 +22,7 @@ async function openPage(event) {
     await Promise.race([downloading, new Promise((resolve) => setTimeout(resolve, RELOAD_WAIT_MS))])
   }
 
-  // On a full device, the page opens with the files that it has.
+  // This fails if the device's storage is full. The page then opens with the files already in use.
   await useDownload().catch(console.warn)
   return kept(event.request)
 }
@@ -33,7 +34,7 @@ async function kept(request) {
 async function download() {
   const paths = ['/', '/libraries.js', ...await listFiles('/')]
   const downloaded = await caches.open('downloaded')
-  // This stores all files or none.
+  // `addAll` is atomic: it stores all files or none.
   await downloaded.addAll(paths)
   await keepOnly(downloaded, paths.map((path) => new URL(path, location).href))
 }

@@ -1,27 +1,38 @@
-// The page around the notes: the list of notebooks, their guests, and the status. It starts from
-// what this browser knew last, so only the first visit waits for the network.
+// The user interface around the notes: the list of notebooks, their guests, and the status line.
+// The page starts from the state saved in this browser, so only the first visit waits for the
+// network.
 
 import { call, isSignedOut, Unreachable } from './backend.js'
 import { LocalCopy } from './libraries.js'
 import { Notebook } from './notebook.js'
 
-/** How soon a visible page shows an invitation. */
+/** The interval at which a visible page asks the backend for new notebooks and invitations. */
 const REFRESH_MS = 3_000
-/** From this size on, the status names a note's size as the reason for a wait. */
+/**
+ * If an unsent note has at least this size, the status line gives the size as the reason for the
+ * delay.
+ */
 const LARGE_NOTE_KB = 10
 
 const element = (id) => document.getElementById(id)
 let user = localStorage.getItem('user')
-/** By `OWNER/TITLE`, each notebook as sharing.js lists it. Its `state` may also be `gone`. */
+/**
+ * The user's notebooks by `OWNER/TITLE`, as sharing.js lists them. A notebook that the backend no
+ * longer lists has the `state` `gone`.
+ */
 let known = remembered()
-/** By the same names. All notebooks sync, whichever is shown. */
+/**
+ * The open `Notebook` objects by `OWNER/TITLE`. All notebooks sync, not only the visible notebook.
+ */
 const opened = new Map()
-/** The notebooks that the user may accept. They have no copy until then. */
+/** The user's pending invitations. A notebook has no local copy until the user accepts. */
 let invitations = []
 let refreshes = 0
-/** Why the last refresh has failed. */
+/** The error of the last `refresh`, if it failed. */
 let accountError
-/** Whether the notes were removed from this device, so that nothing may be stored again. */
+/**
+ * Whether the user has removed all notes from this device. The page must then store nothing more.
+ */
 let isForgotten = false
 
 function remembered() {
@@ -61,7 +72,8 @@ async function refresh() {
     return location.reload()
   }
 
-  // A notebook that is gone from the list may hold unsent edits, so only the user removes it.
+  // Mark notebooks that the backend no longer lists as `gone`. They may contain unsent edits, so
+  // only the user removes them.
   user = account.user
   const before = JSON.stringify([known, invitations])
   known = remembered()
@@ -71,7 +83,8 @@ async function refresh() {
   if (JSON.stringify([known, invitations]) !== before) openAll()
   remember()
 
-  // A copy that was denied pauses between its attempts, also once its share is back.
+  // A local copy that was denied access backs off between attempts. If the notebook is shared
+  // again, sync at once.
   for (const [name, notebook] of opened) {
     const isDenied = notebook?.copy.status.error?.code === 'NotShared'
     if (isDenied && known[name]?.state === 'member') notebook.copy.sync().catch(() => {})
@@ -84,7 +97,7 @@ async function keepRefreshing() {
 }
 
 function openAll() {
-  // A notebook was removed from this device, or has been shared anew with other rights.
+  // Close notebooks that were removed from this device, or were shared again with different rights.
   for (const [name, notebook] of opened) {
     if (!notebook || notebook.mayWrite === known[name]?.mayWrite) continue
     notebook.copy.close()
@@ -95,7 +108,8 @@ function openAll() {
 }
 
 async function open(name) {
-  // The name is taken at once, so that a refresh does not open a second copy.
+  // Reserve the name before awaiting, so that a concurrent refresh does not open a second local
+  // copy.
   opened.set(name, undefined)
   const notebook = await Notebook.open(user, name, known[name].mayWrite, showStatus)
   opened.set(name, notebook)
@@ -120,10 +134,12 @@ function showNotebooks() {
   element('new').hidden = !notebook || state !== 'member' || !mayWrite
   element('remove').hidden = !notebook || state !== 'gone'
 
-  // Attaching the cards again would take the focus from them.
+  // Attach the cards only if they are not attached yet, because attaching them again loses the
+  // focus.
   const cards = notebook?.show()
   if (!cards?.isConnected) {
-    // A field that is detached in the middle of a composition never reports its end.
+    // Blur the field first. A field that is detached during a composition never fires
+    // `compositionend`.
     element('notes').querySelector(':focus')?.blur()
     element('notes').replaceChildren(cards ?? '')
   }
@@ -171,7 +187,10 @@ function showMenu(isOpen) {
   element('more').ariaExpanded = isOpen
 }
 
-/** style.css chooses the cards by this class. */
+/**
+ * Switches between the trash and the other notes. style.css selects the visible cards by the class
+ * `trash`.
+ */
 function showTrash(isOpen) {
   element('notes').classList.toggle('trash', isOpen)
   element('trash').ariaPressed = isOpen
@@ -186,7 +205,7 @@ function showStatus() {
   const text = statusText(notebook)
   const status = element('status')
   if (status.textContent !== text) status.textContent = text
-  // The message has the request id, by which an operator finds the request.
+  // The tooltip's message contains the request id, with which an operator can find the request.
   status.title = notebook?.copy.status.error?.message ?? ''
   status.classList.toggle('saved', text === 'Saved' || text === 'Read only')
   element('notes').classList.toggle('failing', Boolean(notebook?.copy.status.error))
@@ -215,7 +234,8 @@ function failureText({ offline, unsent, error }) {
   if (error.code === 'AccessDenied') return 'Read only: your earlier edits stay on this device'
   if (error.code === 'MaybeSent') return 'A note is held back: edit it to send it'
 
-  // A copy that gets no credentials counts as offline, although the server may have said why.
+  // A local copy that cannot get credentials reports itself as offline. Prefer the backend's error
+  // message, if there is one.
   if (accountError && !(accountError instanceof Unreachable)) return accountError.message
   if (offline && unsent) return `Offline, ${unsent} ${unsent === 1 ? 'note' : 'notes'} to send`
   return offline ? 'Offline' : `Not sent: ${error.message}`
@@ -235,7 +255,10 @@ function complain(error) {
   element('problem').textContent = error.message
 }
 
-/** An event handler that clears the last problem, and shows why its `work` has failed. */
+/**
+ * Returns an event handler that clears the displayed error, runs `work`, and shows the error if
+ * `work` fails.
+ */
 function action(work) {
   return (event) => {
     event.preventDefault()
@@ -270,7 +293,10 @@ async function removeFromDevice(name) {
   openAll()
 }
 
-/** Every tab leaves, because an open page would fetch the notes again. */
+/**
+ * Removes the user's state from `localStorage`, and leaves the page. Every tab does this, because
+ * an open page would fetch the notes again.
+ */
 function forgetUser() {
   isForgotten = true
   localStorage.removeItem('user')
@@ -327,7 +353,8 @@ element('forget').onclick = action(async () => {
   const copies = await LocalCopy.listAll({ user })
   const hasEdits = isSaving() || copies.some(({ unsent }) => unsent > 0)
   if (hasEdits && !confirmDiscard()) return
-  // If another tab has made the first edit meanwhile, this fails and erases nothing.
+  // If there were no unsent edits but another tab has made an edit since the check, this call fails
+  // and erases nothing.
   await LocalCopy.eraseAll({ user, discardUnsent: hasEdits })
   forgetUser()
 })
@@ -349,7 +376,8 @@ addEventListener('keydown', ({ key }) => key === 'Escape' && showMenu(false))
 addEventListener('focus', refresh)
 addEventListener('online', action(refresh))
 
-// A browser refuses the worker if it does not trust the certificate. The rest works without it.
+// A browser rejects the service worker if it does not trust the certificate. The page still works,
+// but cannot be opened offline.
 navigator.serviceWorker?.register('offline.js').catch(console.warn)
 showTrash(false)
 openAll()

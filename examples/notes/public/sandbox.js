@@ -1,18 +1,28 @@
-// A member of a notebook can store any bytes, and Yjs trusts its input: a crafted value takes it
-// minutes, or leaves a document half changed. So a worker, which can be stopped, reads each first.
+// Merges the values of notes in a web worker. A member of a notebook can store any bytes, and Yjs
+// trusts its input: a crafted value can keep Yjs busy for minutes, or leave a document partly
+// changed. Each value is therefore first read in a worker, which can be terminated.
 
-/** A merge gets two seconds. They are counted in ticks, so that a device's sleep does not count. */
+/**
+ * A merge times out after two seconds. The time is counted in timer ticks, so that time during
+ * which the device sleeps does not count.
+ */
 const TICK_MS = 100
 const TICKS_MAX = 20
 
-/** A value is damaged, or takes too long. */
+/** Thrown if a value is damaged, or if merging it times out. */
 export class Unreadable extends Error {}
 
-/** It starts with the page, because the network may be gone by the first edit. */
+/**
+ * A promise of the worker. The worker starts when the page loads, because the device may be offline
+ * by the first edit.
+ */
 let starting = start()
 let lastMerge = starting.catch(() => {})
 
-/** Returns one value with the edits of all. It is safe to apply to the document of the first. */
+/**
+ * Merges `values` into one value with all their edits. The result is safe to apply to the document
+ * that the first value came from.
+ */
 export function mergeValues(values) {
   const merging = lastMerge.then(() => mergeInWorker(values))
   lastMerge = merging.catch(() => {})
@@ -40,7 +50,7 @@ function start() {
   })
 }
 
-/** Returns nothing if the time runs out. */
+/** Sends `values` to the worker and returns its reply, or `undefined` after the timeout. */
 function ask(worker, values) {
   const { promise, resolve } = Promise.withResolvers()
   let ticks = 0

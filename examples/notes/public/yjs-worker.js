@@ -4,9 +4,10 @@ import { Y } from './libraries.js'
 
 onmessage = ({ data: values }) => {
   try {
-    // A new document also drops the deleted text that a card keeps for undo.
+    // Merging in a new document also drops the deleted text that a card keeps for undo.
     const merged = Y.encodeStateAsUpdate(load(values))
-    // The page will take this step on its own thread.
+    // The page will apply `merged` to its own document on the main thread, so try that step here
+    // first.
     load([values[0], merged])
     postMessage({ merged })
   } catch (error) {
@@ -23,7 +24,8 @@ function load(values) {
     Y.applyUpdate(doc, value)
   }
 
-  // Yjs would apply the rest later, for example a deletion of what the user types next.
+  // Reject updates with missing dependencies. Yjs would apply them later, and could then delete
+  // what the user types next.
   if (doc.store.pendingStructs || doc.store.pendingDs) throw new Error('it is incomplete')
   if (texts.some((text) => text.length !== text.toString().length)) {
     throw new Error('it is inconsistent')

@@ -1,5 +1,5 @@
-//! `troupe backup`. The command itself reads and writes the repository, and calls a node only for
-//! the cluster's data.
+//! `troupe backup`. The command's own process reads and writes the backup repository, and calls a
+//! node only to read or write the cluster's data.
 
 mod progress;
 mod text;
@@ -25,8 +25,8 @@ use troupe_base::ids::PartitionKey;
 use troupe_config::Secret;
 use troupe_control::Alias;
 
-/// `list`, `verify` and `prune` do not ask for the `client`, so they need neither a node nor its
-/// configuration.
+/// Runs a `troupe backup` command. `client` is called only by commands that need a node, so
+/// `auth-key`, `list`, `verify` and `prune` work without a node or its configuration.
 pub(super) async fn run(
     client: &dyn Fn() -> Result<Client, CliError>,
     command: BackupCommand,
@@ -116,7 +116,8 @@ pub(super) async fn run(
     }
 }
 
-/// The recipient of `--recipient`, with the authentication key from the file of `--auth-key`.
+/// Builds the encryption recipient from `--recipient` and the authentication key in the file that
+/// `--auth-key` names. Returns `None` without `--recipient`.
 fn read_recipient(
     public_key: Option<String>,
     auth_key_file: Option<PathBuf>,
@@ -131,13 +132,15 @@ fn read_recipient(
         .transpose()
 }
 
-/// Whether a text has more than the beginning of a private key of age.
+/// Returns whether `text` appears to contain an age private key: `AGE-SECRET-KEY-` followed by more
+/// than 32 bytes.
 pub(super) fn holds_private_key(text: &str) -> bool {
     text.split_once("AGE-SECRET-KEY-")
         .is_some_and(|(_, rest)| rest.len() > 32)
 }
 
-/// Why a verification fails.
+/// Returns the reason why `troupe backup verify` must fail for the result `found`, or `None` if the
+/// verification passes.
 fn judge(found: &Verification, max_age: Option<Duration>) -> Option<&'static str> {
     let now = BackupTime::now();
     let as_of = found.all_as_of;
@@ -230,72 +233,75 @@ async fn open(repository: &RepositoryArg, identity: &IdentityArg) -> Result<Repo
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
-    /// Print the secret that authenticates encrypted backups; nodes need it, and cannot decrypt
-    /// with it
+    /// Print the secret that authenticates encrypted backups; nodes need this secret, but cannot
+    /// decrypt backups with it
     AuthKey {
-        /// The file with the private key, which `age-keygen` makes
+        /// The file with the private key, as created by `age-keygen`
         #[arg(long, value_name = "FILE")]
         identity: PathBuf,
     },
-    /// Back up the cluster; only what the repository lacks is uploaded
+    /// Back up the cluster, uploading only data that the repository does not have yet
     Create {
         #[command(flatten)]
         repository: RepositoryArg,
-        /// Only this bucket; can be repeated
+        /// Back up only this bucket; may be repeated
         #[arg(long, value_name = "NAME")]
         bucket: Vec<String>,
-        /// Encrypt to this public key, which `age-keygen` makes; the backup then holds the secrets
-        /// of access keys
+        /// Encrypt to this public key from `age-keygen`; the backup then includes the secrets of
+        /// access keys
         #[arg(long, value_name = "KEY")]
         recipient: Option<String>,
-        /// The file with that key's authentication key, which `troupe backup auth-key` prints
+        /// The file with the recipient's authentication key, which `troupe backup auth-key` prints
         #[arg(long, value_name = "FILE", requires = "recipient")]
         auth_key: Option<PathBuf>,
-        /// Store the secrets of access keys although the backup is not encrypted
+        /// Include the secrets of access keys even though the backup is not encrypted
         #[arg(long, conflicts_with = "recipient")]
         plaintext_secrets: bool,
-        /// Begin a repository although an earlier one in this place is gone, as on a second disk
+        /// Allow a new repository at a location that the cluster has used before but that is now
+        /// empty, for example after swapping disks
         #[arg(long)]
         new_repository: bool,
-        /// Change the repository's key to --recipient; its older backups still need the old key
+        /// Change the repository's key to --recipient; older backups still need the old key
         #[arg(long, requires = "recipient")]
         new_key: bool,
     },
-    /// Show the times that can be restored
+    /// List the points in time that can be restored
     List {
         #[command(flatten)]
         repository: RepositoryArg,
     },
-    /// Read every object, and name the backups that need a damaged, missing or forged one
+    /// Read every object, and list the backups that depend on a damaged, missing or forged object
     Verify {
         #[command(flatten)]
         repository: RepositoryArg,
         #[command(flatten)]
         identity: IdentityArg,
-        /// Also fail if the newest backup of some bucket is older than this, such as 26h
+        /// Also fail if the newest backup of any bucket is older than this, such as 26h
         #[arg(long, value_name = "TIME", value_parser = parse_span)]
         max_age: Option<Duration>,
-        /// Accept faults that affect only backups before this time, such as 2030-01-31T12:00:00Z
+        /// Do not fail for errors that affect only backups before this time, such as
+        /// 2030-01-31T12:00:00Z
         #[arg(long, value_name = "TIME", value_parser = timestamp)]
         since: Option<BackupTime>,
     },
-    /// Write a backup into the running cluster; it first shows what would change
+    /// Restore a backup into the running cluster, after showing what would change
     Restore(RestoreArgs),
-    /// Delete old backups; the newest one always stays
+    /// Delete old backups; the newest backup is always kept
     Prune {
         #[command(flatten)]
         repository: RepositoryArg,
-        /// How far back a restore must reach, such as 35d or 6mo
+        /// Keep the backups that are needed to restore this far into the past, such as 35d or 6mo
         #[arg(long, value_name = "TIME", value_parser = retention, allow_hyphen_values = true)]
         keep: Duration,
-        /// Keep only the last backup of each day that ended at least so long ago, such as 2d
+        /// For days that ended at least this long ago, such as 2d, keep only the last backup of
+        /// each day
         #[arg(long, value_name = "TIME", value_parser = retention, allow_hyphen_values = true)]
         thin: Option<Duration>,
         /// Only show what would be deleted
         #[arg(long)]
         dry_run: bool,
     },
-    /// Confirm that the continuous backup was ended on purpose, which ends the alarm about it
+    /// Confirm that the continuous backup was stopped on purpose, which clears its alarm
     Retire {
         /// Do not ask for confirmation
         #[arg(long)]
@@ -305,14 +311,14 @@ pub(crate) enum BackupCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct RepositoryArg {
-    /// A folder of this machine, or s3://BUCKET/PREFIX with AWS_ENDPOINT_URL, AWS_REGION,
+    /// A local directory, or s3://BUCKET/PREFIX with AWS_ENDPOINT_URL, AWS_REGION,
     /// AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment
     repository: RepositoryLocation,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct IdentityArg {
-    /// The file with the private key; with it, only backups that were written for that key are
+    /// The file with the private key; if given, only backups that were written for that key are
     /// accepted
     #[arg(long, value_name = "FILE")]
     identity: Option<PathBuf>,
@@ -322,27 +328,27 @@ pub(crate) struct IdentityArg {
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
     repository: RepositoryArg,
-    /// The bucket, by its name in the backup; without it, all buckets and keys go into a new, empty
-    /// cluster
+    /// The bucket to restore, by its name in the backup; if omitted, all buckets and keys are
+    /// restored into a new, empty cluster
     #[arg(long, value_name = "NAME")]
     bucket: Option<String>,
-    /// Only this partition
+    /// Restore only this partition
     #[arg(long, value_name = "KEY", requires = "bucket", conflicts_with = "prefix", value_parser = PartitionKey::new)]
     partition: Option<PartitionKey>,
-    /// Only the partitions whose keys begin with this
+    /// Restore only the partitions whose keys begin with this prefix
     #[arg(long, requires = "bucket", value_parser = PartitionKey::new)]
     prefix: Option<PartitionKey>,
-    /// Make a new bucket of this name, without permissions
+    /// Restore into a new bucket with this name, on which no key has permissions
     #[arg(long, value_name = "NAME", requires = "bucket")]
     into: Option<Alias>,
-    /// Take the newest backup from this time or before: 2030-01-31T12:00:00Z, or "20m ago"
+    /// Use the newest backup made at or before this time: 2030-01-31T12:00:00Z, or "20m ago"
     /// [default: the newest]
     #[arg(long, value_name = "TIME", value_parser = time)]
     at: Option<RestoreTime>,
-    /// What happens to the items that the cluster holds
+    /// How to treat the items that are already in the cluster
     #[arg(long, default_value = "missing")]
     mode: Mode,
-    /// Give keys and permissions back although they were revoked after the backup
+    /// Also restore keys and permissions that were revoked after the backup was made
     #[arg(long, conflicts_with = "into")]
     restore_revoked_access: bool,
     /// Skip damaged and missing objects, restore the rest, list what is missing, and exit with 4 if
@@ -361,11 +367,12 @@ pub(crate) struct RestoreArgs {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Mode {
-    /// Write only the items that are deleted or absent, released locks and closed sessions included
+    /// Write only the items that are deleted or absent, including released locks and closed
+    /// sessions
     Missing,
-    /// Also overwrite the items that differ, which sets counters back
+    /// Also overwrite the items that differ, which resets counters to their values in the backup
     Replace,
-    /// Also delete the items that the backup lacks
+    /// Also delete the items that are not in the backup
     Exact,
 }
 
@@ -404,7 +411,8 @@ fn parse_span(text: &str) -> Result<Duration, &'static str> {
         .ok_or("a time such as 35d or 12h is expected")
 }
 
-/// In other backup programs, `6m` keeps six months.
+/// Parses a retention period such as `35d`. Rejects the unit `m`, which would mean minutes here but
+/// means months in other backup tools.
 fn retention(text: &str) -> Result<Duration, &'static str> {
     let is_ambiguous = text
         .split(|letter: char| !letter.is_alphabetic())
@@ -428,7 +436,8 @@ fn time(text: &str) -> Result<RestoreTime, String> {
     }
 }
 
-/// A time without a zone is refused: a guess could be hours off.
+/// Parses a point in time. Rejects a time without a UTC offset, because a guessed time zone could
+/// be hours off.
 fn timestamp(text: &str) -> Result<BackupTime, &'static str> {
     let time = text
         .parse::<Timestamp>()
@@ -439,14 +448,16 @@ fn timestamp(text: &str) -> Result<BackupTime, &'static str> {
     )
 }
 
-/// Sends the requests of a backup or a restore to one call of the admin API.
+/// Gives a backup or a restore access to the cluster, by sending each of its requests to the admin
+/// API operation `call`.
 struct NodeAccess {
     client: Client,
     call: &'static str,
 }
 
 impl NodeAccess {
-    /// Fails at once if the node cannot be reached. Later requests wait for a node that restarts.
+    /// Checks that the node is reachable, and fails immediately if it is not. Later requests
+    /// instead wait for a node that is restarting.
     async fn connect(client: Client, call: &'static str) -> Result<NodeAccess, ClientError> {
         client.reach().await?;
         Ok(NodeAccess { client, call })

@@ -1,5 +1,5 @@
-//! Progress on standard error: one line that changes in a terminal, and a line every few seconds in
-//! a log.
+//! Shows the progress of a backup command on standard error. On a terminal, a single line is
+//! updated in place. Otherwise, a new line is printed every ten seconds.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
@@ -28,7 +28,7 @@ impl Display {
         };
         loop {
             let result = timeout(period, &mut work).await;
-            // A closed standard error must not end the work.
+            // Ignore write errors, so that a closed standard error does not abort the command.
             let _ = write!(io::stderr(), "{before}");
             match result {
                 Ok(result) => return result,

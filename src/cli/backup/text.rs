@@ -1,4 +1,4 @@
-//! The results of `troupe backup` as text.
+//! Formats the results of `troupe backup` as text.
 
 use crate::report::{or_dash, table};
 use troupe_backup::{
@@ -7,7 +7,8 @@ use troupe_backup::{
 };
 use troupe_config::{Bytes, duration};
 
-/// `-o json` has all.
+/// The maximum number of faulty objects or skipped parts that the text output lists. `-o json`
+/// lists all of them.
 const FAULTS_SHOWN_MAX: usize = 100;
 
 pub(super) fn created(backup: &CreatedBackup) -> String {
@@ -121,7 +122,8 @@ pub(super) fn verified(found: &Verification, has_identity: bool) -> String {
     text
 }
 
-/// The next steps, the harmless ones first. Only a damaged object is to leave the repository.
+/// Returns advice for the faults that a verification has found, with the harmless steps first. Only
+/// damaged objects should ever be moved out of the repository.
 fn advice(errors: &[ObjectFault]) -> Vec<&'static str> {
     let is_marker = |fault: &ObjectFault| fault.object == "repository";
     let has = |kind| {

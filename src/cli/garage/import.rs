@@ -1,8 +1,8 @@
-//! `troupe garage import`: plan, confirm, import keys and buckets, copy the items, and say whether
-//! to switch.
+//! `troupe garage import`: prints a plan, asks for confirmation, imports keys and buckets, copies
+//! the items, and reports whether applications can switch to Troupe.
 //!
-//! Garage is only read, with its admin token and its own keys. So no interruption can leave
-//! anything behind there.
+//! The import only reads from Garage, using Garage's admin token and existing access keys. An
+//! interrupted import therefore leaves nothing behind in Garage.
 
 use super::GarageArgs;
 use super::items::{ItemsArgs, ItemsImport, ItemsReport, Pass};
@@ -20,8 +20,8 @@ use troupe_garage::{GarageAdmin, GarageS3, SettingsImport, SyncReport};
 pub(crate) struct ImportArgs {
     #[command(flatten)]
     garage: GarageArgs,
-    /// The S3 API of Garage, such as `http://garage:3900`; before Garage 2.3, CORS rules are read
-    /// there
+    /// The S3 API of Garage, such as `http://garage:3900`; used to read CORS rules from Garage
+    /// versions before 2.3
     #[arg(long, value_name = "URL")]
     garage_s3: Option<String>,
     #[command(flatten)]
@@ -87,8 +87,8 @@ async fn import(
     };
     let plan = items.run(&state, &changes.buckets, pass).await?;
 
-    // After the switch, a clean-up of Garage must not delete Troupe's items, nor an old grant undo
-    // a revocation.
+    // Once applications have switched to Troupe, a clean-up in Garage must not delete Troupe's
+    // items, and a permission that is still in Garage must not undo a revocation in Troupe.
     let undone = match items.late_deletions(&plan) {
         Some(deletions @ 1..) if !args.items.options.delete => {
             Some(ImportError::LateDeletions(deletions))
@@ -127,7 +127,7 @@ async fn import(
     let failure = undecided(&copied)
         .or((written_meanwhile > 0).then_some(ImportError::StillWritten(written_meanwhile)))
         .or((!is_indexed).then_some(ImportError::IndexLags));
-    // Writes in Troupe show that applications have switched already.
+    // Items that were written in Troupe show that applications have already switched.
     let has_switched =
         copied.count(|kind| matches!(kind, Difference::Newer | Difference::Conflict)) > 0;
     if failure.is_none() || has_switched {
@@ -158,7 +158,8 @@ async fn import_settings(
         .failing((!changes.refusals.is_empty()).then(|| ImportError::Refused.into())))
 }
 
-/// Waits for a moment at which Garage's index lists every partition. Returns whether one came.
+/// Polls until Garage's index has caught up and lists every partition. Returns `false` if the index
+/// still lags after [`GARAGE_INDEX_CHECKS_MAX`] checks.
 async fn await_index(garage: &GarageAdmin) -> Result<bool, CliError> {
     for _ in 0..GARAGE_INDEX_CHECKS_MAX {
         if garage.is_index_current().await? {
@@ -175,8 +176,9 @@ fn has_refusals(settings: &SyncReport, items: &ItemsReport) -> bool {
         || items.count(|kind| matches!(kind, Difference::Refused(_))) > 0
 }
 
-/// The items that need the operator. Troupe's own writes do not: they are expected after the
-/// switch.
+/// Returns an error with the number of differing items that need the operator's decision, or `None`
+/// if there are none. Items that are newer in Troupe are expected after the switch and are not
+/// counted, nor are items that cannot be imported.
 fn undecided(items: &ItemsReport) -> Option<ImportError> {
     let count = items.count(|kind| !matches!(kind, Difference::Newer | Difference::Refused(_)));
     (count > 0).then_some(ImportError::Differs(count))

@@ -1,5 +1,5 @@
-//! The items of an import: one copy for each bucket. Both servers take a bucket's id as its name,
-//! so it needs no alias.
+//! Copies the K2V items of an import, one bucket at a time. Both servers accept a bucket's id in
+//! place of its name, so a bucket needs no alias.
 
 use super::temporary_key::TemporaryKey;
 use crate::client::Client;
@@ -18,7 +18,8 @@ use troupe_admin::model::ListBucketsResponseItem;
 use troupe_base::clock::wall_now;
 use troupe_garage::{GarageAdmin, GarageState};
 
-/// A file beside the records of a bucket: an import has said that applications may switch.
+/// The name of a marker file in a bucket's directory of copy records. The file exists once an
+/// import has found that applications can switch to Troupe, or have already switched.
 const SWITCHED: &str = "switched";
 
 #[derive(Debug, Args)]
@@ -41,8 +42,8 @@ pub(super) struct ItemsArgs {
     )]
     #[arg(default_value_if("no_items", "true", ""))]
     k2v: String,
-    /// `s3_region` of Garage's configuration; Troupe needs the same, so that applications keep
-    /// working
+    /// The `s3_region` in Garage's configuration; Troupe must use the same region, so that
+    /// applications keep working
     #[arg(long, value_name = "REGION", default_value = "garage")]
     pub(super) garage_region: String,
     #[command(flatten)]
@@ -51,9 +52,10 @@ pub(super) struct ItemsArgs {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pass {
-    /// Names every item that would stay different.
+    /// Copies nothing, and prints every item that would still differ after the import.
     DryRun,
-    /// Names them, except for Troupe's own writes.
+    /// Copies nothing, and prints the items that would still differ after the import, except those
+    /// that are newer in Troupe.
     Plan,
     Copy,
 }
@@ -71,13 +73,13 @@ pub(super) struct ItemsImport<'a> {
 pub(super) struct ItemsReport {
     pass: Pass,
     buckets: BTreeMap<String, k2v_copy::Report>,
-    /// The buckets that no key of Garage may read.
+    /// The names of the buckets that were skipped because no valid Garage key may read them.
     pub(super) unreadable: Vec<String>,
 }
 
 impl<'a> ItemsImport<'a> {
-    /// Checks that each address leads to the right kind of server. If they were swapped, Garage
-    /// would be the target.
+    /// Prepares the import of items. Fails unless `--garage-k2v` points to a Garage and `--k2v` to
+    /// a Troupe node, because with swapped addresses the import would write to Garage.
     pub(super) async fn connect(
         args: &'a ItemsArgs,
         garage: &'a GarageAdmin,
@@ -94,7 +96,7 @@ impl<'a> ItemsImport<'a> {
             .await
             .map_err(ImportError::GarageK2v)?;
         let of_troupe = limits_at(&args.k2v).await.map_err(ImportError::TroupeK2v)?;
-        // Only Troupe publishes its limits.
+        // Only Troupe publishes its item limits, which tells the two servers apart.
         let (None, Some(limits)) = (of_garage, of_troupe) else {
             return Err(ImportError::Endpoints.into());
         };
@@ -143,7 +145,8 @@ impl<'a> ItemsImport<'a> {
         Ok(report)
     }
 
-    /// Records that the applications may switch.
+    /// Creates the [`SWITCHED`] marker file for each bucket in `copied`, so that later imports know
+    /// that applications may be using Troupe.
     pub(super) fn mark_switch(&self, copied: &ItemsReport) -> Result<(), ImportError> {
         for (name, folder) in copied
             .buckets
@@ -159,8 +162,9 @@ impl<'a> ItemsImport<'a> {
         Ok(())
     }
 
-    /// The planned deletions in buckets that have switched; `None` if none has. They may be an
-    /// operator's clean-up of Garage.
+    /// Returns the number of deletions that `plan` contains for buckets whose applications have
+    /// switched to Troupe, or `None` if no bucket has switched. Such deletions may come from an
+    /// operator who is cleaning up Garage.
     pub(super) fn late_deletions(&self, plan: &ItemsReport) -> Option<u64> {
         let has_switched = |name: &str| {
             self.folder(name)
@@ -185,8 +189,8 @@ impl<'a> ItemsImport<'a> {
 
         let id = source.name();
         let (from, to) = self.locations(name);
-        // A new bucket has deleted nothing, whatever the records of a trial with an earlier Troupe
-        // say.
+        // No item was deleted from a bucket that is new in Troupe. Copy all missing items, even if
+        // records from a trial import into an earlier cluster say that they were copied before.
         let is_new = !self.existing.contains(id);
         let options = Options {
             add_missing: self.args.options.add_missing || is_new,
@@ -235,8 +239,9 @@ impl<'a> ItemsImport<'a> {
         Ok(report.map_err(|error| ImportError::Copy(name.to_owned(), Box::new(error)))?)
     }
 
-    /// The name under which a bucket has records already, or else its first. `k2v-cli copy` finds
-    /// them by that name.
+    /// Chooses the name by which the import refers to a bucket: the alias or id under which copy
+    /// records already exist, otherwise the first alias, otherwise the id. `k2v-cli copy` finds the
+    /// records by the same name.
     fn name<'n>(&self, id: &'n String, aliases: &'n [String]) -> &'n String {
         let recorded = aliases
             .iter()
@@ -257,7 +262,8 @@ impl<'a> ItemsImport<'a> {
         )
     }
 
-    /// Troupe's bucket, once the grant has reached the node that serves it.
+    /// Opens Troupe's bucket `id` with the import's temporary key. Grants the key access, and waits
+    /// until that permission has reached the node at `--k2v`.
     async fn target(&self, id: &str) -> Result<Bucket, CliError> {
         let bucket = self
             .open(&self.args.k2v, self.key.allow(id).await?, id)
@@ -283,7 +289,8 @@ impl<'a> ItemsImport<'a> {
     }
 }
 
-/// The id and the secret of the key of Garage that may read a bucket for the longest time.
+/// Returns the id and the secret of the Garage key that may read `bucket` and expires last. Returns
+/// `None` if no unexpired key may read the bucket.
 fn reader<'g>(garage: &'g GarageState, bucket: &str) -> Option<(&'g str, &'g str)> {
     let keys = garage
         .keys
@@ -297,17 +304,19 @@ fn reader<'g>(garage: &'g GarageState, bucket: &str) -> Option<(&'g str, &'g str
 }
 
 impl ItemsReport {
-    /// The items that were copied, or in a plan would be.
+    /// Returns the number of items that were copied or, for a plan, that would be copied.
     pub(super) fn total(&self) -> u64 {
         self.buckets.values().map(|bucket| bucket.copied).sum()
     }
 
-    /// The items that the last walk through each bucket had to write.
+    /// Returns the number of items that the final pass over each bucket still had to write, summed
+    /// over all buckets. A value above 0 means that Garage's data is still changing.
     pub(super) fn rest(&self) -> u64 {
         self.buckets.values().map(|bucket| bucket.rest).sum()
     }
 
-    /// The items that stay different in one of these ways.
+    /// Returns the number of items that still differ between Garage and Troupe, counting only the
+    /// kinds of difference that `is_counted` accepts.
     pub(super) fn count(&self, is_counted: impl Fn(Difference) -> bool) -> u64 {
         let differences = self.buckets.values().flat_map(|bucket| &bucket.differences);
         differences
@@ -371,7 +380,8 @@ impl fmt::Display for ItemsReport {
     }
 }
 
-/// Records that cannot be examined must not pass for absent, because they hold back deletions.
+/// Returns whether `path` exists, or `true` if that cannot be determined. Inaccessible copy records
+/// must not be treated as absent, because the records prevent unsafe deletions.
 fn may_exist(path: &Path) -> bool {
     path.try_exists().unwrap_or(true)
 }

@@ -1,4 +1,5 @@
-//! `troupe garage`. The command itself reads Garage, and sends what it has read to a node.
+//! `troupe garage`. The command's own process reads from Garage, and sends the data to a Troupe
+//! node.
 
 mod import;
 mod items;
@@ -20,16 +21,16 @@ use troupe_node::StopSignals;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum GarageCommand {
-    /// Bring over the keys, buckets and K2V items of a Garage that is in use
+    /// Import the keys, buckets and K2V items of a running Garage
     ///
-    /// It prints a plan first, only reads Garage, and can be repeated. It keeps the items that
-    /// applications have written or deleted in Troupe. The exit code is 0 once Troupe has every
-    /// write of Garage.
+    /// The command prints a plan first, never writes to Garage, and can be run again. It does not
+    /// overwrite items that applications have written or deleted in Troupe. The exit code is 0 once
+    /// Troupe has all of Garage's writes.
     Import(ImportArgs),
-    /// Keep keys, buckets, aliases and grants as Garage has them, until interrupted
+    /// Keep keys, buckets, aliases and permissions in sync with Garage, until interrupted
     ///
-    /// It changes only what it has imported, and deletes no items. With `garage.follow` in their
-    /// configuration, the nodes do this themselves.
+    /// The command changes only what it has imported, and deletes no items. If `garage.follow` is
+    /// set in the configuration, the nodes do this themselves.
     Follow(GarageArgs),
 }
 
@@ -38,7 +39,7 @@ pub(super) struct GarageArgs {
     /// The admin API of Garage, such as `http://garage:3903`
     #[arg(long, value_name = "URL")]
     garage_admin: String,
-    /// A file that holds an admin token of Garage; or set TROUPE_GARAGE__ADMIN_TOKEN
+    /// A file that contains a Garage admin token; or set TROUPE_GARAGE__ADMIN_TOKEN
     #[arg(long, value_name = "FILE")]
     garage_token_file: Option<PathBuf>,
 }
@@ -81,8 +82,8 @@ impl TroupeAccess for Client {
     }
 }
 
-/// A wrong address or token ends the command at its start. Later failures are printed, and it keeps
-/// trying.
+/// Keeps Troupe's keys and buckets in sync with Garage until a stop signal arrives. Fails at the
+/// start if Garage's address or token is wrong. Later failures are printed and retried.
 async fn follow(client: &Client, garage: &GarageAdmin, is_quiet: bool) -> Result<Report, CliError> {
     let follower = GarageFollower::new(garage, client);
     follower.check().await?;

@@ -1,7 +1,7 @@
-//! The key with which an import reads and writes Troupe's buckets. Garage's keys may lack the
-//! permissions.
+//! The temporary access key with which an import reads and writes Troupe's buckets. The keys
+//! imported from Garage may lack the necessary permissions.
 //!
-//! It is created on first use, and its secret is never shown. If the import is killed, the key
+//! The key is created on first use, and its secret is never shown. If the import is killed, the key
 //! expires, and the next import deletes it.
 
 use crate::client::{Client, ClientError};
@@ -29,7 +29,8 @@ impl<'a> TemporaryKey<'a> {
         }
     }
 
-    /// Returns the id and the secret.
+    /// Grants the temporary key read and write access to the bucket, and creates the key first if
+    /// needed. Returns the key's id and secret.
     pub(super) async fn allow(&self, bucket_id: &str) -> Result<(&str, &str), ClientError> {
         let settings = self.settings();
         let key = self
@@ -71,7 +72,7 @@ impl<'a> TemporaryKey<'a> {
             .await
     }
 
-    /// Deletes the keys of earlier imports from the same Garage.
+    /// Deletes the temporary keys that earlier imports from the same Garage have left in Troupe.
     pub(super) async fn delete_abandoned(&self) -> Result<(), ClientError> {
         let keys: Vec<ListKeysResponseItem> = self.troupe.get("ListKeys", &[]).await?;
         for key in keys

@@ -6,9 +6,9 @@
 //! JSON            {"time":"2030-03-31T12:00:00.000Z","level":"warn","target":"troupe::http","message":"slow request","call":"InsertItem","status":204}
 //! ```
 //!
-//! Under journald a line carries its priority instead of a time, which journald notes itself.
-//! `TROUPE_LOG_FORMAT=json` asks for the last form, there as well. A line that is written on behalf
-//! of a request gets the fields `request` and `traceparent`.
+//! Under journald, a line has a priority instead of a time, because journald records the time
+//! itself. `TROUPE_LOG_FORMAT=json` selects JSON, also under journald. A line that is logged while
+//! handling a request gets the fields `request` and `traceparent`.
 
 use env_logger::{Builder, Env, Logger, Target, WriteStyle};
 use log::kv::{Error, Key, Source, Value, VisitSource};
@@ -30,11 +30,12 @@ use troupe_base::request_context::{RequestContext, current_tenant};
 use troupe_base::tenant::Tenant;
 use troupe_config::variable;
 
-/// The default filter: this program's lines and the HTTP server's warnings. Malformed HTTP is not
-/// logged, because any client could fill the log with it.
+/// The default log filter: `info` and above, but only warnings and errors from the HTTP server.
+/// Malformed HTTP requests are not logged, because any client could fill the log with them.
 const FILTER_DEFAULT: &str = "info,actix_server=warn,actix_http=off";
 
-/// Starts logging, once. Needs a runtime, which ends the windows of the rate limit.
+/// Installs the global logger, unless one is already installed. Must be called inside an async
+/// runtime, because it spawns a task that periodically ends the rate limiter's window.
 pub(crate) fn start() {
     let filter = variable("RUST_LOG").or_else(|| variable("TROUPE_LOG"));
     let filter = filter.unwrap_or_else(|| FILTER_DEFAULT.to_owned());
@@ -42,7 +43,7 @@ pub(crate) fn start() {
 
     let mut builder = Builder::from_env(Env::default());
     let dropped = Arc::new(AtomicU64::new(0));
-    // Without another thread, each thread writes its own lines.
+    // If the writer thread cannot be started, each thread writes to standard error directly.
     let writer = LogWriter::start(stderr(), Arc::clone(&dropped));
     builder.filter_module(AUDIT_TARGET, LevelFilter::Info);
     builder
@@ -58,7 +59,8 @@ pub(crate) fn start() {
         builder.format(|out, record| {
             let priority = priority(record.level());
             let target = record.target();
-            // journald would take the text after a line break for a line of its own.
+            // Replace line breaks, because journald would treat the text after one as a separate
+            // entry.
             let text =
                 format!("{}{}", record.args(), Fields::of(record).text).replace(['\n', '\0'], " ");
             writeln!(out, "<{priority}>{target}: {text}")
@@ -92,11 +94,13 @@ pub(crate) fn start() {
     }
 }
 
-/// Limits the lines at `info` and above. An operator who asks for `debug` gets all of those.
+/// A logger that rate-limits lines at `info` and above. Audit lines and lines at `debug` or `trace`
+/// are never rate-limited.
 struct LimitedLogger {
     output: Logger,
     limiter: Mutex<Limiter>,
-    /// Lines that standard error did not take in time, and that were not reported yet.
+    /// The number of lines that were dropped because standard error was blocked, and whose loss has
+    /// not been logged yet.
     dropped: Arc<AtomicU64>,
 }
 
@@ -131,8 +135,7 @@ impl Log for LimitedLogger {
     }
 
     fn log(&self, record: &Record<'_>) {
-        // The limit looks at a line without the request's id, with which no two lines would be
-        // equal.
+        // Apply the rate limit before adding the request id, which would make every line unique.
         if !self.output.matches(record) || !self.admit(record) {
             return;
         }
@@ -149,7 +152,7 @@ impl Log for LimitedLogger {
         }
     }
 
-    /// Ends the window, and writes how many lines it left out.
+    /// Ends the rate limiter's current window, and logs how many lines were suppressed or dropped.
     fn flush(&self) {
         let suppressed = self.limiter().end_window();
         for (site, Suppressed { count, last }) in suppressed {
@@ -175,7 +178,8 @@ impl Log for LimitedLogger {
                     .args(message)
                     .build(),
             );
-            // If this line was dropped too, the count stays for the next window.
+            // If this warning was dropped too, the count has changed and is kept for the next
+            // window.
             let _ = self
                 .dropped
                 .compare_exchange(dropped, 0, Ordering::Relaxed, Ordering::Relaxed);
@@ -183,7 +187,8 @@ impl Log for LimitedLogger {
     }
 }
 
-/// The fields of a line, after those of the request that it was written for.
+/// The key-value fields of a log line, preceded by the `request` and `traceparent` fields of the
+/// current request.
 struct WithRequest<'f> {
     fields: &'f dyn Source,
     context: RequestContext,
@@ -199,7 +204,8 @@ impl Source for WithRequest<'_> {
     }
 }
 
-/// The priorities of syslog, which journald reads at the beginning of a line (sd-daemon(3)).
+/// Returns the syslog priority for `level`. journald reads the priority from the beginning of a
+/// line (sd-daemon(3)).
 fn priority(level: Level) -> u8 {
     match level {
         Level::Error => 3,
@@ -209,8 +215,8 @@ fn priority(level: Level) -> u8 {
     }
 }
 
-/// Whether standard error is the very stream that systemd has named in `JOURNAL_STREAM`, and not
-/// redirected since.
+/// Returns whether standard error is connected to journald: it must be the stream that systemd has
+/// named in `JOURNAL_STREAM`, and must not have been redirected since.
 fn journal_reads_stderr() -> bool {
     let Ok(named) = std::env::var("JOURNAL_STREAM") else {
         return false;
@@ -246,7 +252,7 @@ struct Fields {
 impl Fields {
     fn of(record: &Record<'_>) -> Fields {
         let mut fields = Fields::default();
-        // It fails only if the visitor does.
+        // `visit` fails only if the visitor fails, and this visitor never does.
         let _ = record.key_values().visit(&mut fields);
         fields
     }
@@ -266,7 +272,7 @@ impl<'kvs> VisitSource<'kvs> for Fields {
     }
 }
 
-/// A log statement.
+/// Identifies a log statement in the source code, for rate limiting.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Site {
     module: &'static str,
@@ -274,24 +280,28 @@ struct Site {
     level: Level,
 }
 
-/// The lines of one statement that were left out in a window.
+/// The number of lines from one log statement that were suppressed in the current window, and the
+/// text of the last such line.
 #[derive(Default, PartialEq, Eq, Debug)]
 struct Suppressed {
     count: u64,
     last: String,
 }
 
-/// The lines of the current window.
+/// The log's rate limiter. It tracks the lines that each log statement has written or had
+/// suppressed in the current window.
 #[derive(Default)]
 struct Limiter {
     hasher: RandomState,
-    /// Hashes of the lines that were written, and their users.
+    /// For each log statement, the hash of every line written in this window, and the user of
+    /// temporary credentials whose request caused the line, if any.
     written: BTreeMap<Site, Vec<(u64, Option<Tenant>)>>,
     suppressed: BTreeMap<Site, Suppressed>,
 }
 
 impl Limiter {
-    /// Counts a line, and returns whether to write it.
+    /// Records a line from the log statement `site`. Returns `true` if the line should be written,
+    /// and `false` if it exceeds a rate limit.
     fn admit(&mut self, site: Site, user: Option<Tenant>, text: String) -> bool {
         let hash = self.hasher.hash_one(&text);
         let written = self.written.entry(site).or_default();
@@ -320,24 +330,29 @@ impl Limiter {
         false
     }
 
-    /// Begins the next window, and returns the lines that this one suppressed.
+    /// Starts a new window, and returns the counts of the lines that were suppressed in the
+    /// previous window.
     fn end_window(&mut self) -> BTreeMap<Site, Suppressed> {
         std::mem::take(self).suppressed
     }
 }
 
-/// Takes one line with each write. While the output keeps up, a write returns when its line is out,
-/// so that a crash loses no line. Otherwise lines are queued, and then dropped.
+/// Passes log lines to a background thread, so that a blocked output cannot stall the node. Each
+/// call of `write` must contain one line.
+///
+/// While the output keeps up, `write` returns only after the line is written, so that a crash loses
+/// no line. Otherwise lines are queued, and are dropped if the queue is full.
 struct LogWriter {
     lines: Sender<Vec<u8>>,
-    /// Receives a message for each line that is out.
+    /// Receives a message for each line that the background thread has written.
     written: Receiver<()>,
     queued: usize,
     dropped: Arc<AtomicU64>,
 }
 
 impl LogWriter {
-    /// Starts the thread. `dropped` counts the lines that found the queue full.
+    /// Starts the background thread that writes to `output`. The writer increments `dropped` for
+    /// each line that it drops because the queue is full.
     fn start(
         mut output: impl Write + Send + 'static,
         dropped: Arc<AtomicU64>,
@@ -349,7 +364,7 @@ impl LogWriter {
             .spawn(move || {
                 for line in queue {
                     write_with_retries(&mut output, &line);
-                    // The writer may be gone.
+                    // Ignore the error: the `LogWriter` may have been dropped.
                     let _ = confirm.send(());
                 }
             })?;
@@ -384,7 +399,8 @@ impl Write for LogWriter {
     }
 }
 
-/// An output that fails, as on a full disk, counts as one that blocks.
+/// Writes all of `rest` to `output`, retrying indefinitely after errors. A failing output, such as
+/// a file on a full disk, therefore behaves like a blocked output.
 fn write_with_retries(output: &mut impl Write, mut rest: &[u8]) {
     while !rest.is_empty() {
         let written = output.write(rest).unwrap_or(0);
@@ -396,30 +412,31 @@ fn write_with_retries(output: &mut impl Write, mut rest: &[u8]) {
     }
 }
 
-/// The period to which the limits below apply.
+/// The length of the time window to which the log's rate limits apply.
 const WINDOW: Duration = Duration::from_secs(60);
 
-/// Lines of one log statement: enough for one about each node of a large cluster.
+/// The maximum number of lines from one log statement per window. It allows one line about each
+/// node of a large cluster.
 const SITE_LINES_MAX: usize = 100;
 
-/// Equal lines among them: enough to show that something recurs, and few enough to hide no other
-/// cause.
+/// The maximum number of identical lines from one log statement per window. A few lines show that a
+/// problem recurs, and leave room for lines about other causes.
 const EQUAL_LINES_MAX: usize = 5;
 
-/// Lines among them on behalf of one prefix of temporary credentials, so that one user cannot hide
-/// the others.
+/// The maximum number of lines from one log statement per window for one user of temporary
+/// credentials, so that one user cannot crowd out the lines of other users.
 const USER_LINES_MAX: usize = 10;
 
-/// Up to so many lines of one log statement, the first line of each prefix is still written. So a
-/// few users together cannot hide the others either.
+/// A higher limit that replaces [`SITE_LINES_MAX`] for each user's first line from a log statement
+/// in a window, so that a few users together cannot crowd out the lines of other users.
 const FIRST_LINES_MAX: usize = 1000;
 
-/// How long a thread waits until its line is written. After that no thread waits until the log has
-/// caught up.
+/// How long a thread waits for its log line to be written. After a timeout, no thread waits until
+/// the output has caught up. This is also the delay before a failed write is retried.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Lines that wait for a log that takes none: more than the limits above let a node write in most
-/// minutes.
+/// The maximum number of log lines that are queued while the output is blocked. Further lines are
+/// dropped. The rate limits keep a node below this number in most minutes.
 const QUEUED_LINES_MAX: usize = 4096;
 
 #[cfg(test)]

@@ -1,12 +1,12 @@
-//! `troupe layout replace`: replaces one node with another. It stages the change, applies it, skips
-//! the old node if it is dead, and waits until the data has moved.
+//! `troupe layout replace`: replaces one node with another. The command stages and applies the
+//! layout change, stops waiting for the old node if it is down, and waits until the data has moved.
 //!
 //! ```text
 //! old has a role ──Apply──▶ old is down ──Skip──▶ shards are moving ──Wait──▶ the older versions are retired: Done
 //! ```
 //!
-//! The next step depends only on the cluster's state, so an interrupted command is finished by
-//! running it again.
+//! The next step depends only on the cluster's state, so running the command again resumes an
+//! interrupted replacement.
 
 use super::client::Client;
 use super::each_node::short;
@@ -34,7 +34,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(super) struct ReplaceArgs {
-    /// The node to replace: its id, or the beginning of it
+    /// The node to replace: its id, or a prefix of the id
     old: String,
     /// The new node, which has no role yet
     new: String,
@@ -50,15 +50,16 @@ pub(super) struct ReplaceArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
-    /// Return once the change is applied, and print what it still waits for
+    /// Return as soon as the change is applied, and print what the change is still waiting for
     #[arg(long)]
     no_wait: bool,
-    /// Proceed although other storage nodes are down
+    /// Proceed even if other storage nodes are down
     #[arg(long)]
     allow_down_nodes: bool,
 }
 
-/// The state of the cluster at one moment.
+/// The layout, the layout history and the node status of the cluster, as last fetched from the
+/// admin API.
 struct ClusterState {
     layout: GetClusterLayoutResponse,
     history: GetClusterLayoutHistoryResponse,
@@ -86,7 +87,8 @@ impl ClusterState {
         self.node(id).is_some_and(|node| node.is_up)
     }
 
-    /// The storage nodes of the oldest live version vote on every change.
+    /// Checks that a majority of the voters is up, because every layout change needs that majority.
+    /// The voters are the storage nodes of the oldest live layout version.
     fn check_majority(&self, map: &GetShardMapResponse) -> Result<(), ReplaceError> {
         let groups = map
             .versions
@@ -104,7 +106,8 @@ impl ClusterState {
         }
     }
 
-    /// Nodes that are down and no longer have a role. They are not expected to return.
+    /// Returns the nodes that are down and have no role in the current layout, but are still
+    /// tracked by the layout change in progress. These nodes are not expected to return.
     fn gone(&self) -> BTreeSet<String> {
         let nodes = self
             .history
@@ -121,13 +124,13 @@ impl ClusterState {
 /// The next step of a replacement.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum ReplaceStep {
-    /// Give the new node this role and remove the old node, in one version.
+    /// Apply one layout version that removes the old node and gives this role to the new node.
     Apply(NodeAssignedRole),
     /// Stop waiting for the old node, which is down.
     Skip,
     /// Wait while shards are moving.
     Wait,
-    /// The new node holds all of its shards.
+    /// The replacement is complete: the new node has the data of all its shards.
     Done,
 }
 
@@ -138,7 +141,8 @@ struct Replacement {
 }
 
 impl Replacement {
-    /// Resolves the two nodes. The old one may have left the layout already.
+    /// Resolves the id prefixes in `args` to the full ids of the old and the new node. The old node
+    /// may already have been removed from the layout.
     fn find(cluster: &ClusterState, args: &ReplaceArgs) -> Result<Replacement, CliError> {
         let known = known_nodes(&cluster.status, &cluster.layout);
         let removed = cluster
@@ -200,8 +204,8 @@ impl Replacement {
         })
     }
 
-    /// Refuses other staged changes, because a version applies all of them and the operator would
-    /// not see them here.
+    /// Fails if any change other than this replacement is staged. Applying a version applies all
+    /// staged changes, and this command would not show the other changes to the operator.
     fn check_staged(&self, layout: &GetClusterLayoutResponse) -> Result<(), ReplaceError> {
         let is_own = |change: &NodeRoleChange| change.id == self.old || change.id == self.new;
         match layout.staged_parameters.is_none() && layout.staged_role_changes.iter().all(is_own) {
@@ -210,8 +214,8 @@ impl Replacement {
         }
     }
 
-    /// Describes the change that gives the new node this role, and returns it once the operator
-    /// confirms.
+    /// Checks and previews the layout change that gives `role` to the new node and removes the old
+    /// node, and asks the operator for confirmation. Returns the change without staging it.
     async fn confirm_change(
         &self,
         client: &Client,
@@ -261,7 +265,8 @@ impl Replacement {
         Ok(changes)
     }
 
-    /// Applies the change as the next version.
+    /// Stages `changes` and applies them as layout version `version`. Fails without applying if
+    /// other changes are staged too.
     async fn apply(
         &self,
         client: &Client,
@@ -278,8 +283,9 @@ impl Replacement {
         Ok(())
     }
 
-    /// Refuses a change that would wait forever for a dead node, because too few other replicas
-    /// have its data, or too few nodes can vote.
+    /// If the old node is down, checks that the replacement can finish without it. Fails if a
+    /// majority of the voters is not up, or if some shards have too few other replicas, because the
+    /// change would then wait forever.
     async fn check_replicas(
         &self,
         client: &Client,
@@ -347,11 +353,12 @@ impl Replacement {
         )
     }
 
-    /// Stops the change from waiting for the old node. Returns false if other nodes still reach it.
+    /// Tells the layout change to stop waiting for the old node. Returns `false` if the node was
+    /// not skipped because other nodes can still reach it.
     async fn skip(&self, client: &Client, version: u64) -> Result<bool, CliError> {
         let nodes = Some(vec![self.old.clone()]);
-        // No data may be missing: the change compares with all other replicas, which have every
-        // write that the dead node acknowledged.
+        // Do not allow missing data. The new replicas sync with all remaining replicas, which
+        // together have every write that the dead node acknowledged.
         let request = ClusterLayoutSkipDeadNodesRequest {
             version,
             allow_missing_data: false,
@@ -363,7 +370,7 @@ impl Replacement {
         Ok(!skipped.ack_updated.is_empty())
     }
 
-    /// What the change is waiting for, a sentence each.
+    /// Returns one message for each thing that the layout change is still waiting for.
     async fn waits_for(
         &self,
         client: &Client,
@@ -403,7 +410,8 @@ impl Replacement {
         Ok(left)
     }
 
-    /// A sentence for each other node that is down and holds up the change.
+    /// Returns a message with advice for each node, other than the old node, that is down and
+    /// blocks the layout change.
     fn awaited_down_nodes(&self, cluster: &ClusterState) -> Vec<String> {
         let version = cluster.layout.version;
         let trackers = cluster.history.update_trackers.iter().flatten();
@@ -449,7 +457,8 @@ impl Replacement {
 }
 
 impl ReplaceArgs {
-    /// The old node's role, with the overrides from the arguments.
+    /// Returns the new node's role: the `old` node's role, with the zone, capacity and tags
+    /// overridden by the arguments.
     fn role_after(&self, old: NodeAssignedRole) -> NodeAssignedRole {
         NodeAssignedRole {
             zone: self.zone.clone().unwrap_or(old.zone),
@@ -462,7 +471,8 @@ impl ReplaceArgs {
         }
     }
 
-    /// The command that is running, without its flags.
+    /// Returns a command line that runs this replacement again. It includes the role options, but
+    /// not `--yes`, `--no-wait` or `--allow-down-nodes`.
     fn command(&self) -> String {
         let mut command = format!("troupe layout replace {} {}", self.old, self.new);
         command.extend(self.zone.iter().map(|zone| format!(" -z {zone}")));
@@ -480,8 +490,9 @@ fn named(cluster: &ClusterState, id: &str) -> String {
     )
 }
 
-/// Counts the shards whose replicas outside `gone` do not intersect every majority. Uses the oldest
-/// live version, which holds every acknowledged write.
+/// Counts the shards that may lack an acknowledged write without the nodes in `gone`, because their
+/// remaining replicas do not intersect every majority. Uses the oldest live layout version, which
+/// has every acknowledged write.
 fn without_enough_replicas(map: &GetShardMapResponse, gone: &BTreeSet<String>) -> usize {
     let groups = map
         .versions
@@ -522,8 +533,8 @@ pub(super) async fn run(client: &Client, args: &ReplaceArgs) -> Result<Report, C
                     .await;
                 is_applied = true;
                 cluster = ClusterState::fetch(client).await?;
-                // An interrupted command may have applied the change meanwhile. This attempt is
-                // then refused.
+                // Ignore the error if the old node has lost its role anyway. An earlier,
+                // interrupted run of the command may have applied the change in the meantime.
                 if cluster.role(&replacement.old).is_some() {
                     applied?;
                 }
