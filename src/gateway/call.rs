@@ -1,8 +1,8 @@
-//! The calls of the K2V API, and one table of their properties.
+//! The calls (operations) of the K2V API, and a table of their properties.
 //!
-//! A new call needs a variant and a row here, a keyword in `http/query.rs`, a route in
-//! `http/route.rs`, and a handler in `http/k2v/`. The checks of its head, the limit of its body and
-//! its metrics follow from its row.
+//! A new call needs a variant and a table row here, a keyword in `http/query.rs`, a route in
+//! `http/route.rs`, and a handler in `http/k2v/`. The validation of its query and headers, its body
+//! size limit and its metrics are derived from the row.
 
 use strum::{IntoStaticStr, VariantArray};
 
@@ -10,67 +10,71 @@ use strum::{IntoStaticStr, VariantArray};
 /// the call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, IntoStaticStr, VariantArray)]
 pub enum Call {
-    /// One item, now.
+    /// Reads the current values of one item.
     ReadItem,
-    /// One item, as soon as it changes.
+    /// Waits until one item changes, and returns its values.
     PollItem,
-    /// A new value of one item.
+    /// Writes a new value to one item.
     InsertItem,
-    /// A tombstone for one item.
+    /// Deletes one item by writing a tombstone.
     DeleteItem,
-    /// The partitions of a bucket.
+    /// Lists the partitions of a bucket.
     ReadIndex,
-    /// Many writes.
+    /// Writes several items in one request.
     InsertBatch,
-    /// Many ranges.
+    /// Reads several ranges of items in one request.
     ReadBatch,
-    /// Tombstones for many ranges.
+    /// Deletes several ranges of items by writing tombstones.
     DeleteBatch,
-    /// The changes of a range, as soon as there are any.
+    /// Waits until a range of items changes, and returns the changed items.
     PollRange,
-    /// The first items of a range, which are deleted or leased in the same step.
+    /// Returns the first items of a range, and atomically deletes or leases them.
     Take,
-    /// Reads, checks and changes in one partition, as one step.
+    /// Atomically reads, checks and changes items of one partition.
     Transact,
-    /// The changes of partitions or of a bucket, as a stream of events.
+    /// Streams the changes of some partitions or of a whole bucket as events.
     Watch,
-    /// The end of the temporary credentials for one prefix.
+    /// Revokes the temporary credentials that were issued for one prefix.
     Revoke,
-    /// Independent ReadItems and Transacts in one request.
+    /// Runs several independent `ReadItem` and `Transact` calls in one request.
     Pipeline,
 }
 
-/// What a key must be allowed to do.
+/// A permission that an access key needs on a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
     Read,
     Write,
 }
 
-/// What the gateway must know of a call before its handler sees the request.
+/// The static properties of a K2V call, which the gateway uses to validate a request before passing
+/// it to the handler.
 pub(crate) struct Properties {
     pub(crate) effect: Effect,
-    /// The names that its query may have.
+    /// The names of the query parameters that the call accepts.
     pub(crate) parameters: &'static [&'static str],
-    /// Those of K2V's headers that it reads. The others are refused, since ignoring a condition,
-    /// for example, would overwrite what the caller wanted to keep.
+    /// The K2V headers that the call supports. Other K2V headers are rejected, because ignoring
+    /// them is unsafe: an ignored condition, for example, would overwrite a value that the caller
+    /// wanted to keep.
     pub(crate) headers: &'static [Header],
     pub(crate) body: BodyKind,
 }
 
-/// What a call does, which decides the permission that it takes.
+/// Whether a call reads or writes. This determines the permission that the call requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
     Read,
-    /// A read that always waits for changes. A take waits only if its body has `wait`.
+    /// A read that always waits for changes. `Take` is not in this class, and waits only if its
+    /// body has `wait`.
     Poll,
     Write,
-    /// A write that a key with only the permission to read may begin. A transaction or a pipeline
-    /// may turn out to hold only reads, and a key that only reads has users to revoke too.
+    /// A call that may write, but is also admitted with only read permission. A transaction or a
+    /// pipeline may contain only reads, and a read-only key must be able to revoke its users'
+    /// credentials.
     ReadOrWrite,
 }
 
-/// A header that only some calls read.
+/// A K2V request header that only some calls support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Header {
     /// `If-Match` and `If-None-Match`.
@@ -80,31 +84,33 @@ pub(crate) enum Header {
     LastEventId,
 }
 
-/// What a call's body holds. That decides how long it may be, and how much memory is reserved for
-/// parsing it.
+/// The kind of content in a call's request body. This determines the body size limit, and how much
+/// memory is reserved for parsing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BodyKind {
     Unused,
-    /// One value, as it is stored.
+    /// The raw bytes of one value.
     Value,
-    /// A few short fields.
+    /// A JSON object with a few short fields.
     Options,
-    /// One range, and the marker of what the caller has seen of it.
+    /// One range, and a seen marker that describes which of its changes the caller has already
+    /// received.
     RangeAndMarker,
-    /// The partitions of a watch.
+    /// The list of partitions to watch.
     Partitions,
-    /// The writes of a batch.
+    /// The items of an `InsertBatch`.
     Items,
-    /// The ranges of a batch.
+    /// The ranges of a `ReadBatch` or `DeleteBatch`.
     Ranges,
-    /// The steps of a transaction.
+    /// The operations of a transaction.
     Operations,
     /// The calls of a pipeline.
     Entries,
 }
 
 impl Call {
-    /// The call's row of the table.
+    /// Returns the call's static properties: its effect, query parameters, headers and kind of
+    /// body.
     pub(crate) fn properties(self) -> &'static Properties {
         match self {
             Call::ReadItem => &Properties {
@@ -194,7 +200,8 @@ impl Call {
         }
     }
 
-    /// The permission that the call takes to do all that it can.
+    /// Returns the permission that the call needs for its full functionality. This is `Write` for
+    /// every call that may write.
     pub(crate) fn access(self) -> Access {
         match self.properties().effect {
             Effect::Read | Effect::Poll => Access::Read,
@@ -202,7 +209,8 @@ impl Call {
         }
     }
 
-    /// Whether it always waits for changes.
+    /// Returns whether the call always waits for changes, as `PollItem`, `PollRange` and `Watch`
+    /// do.
     pub(crate) fn is_poll(self) -> bool {
         self.properties().effect == Effect::Poll
     }

@@ -1,4 +1,5 @@
-//! The K2V gateway: turns a request on the wire into a call on the replicas, and back.
+//! The K2V gateway: translates HTTP requests into operations on the replicas, and the results into
+//! HTTP responses.
 //!
 //! ```text
 //! socket ─▶ edge ─▶ http: route ─▶ verify the signature ─▶ authorise ─▶ k2v call ─▶ Replicas
@@ -6,15 +7,15 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | [`http`] | routing, signatures, permissions, the calls, and the one table from errors to HTTP |
-//! | [`edge`] | sockets, TLS, HTTP/2, deadlines and connection limits; the admin API listens through it too |
-//! | [`budget`] | accounts for the memory that is held for clients |
-//! | [`rate`] | requests and bytes a second, for keys and their users |
-//! | [`metrics`] | counts of requests, for Prometheus and `troupe top` |
-//! | [`call`] | the names of the calls, which `http` serves and `metrics` counts |
-//! | [`watchdog`] | notices threads that make no progress |
+//! | [`http`] | routing, signatures, permissions, the K2V call handlers, and the mapping of errors to HTTP |
+//! | [`edge`] | sockets, TLS, HTTP/2, deadlines and connection limits; also used by the admin API |
+//! | [`budget`] | limits the memory that is used on behalf of clients |
+//! | [`rate`] | limits requests and bytes per second, for access keys and their users |
+//! | [`metrics`] | request counters, for Prometheus and `troupe top` |
+//! | [`call`] | the list of K2V API calls, which `http` serves and `metrics` counts |
+//! | [`watchdog`] | detects threads that make no progress |
 //!
-//! Nothing acts on a request before its signature and its body are verified.
+//! A request is never executed before its signature and its body are verified.
 
 pub mod budget;
 pub mod call;

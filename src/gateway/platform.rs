@@ -1,5 +1,5 @@
-//! The gateway's calls that only Linux has, and what [the portable code](troupe_base::platform)
-//! does instead.
+//! The gateway's Linux-only system calls, and their fallbacks in
+//! [the portable code](troupe_base::platform).
 
 #![cfg_attr(
     not(target_os = "linux"),
@@ -12,11 +12,12 @@ use std::net::Shutdown;
 use std::time::Duration;
 use troupe_base::platform::IS_PORTABLE;
 
-/// `OPEN_MAX` of macOS. Its hard limit of open files is usually "unlimited", but it refuses or
-/// ignores a soft limit that is as high.
+/// The value of `OPEN_MAX` on macOS. The hard limit of open files there is usually "unlimited", but
+/// macOS rejects or ignores an unlimited soft limit.
 const PORTABLE_OPEN_FILES_MAX: u64 = 10_240;
 
-/// The highest soft limit of open files that works under this hard limit. `None` is no limit.
+/// Returns the highest usable soft limit of open files, given the hard limit. `None` means
+/// unlimited.
 pub(crate) fn open_files_max(hard_limit: Option<u64>) -> Option<u64> {
     if IS_PORTABLE {
         return Some(hard_limit.unwrap_or(u64::MAX).min(PORTABLE_OPEN_FILES_MAX));
@@ -31,8 +32,9 @@ pub(crate) fn name_this_thread(name: &str) {
     }
 }
 
-/// Makes the kernel close a connection whose other end takes none of the sent bytes for so long.
-/// Without it, only the gateway's own deadlines end such a connection.
+/// Sets `TCP_USER_TIMEOUT`, so that the kernel closes the connection if the peer accepts none of
+/// the sent bytes for `timeout`. Does nothing on other systems than Linux, where only the gateway's
+/// own deadlines close such a connection.
 pub(crate) fn set_send_timeout(socket: &Socket, timeout: Duration) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     if !IS_PORTABLE {
@@ -41,13 +43,15 @@ pub(crate) fn set_send_timeout(socket: &Socket, timeout: Duration) -> io::Result
     Ok(())
 }
 
-/// Binds a listener to a network interface that does not exist, which needs no privilege.
+/// Makes a TCP listener refuse new connection attempts, while TCP handshakes in progress still
+/// complete.
 ///
-/// The kernel then finds no listener for a new attempt, and refuses it. It looks up a handshake in
-/// progress by its addresses, not by the listener, so that one still enters the backlog.
+/// This binds the listener to a network interface that does not exist, which needs no privilege.
+/// The kernel then finds no listener for a new attempt. A handshake in progress is looked up by its
+/// addresses instead, so its connection still enters the backlog.
 ///
-/// The portable code has no such means: a client that connects while the node stops is reset when
-/// the server ends.
+/// Does nothing in the portable code. There, a client that connects during shutdown is reset when
+/// the server exits.
 pub(crate) fn refuse_new_clients(listener: &Socket) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     if !IS_PORTABLE && listener.domain()? != socket2::Domain::UNIX {
@@ -58,18 +62,19 @@ pub(crate) fn refuse_new_clients(listener: &Socket) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes a listener refuse new clients if [`refuse_new_clients`] could not, and resets those in its
-/// backlog.
+/// Shuts a listener down, which refuses new clients and resets the connections in its backlog. Does
+/// nothing if [`refuse_new_clients`] has already succeeded.
 ///
 /// # Errors
-/// Only Linux can shut a listener down. Elsewhere it stays open until the server ends.
+/// Only Linux can shut a listener down. On other systems the listener stays open until the server
+/// exits.
 pub(crate) fn stop_listening(listener: &Socket) -> io::Result<()> {
     if IS_PORTABLE {
         return Err(io::ErrorKind::Unsupported.into());
     }
 
-    // A socket that is shut down fails `accept`, which the server logs as an error. Its accepting
-    // thread may be late to pause, and does not tell when it has.
+    // Avoid the shutdown if possible: it makes `accept` fail, which the server logs as an error.
+    // The server's accept thread may not have paused yet, and there is no way to wait for that.
     let refuses_already = matches!(listener.device_index_v4(), Ok(Some(_)));
     if refuses_already {
         return Ok(());

@@ -1,11 +1,11 @@
-//! Checks that the threads of the node make progress, and notifies the service manager.
+//! Checks that the threads of the node make progress, and notifies the service manager (systemd).
 //!
 //! ```text
 //! each thread: heartbeat timer ─▶ count ─▶ WatchdogCore ─ all counts advanced ─▶ WATCHDOG=1
 //! ```
 //!
-//! The notifying thread relies only on heartbeats. A committer that hangs in a write, or a worker
-//! in an endless loop, sends none, and the notifications stop.
+//! Progress is detected only through heartbeats. A committer thread that hangs in a disk write, or
+//! a worker in an endless loop, sends no heartbeats, so the watchdog notifications stop.
 
 use sd_notify::NotifyState;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,20 +18,22 @@ use troupe_base::blocking;
 use troupe_base::clock::monotonic_now;
 use troupe_base::lock;
 
-/// How often the start of the threads is checked.
+/// How often to check, during startup, whether all threads have sent their first heartbeat.
 const STARTUP_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Heartbeats of a thread per timeout of the manager.
+/// The number of heartbeats that each thread sends per watchdog timeout of the service manager.
 const BEATS_PER_TIMEOUT: u32 = 8;
 
-/// A thread may be silent for the manager's timeout divided by this. The pings end then, and the
-/// manager acts a whole timeout later.
+/// A thread counts as stuck after sending no heartbeat for the service manager's watchdog timeout
+/// divided by this value. The watchdog pings then stop, and the service manager acts one full
+/// timeout later.
 const STALL_DIVISOR: u32 = 2;
 
-/// Checks per timeout of the manager.
+/// How many times the heartbeats are checked per watchdog timeout of the service manager.
 const CHECKS_PER_TIMEOUT: u32 = 4;
 
-/// The name of the threads that must run before the node is ready.
+/// The thread name of HTTP workers. The node reports readiness only after a thread with this name
+/// has started.
 pub(crate) const HTTP_WORKER: &str = "HTTP worker";
 
 /// The heartbeat counters of all watched threads. Cheap to clone.
@@ -42,12 +44,12 @@ pub struct Beats(Arc<Mutex<Registered>>);
 struct Registered {
     next: u64,
     parts: BTreeMap<WatchedThread, Arc<AtomicU64>>,
-    /// The time between two heartbeats. Without a watchdog it stays `None`, and each thread sends
-    /// only its first one.
+    /// The interval between heartbeats. Stays `None` if the service manager has no watchdog, in
+    /// which case each thread sends only one heartbeat.
     pause: watch::Sender<Option<Duration>>,
 }
 
-/// Unregisters its thread when the thread ends.
+/// A guard that removes a thread from the watched threads when the thread ends.
 struct Registration {
     beats: Beats,
     part: WatchedThread,
@@ -60,9 +62,11 @@ impl Drop for Registration {
 }
 
 impl Beats {
-    /// Makes the current thread's event loop send heartbeats until it ends. On Linux, `top -H` and
-    /// profilers then show the thread under `name`; the actor runtime gives all of them the same
-    /// one.
+    /// Registers the current thread with the watchdog, and spawns a task on its event loop that
+    /// sends heartbeats.
+    ///
+    /// On Linux, also renames the thread to `name` for `top -H` and profilers, because the actor
+    /// runtime gives all its threads the same name.
     pub fn watch_this_thread(&self, name: &'static str) {
         crate::platform::name_this_thread(name);
 
@@ -107,7 +111,8 @@ impl Beats {
             .collect()
     }
 
-    /// Whether the HTTP workers and all other threads have sent a heartbeat.
+    /// Returns whether at least one HTTP worker is registered, and every registered thread has sent
+    /// a heartbeat.
     fn are_all_up(&self) -> bool {
         let counts = self.counts();
         counts.keys().any(|part| part.name == HTTP_WORKER)
@@ -115,10 +120,11 @@ impl Beats {
     }
 }
 
-/// Notifies the service manager, if there is one, when all threads are up. If it has a watchdog,
-/// pings it from then on while every thread makes progress.
+/// Reports readiness to the service manager, if there is one, once all threads have started. If the
+/// service manager has a watchdog, then keeps pinging the watchdog as long as every thread makes
+/// progress.
 pub async fn run(beats: Beats) {
-    // A manager that does not read its socket blocks the sender.
+    // Sending blocks if the service manager does not read its socket, so use a blocking thread.
     let notify = async |states| _ = blocking::run_or_inline(move || send(states)).await;
     watch(
         beats,
@@ -203,7 +209,7 @@ async fn watch(
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct WatchedThread {
     pub(super) number: u64,
-    /// For the log.
+    /// The thread's name in log messages.
     pub(super) name: &'static str,
 }
 
@@ -223,13 +229,15 @@ pub(super) enum Effect {
 #[derive(Debug)]
 struct WatchdogCore {
     stall_timeout_ms: u64,
-    /// Each thread's heartbeat count, and when it last changed.
+    /// For each thread, its last heartbeat count and the time in milliseconds at which the count
+    /// last changed.
     seen: BTreeMap<WatchedThread, (u64, u64)>,
     stuck: BTreeSet<WatchedThread>,
 }
 
 impl WatchdogCore {
-    /// A thread without a heartbeat for longer than `stall_timeout_ms` is stuck.
+    /// Creates a watchdog that considers a thread stuck if it sends no heartbeat for longer than
+    /// `stall_timeout_ms`.
     fn new(stall_timeout_ms: u64) -> WatchdogCore {
         WatchdogCore {
             stall_timeout_ms,
@@ -238,7 +246,9 @@ impl WatchdogCore {
         }
     }
 
-    /// Checks the heartbeat count of each thread. `counts` omits threads that have ended.
+    /// Compares each thread's heartbeat count with the previous count, and returns the actions to
+    /// take: reports of newly stuck or recovered threads, and a ping if no thread is stuck.
+    /// `counts` omits threads that have ended.
     fn step(&mut self, now_ms: u64, counts: &BTreeMap<WatchedThread, u64>) -> Vec<Effect> {
         self.seen.retain(|part, _| counts.contains_key(part));
         self.stuck.retain(|part| counts.contains_key(part));
@@ -261,7 +271,8 @@ impl WatchdogCore {
             }
         }
 
-        // Otherwise it could never recover, and the pings would stop for good.
+        // A thread that has ended can never recover, so keeping it in `stuck` would stop the pings
+        // forever.
         debug_assert!(
             self.stuck.iter().all(|part| counts.contains_key(part)),
             "a thread that has ended is not stuck"

@@ -1,12 +1,14 @@
-//! Accounts for what is held for clients: memory, connections and polls.
+//! Limits the resources that clients use (memory, connections and polls), and divides them fairly
+//! among tenants. A tenant is an access key, or one user of an access key.
 //!
-//! A [`Budget`] is a [`Ledger`] that knows the requests behind its numbers, and so can end those of
-//! a large holder for a small one. A [`Share`] is a part of it, released on drop. Requests and
-//! responses have separate budgets. A task that waits for a response share never holds another one,
-//! so there is no cyclic wait.
+//! A [`Budget`] combines a [`Ledger`], which counts each tenant's usage, with handles to the
+//! requests that use the resource. The budget can therefore *displace* (abort) requests of a tenant
+//! with high usage to make room for a tenant with low usage. A [`Share`] is a reservation from a
+//! budget, released on drop. Requests and responses have separate budgets. A task that waits for a
+//! response share never holds another response share, so waiting cannot deadlock.
 //!
-//! Connections drop shares under their locks. So a budget never touches a request under its own
-//! lock.
+//! Lock order: a connection drops shares while it holds its own lock, so a budget must never access
+//! a request while it holds the budget's lock.
 
 pub mod limits;
 mod waiters;
@@ -26,10 +28,11 @@ use troupe_base::lock;
 use troupe_base::tenant::{LargerHolder, Ledger, Tenant};
 use waiters::{EstimatePermit, Waiters};
 
-/// The account of all unauthenticated clients.
+/// The tenant to which the usage of all unauthenticated clients is charged.
 pub(crate) const UNAUTHENTICATED_CLIENTS: Tenant = Tenant::of_key(*b"any stranger");
 
-/// A warning if a process that may use `limit_bytes` cannot hold what its budgets admit.
+/// Returns a warning if the process's memory limit, `limit_bytes`, is less than the request and
+/// response budgets together.
 pub fn memory_warning(limit_bytes: u64) -> Option<String> {
     let limit_mib = limit_bytes >> 20;
     let budgets_mib = (REQUESTS_BYTES_MAX + ANSWERS_BYTES_MAX) as u64 >> 20;
@@ -41,12 +44,13 @@ pub fn memory_warning(limit_bytes: u64) -> Option<String> {
     })
 }
 
-/// The budgets of a node. Clones refer to the same budgets.
+/// A node's memory budgets for requests and responses. Clones refer to the same budgets.
 #[derive(Debug, Clone)]
 pub(crate) struct Budgets {
-    /// For request bodies and data derived from them.
+    /// The memory budget for request bodies and data derived from them.
     pub(crate) requests: Arc<Budget>,
-    /// For responses, until the client has received their last byte.
+    /// The memory budget for responses. A response is counted until the client has received its
+    /// last byte.
     pub(crate) answers: Arc<Budget>,
 }
 
@@ -59,10 +63,10 @@ impl Default for Budgets {
     }
 }
 
-/// Bytes or slots that may be held at the same time.
+/// A limited pool of bytes or slots, from which tenants reserve [`Share`]s.
 #[derive(Debug)]
 pub struct Budget {
-    /// The limit for [`UNAUTHENTICATED_CLIENTS`].
+    /// The maximum amount that all [`UNAUTHENTICATED_CLIENTS`] together may reserve.
     anonymous_max: usize,
     state: Mutex<BudgetState>,
     waiters: Arc<Waiters>,
@@ -72,12 +76,13 @@ pub struct Budget {
 #[derive(Debug)]
 struct BudgetState {
     ledger: Ledger,
-    /// The shares that the ledger counts.
+    /// The shares that are counted in the ledger, each with the request to abort if the share is
+    /// displaced.
     entries: BTreeMap<EntryKey, Option<RequestHandle>>,
     entries_made: u64,
 }
 
-/// Orders the shares of an account: the largest first, and then the oldest.
+/// Identifies a share in a budget. Sorts by tenant, then largest share first, then oldest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct EntryKey {
     tenant: Tenant,
@@ -85,46 +90,50 @@ struct EntryKey {
     number: u64,
 }
 
-/// Who is charged for a share.
+/// The tenant and the request to which a share of a budget is charged.
 #[derive(Debug, Clone)]
 pub(crate) struct BudgetOwner {
     pub(crate) tenant: Tenant,
-    /// The request that ends if the share is taken away. Without one, the share neither displaces
-    /// nor is displaced.
+    /// The request to abort if the share is taken away to make room for another tenant. If `None`,
+    /// the share is never taken away, and never causes other requests to be aborted.
     pub(crate) request: Option<RequestHandle>,
 }
 
 impl BudgetOwner {
-    /// A client that is not authenticated yet.
+    /// The owner of shares that are reserved before the client is authenticated.
     pub(crate) const UNAUTHENTICATED_CLIENT: BudgetOwner = BudgetOwner {
         tenant: UNAUTHENTICATED_CLIENTS,
         request: None,
     };
 }
 
-/// The budget has no room for this account at present.
+/// The error returned when a budget currently has no room for the tenant's reservation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BudgetExhausted;
 
-/// A part of a budget, released on drop.
+/// A reservation of bytes or slots from a [`Budget`], released on drop.
 #[derive(Debug)]
 pub struct Share {
     budget_owner: BudgetOwner,
     amount: usize,
-    /// The number in the key of its entry.
+    /// The sequence number in the share's [`EntryKey`], which distinguishes shares of equal tenant
+    /// and size.
     number: u64,
-    /// Held while the amount is an estimate.
+    /// `Some` while `amount` is only an estimate of a response's size. The permit limits how many
+    /// responses are built at once.
     permit: Option<EstimatePermit>,
     budget: Arc<Budget>,
 }
 
 impl Budget {
-    /// A budget of `bytes_max`, of which unauthenticated clients may hold `anonymous_bytes_max`.
+    /// Creates a budget of `bytes_max` bytes, of which unauthenticated clients may reserve at most
+    /// `anonymous_bytes_max`.
     pub fn new(bytes_max: usize, anonymous_bytes_max: usize) -> Arc<Budget> {
         Budget::of(Ledger::new(bytes_max as u64, 1), anonymous_bytes_max)
     }
 
-    /// A budget in which a key may hold `per_free` slots for each free one.
+    /// Creates a budget of `slots` slots, in which one access key may use up to `per_free` times as
+    /// many slots as remain free.
     pub(crate) fn of_slots(slots: usize, per_free: u64) -> Arc<Budget> {
         Budget::of(Ledger::new(slots as u64, per_free), 0)
     }
@@ -143,7 +152,7 @@ impl Budget {
         })
     }
 
-    /// An empty share that can grow. Creating it takes no lock.
+    /// Returns a share of size zero, which can grow later. Takes no lock.
     pub(crate) fn empty_share(self: &Arc<Budget>, budget_owner: BudgetOwner) -> Share {
         Share {
             budget_owner,
@@ -154,7 +163,8 @@ impl Budget {
         }
     }
 
-    /// A share of `amount`, at once or not at all.
+    /// Reserves `amount` without waiting, aborting requests of larger tenants if necessary. Fails
+    /// if there is still no room.
     pub(crate) fn take(
         self: &Arc<Budget>,
         budget_owner: BudgetOwner,
@@ -164,15 +174,16 @@ impl Budget {
         share.grow_to(amount).map(|()| share)
     }
 
-    /// A share for memory that is in use already, and so cannot be refused. It may overdraw the
-    /// budget, which then refuses the account's next requests.
+    /// Reserves `amount` unconditionally, for memory that is already allocated. This may exceed the
+    /// budget, which then rejects the tenant's next requests.
     pub(crate) fn overdraw(self: &Arc<Budget>, budget_owner: BudgetOwner, amount: usize) -> Share {
         let mut share = self.empty_share(budget_owner);
         share.resize(amount);
         share
     }
 
-    /// A share of one unit. An account that holds nothing always gets it.
+    /// Reserves one unit without waiting. Always succeeds for a tenant that has nothing reserved,
+    /// even if the budget is full.
     pub(crate) fn take_one(
         self: &Arc<Budget>,
         budget_owner: BudgetOwner,
@@ -188,10 +199,12 @@ impl Budget {
         Ok(share)
     }
 
-    /// Waits for a share of an estimated size. Waiters of one account are served in order of
-    /// arrival, and `bytes` is capped at the most that it can hold. The caller must build its
-    /// response and set the share's size promptly, because only a few estimates may be open at a
-    /// time.
+    /// Waits until `bytes`, the estimated size of a response, can be reserved. `bytes` is capped at
+    /// the most that the tenant could reserve in an empty budget. Waiters of one tenant are served
+    /// in order of arrival.
+    ///
+    /// The caller must build its response and call [`Share::set_size`] promptly, because only a few
+    /// shares may be estimates at a time.
     ///
     /// # Errors
     /// No space became free within [`SHARE_TIMEOUT`].
@@ -205,9 +218,10 @@ impl Budget {
         let bytes = bytes.min(usize::try_from(lone_share).unwrap_or(usize::MAX));
         let mut share = self.empty_share(budget_owner);
 
-        // Boxed, so that a request that needs no share does not carry the memory for it.
+        // Boxed, so that this future does not enlarge the future of every request, including
+        // requests that need no share.
         let wait = Box::pin(async {
-            // A response does not overtake the waiting ones of its account.
+            // Skip the queue only if no other response of this tenant is waiting.
             if !self.waiters.has_line(tenant) && share.open_estimate(bytes, Urgency::Patient).await
             {
                 return;
@@ -215,7 +229,7 @@ impl Budget {
 
             let line = self.waiters.join_queue(tenant);
             let began = monotonic_now();
-            // Waits until the earlier ones have left.
+            // Wait until the tenant's earlier responses have left the queue.
             let _front = line.front.lock().await;
             let urgency = || {
                 if began.elapsed() < TIME_LIMIT {
@@ -228,7 +242,7 @@ impl Budget {
                 let _ = timeout(DISPLACE_INTERVAL, self.released.notified()).await;
             }
 
-            // There may be room for another account too.
+            // Wake the next waiter, because there may be room for another tenant too.
             self.released.notify_one();
         });
 
@@ -238,12 +252,15 @@ impl Budget {
         Ok(share)
     }
 
-    /// What all accounts hold.
+    /// Returns the total amount that all tenants have reserved.
     pub(crate) fn taken(&self) -> u64 {
         self.lock().ledger.total()
     }
 
-    /// Grows `share` to `amount`, within its account's share or at the cost of larger holders.
+    /// Tries to grow `share` to `amount`, and returns whether it succeeded.
+    ///
+    /// If the tenant's fair share of the budget is too small, aborts requests of tenants that use
+    /// more. `urgency` determines which requests may be aborted.
     fn grow(&self, share: &mut Share, amount: usize, urgency: Urgency) -> bool {
         let tenant = share.budget_owner.tenant;
         let more = (amount - share.amount) as u64;
@@ -269,7 +286,7 @@ impl Budget {
                 return false;
             };
 
-            // If a chosen share has changed meanwhile, the choice is made again.
+            // If a chosen share was resized or released while the lock was not held, choose again.
             let mut state = self.lock();
             let is_choice_current = displaced
                 .iter()
@@ -296,7 +313,8 @@ impl Budget {
     }
 }
 
-/// The first candidates that yield and together hold `amount`; `None` if they do not suffice.
+/// Chooses the requests to abort in order to free `amount`: the first candidates that [`yields`]
+/// allows to be aborted. Returns `None` if their shares add up to less than `amount`.
 fn choose(
     candidates: Vec<(LargerHolder, EntryKey, RequestHandle)>,
     amount: u64,
@@ -319,7 +337,7 @@ fn choose(
 }
 
 impl BudgetState {
-    /// Sets the amount of a share, whether it fits or not.
+    /// Sets the size of `share` and updates the ledger, without checking any limit.
     fn resize(&mut self, share: &mut Share, amount: usize) {
         self.remove(share.key());
         self.entries_made += 1;
@@ -338,14 +356,16 @@ impl BudgetState {
         );
     }
 
-    /// A share that was displaced has no entry any more.
+    /// Removes a share's entry and releases its amount in the ledger. Does nothing if the entry is
+    /// already gone, which happens when the share was taken away for another tenant.
     fn remove(&mut self, key: EntryKey) {
         if self.entries.remove(&key).is_some() {
             self.ledger.release(key.tenant, key.amount.0 as u64);
         }
     }
 
-    /// The largest shares of the accounts that have to make room for `asker`.
+    /// Returns the shares that could be taken away to make room for `asker`: the largest shares of
+    /// the tenants that use more than `asker`, up to [`CANDIDATES_MAX`].
     fn candidates(&self, asker: Tenant) -> Vec<(LargerHolder, EntryKey, RequestHandle)> {
         let of_holder = |holder: LargerHolder| {
             let first = EntryKey {
@@ -371,7 +391,7 @@ impl BudgetState {
 }
 
 impl Share {
-    /// Whether the share holds nothing.
+    /// Returns whether the share's size is zero.
     pub(crate) fn is_empty(&self) -> bool {
         self.amount == 0
     }
@@ -394,8 +414,10 @@ impl Share {
         }
     }
 
-    /// Replaces the estimate with the real size, which may overdraw the budget. If the caller must
-    /// wait before it knows the size, it calls [`Share::hold`] first.
+    /// Replaces the estimated size with the real size of the response, even if that exceeds the
+    /// budget, and releases the estimate permit. Sizes up to [`UNCOUNTED_BYTES_MAX`] count as zero.
+    ///
+    /// A caller that must wait before it knows the size should call [`Share::hold`] first.
     pub(crate) fn set_size(&mut self, bytes: usize) {
         self.resize(if bytes > UNCOUNTED_BYTES_MAX {
             bytes
@@ -405,16 +427,18 @@ impl Share {
         self.permit = None;
     }
 
-    /// Keeps the estimated bytes but closes the estimate, so that other responses proceed while
-    /// this one waits for other nodes.
+    /// Keeps the estimated bytes reserved, but releases the permit that limits how many responses
+    /// are built at once. Other responses can then proceed while this response waits for other
+    /// nodes.
     pub(crate) fn hold(&mut self) {
         self.set_size(self.amount);
     }
 
-    /// Moves the share to `budget_owner`, once the request is authenticated.
+    /// Charges the share to `budget_owner` instead of its current owner. Called once the request is
+    /// authenticated.
     ///
     /// # Errors
-    /// The budget has no room for `budget_owner`. The share is empty then.
+    /// The budget has no room for `budget_owner`. The share is then left empty.
     pub(crate) fn transfer_to(&mut self, budget_owner: BudgetOwner) -> Result<(), BudgetExhausted> {
         let amount = self.amount;
         self.resize(0);
@@ -422,7 +446,8 @@ impl Share {
         self.grow_to(amount)
     }
 
-    /// Waits for a permit, and keeps it if there is room for `bytes`.
+    /// Waits for an [`EstimatePermit`], then tries to grow the share to `bytes`. Returns whether
+    /// the share has grown. The permit is kept only on success.
     async fn open_estimate(&mut self, bytes: usize, urgency: Urgency) -> bool {
         let budget = Arc::clone(&self.budget);
         let permit = budget.waiters.permit(self.budget_owner.tenant).await;
@@ -454,33 +479,42 @@ impl Drop for Share {
     }
 }
 
-/// What a request is doing, which decides whether it may be ended.
+/// What a request is currently doing. This determines whether the request may be aborted to make
+/// room for another tenant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RequestActivity {
-    /// Its client lags behind.
+    /// The client is too slow at sending the body or reading the response.
     Stalled,
-    /// It is a poll or a watch.
+    /// The request is a poll or a watch.
     Polling,
-    /// It reads, or its body is in transit.
+    /// The request is a read, or a write whose body is still being received.
     Moving,
-    /// It is a write whose client does not know the outcome yet.
+    /// The request is a write that may already have taken effect, and whose client does not know
+    /// the result yet.
     Writing,
 }
 
-/// How badly room is needed.
+/// How urgently a request needs room in a budget. A more urgent request may abort more kinds of
+/// other requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Urgency {
-    /// The request has just begun to wait.
+    /// The request has waited for less than [`TIME_LIMIT`]. Only stalled requests are aborted for
+    /// it.
     Patient,
-    /// The request has waited for a while.
+    /// The request has waited for at least [`TIME_LIMIT`]. Requests that make progress may be
+    /// aborted for it too.
     Overdue,
-    /// The request is refused otherwise.
+    /// The request cannot wait, and is rejected unless room is made now.
     Immediate,
 }
 
-/// Whether a request of `holder` ends for one that asks for `amount`. A request that makes progress
-/// yields only to an account of less than half the size, or equals would end each other's requests
-/// and none would finish.
+/// Returns whether a request of `holder` that is doing `activity` may be aborted, to make room for
+/// another tenant that asks for `amount`.
+///
+/// Stalled requests may always be aborted, polls whenever `urgency` is `Immediate`, and writes in
+/// flight never. Otherwise the asking request must not be `Patient`, and `holder` must use more
+/// than twice what the asking tenant would use. Without that margin, tenants of similar size would
+/// abort each other's requests and none would finish.
 fn yields(activity: RequestActivity, holder: LargerHolder, amount: u64, urgency: Urgency) -> bool {
     match activity {
         RequestActivity::Stalled => true,

@@ -1,6 +1,7 @@
-//! The responses that wait for a budget: for a permit to open an estimate, and for room.
+//! The queues of responses that wait for a memory budget. A response needs both an
+//! [`EstimatePermit`] and free space.
 //!
-//! Each waiter is a request, so the connection limit bounds their number.
+//! Each waiter is a request, so the connection limit bounds the length of the queues.
 
 use super::limits::ESTIMATES_MAX;
 use std::collections::BTreeMap;
@@ -16,16 +17,18 @@ pub(super) struct Waiters(Mutex<WaitersState>);
 struct WaitersState {
     open_estimates: usize,
     for_permit: FairQueue<oneshot::Sender<EstimatePermit>>,
-    /// The length and the front of each account's line. Only the front asks for room, so an account
-    /// without room takes few permits.
+    /// For each tenant with responses that wait for free space: their number, and a FIFO mutex that
+    /// the first waiter holds. Only the first waiter tries to reserve space, so a tenant without
+    /// room uses few permits.
     for_room: BTreeMap<Tenant, (usize, Arc<tokio::sync::Mutex<()>>)>,
 }
 
-/// The right to have an estimate open. It passes to the next waiter on drop.
+/// A permit to build a response for which only an estimated size is reserved. At most
+/// [`ESTIMATES_MAX`] permits exist. On drop, the permit passes to the next waiter.
 #[derive(Debug)]
 pub(super) struct EstimatePermit(Arc<Waiters>);
 
-/// A place among the responses of one account that wait for room.
+/// A response's position in its tenant's queue for free space. Dropping it leaves the queue.
 pub(super) struct PlaceInQueue<'w> {
     waiters: &'w Waiters,
     tenant: Tenant,
@@ -90,7 +93,8 @@ impl Drop for EstimatePermit {
             state.open_estimates -= 1;
         }
 
-        // If the waiter has just gone, its permit is dropped here, which takes the lock again.
+        // Unlock first: if the waiter has just been cancelled, the new permit is dropped here,
+        // which takes the lock again.
         drop(state);
         if let Some((_, waiter)) = next {
             let _ = waiter.send(EstimatePermit(Arc::clone(&self.0)));

@@ -11,22 +11,23 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 use troupe_config::ListenAddr;
 
-/// A bound socket, on TCP or in the file system.
+/// A bound TCP or Unix domain socket.
 pub enum BoundSocket {
     /// One listener for each address of the host name.
     Tcp(Vec<TcpListener>),
     Unix(UnixListener),
 }
 
-/// Opens and closes a [`BoundSocket`] that a server has taken over. Closing it refuses new clients
-/// and keeps existing connections.
+/// A handle that controls whether a [`BoundSocket`] accepts connections, even after a server has
+/// taken ownership of the socket. Closing the gate refuses new clients and keeps existing
+/// connections.
 #[derive(Debug)]
 pub struct AcceptGate {
     sockets: Vec<Socket>,
 }
 
 impl AcceptGate {
-    /// Starts listening on a socket that was only reserved.
+    /// Starts listening on a socket that was bound without listening.
     ///
     /// # Errors
     /// Another process has started to listen on the address.
@@ -36,9 +37,9 @@ impl AcceptGate {
             .try_for_each(|socket| socket.listen(BACKLOG))
     }
 
-    /// Refuses new connection attempts, and lets those in progress complete. Closing the socket at
-    /// once would reset these, although their clients may have sent a request that is not safe to
-    /// retry.
+    /// Refuses new connection attempts, and lets TCP handshakes in progress complete. Closing the
+    /// socket at once would reset those connections, whose clients may already have sent a request
+    /// that is not safe to retry.
     pub(crate) fn stop_accepting(&self) {
         for socket in &self.sockets {
             if let Err(error) = platform::refuse_new_clients(socket) {
@@ -50,8 +51,8 @@ impl AcceptGate {
         }
     }
 
-    /// Refuses new connections, so that clients know that no request was sent. Those that a busy
-    /// server has left in the backlog get a 408.
+    /// Sends a 408 to every connection that is still in the accept backlog, and stops listening.
+    /// Later connection attempts are refused, so clients know that their request was not sent.
     pub(crate) fn close(&self) {
         for socket in &self.sockets {
             let waiting = || {
@@ -72,7 +73,7 @@ impl AcceptGate {
     }
 }
 
-/// Connections that wait to be accepted.
+/// The length of the kernel's queue of connections that wait to be accepted (the `listen` backlog).
 const BACKLOG: i32 = 2048;
 
 impl BoundSocket {
@@ -93,10 +94,10 @@ impl BoundSocket {
         }
     }
 
-    /// A handle that opens and closes the socket later.
+    /// Returns a handle that can start and stop accepting connections on this socket later.
     ///
     /// # Errors
-    /// There is no file descriptor left.
+    /// The process has no file descriptor left.
     pub(crate) fn gate(&self) -> io::Result<AcceptGate> {
         let sockets = match self {
             BoundSocket::Tcp(listeners) => listeners
@@ -108,7 +109,7 @@ impl BoundSocket {
         Ok(AcceptGate { sockets })
     }
 
-    /// The TCP addresses; empty for a Unix socket.
+    /// Returns the local TCP addresses, or an empty list for a Unix socket.
     pub fn addrs(&self) -> Vec<SocketAddr> {
         match self {
             BoundSocket::Tcp(listeners) => listeners
@@ -120,7 +121,8 @@ impl BoundSocket {
     }
 }
 
-/// Binds every address of a name that can be bound. Fails only if none can.
+/// Resolves `addr`, and binds each of the resulting addresses. Fails only if no address can be
+/// bound.
 fn bind_tcp(addr: &str) -> io::Result<Vec<TcpListener>> {
     let mut listeners = Vec::new();
     let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
@@ -141,8 +143,8 @@ fn tcp_socket(domain: Domain) -> io::Result<Socket> {
     Socket::new(domain, Type::STREAM, Some(Protocol::TCP))
 }
 
-/// `[::]` means all addresses of the machine: those of IPv4 too, and only those if the kernel has
-/// no IPv6.
+/// Creates a TCP socket and binds it to `addr`, without listening. `[::]` binds all IPv6 and IPv4
+/// addresses, or only the IPv4 addresses if the kernel has no IPv6.
 fn bind_socket(
     addr: SocketAddr,
     new_socket: fn(Domain) -> io::Result<Socket>,

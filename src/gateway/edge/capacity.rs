@@ -1,4 +1,4 @@
-//! The connection slots of a listener, and their division among accounts.
+//! The connection slots of a listener, and their division among tenants.
 
 use super::limits::{
     ADMIN_CONNECTIONS_MAX, CONNECTIONS_MAX_DEFAULT, DESCRIPTORS_FOR_PEERS, DESCRIPTORS_PER_THREAD,
@@ -13,32 +13,36 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use troupe_base::tenant::Tenant;
 
-/// The account of all health probes. They need no credentials, so it gives a connection no rights.
+/// The tenant to which all health probes are charged. Probes need no credentials, so their
+/// connections still count as unauthenticated after the request.
 pub const PROBES: Tenant = Tenant::of_key(*b"health probe");
 
-/// How many connections a listener may have, over all its workers.
+/// The connection limit of one listener, and its current usage, shared by all its workers. Each
+/// connection occupies one slot.
 #[derive(Debug)]
 pub struct Capacity {
     pub(super) connections_max: usize,
     open: AtomicUsize,
-    /// One unit for each verified request, and for each further entry of a pipeline.
+    /// Divides the slots among tenants. Counts one unit for each authenticated request, and one for
+    /// each additional entry of a pipeline.
     pub(super) requests: Arc<Budget>,
-    /// Polls count here too, so that an account whose polls are at their limit can still write.
+    /// A smaller budget to which polls are charged in addition to `requests`, so that a tenant
+    /// whose polls are at their limit can still write.
     pub(super) polls: Arc<Budget>,
 }
 
-/// What a slot is used for.
+/// The kind of request that uses a connection slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// A request that is answered as soon as possible, and may change something.
+    /// A request that may change data, and is answered as soon as possible.
     Call,
-    /// One that changes nothing.
+    /// A read-only request that is answered as soon as possible.
     Read,
-    /// A request that may wait for minutes.
+    /// A poll or watch, which may wait for minutes.
     Poll,
 }
 
-/// The account already holds its whole share.
+/// The error returned when a tenant already uses its whole share of the connection slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShareUsedUp;
 
@@ -47,7 +51,7 @@ pub struct ShareUsedUp;
 pub(super) struct Slot(pub(super) Arc<Capacity>);
 
 impl Capacity {
-    /// All slots are free.
+    /// Creates a capacity of `connections_max` free slots.
     pub fn new(connections_max: usize) -> Arc<Capacity> {
         let all_but = |divisor| {
             Budget::of_slots(
@@ -63,7 +67,7 @@ impl Capacity {
         })
     }
 
-    /// Whether there are connections or requests.
+    /// Returns whether the listener has any open connection or any request in flight.
     pub fn is_in_use(&self) -> bool {
         self.open_connections() > 0 || self.requests.taken() > 0
     }
@@ -72,8 +76,9 @@ impl Capacity {
         self.open.load(Ordering::Relaxed)
     }
 
-    /// How many sockets each of `workers` may hold. Together they exceed the slots, so that a full
-    /// listener still accepts a client, for which it can shed another.
+    /// Returns how many sockets each of `workers` workers may have open. The total exceeds the
+    /// number of slots, so that a full listener can still accept a client and close another
+    /// connection to make room.
     pub(super) fn sockets_per_worker(&self, workers: usize) -> usize {
         with_spare_sockets(self.connections_max) / workers + 1
     }
@@ -85,8 +90,10 @@ impl Capacity {
         (taken < self.connections_max).then_some(slot)
     }
 
-    /// Charges a request to its account. This may end other requests, so the caller must hold no
-    /// connection's lock.
+    /// Charges a request to its tenant's share of the slots, and returns the reservations. While
+    /// few connections are open, only polls are charged.
+    ///
+    /// This may abort other requests, so the caller must not hold any connection's lock.
     pub(super) fn charge(
         &self,
         budget_owner: &BudgetOwner,
@@ -123,8 +130,10 @@ pub struct ConnectionLimits {
 }
 
 impl ConnectionLimits {
-    /// Raises the soft limit of open files to the hard limit and divides it: first among `threads`
-    /// workers, then among connections.
+    /// Computes the connection limits from the available file descriptors.
+    ///
+    /// Raises the soft limit of open files to the hard limit, sets descriptors aside for the
+    /// process and its `threads` threads, and leaves the rest to connections.
     ///
     /// # Errors
     /// [`TooFewDescriptors`] if nothing would be left for connections.
@@ -160,12 +169,12 @@ impl ConnectionLimits {
         }
     }
 
-    /// For the K2V API.
+    /// Creates the connection slots for the K2V API's listener.
     pub fn k2v(self) -> Arc<Capacity> {
         Capacity::new(self.k2v)
     }
 
-    /// For one listener of the admin API.
+    /// Creates the connection slots for one listener of the admin API.
     pub fn admin(self) -> Arc<Capacity> {
         Capacity::new(self.admin)
     }
@@ -180,12 +189,12 @@ impl ConnectionLimits {
 pub struct TooFewDescriptors {
     /// The limit of open files.
     pub limit: usize,
-    /// The descriptors needed before the first connection.
+    /// The number of file descriptors that the node needs even without client connections.
     pub needed: usize,
 }
 
-/// Checks that the process may open the minimum that any node needs. Call it before starting a
-/// runtime, which would panic without descriptors.
+/// Raises the limit of open files, and checks that it covers the minimum that any node needs. Call
+/// this before starting an async runtime, which would panic without file descriptors.
 pub fn check() -> Result<(), TooFewDescriptors> {
     limit_of_at_least(DESCRIPTORS_RESERVED).map(|_| ())
 }
@@ -199,7 +208,8 @@ fn limit_of_at_least(needed: usize) -> Result<usize, TooFewDescriptors> {
     }
 }
 
-/// The soft limit of open files, raised to the hard one.
+/// Tries to raise the soft limit of open files to the hard limit, and returns the soft limit now in
+/// effect.
 fn raise_limit() -> usize {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {

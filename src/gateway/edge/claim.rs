@@ -1,4 +1,4 @@
-//! Ties a verified request to its account and its credential.
+//! Associates an authenticated request with its tenant and its credential.
 
 use super::capacity::{Purpose, ShareUsedUp};
 use super::link::{Claim, ClientLink, Credential, RequestNumber};
@@ -8,7 +8,8 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 use troupe_base::tenant::Tenant;
 
-/// Names a request from any thread, without keeping its connection.
+/// A weak reference to a request in flight. It can be used from any thread, and does not keep the
+/// connection alive.
 #[derive(Debug, Clone)]
 pub(crate) struct RequestHandle {
     pub(super) link: Weak<ClientLink>,
@@ -25,7 +26,8 @@ impl ClientLink {
 }
 
 impl RequestHandle {
-    /// Moves the request into the share of `tenant`. Also fails if the request was shed.
+    /// Marks the request as authenticated, and charges it to `tenant`'s share of the connection
+    /// slots. Fails if that share is used up, or if the request has already been aborted.
     pub(crate) fn claim(
         &self,
         tenant: Tenant,
@@ -48,8 +50,9 @@ impl RequestHandle {
         )
     }
 
-    /// Counts the request as `count` further ones of this purpose: a watch for the memory that it
-    /// keeps while it waits, and a pipeline for its entries.
+    /// Charges `count` extra slots to `tenant` for an expensive request, until the returned share
+    /// is dropped. A watch uses this for the memory that it keeps while waiting, and a pipeline for
+    /// its entries.
     pub(crate) fn weigh(
         &self,
         tenant: Tenant,
@@ -66,24 +69,28 @@ impl RequestHandle {
             .map_err(|BudgetExhausted| ShareUsedUp)
     }
 
-    /// The peer of the request's connection; `None` for a Unix socket.
+    /// Returns the client's IP address, or `None` for a Unix socket or a connection that no longer
+    /// exists.
     pub(crate) fn address(&self) -> Option<IpAddr> {
         self.link.upgrade()?.address
     }
 
-    /// `None` if the request has ended, or has no claim yet.
+    /// Returns what the request is currently doing, or `None` if it has ended or is not
+    /// authenticated yet.
     pub(crate) fn activity(&self, now: Instant) -> Option<RequestActivity> {
         self.link.upgrade()?.activity(self.number, now)
     }
 
-    /// Lets a write be displaced like a read.
+    /// Allows this write request to be aborted in favour of other tenants, like a read. Writes in
+    /// flight are otherwise never aborted.
     pub(crate) fn allow_displacement(&self) {
         if let Some(link) = self.link.upgrade() {
             link.allow_displacement(self.number);
         }
     }
 
-    /// Closes the request's connection, or resets its stream if the connection has others.
+    /// Aborts the request: resets its HTTP/2 stream if the connection has other requests, and
+    /// closes the connection otherwise.
     pub(crate) fn cut(&self, now: Instant) {
         if let Some(link) = self.link.upgrade() {
             link.cut(self.number, now);

@@ -1,8 +1,9 @@
-//! The threads that compute a listener's TLS handshakes, so that replayed hellos delay no request.
+//! The threads that run a listener's TLS handshakes, so that a flood of replayed `ClientHello`
+//! messages does not delay requests.
 //!
-//! The budget limits time, because the cost of a handshake depends on the certificate's key. When
-//! it is used up, client addresses are served round-robin (McKenney, "Stochastic Fairness
-//! Queueing", 1990).
+//! Each thread limits the time that it spends on handshakes, not their number, because the cost of
+//! a handshake depends on the certificate's key. When the time budget is used up, client addresses
+//! are served round-robin (McKenney, "Stochastic Fairness Queueing", 1990).
 
 use super::connection::ConnectionCore;
 use super::limits::{
@@ -26,17 +27,19 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use tokio_rustls::server::TlsStream;
 
-/// The threads of one listener. They end when it is dropped.
+/// The TLS handshake threads of one listener. The threads exit when this value is dropped.
 pub(super) struct Handshakes {
     certificate: Arc<Certificate>,
     threads: Vec<HandshakeThread>,
 }
 
-/// How a client has opened its connection.
+/// The result of accepting a connection on a TLS port.
 pub(super) enum Opening {
-    /// Boxed, or the connection's task would reserve memory for several copies of the TLS state.
+    /// The client completed a TLS handshake. Boxed, because the connection's task would otherwise
+    /// reserve memory for several copies of the TLS state.
     Tls(Box<TlsStream<TcpStream>>),
-    /// With a request instead of a handshake. Nothing of it was read.
+    /// The client sent a plaintext HTTP request instead of a TLS handshake. No byte of the request
+    /// has been consumed.
     PlaintextHttp(TcpStream),
 }
 
@@ -56,7 +59,8 @@ impl Handshakes {
         }))
     }
 
-    /// Completes the handshake of a connection, unless the connection is closed first.
+    /// Performs the TLS handshake of a new connection, or detects that the client speaks plaintext
+    /// HTTP. Fails with `TimedOut` if the server closes the connection first.
     pub(super) async fn secure(&self, tcp: TcpStream, link: &ClientLink) -> io::Result<Opening> {
         let cut = poll_fn(|context| link.wake_later(context).map_or(Poll::Pending, Poll::Ready));
         tokio::select! {
@@ -76,7 +80,8 @@ impl Handshakes {
 
         link.with(ConnectionCore::begin_handshake);
         let thread = &self.threads[rand::random_range(..self.threads.len())];
-        // Dropping the set ends the task, which closes the socket.
+        // If this future is cancelled, dropping the `JoinSet` aborts the task, which closes the
+        // socket.
         let mut task = JoinSet::new();
         task.spawn_on(
             Arc::clone(&thread.scheduler).run(link.source, self.certificate.accept(tcp)),
@@ -116,10 +121,12 @@ impl HandshakeThread {
     }
 }
 
-/// Schedules the handshakes of one thread. Its mutexes serve waiters in order of arrival.
+/// Limits the time that one thread spends on TLS handshakes, and divides it fairly among client
+/// addresses. Relies on tokio's mutexes serving waiters in order of arrival.
 struct HandshakeScheduler {
     hasher: RandomState,
-    /// Only the first handshake of each queue waits for the budget.
+    /// The queues of waiting handshakes, selected by a hash of the client's address. Only the first
+    /// handshake of each queue waits for `budget`.
     queues: [Mutex<()>; HANDSHAKE_QUEUES],
     budget: Mutex<TimeBudget>,
 }
@@ -137,8 +144,8 @@ impl HandshakeScheduler {
         })
     }
 
-    /// Schedules every poll of `work` separately, because the client decides which poll is the
-    /// expensive one.
+    /// Runs the handshake `work` within the thread's time budget. Each poll of `work` is queued and
+    /// charged separately, because the client controls which poll does the expensive computation.
     async fn run<T>(
         self: Arc<HandshakeScheduler>,
         source: ClientNetwork,
@@ -167,13 +174,14 @@ impl HandshakeScheduler {
     }
 }
 
-/// Suspends the task until a waker that it has registered is used.
+/// Yields once without waking the task, so that the task sleeps until a waker that it registered
+/// earlier is called.
 async fn until_woken() {
     let mut next = Poll::Pending;
     poll_fn(|_| std::mem::replace(&mut next, Poll::Ready(()))).await;
 }
 
-/// A leaky bucket of working time.
+/// A leaky bucket that limits the fraction of time that a thread spends on handshakes.
 struct TimeBudget {
     spent_until: Instant,
 }
@@ -184,7 +192,7 @@ impl TimeBudget {
     }
 
     fn charge(&mut self, begun: Instant, took: Duration) {
-        // A longer step means that the thread was suspended.
+        // Cap the charge: a step longer than `HANDSHAKE_BURST` means that the thread was suspended.
         self.spent_until =
             self.spent_until.max(begun) + took.min(HANDSHAKE_BURST) * HANDSHAKE_TIME_DIVISOR;
     }

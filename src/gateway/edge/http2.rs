@@ -1,14 +1,14 @@
-//! HTTP/2: many requests at a time on one connection.
+//! HTTP/2: serves many concurrent requests on one connection.
 //!
 //! ```text
 //! connection ─▶ request ─▶ a connection slot ─▶ exchange ─▶ outgoing, shared by the connection's responses
 //!                                └─▶ none free: refused unprocessed, so the client may retry
 //! ```
 //!
-//! The connection limit alone would not bound a connection with a hundred requests. So every
-//! concurrent request after the first, polls included, takes a connection slot (`connections_max`).
-//! A connection buffers no more unsent response bytes than an HTTP/1.1 connection does. A request
-//! ends when its stream or its connection does.
+//! Counting only connections would not bound the resources of a connection with a hundred requests.
+//! So every concurrent request after the first, polls included, takes its own connection slot
+//! (`connections_max`). A connection buffers no more unsent response bytes than an HTTP/1.1
+//! connection does. A request is cancelled when its stream is reset or its connection closes.
 
 use super::PROBES;
 use super::limits::{
@@ -82,8 +82,8 @@ where
             accepted
         });
         let asks_to_leave = tokio::select! {
-            // Each request is verified before the next is accepted. Otherwise a tenant's burst
-            // would count as unauthenticated.
+            // Poll the running requests first, so that each is authenticated before the next is
+            // accepted. Otherwise a tenant's burst of requests would count as unauthenticated.
             biased;
             () = &mut stopped, if !is_leaving => true,
             Some(asks_to_leave) = exchanges.next(), if !exchanges.is_empty() => asks_to_leave == Ok(true),
@@ -129,7 +129,9 @@ fn settings() -> Builder {
     settings
 }
 
-/// Gives a request a slot. The only request of a connection uses the connection's slot.
+/// Registers a new HTTP/2 request on its connection. The request takes an additional connection
+/// slot if the connection already has other requests. Returns `None` if no slot is available or the
+/// connection is closed.
 fn begin(link: &Arc<ClientLink>, registry: &Registry, abort: AbortHandle) -> Option<InProgress> {
     let now = monotonic_now();
     let is_alone = link.with(|connection| !connection.has_streams());
@@ -145,13 +147,14 @@ fn begin(link: &Arc<ClientLink>, registry: &Registry, abort: AbortHandle) -> Opt
 
 /// The services that handle the requests of one worker.
 pub struct WorkerServices<App, CheckExpect> {
-    /// Answers requests.
+    /// The application, which turns requests into responses.
     pub app: App,
     /// Decides whether a client that sent `Expect: 100-continue` may send its body.
     pub check_expect: CheckExpect,
     /// Fires when the server stops.
     pub stopping: GracefulShutdownSignal,
-    /// Has the slots for additional requests.
+    /// The listener's connection registry, which provides the slots for a connection's additional
+    /// concurrent requests.
     pub registry: Arc<Registry>,
 }
 
@@ -191,15 +194,16 @@ where
             }
             tokio::select! {
                 answer = services.app.call(request) => answer.map_or_else(|error| error, Response::from),
-                // A disconnect frees the resources of a poll at once.
+                // Cancel the handler if the client resets the stream, which frees the resources of
+                // a poll at once.
                 _ = poll_fn(|context| respond.poll_reset(context)) => return false,
             }
         }
     };
 
     let asks_to_leave = !answer.keep_alive();
-    // A client without credentials cannot hold its slot by refusing to read an error or a probe's
-    // response.
+    // Do not wait for flow control when sending an error or a probe's response. Otherwise an
+    // unauthenticated client could keep its slot by never reading the response.
     let delivery = match in_progress.tenant() {
         _ if is_head => Delivery::HeadOnly,
         Some(PROBES) => Delivery::BodyIfItFits,
@@ -291,11 +295,12 @@ fn head_of(answer: &ResponseHead, size: BodySize) -> Result<http::Response<()>, 
     head.body(())
 }
 
-/// How much of a response is sent.
+/// Whether the body of a response is sent.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Delivery {
     HeadOnly,
-    /// The status is enough: the body is omitted unless it fits into the client's window now.
+    /// Send the body only as far as it fits into the client's flow-control window without waiting.
+    /// Used if the status code alone is enough.
     BodyIfItFits,
     Whole,
 }
@@ -309,7 +314,7 @@ async fn send(
     let (answer, body) = answer.into_parts();
     let size = body.size();
     let is_over = delivery == Delivery::HeadOnly || size.is_eof();
-    // The window is known only after the head is sent, so the head states no length.
+    // Whether the body fits is known only after the headers are sent, so omit `Content-Length`.
     let promised = if delivery == Delivery::BodyIfItFits {
         BodySize::Stream
     } else {
@@ -382,8 +387,8 @@ async fn send_piece(
     Ok(())
 }
 
-/// Shared by the responses of one connection: together they may queue one piece that is not written
-/// yet.
+/// Limits the unsent response data of one HTTP/2 connection. All its responses together may queue
+/// at most [`PIECE_BYTES_MAX`] bytes that are not yet written to the socket.
 pub(super) struct SendQuota {
     handed_over: Cell<usize>,
     /// Whether the last write to the socket was partial.
@@ -400,7 +405,7 @@ impl SendQuota {
         }
     }
 
-    /// Waits until `bytes` may be queued.
+    /// Waits until `bytes` more bytes may be queued on the connection, and counts them as queued.
     pub(super) async fn reserve(&self, bytes: usize) {
         while self.handed_over.get() > 0 && self.handed_over.get() + bytes > PIECE_BYTES_MAX {
             self.flushed.notified().await;
@@ -408,8 +413,10 @@ impl SendQuota {
         self.handed_over.set(self.handed_over.get() + bytes);
     }
 
-    /// Called after the connection had a chance to write. The queued bytes had flow-control window,
-    /// so they are sent unless the socket is full.
+    /// Resets the count of queued bytes and wakes waiting responses, unless the socket is full.
+    ///
+    /// Called after the connection had a chance to write. The queued bytes were within the
+    /// flow-control window, so only a full socket can have kept them from being sent.
     fn flushed(&self) {
         if !self.is_write_pending.get() && self.handed_over.replace(0) > 0 {
             self.flushed.notify_waiters();

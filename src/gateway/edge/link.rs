@@ -1,4 +1,4 @@
-//! One connection, shared between its stream, its requests and the registry.
+//! The state of one client connection, shared between its stream, its requests and the registry.
 
 use super::capacity::{Capacity, PROBES, Purpose, ShareUsedUp, Slot};
 use super::connection::{CloseReason, ConnectionCore};
@@ -19,11 +19,13 @@ use troupe_base::lock;
 use troupe_base::tenant::Tenant;
 use troupe_control::Control;
 
-/// A connection, shared by its worker and the registry. The lock is held for a few instructions at
-/// a time. Only the worker takes it, except when the registry checks the connection.
+/// The shared state of one client connection: its phase, its slots and its requests in flight.
+///
+/// The lock is held only for a few instructions at a time. It is normally taken by the connection's
+/// worker thread. Other threads take it only to check deadlines or to make room for other requests.
 #[derive(Debug)]
 pub struct ClientLink {
-    /// `None` for a Unix socket.
+    /// The client's IP address, or `None` for a Unix socket.
     pub(super) address: Option<IpAddr>,
     pub(super) source: ClientNetwork,
     pub(super) capacity: Arc<Capacity>,
@@ -33,13 +35,15 @@ pub struct ClientLink {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RequestNumber(u64);
 
-/// What admitted a request.
+/// The credential with which a request was authorised. It is checked again while the request waits
+/// for its client.
 pub(crate) trait Credential: Debug + Send + Sync {
-    /// Whether it would still admit the request.
+    /// Returns whether the credential would still authorise the request under the control-plane
+    /// state `control`.
     fn is_valid(self: Arc<Self>, control: &Control) -> bool;
 }
 
-/// The rights of a verified request.
+/// The tenant, credential and reserved slots of an authenticated request.
 #[derive(Debug)]
 pub(super) struct Claim {
     pub(super) tenant: Tenant,
@@ -53,13 +57,14 @@ struct LinkInner {
     connection: ConnectionCore,
     /// Wakes the task that drives the connection.
     waker: Option<Waker>,
-    /// One for each request, and at least one until the connection is closed.
+    /// The connection slots in use: one for each concurrent request, and at least one until the
+    /// connection is closed.
     slots: SmallVec<[Slot; 1]>,
-    /// Ordered by number.
+    /// The requests in flight, ordered by request number.
     requests: SmallVec<[OpenRequest; 1]>,
     requests_begun: u64,
-    /// The account of the last request. The connection counts as its connection until the next
-    /// request.
+    /// The tenant of the last completed request, if that request was authenticated. The connection
+    /// is attributed to this tenant while it is idle.
     tenant: Option<Tenant>,
     pace: AnswerPace,
 }
@@ -69,7 +74,8 @@ struct OpenRequest {
     number: RequestNumber,
     claim: Option<Claim>,
     is_answered: bool,
-    /// Sweeps that found it waiting for its client without a valid credential.
+    /// The number of periodic checks that found this request waiting for its client after its
+    /// credential had become invalid.
     revoked_sweeps: u8,
     progress: TransferProgress,
     /// Resets the request's HTTP/2 stream.
@@ -102,7 +108,8 @@ impl ClientLink {
         }
     }
 
-    /// Begins an HTTP/1.1 request, unless the connection was closed.
+    /// Registers a new HTTP/1.1 request, and returns its number. Returns `None` if the connection
+    /// is closed.
     pub(super) fn begin(&self, has_body: bool, now: Instant) -> Option<RequestNumber> {
         let mut state = self.lock();
         state
@@ -111,8 +118,9 @@ impl ClientLink {
             .then(|| state.add(None))
     }
 
-    /// Begins an HTTP/2 request, unless the connection was closed. Every concurrent request after
-    /// the first brings a `slot`.
+    /// Registers a new HTTP/2 request, and returns its number. Returns `None` if the connection is
+    /// closed. The caller must pass an additional `slot` if the connection already has other
+    /// requests.
     pub(super) fn begin_stream(
         &self,
         slot: Option<Slot>,
@@ -126,7 +134,8 @@ impl ClientLink {
         })
     }
 
-    /// Fails if the request was shed.
+    /// Marks request `number` as authenticated by attaching `claim`. Fails if the request has
+    /// already been aborted.
     pub(super) fn set_claim(&self, number: RequestNumber, claim: Claim) -> Result<(), ShareUsedUp> {
         let mut state = self.lock();
         let at = state.position(number).ok_or(ShareUsedUp)?;
@@ -146,7 +155,8 @@ impl ClientLink {
         }
     }
 
-    /// `None` for a request that has ended or is unauthenticated.
+    /// Returns what request `number` is currently doing, or `None` if it has ended or is
+    /// unauthenticated.
     pub(super) fn activity(&self, number: RequestNumber, now: Instant) -> Option<RequestActivity> {
         let state = self.lock();
         let request = &state.requests[state.position(number)?];
@@ -162,8 +172,11 @@ impl ClientLink {
         )
     }
 
-    /// The response is ready, and waits for the client from `now` on. Returns whether it closes the
-    /// connection: because it `is_last`, or because the body was not read to its end.
+    /// Records that the response to request `number` is ready, and that the server waits for the
+    /// client from `now` on.
+    ///
+    /// Returns whether the connection must close after this response, which is the case if
+    /// `is_last` is set or the request body was not read to its end.
     pub(super) fn answer(&self, number: RequestNumber, is_last: bool, now: Instant) -> bool {
         let mut state = self.lock();
         if let Some(at) = state.position(number) {
@@ -177,15 +190,16 @@ impl ClientLink {
         closes
     }
 
-    /// Counts bytes that the socket has taken since the last call. Returns `Some` if the connection
-    /// is closed.
+    /// Credits `bytes` written to the socket towards the client's minimum read rate. Returns the
+    /// close reason if the connection is closed.
     pub(super) fn sent(&self, bytes: usize) -> Option<CloseReason> {
         let mut state = self.lock();
         state.pace.sent(bytes);
         state.connection.close_reason()
     }
 
-    /// `None` for an unauthenticated request.
+    /// Returns the tenant of request `number`, or `None` if the request is unauthenticated or has
+    /// ended.
     pub(super) fn tenant_of(&self, number: RequestNumber) -> Option<Tenant> {
         let state = self.lock();
         state.requests[state.position(number)?].tenant()
@@ -198,7 +212,7 @@ impl ClientLink {
         }
     }
 
-    /// Ends a request whose response was sent or abandoned.
+    /// Removes request `number` from the connection, after its response was sent or abandoned.
     pub(super) fn end(&self, number: RequestNumber, now: Instant) {
         let mut state = self.lock();
         let Some(at) = state.position(number) else {
@@ -225,8 +239,8 @@ impl ClientLink {
         f(&mut self.lock().connection)
     }
 
-    /// Wakes the task of `context` when the connection is closed or may read again. Returns `Some`
-    /// if it is closed already.
+    /// Registers the waker of `context`, to be called when the connection is closed or may read
+    /// again. Returns the close reason if the connection is already closed.
     pub(super) fn wake_later(&self, context: &Context<'_>) -> Option<CloseReason> {
         let mut state = self.lock();
         match &mut state.waker {
@@ -243,8 +257,8 @@ impl ClientLink {
         }
     }
 
-    /// Visits the slots that may be shed: those of requests, or the connection's own, which has no
-    /// request number.
+    /// Calls `visit` for each slot of this connection that a full listener may reclaim. The first
+    /// argument is the request that uses the slot, or `None` if the connection is between requests.
     pub(super) fn candidates(
         &self,
         now: Instant,
@@ -263,8 +277,9 @@ impl ClientLink {
         }
     }
 
-    /// Frees a slot at once, if it is still a candidate. The connection is closed unless it has
-    /// other requests.
+    /// Reclaims the slot of request `number`, or of the idle connection if `number` is `None`.
+    /// Closes the connection unless it has other requests. Returns `false`, and does nothing, if
+    /// the slot is no longer eligible for eviction.
     pub(super) fn shed(&self, number: Option<RequestNumber>, now: Instant) -> bool {
         let state = self.lock();
         let is_candidate = state.candidate(number, self.source, now).is_some();
@@ -274,7 +289,8 @@ impl ClientLink {
         is_candidate
     }
 
-    /// Ends a request at once, unless it has ended.
+    /// Aborts request `number` if it is still in flight. Closes the connection unless it has other
+    /// requests.
     pub(super) fn cut(&self, number: RequestNumber, now: Instant) {
         let state = self.lock();
         if state.position(number).is_some() {
@@ -282,14 +298,15 @@ impl ClientLink {
         }
     }
 
-    /// Closes the connection if its deadline has passed. Ends the requests whose client is too
-    /// slow, or holds them up without a valid credential.
+    /// Runs the periodic check of this connection, and closes it if its deadline has passed. Also
+    /// aborts responses that the client reads too slowly, and requests that have waited for the
+    /// client for [`REVOKED_SWEEPS_MAX`] checks with an invalid credential.
     pub(super) fn sweep(&self, now: Instant, is_valid: impl Fn(Arc<dyn Credential>) -> bool) {
         let mut state = self.lock();
         state.connection.check_time(now);
         if state.connection.close_reason().is_some() {
-            // Wake the task again if it has not run since, because a disconnect is signalled only
-            // once.
+            // Wake the connection's task again in case it has not noticed the close, because a
+            // disconnect is signalled only once.
             return self.close(state);
         }
 
@@ -422,8 +439,9 @@ impl OpenRequest {
     }
 }
 
-/// The lag grows while the server waits for the client, and shrinks with the bytes that move. Speed
-/// earns no credit for later.
+/// Tracks how far a client lags behind the minimum transfer rate during one request. The lag grows
+/// while the server waits for the client, and shrinks as bytes are transferred. It never drops
+/// below zero, so a fast transfer earns no credit for later.
 #[derive(Debug, Default)]
 pub(super) struct TransferProgress {
     lag: Duration,
@@ -431,26 +449,31 @@ pub(super) struct TransferProgress {
 }
 
 impl TransferProgress {
-    /// The server waits for the client.
+    /// Records that the server starts waiting for the client, unless it is already waiting.
     pub(super) fn wait(&mut self, now: Instant) {
         self.waiting_since.get_or_insert(now);
     }
 
-    /// The client has sent or received `bytes`, and the server no longer waits.
+    /// Records that the client has sent or received `bytes`. This reduces the lag, and ends the
+    /// current wait.
     pub(super) fn advance(&mut self, bytes: usize, now: Instant) {
         let earned = Duration::from_secs(bytes as u64) / PROGRESS_BYTES_PER_S_MIN;
         self.lag = self.lag(now).unwrap_or(self.lag).saturating_sub(earned);
         self.waiting_since = None;
     }
 
-    /// `None` while the client waits for the server.
+    /// Returns the client's accumulated lag, or `None` if the server is not currently waiting for
+    /// the client.
     fn lag(&self, now: Instant) -> Option<Duration> {
         Some(self.lag + now.saturating_duration_since(self.waiting_since?))
     }
 }
 
-/// The minimum pace of answers. It belongs to the connection, because the streams of HTTP/2 share
-/// one link. It counts sweeps instead of time, so a node that was suspended blames no client.
+/// Enforces the minimum rate at which a client must read responses.
+///
+/// The rate is tracked per connection, because HTTP/2 streams share one network path. Time is
+/// measured in periodic checks instead of by the clock, so that clients are not penalised if the
+/// node itself was suspended.
 #[derive(Debug)]
 struct AnswerPace {
     credit_bytes: u64,
@@ -465,7 +488,9 @@ impl AnswerPace {
         self.credit_bytes = ANSWER_CREDIT_BYTES_MAX.min(self.credit_bytes + bytes as u64);
     }
 
-    /// Returns whether the client is too slow. `is_waiting` is whether an answer waits for it.
+    /// Deducts one check interval from the client's credit, and returns whether the client reads
+    /// too slowly. If `is_waiting` is false, no response is waiting for the client, and the credit
+    /// is restored to at least its initial value instead.
     fn sweep(&mut self, is_waiting: bool) -> bool {
         let left = self
             .credit_bytes

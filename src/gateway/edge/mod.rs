@@ -1,8 +1,9 @@
 //! Client connections: sockets, deadlines and connection limits.
 //!
-//! actix-web handles HTTP on a connection, but has no deadline for a body or a response. So each
-//! socket is wrapped in a `stream`, which tracks its phase in a `connection` core and closes when a
-//! deadline passes:
+//! actix-web handles HTTP on a connection, but has no deadline for a request body or a response. So
+//! each socket is wrapped in a `stream`, which tracks the connection's phase in the `connection`
+//! state machine, and closes the socket when a deadline passes. The *head* of a request is its
+//! request line and headers.
 //!
 //! ```text
 //!            first byte         end of the head      end of the body        last byte sent
@@ -10,15 +11,17 @@
 //!   75 s                  10 s                    paced by its reader                 └──────▶ Leftover   1 s, 8 MiB
 //! ```
 //!
-//! With `tls`, the handshake counts as part of the first head. A `request` notifies the core when
-//! it begins and when its response is fully sent. The `registry` of a listener checks the deadlines
-//! of all its connections once a second, which adds no cost to a request. With `http2`, a
-//! connection has several requests and is idle while it has none.
+//! With `tls`, the handshake counts as part of the first head. The `request` module notifies the
+//! state machine when a request begins and when its response is fully sent. The `registry` of a
+//! listener checks the deadlines of all its connections once per second, so requests need no
+//! timers. With `http2`, a connection carries several requests at once, and is idle while it has
+//! none.
 //!
-//! A request is unauthenticated until the application has verified it and calls [`claim()`]. From
-//! then on it counts in its account's share of the `capacity`. A full listener reclaims slots
-//! according to their progress, in the order that `shedding` defines. TLS `handshakes` have their
-//! own threads.
+//! Every connection occupies one *slot* of the listener's `capacity`. A request counts as
+//! unauthenticated until the application has verified it and calls [`claim()`]. From then on it
+//! counts towards its tenant's share of the slots. When all slots are in use, the listener *sheds*
+//! (closes) idle, slow or unauthenticated connections, in the order that `shedding` defines. TLS
+//! `handshakes` run on separate threads.
 
 mod bound_socket;
 mod capacity;

@@ -1,17 +1,19 @@
-//! The answer of a TLS port to plain HTTP. A client would take a TLS alert for a broken connection,
-//! and could not tell whether its request had an effect.
+//! Responds with an HTTP error to plaintext HTTP requests on a TLS port. If the server sent a TLS
+//! alert instead, the client would see a broken connection, and could not tell whether its request
+//! had taken effect.
 
 use actix_web::HttpResponse;
 use serde_json::json;
 use troupe_base::request_context::current_correlation_id;
 
-/// Whether a connection that begins with this byte speaks HTTP. Methods are in capitals, and no
-/// type of TLS record is a letter.
+/// Returns whether a connection whose first byte is `byte` speaks plaintext HTTP rather than TLS.
+/// HTTP methods start with an uppercase letter, and no TLS record type is a letter.
 pub(super) fn begins_request(byte: u8) -> bool {
     byte.is_ascii_uppercase()
 }
 
-/// A 400, in the form that the errors of the K2V API and the admin API share.
+/// Builds the 400 response that tells the client to use TLS, in the JSON error format that the K2V
+/// API and the admin API share.
 pub(super) fn refusal(region: &str, path: &str) -> HttpResponse {
     HttpResponse::BadRequest().force_close().json(json!({
         "code": "InvalidRequest",

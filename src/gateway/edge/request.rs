@@ -20,14 +20,15 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 use troupe_base::tenant::Tenant;
 
-/// Moves a request from the unauthenticated share to that of `tenant`, until its response is sent.
-/// Call it before the request has any effect, because an unauthenticated request can be dropped at
-/// any moment.
+/// Marks a request as authenticated, and charges it to `tenant`'s share of the connection slots
+/// until its response is sent. Call this before the request has any effect, because an
+/// unauthenticated request can be aborted at any moment.
 pub fn claim(request: &HttpRequest, tenant: Tenant, purpose: Purpose) -> Result<(), ShareUsedUp> {
     handle(request).map_or(Ok(()), |request| request.claim(tenant, purpose, None))
 }
 
-/// `None` for a request that came over no connection.
+/// Returns a weak handle to the request, or `None` if the request did not arrive through a
+/// listener.
 pub(crate) fn handle(request: &HttpRequest) -> Option<RequestHandle> {
     request
         .extensions()
@@ -35,17 +36,19 @@ pub(crate) fn handle(request: &HttpRequest) -> Option<RequestHandle> {
         .map(|ProgressReporter { link, number }| link.handle(*number))
 }
 
-/// The peer of the request's connection; `None` for a Unix socket.
+/// Returns the IP address of the request's TCP peer, or `None` for a Unix socket.
 pub fn client_address(request: &HttpRequest) -> Option<IpAddr> {
     request.extensions().get::<ProgressReporter>()?.link.address
 }
 
-/// A request whose response is not fully sent yet.
+/// A guard for a request whose response is not fully sent yet. Dropping it removes the request from
+/// its connection.
 #[derive(Debug)]
 pub(super) struct InProgress {
     reporter: ProgressReporter,
-    /// Whether the response closes the connection. The client has asked for that, or for a protocol
-    /// upgrade: the bytes after such a request have no length.
+    /// Whether the connection must close after the response. This is set if the client asked to
+    /// close, or asked for a protocol upgrade, after which the start of the next request cannot be
+    /// found.
     is_last: bool,
 }
 
@@ -70,8 +73,8 @@ impl ProgressReporter {
 }
 
 impl InProgress {
-    /// Begins an HTTP/1.1 request whose head is complete; `None` if the connection was closed,
-    /// possibly by another thread.
+    /// Starts tracking an HTTP/1.1 request whose headers have been received. Returns `None` if the
+    /// connection was closed, possibly by another thread.
     pub(super) fn begin(link: Arc<ClientLink>, request: &mut Request) -> Option<InProgress> {
         let number = link.begin(!matches!(request.payload(), Payload::None), Instant::now())?;
         let is_last = request.head().connection_type() != ConnectionType::KeepAlive
@@ -85,7 +88,8 @@ impl InProgress {
         Some(in_progress)
     }
 
-    /// Wraps an HTTP/2 request that `link` has begun.
+    /// Creates the guard for an HTTP/2 request that is already registered with `link` under
+    /// `number`.
     pub(super) fn of_stream(link: Arc<ClientLink>, number: RequestNumber) -> InProgress {
         InProgress {
             reporter: ProgressReporter { link, number },
@@ -93,7 +97,8 @@ impl InProgress {
         }
     }
 
-    /// Measures the progress of the body, and lets the application [`claim`] the request.
+    /// Wraps the request's body so that its progress is measured, and attaches the extension that
+    /// lets the application [`claim`] the request.
     pub(super) fn watch_request(&self, request: &mut Request) {
         request.extensions_mut().insert(self.reporter.clone());
         let payload = request.take_payload();
@@ -110,12 +115,12 @@ impl InProgress {
         }
     }
 
-    /// `None` for an unauthenticated request.
+    /// Returns the request's tenant, or `None` if the request is unauthenticated.
     pub(super) fn tenant(&self) -> Option<Tenant> {
         self.reporter.link.tenant_of(self.reporter.number)
     }
 
-    /// Ends a request whose body is refused.
+    /// Records on the connection that a request was rejected before its body was read.
     pub(super) fn refuse(link: &ClientLink) {
         let now = Instant::now();
         link.with(|connection| {
@@ -125,8 +130,9 @@ impl InProgress {
         });
     }
 
-    /// Sends the response in pieces, and ends the request with the last. With HTTP/1.1 the response
-    /// closes the connection if the start of the next head cannot be found.
+    /// Wraps the response's body so that it is sent in bounded pieces, and the request ends after
+    /// the last piece. With HTTP/1.1, sets `Connection: close` if the connection cannot be reused,
+    /// for example because the request body was not read to its end.
     pub(super) fn answer(self, mut response: Response<BoxBody>) -> Response<ResponseBody> {
         let is_last = self.is_last || !response.keep_alive();
         let reporter = &self.reporter;
@@ -159,8 +165,9 @@ impl Drop for InProgress {
     }
 }
 
-/// The length of the body; `None` if it is chunked. An upgrade request has only the body that its
-/// headers announce.
+/// Returns the body length that the request's headers declare, or `None` for a chunked body or an
+/// HTTP/2 request. A request without such headers has length zero, even if it asks for a protocol
+/// upgrade.
 fn announced(request: &Request) -> Option<u64> {
     if request.version() == Version::HTTP_2 {
         return None;
@@ -226,11 +233,13 @@ impl Drop for WatchedBody {
 /// A response body that is sent in pieces and reports its progress.
 pub(super) struct ResponseBody {
     body: BoxBody,
-    /// A body of one piece waits for the client until it ends, and has no progress to report.
+    /// Whether the whole body fits into one piece. Such a body reports no progress, and counts as
+    /// waiting for the client until the request ends.
     is_one_piece: bool,
-    /// The remainder of a long piece.
+    /// The unsent remainder of a body chunk that was longer than [`PIECE_BYTES_MAX`].
     rest: Bytes,
-    /// The length of the last piece. The connection has sent it when it asks for the next one.
+    /// The length of the piece returned last. These bytes count as sent when the connection asks
+    /// for the next piece.
     last_bytes: usize,
     request: InProgress,
 }

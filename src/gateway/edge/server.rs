@@ -44,35 +44,37 @@ use troupe_base::request_context::CorrelationId;
 use troupe_base::request_context::{RequestContext, set_current_traceparent};
 use troupe_control::Control;
 
-/// The most workers that actix starts.
+/// The maximum number of worker threads that actix supports.
 const WORKERS_MAX: usize = 512;
 
 /// The socket, TLS settings and limits of a server.
 pub struct Listener {
-    /// Its name in the log.
+    /// The listener's name in log messages.
     pub name: &'static str,
-    /// The region that its errors name.
+    /// The region name to include in error responses.
     pub region: Arc<str>,
     pub bound: BoundSocket,
     /// The certificate, if the TCP port uses TLS.
     pub certificate: Option<Arc<Certificate>>,
-    /// Threads; `None` for one per core.
+    /// The number of worker threads, or `None` for one per core.
     pub workers: Option<usize>,
-    /// How long requests in progress have to finish after a stop was asked for.
+    /// The grace period for requests in flight during shutdown, in seconds.
     pub drain_s: u64,
     /// The connection limit.
     pub capacity: Arc<Capacity>,
-    /// Tells whether the credentials of requests are still valid. `None` if its requests name none.
+    /// The control plane, used to check periodically that the credentials of requests in flight are
+    /// still valid. `None` if this listener's requests need no such check.
     pub control: Option<Control>,
-    /// Receives the heartbeats of its threads.
+    /// The watchdog's heartbeat counters, with which each worker thread registers.
     pub beats: Beats,
 }
 
-/// Serves `app` on a listener. A head with `Expect: 100-continue` goes to `check_expect` first, and
-/// the client is asked for its body only if that accepts it.
+/// Creates a server that serves `app` on `listener`. A request with `Expect: 100-continue` is
+/// passed to `check_expect` first, and the client is asked for the body only if that check
+/// succeeds.
 ///
 /// # Errors
-/// The sockets cannot be used, or the system refuses a thread.
+/// The sockets cannot be used, or a thread cannot be started.
 pub fn serve<App, Factory, Init>(
     listener: Listener,
     app: App,
@@ -102,8 +104,8 @@ where
     let mut server = ServerBuilder::new()
         .workers(worker_count)
         .shutdown_timeout(drain_s)
-        // The registry limits connections, by shedding some. This limit only keeps the accepting
-        // thread from outrunning the workers, and from using up the descriptors.
+        // The registry enforces the real connection limit by shedding connections. This limit only
+        // keeps the accept thread from outrunning the workers and using up the file descriptors.
         .max_concurrent_connections(capacity.sockets_per_worker(worker_count))
         .disable_signals();
 
@@ -176,11 +178,13 @@ struct Admission {
 }
 
 impl Admission {
-    /// Admits each socket to the registry. `prepare` waits until the worker has polled the socket
-    /// for events, and returns it with its source address.
+    /// Returns a service that registers each accepted socket with the registry, or rejects the
+    /// socket if no slot is available. `prepare` waits until the worker has polled the socket for
+    /// events, and returns the socket with its source address.
     ///
-    /// A socket is thus read in the same step in which it is admitted. A busy worker would
-    /// otherwise admit hundreds before it reads one, and shed requests that wait only for itself.
+    /// That wait ensures that a socket is read in the same step in which it is admitted. Otherwise
+    /// a busy worker would admit hundreds of sockets before reading any, and would evict
+    /// connections whose requests are only waiting to be read.
     fn service<Io, Prepared: Future<Output = io::Result<(Io, Option<IpAddr>)>>>(
         self,
         prepare: fn(Io) -> Prepared,
@@ -208,7 +212,8 @@ impl Admission {
     }
 }
 
-/// A watched socket with its protocol and peer address.
+/// An admitted socket wrapped in a [`Stream`], with its HTTP version and peer address, as
+/// actix-http expects them.
 type AdmittedStream<Io> = (Stream<Io>, Protocol, Option<SocketAddr>);
 
 fn plain<Io: AsyncRead + AsyncWrite + Unpin>(
@@ -223,8 +228,8 @@ fn plain<Io: AsyncRead + AsyncWrite + Unpin>(
     }
 }
 
-/// Serves an admitted socket over TLS, with the HTTP version that the client chooses in the
-/// handshake.
+/// Returns a service that performs the TLS handshake on an admitted socket, and then serves the
+/// HTTP version that the client chose in the handshake.
 fn https<Factory, Init>(
     app: impl Fn() -> Init + 'static,
     check_expect: impl Fn(&Request) -> Result<(), Response<BoxBody>> + Clone + 'static,
@@ -277,8 +282,8 @@ where
                     let refuser = Rc::clone(&refuser);
                     let services = Rc::clone(&services);
                     async move {
-                        // Boxed, or the connection's task would reserve memory for the handshake
-                        // for its whole lifetime.
+                        // Boxed, because the connection's task would otherwise keep the handshake's
+                        // memory for its whole lifetime.
                         let opening = Box::pin(handshakes.secure(tcp, &link)).await?;
                         let tls = match opening {
                             Opening::Tls(tls) => tls,
@@ -302,7 +307,8 @@ where
     })
 }
 
-/// Serves a socket of a TLS port whose client speaks plain HTTP. No request reaches the application.
+/// Returns a service that responds with 400 to every plaintext HTTP request on a TLS port. No
+/// request reaches the application.
 fn refuse_plaintext_http(
     region: Arc<str>,
     stopping: GracefulShutdownSignal,
@@ -322,7 +328,8 @@ fn refuse_plaintext_http(
     boxed::factory(http(app, check_expect, stopping))
 }
 
-/// The application, with an id for each request, and its errors converted to responses.
+/// Wraps `app` so that each request gets a request id, each response gets the common headers, and
+/// errors are converted to responses.
 pub fn requests<Factory>(
     app: impl IntoServiceFactory<Factory, Request> + 'static,
 ) -> impl ServiceFactory<
@@ -343,7 +350,8 @@ where
     })
 }
 
-/// Serves HTTP/1.1 on a watched socket.
+/// Returns a service that serves `app` over HTTP/1.1 on an admitted socket, and reports each
+/// request's progress to the connection.
 fn http<Io, Factory>(
     app: impl IntoServiceFactory<Factory, Request> + 'static,
     check_expect: impl Fn(&Request) -> Result<(), Response<BoxBody>> + Clone + 'static,
@@ -380,11 +388,13 @@ where
             let stopping = stopping.clone();
             async move { stopping.notified().await }
         })
-        // The registry enforces both deadlines, without a timer for each request.
+        // Disable actix's idle and request timeouts. The registry enforces both, without a timer
+        // for each request.
         .keep_alive(KeepAlive::Os)
         .client_request_timeout(Duration::ZERO)
         .client_disconnect_timeout(LEFTOVER_TIMEOUT)
-        // A disconnect frees the resources of a poll at once.
+        // Treat a half-closed connection as a disconnect, which frees the resources of a poll at
+        // once.
         .h1_allow_half_closed(false)
         .on_connect_ext(|stream: &Stream<Io>, data| {
             data.insert(Arc::clone(stream.link()));
@@ -395,15 +405,15 @@ where
         .finish(watched)
 }
 
-/// The header of a 503 after which certainly nothing was stored, so that the client may repeat any
-/// request.
+/// The header `x-troupe-applied: no`. On a 503, it guarantees that the request stored nothing, so
+/// the client can safely retry any kind of request.
 pub const NOT_APPLIED: (HeaderName, HeaderValue) = (
     HeaderName::from_static("x-troupe-applied"),
     HeaderValue::from_static("no"),
 );
 
-/// The response to a request that arrived after its connection was shed. The request was not
-/// applied.
+/// Builds the 503 response to a request that arrived after the server decided to close its
+/// connection. The response states that the request was not applied.
 fn shed_response(request: &Request) -> Response<BoxBody> {
     let mut answer = Response::new(StatusCode::SERVICE_UNAVAILABLE);
     answer.head_mut().set_connection_type(ConnectionType::Close);
@@ -411,7 +421,8 @@ fn shed_response(request: &Request) -> Response<BoxBody> {
     named(&context_of(request), answer)
 }
 
-/// Handles `Expect: 100-continue`: lets the request through, or refuses it at once.
+/// Handles `Expect: 100-continue`. Returns the request if `check_expect` accepts it, and otherwise
+/// an error response that closes the connection.
 fn expect(
     check_expect: &impl Fn(&Request) -> Result<(), Response<BoxBody>>,
     request: Request,
@@ -422,8 +433,8 @@ fn expect(
             if let Some(link) = request.conn_data::<Arc<ClientLink>>() {
                 InProgress::refuse(link);
             }
-            // The client may send the body anyway, so only a new connection is sure to start with a
-            // head.
+            // The client may send the body anyway, so close the connection: the start of the next
+            // request could not be found.
             refusal
                 .head_mut()
                 .set_connection_type(ConnectionType::Close);
@@ -436,7 +447,7 @@ async fn prepare_tcp(stream: TcpStream) -> io::Result<(TcpStream, Option<IpAddr>
     set_dead_client_timeouts(&stream);
     let address = stream.peer_addr().ok().map(|addr| addr.ip().to_canonical());
 
-    // A new socket is writable at its first event, whatever the client does.
+    // A new socket is always writable, so this only waits until the worker has polled it once.
     stream.writable().await?;
     Ok((stream, address))
 }
@@ -446,8 +457,9 @@ async fn prepare_unix(stream: UnixStream) -> io::Result<(UnixStream, Option<IpAd
     Ok((stream, None))
 }
 
-/// Makes the kernel close a connection whose client has vanished or reads nothing for too long.
-/// Either would hold memory indefinitely.
+/// Sets socket options that make the kernel close the connection if the client vanishes or reads
+/// nothing for [`CLIENT_SILENCE`]. Such a connection would otherwise use memory indefinitely. Also
+/// sets `TCP_NODELAY`.
 fn set_dead_client_timeouts(stream: &TcpStream) {
     let socket = SockRef::from(stream);
     let keepalive = TcpKeepalive::new()
@@ -463,12 +475,14 @@ fn set_dead_client_timeouts(stream: &TcpStream) {
     }
 }
 
-/// The header with the [`CorrelationId`] of a response. A client cannot choose the id.
+/// The response header that contains the request's [`CorrelationId`]. The server generates the id,
+/// and a client cannot choose it.
 const REQUEST_ID_HEADER: HeaderName = HeaderName::from_static("x-amz-request-id");
 
 static TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 
-/// Runs the application's `call` for a request.
+/// Runs the application's future `call` inside the request's `context`, and adds the common headers
+/// to the response. A streamed response body is polled inside the same context.
 fn serve_in_context<F: Future<Output = Result<ServiceResponse, Response<BoxBody>>>>(
     context: RequestContext,
     call: F,
@@ -483,7 +497,8 @@ fn serve_in_context<F: Future<Output = Result<ServiceResponse, Response<BoxBody>
     })
 }
 
-/// The context of a request that has just arrived.
+/// Creates the context of a new request, with a random request id. Adopts the `traceparent` header
+/// if there is exactly one and it is valid.
 fn context_of(request: &Request) -> RequestContext {
     let context = RequestContext::new(CorrelationId(rand::random::<u64>().to_ne_bytes()));
     let mut lines = request.headers().get_all(&TRACEPARENT);
@@ -495,23 +510,25 @@ fn context_of(request: &Request) -> RequestContext {
     context
 }
 
-/// Makes `text` the `traceparent` of `context`, if it is one.
+/// Sets `text` as the `traceparent` of `context`. Does nothing if `text` is not a valid W3C
+/// `traceparent`.
 pub(crate) fn adopt_traceparent(context: &RequestContext, text: &str) {
     if let Some(traceparent) = valid_traceparent(text) {
         context.enter(|| set_current_traceparent(traceparent));
     }
 }
 
-/// Adds the request's id and the other common headers to a refusal.
+/// Adds the request id and the other common headers to an error response.
 pub(super) fn named(context: &RequestContext, mut refusal: Response<BoxBody>) -> Response<BoxBody> {
     insert_common_headers(context, refusal.headers_mut());
     refusal
 }
 
-/// Adds what every response of every listener has.
+/// Adds the headers that every response has: `x-amz-request-id`, and `Cache-Control: no-store`
+/// unless the handler has set `Cache-Control`.
 fn insert_common_headers(context: &RequestContext, headers: &mut HeaderMap) {
-    // Nearly every answer depends on credentials or on data, errors included. A proxy that kept one
-    // would give it to other clients, so only a handler can allow that.
+    // Nearly every response depends on credentials or on data, errors included. A caching proxy
+    // would serve it to other clients, so caching is off unless the handler allows it.
     if !headers.contains_key(CACHE_CONTROL) {
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     }
@@ -524,7 +541,8 @@ fn insert_common_headers(context: &RequestContext, headers: &mut HeaderMap) {
     }
 }
 
-/// The four fields of W3C Trace Context, section 3.2, without those that a later version appends.
+/// Validates a `traceparent` value (W3C Trace Context, section 3.2). Returns its four standard
+/// fields without any fields that a later version appends, or `None` if the value is invalid.
 fn valid_traceparent(text: &str) -> Option<&str> {
     let (known, rest) = text.split_at_checked(55)?;
     let mut fields = known.split('-');
@@ -551,7 +569,8 @@ fn valid_traceparent(text: &str) -> Option<&str> {
     (version != "ff" && are_ids_nonzero && ends_well).then_some(known)
 }
 
-/// A streamed body. The connection polls it after the application's call has returned.
+/// A streamed response body that is polled inside its request's context. This is needed because the
+/// connection polls the body after the handler has returned.
 struct BodyInContext {
     body: BoxBody,
     context: RequestContext,

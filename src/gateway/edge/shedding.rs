@@ -1,14 +1,15 @@
-//! The order in which a full listener reclaims slots.
+//! The order in which a full listener reclaims connection slots for new clients.
 //!
-//! 1. Unauthenticated slots, as far as together they exceed their share.
-//! 2. Idle connections and stalled requests of keys and tokens.
-//! 3. The remaining unauthenticated slots. A client is unauthenticated until its first request is
-//!    verified.
+//! 1. Slots of unauthenticated clients, as far as their total exceeds the unauthenticated share.
+//! 2. Idle connections and stalled requests of authenticated access keys and tokens.
+//! 3. The remaining slots of unauthenticated clients. A client is unauthenticated until its first
+//!    request is verified.
 //!
-//! In each step, the holder with the most candidates loses first, within a key the account with the
-//! most, and it loses the slot that lags most. The connections of an address are grouped like
-//! accounts, by how much of a head they have sent. So a flood of one kind spares a probe from the
-//! same address.
+//! Within each step, the access key or client address with the most eligible slots loses first.
+//! Within a key, the tenant with the most eligible slots loses first, starting with the slot whose
+//! client lags most. The connections of one address are grouped in the same way, by whether they
+//! have sent part of a request. So a flood of one kind of connection does not evict a health probe
+//! from the same address.
 
 use super::connection::HeadProgress;
 use std::cmp::Reverse;
@@ -16,8 +17,8 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 use troupe_base::tenant::Tenant;
 
-/// Where a client connects from: an IPv4 address, or an IPv6 /64 network, of which one machine can
-/// use every address. The default stands for a Unix socket.
+/// The network from which a client connects: an IPv4 address, or an IPv6 /64 network, because one
+/// machine can use every address in a /64. The default value stands for a Unix socket.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientNetwork(Option<IpAddr>);
 
@@ -36,7 +37,7 @@ pub(super) enum Holder {
     Tenant(Tenant),
 }
 
-/// A slot that may be reclaimed.
+/// A connection slot that a full listener may reclaim for a new client.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Candidate {
     pub(super) holder: Holder,
@@ -44,15 +45,16 @@ pub(super) struct Candidate {
     pub(super) is_in_handshake: bool,
 }
 
-/// The indexes of `candidates` in the order in which they are shed. `random` returns numbers from 0
-/// to 1.
+/// Returns the indexes of `candidates` in eviction order, first victim first.
+/// `unauthenticated_share` is the number of unauthenticated slots that are evicted last. `random`
+/// must return numbers from 0 to 1.
 pub(super) fn order(
     candidates: &[Candidate],
     unauthenticated_share: usize,
     mut random: impl FnMut() -> f64,
 ) -> Vec<usize> {
-    // Ordered by age, the handshake of the most distant client would always lose. So handshakes get
-    // random lags, all below those of the older half of the unauthenticated slots.
+    // If TLS handshakes were ordered by age, the most distant client would always be evicted. So
+    // each handshake gets a random lag below the median lag of the unauthenticated slots.
     let mut lags: Vec<Duration> = candidates
         .iter()
         .filter(|one| one.is_unauthenticated())
@@ -89,7 +91,8 @@ pub(super) fn order(
     [excess, &verified, within_share].concat()
 }
 
-/// Numbers the slots of each holder in ascending order.
+/// Groups `slots` by holder, and pairs each slot with its rank in its group, counting from 0 in
+/// ascending order.
 fn rank<T: Ord + Copy>(
     slots: impl IntoIterator<Item = T>,
     holder: impl Fn(&T) -> Holder,

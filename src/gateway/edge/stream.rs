@@ -1,13 +1,14 @@
 //! A socket wrapper that enforces the deadlines of its connection and limits read-ahead.
 //!
-//! Bytes that arrive while a response is in progress are buffered unparsed. The parser gets a few
-//! heads and bytes at a time, because a parsed request is much larger than its bytes, and its
-//! buffer never shrinks. Nothing is read from a client that does not read its responses, or the
-//! responses to its further requests would pile up.
+//! Bytes that arrive while a response is in progress are buffered without being parsed. The HTTP
+//! parser gets only a few requests and a limited number of bytes at a time, because a parsed
+//! request is much larger than its raw bytes, and the parser's buffer never shrinks. Nothing is
+//! read from a client that does not read its responses, because responses to its further requests
+//! would pile up.
 //!
-//! A stopping server closes idle connections, and a request may be on its way. Its client would
-//! never learn that it had no effect, so the last bytes of such a connection are a 408 (RFC 9110,
-//! section 15.5.9).
+//! During shutdown the server closes idle connections, on which a request may already be in
+//! transit. To tell that client that its request had no effect, the server sends a 408 before it
+//! closes the connection (RFC 9110, section 15.5.9).
 
 use super::connection::{CloseReason, ConnectionCore};
 use super::limits::{AHEAD_BYTES_MAX, HEADS_AT_ONCE_MAX, PARSED_AT_ONCE_BYTES_MAX};
@@ -26,36 +27,41 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A watched socket.
+/// A socket wrapper that fails once its connection has timed out or was evicted, and that limits
+/// how much input the HTTP parser gets.
 #[derive(Debug)]
 pub struct Stream<Io> {
     io: Io,
     link: Arc<ClientLink>,
     stopping: GracefulShutdownSignal,
-    /// Whether the last write was partial.
+    /// Whether the last write to the socket blocked or was partial.
     is_write_pending: Rc<Cell<bool>>,
-    /// Whether a reader waits for the pending write to finish.
+    /// Whether reading is suspended until the pending write completes.
     is_read_paused: bool,
     /// Bytes read ahead and not yet passed to the parser.
     ahead: BytesMut,
-    /// Heads passed to the parser since the last pause in which it could process them.
+    /// The number of request heads passed to the HTTP parser since it last had a chance to process
+    /// its input.
     heads: usize,
-    /// Bytes passed since then.
+    /// The number of bytes passed to the HTTP parser since it last had a chance to process its
+    /// input.
     passed: usize,
-    /// Whether a head was too long. The parser gets nothing more.
+    /// Whether a request's headers exceeded the size limit. All further input is then discarded.
     is_refused: bool,
-    /// Bytes of the last write. They are reported with the next one, which takes the lock anyway.
+    /// The number of bytes in the last write. They are reported to the connection during the next
+    /// write, which takes the connection's lock anyway.
     written: usize,
 }
 
-/// The response to a request that the server no longer waits for.
+/// The raw 408 response that is sent when the server closes a connection without having read a
+/// complete request. It states that nothing was applied.
 pub(super) const NOT_READ_ANSWER: &[u8] =
     b"HTTP/1.1 408 Request Timeout\r\ncontent-length: 0\r\nconnection: close\r\nx-troupe-applied: no\r\n\r\n";
 
 const LONG_HEAD_ANSWER: &[u8] =
     b"HTTP/1.1 431 Request Header Fields Too Large\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
 
-/// Bytes that are read ahead at a time.
+/// The size of each socket read that fills the read-ahead buffer.
 const AHEAD_STEP_BYTES: usize = 4 << 10;
 
 impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
@@ -81,12 +87,14 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
         &self.link
     }
 
-    /// A shared flag that is set while the last write was partial.
+    /// Returns a shared flag that is true while the last write to the socket blocked or was
+    /// partial.
     pub(super) fn is_write_pending(&self) -> Rc<Cell<bool>> {
         Rc::clone(&self.is_write_pending)
     }
 
-    /// Returns an error if the connection is closed, which makes its driver drop it.
+    /// Returns a `TimedOut` error if `cut` contains a close reason, which makes the HTTP layer drop
+    /// the connection. If the client was too slow to send its headers, first tries to send a 408.
     fn end_if(&mut self, cut: Option<CloseReason>, context: &mut Context<'_>) -> io::Result<()> {
         let Some(reason) = cut else { return Ok(()) };
         if reason == CloseReason::SlowHead && !self.is_write_pending.get() {
@@ -96,16 +104,17 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
         Err(io::ErrorKind::TimedOut.into())
     }
 
-    /// Waits until the socket is ready or the connection is closed. Another thread may be closing
-    /// it right now.
+    /// Registers the task to be woken when the connection is closed, and returns `Pending`. Returns
+    /// an error instead if the connection is already closed, which another thread may have done
+    /// just now.
     fn wait<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
         let cut = self.link.wake_later(context);
         self.end_if(cut, context)?;
         Poll::Pending
     }
 
-    /// Buffers bytes that arrive while a response is in progress. Ready only if the client has
-    /// disconnected.
+    /// Buffers the bytes that arrive while a response is in progress. Returns `Ready` only if the
+    /// client has disconnected or the connection is closed.
     fn read_ahead(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.ahead.len() < AHEAD_BYTES_MAX {
             let mut step = [MaybeUninit::uninit(); AHEAD_STEP_BYTES];
@@ -123,7 +132,8 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
         self.wait(context)
     }
 
-    /// Returns at most `bytes_max` of the bytes read ahead, or else of the socket.
+    /// Reads at most `bytes_max` bytes into `buffer`, from the read-ahead buffer if it is not
+    /// empty, and otherwise from the socket.
     fn take(
         &mut self,
         context: &mut Context<'_>,
@@ -144,7 +154,8 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
         Poll::Ready(Ok(()))
     }
 
-    /// Lets the parser process what it has got.
+    /// Returns `Pending` and wakes the task at once, so that the HTTP parser processes its buffered
+    /// input before reading more.
     fn pause<T>(&mut self, context: &Context<'_>) -> Poll<T> {
         self.heads = 0;
         self.passed = 0;
@@ -160,7 +171,9 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
         let _ = Pin::new(&mut self.io).poll_write(context, LONG_HEAD_ANSWER);
     }
 
-    /// Moves the bytes after the last head that may be parsed now back into the read-ahead buffer.
+    /// Limits the parser's input to [`HEADS_AT_ONCE_MAX`] request heads. Counts the heads in
+    /// `buffer` from offset `filled` on, and moves the bytes after the last allowed head back into
+    /// the read-ahead buffer.
     fn keep_what_follows(&mut self, filled: usize, buffer: &mut ReadBuf<'_>) {
         let came = &buffer.filled()[filled..];
         let is_last = |_: &usize| {
@@ -177,8 +190,8 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
     }
 }
 
-/// The offsets at which a head may end: after each empty line. An empty line in a body costs only a
-/// pause.
+/// Returns the offsets in `bytes` at which a request's headers may end, which is after each empty
+/// line. An empty line inside a body is reported too, which only causes an extra yield.
 fn ends_of_heads(bytes: &[u8]) -> impl Iterator<Item = usize> {
     let is_empty_line = |end: &usize| {
         let line = bytes[..*end].strip_suffix(b"\r").unwrap_or(&bytes[..*end]);
@@ -215,7 +228,8 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<Io> {
             return stream.read_ahead(context);
         }
 
-        // A head is too long only if the parser has processed all that it was given.
+        // The head is too long only if the parser has processed all its input without finding the
+        // end.
         if head_room == 0 && stream.passed == 0 {
             stream.refuse_head(context);
         }
@@ -265,8 +279,8 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<Io> {
     ) -> Poll<io::Result<usize>> {
         let stream = self.get_mut();
         let cut = stream.link.sent(std::mem::take(&mut stream.written));
-        // Bytes still to be written to an idle client are the end of its response. Send them if
-        // that does not block.
+        // An idle connection may still have the end of its last response to write. Send those bytes
+        // if that does not block.
         stream.end_if(cut.filter(|reason| *reason != CloseReason::Idle), context)?;
         stream.is_write_pending.set(true);
         let Poll::Ready(written) = Pin::new(&mut stream.io).poll_write(context, bytes)? else {

@@ -20,7 +20,7 @@ use tokio_rustls::{Accept, TlsAcceptor};
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_config::{Secret, SecretFileError, TlsFiles};
 
-/// A certificate cannot be used.
+/// The reason why a TLS certificate or its private key cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
     /// The certificate file cannot be read or parsed.
@@ -89,8 +89,9 @@ struct Loaded {
 }
 
 impl Certificate {
-    /// Reads both files. A certificate outside its validity is logged and still used: it serves the
-    /// clients that do not verify it, whereas a node that refuses to start serves none.
+    /// Loads the certificate and its private key. An expired or not yet valid certificate is logged
+    /// but still used, because it serves clients that do not verify it, whereas a node that refuses
+    /// to start serves nobody.
     pub fn read(files: &TlsFiles) -> Result<Arc<Certificate>, CertificateError> {
         let (loaded, dates) = server_config(files)?;
         if let Err(error) = dates {
@@ -102,8 +103,9 @@ impl Certificate {
         }))
     }
 
-    /// Reloads both files for new connections. If they cannot be used, the current certificate
-    /// stays.
+    /// Reloads the certificate and its private key, for use by new connections. If the files are
+    /// invalid or the certificate is outside its validity period, returns an error and keeps the
+    /// current certificate.
     pub fn reload(&self) -> Result<(), CertificateError> {
         let (loaded, dates) = server_config(&self.files)?;
         dates?;
@@ -117,7 +119,8 @@ impl Certificate {
         !read_chain(&self.files.cert).is_ok_and(|chain| chain == self.loaded.load().chain)
     }
 
-    /// When the first certificate of the chain in use expires; `None` if no date can be read.
+    /// Returns the earliest expiry time of any certificate in the current chain, or `None` if no
+    /// expiry time can be parsed.
     pub fn expires(&self) -> Option<WallMs> {
         self.loaded.load().chain.iter().filter_map(expiry_of).min()
     }
@@ -126,7 +129,8 @@ impl Certificate {
         &self.files.cert
     }
 
-    /// The handshake of a connection. All of its work is done by the thread that polls it.
+    /// Returns a future that performs the TLS handshake on `io`. All the computation happens on the
+    /// thread that polls the future.
     pub(super) fn accept(&self, io: TcpStream) -> Accept<TcpStream> {
         let acceptor = TlsAcceptor::from(Arc::clone(&self.loaded.load().config));
         let limit = |session: &mut rustls::ServerConnection| {
@@ -174,7 +178,8 @@ fn server_config(files: &TlsFiles) -> Result<(Loaded, IsValidNow), CertificateEr
         files: files.clone(),
         source,
     };
-    // The client chooses the group, and P-384 costs more than ten times as much as these.
+    // Offer only cheap key exchange groups: the client chooses the group, and P-384 costs more than
+    // ten times as much.
     let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1];
     #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
     let builder = ServerConfig::builder_with_provider(Arc::new(CryptoProvider {
@@ -215,7 +220,7 @@ fn check_dates(path: &Path, certificate: &CertificateDer<'_>) -> IsValidNow {
     })
 }
 
-/// The first and the last second in which a certificate is valid (RFC 5280, section 4.1).
+/// Parses the first and the last second of a certificate's validity period (RFC 5280, section 4.1).
 fn validity(certificate: &CertificateDer<'_>) -> der::Result<(Timestamp, Timestamp)> {
     let signed = AnyRef::from_der(certificate)?;
     let mut fields = contents_of_next(&mut SliceReader::new(signed.value())?)?;

@@ -10,9 +10,9 @@ use actix_web::http::header::{
 };
 use troupe_control::CorsRule;
 
-/// The headers that scripts may always read. Without them a script could not replace a value, see
-/// its expiry, know whether and when a write may be repeated, correct the time in its request ids,
-/// or name a request to an operator.
+/// The response headers that are exposed to browser scripts whatever the CORS rule lists. A script
+/// needs them to replace a value, see its expiry, know whether and when to retry a write, correct
+/// the time in its idempotency keys, and report a request id to an operator.
 const ALWAYS_EXPOSED: [&str; 9] = [
     "x-garage-causality-token",
     "etag",
@@ -25,7 +25,8 @@ const ALWAYS_EXPOSED: [&str; 9] = [
     "x-amz-request-id",
 ];
 
-/// Answers an unsigned preflight request.
+/// Builds the response to a CORS preflight request from the first of the bucket's `rules` that
+/// allows the origin, method and headers. Fails if no rule does.
 pub(crate) fn preflight(rules: &[CorsRule], request: &HeaderMap) -> Result<HttpResponse, ApiError> {
     let required = |name| {
         let rule = "must be sent with a preflight request";
@@ -76,14 +77,15 @@ pub(crate) fn preflight(rules: &[CorsRule], request: &HeaderMap) -> Result<HttpR
     Ok(response)
 }
 
-/// Adds the headers that let a browser pass the response to a script.
+/// Adds the CORS headers that let a browser pass the response to a script, if one of the `rules`
+/// allows `origin` and `method`.
 pub(crate) fn decorate(rules: &[CorsRule], origin: &str, method: &str, response: &mut HeaderMap) {
     if let Some(rule) = rules.iter().find(|rule| allows(rule, origin, method)) {
         push_common(response, rule, origin);
     }
 }
 
-/// Lets the scripts of any site see the response.
+/// Sets `Access-Control-Allow-Origin: *`, so that scripts from any origin can read the response.
 pub(crate) fn open_to_all(response: &mut HeaderMap) {
     push(response, ACCESS_CONTROL_ALLOW_ORIGIN, "*");
 }
@@ -116,8 +118,8 @@ fn allows(rule: &CorsRule, origin: &str, method: &str) -> bool {
 
 fn allows_header(rule: &CorsRule, name: &str) -> bool {
     let name = name.to_ascii_lowercase();
-    // An `EventSource` adds the first by itself when it reconnects, and tracing libraries add the
-    // others.
+    // These headers are always allowed: an `EventSource` adds `Last-Event-ID` by itself when it
+    // reconnects, and tracing libraries add `traceparent` and `tracestate`.
     [LAST_EVENT_ID.as_str(), "traceparent", "tracestate"].contains(&name.as_str())
         || rule
             .allowed_headers
@@ -140,8 +142,8 @@ fn text<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
     headers.get(name)?.to_str().ok()
 }
 
-/// The text comes from the bucket's rules (visible ASCII) or from a header, so it is a valid header
-/// value.
+/// Sets the header `name` to `value`. An invalid value would be skipped, but callers pass only
+/// visible ASCII from the bucket's CORS rules or from a request header.
 fn push(headers: &mut HeaderMap, name: HeaderName, value: &str) {
     if let Ok(value) = HeaderValue::from_str(value) {
         headers.insert(name, value);

@@ -1,14 +1,15 @@
-//! The policy of temporary credentials, which a backend derives from an access key without a call
-//! to the cluster.
+//! The policy of temporary credentials, which an application's backend derives from an access key
+//! without contacting the cluster.
 //!
 //! ```text
 //! session token = base64url, unpadded, of {"expires":1798761600,"bucket":"app","prefix":"u/ann/","read":true,"write":true}
 //! secret        = hex of HMAC-SHA256(the key's secret, "troupe-delegation-v1\n" ‖ session token)
 //! ```
 //!
-//! A token is parsed only after a signature has proved it. A policy only takes rights away from its
-//! key. It names either a prefix or `"allPartitions":true`, so that a backend's unset variable does
-//! not open the whole bucket.
+//! A session token is parsed only after the request's signature has been verified, which also
+//! authenticates the token. A policy can only restrict the permissions of its access key. It must
+//! have either a prefix or `"allPartitions":true`, so that an unset variable in the backend does
+//! not grant access to the whole bucket.
 
 use super::sigv4::SESSION_TOKEN_BYTES_MAX;
 use base64::Engine;
@@ -21,33 +22,36 @@ use troupe_base::limits::ISSUED_AHEAD_MS_MAX;
 use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
 use troupe_control::{AccessKey, ControlSnapshot, Limits, Subject, User};
 
-/// What temporary credentials may do at most. An unknown field is refused, because it may be meant
-/// as a restriction.
+/// The restrictions on a set of temporary credentials, encoded in their session token. Unknown
+/// fields are rejected, because they may be meant as restrictions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Policy {
-    /// The first second at which they are refused, counted from 1970.
+    /// The Unix time in seconds from which the credentials are rejected.
     pub expires: u64,
-    /// The only bucket: a name as the key knows it, or an id.
+    /// The only bucket that the credentials may access: an alias that is visible to the access key,
+    /// or a bucket id.
     pub bucket: String,
-    /// The prefix of the partition keys. It is not empty.
+    /// Restricts the credentials to partition keys with this prefix. Must not be empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
-    /// The whole bucket, instead of a prefix.
+    /// Whether the credentials may access all partitions of the bucket. Must be set if, and only
+    /// if, there is no `prefix`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub all_partitions: bool,
-    /// Who they were issued to. It takes the prefix's place as their user, and grants nothing.
+    /// The name of the user to whom the credentials were issued. If set, it identifies the user
+    /// instead of the prefix. It grants no permission.
     #[serde(default, deserialize_with = "not_null")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subject: Option<Subject>,
-    /// Whether they may read.
+    /// Whether the credentials allow reads.
     #[serde(default)]
     pub read: bool,
-    /// Whether they may write.
+    /// Whether the credentials allow writes.
     #[serde(default)]
     pub write: bool,
-    /// When they were made, in milliseconds since 1970. Without it, every revocation applies to
-    /// them, however old.
+    /// The Unix time in milliseconds at which the credentials were issued. If absent, every
+    /// matching revocation applies to the credentials, no matter how old the revocation is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issued: Option<u64>,
     /// See [`Limits::requests_per_second`].
@@ -61,7 +65,7 @@ pub struct Policy {
     pub stored_bytes: Option<NonZeroU64>,
 }
 
-/// A session token that holds no policy.
+/// The reason why the policy in a session token is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum PolicyError {
     #[error(
@@ -88,7 +92,7 @@ impl Policy {
         if session_token.len() > SESSION_TOKEN_BYTES_MAX {
             return Err(PolicyError::Encoding);
         }
-        // Serde would also take a list of the fields' values.
+        // Require a JSON object, because serde would also accept an array of the fields' values.
         let json = URL_SAFE_NO_PAD
             .decode(session_token)
             .ok()
@@ -103,12 +107,13 @@ impl Policy {
         }
     }
 
-    /// The session token that holds this policy.
+    /// Encodes the policy as a session token.
     pub fn session_token(&self) -> String {
         URL_SAFE_NO_PAD.encode(serde_json::to_vec(self).expect("a policy has a JSON form"))
     }
 
-    /// The limits of its user. Those of the key apply as well.
+    /// Returns the rate and storage limits of the user of these credentials. The access key's
+    /// limits apply as well.
     pub fn limits(&self) -> Limits {
         let Policy {
             requests_per_second,
@@ -123,17 +128,20 @@ impl Policy {
         }
     }
 
-    /// The prefix; empty for the whole bucket.
+    /// Returns the permitted prefix of partition keys, or an empty string if the policy covers the
+    /// whole bucket.
     pub(crate) fn prefix(&self) -> &str {
         self.prefix.as_deref().unwrap_or_default()
     }
 
-    /// The prefix; `None` for the whole bucket.
+    /// Returns the permitted prefix as a partition key, or `None` if the policy covers the whole
+    /// bucket.
     pub(crate) fn prefix_key(&self) -> Option<PartitionKey> {
         PartitionKey::new(self.prefix()).ok()
     }
 
-    /// Who their work is counted for: the subject, or else the prefix.
+    /// Returns the user to whom requests with these credentials are attributed: the policy's
+    /// subject if it has one, and otherwise its prefix.
     pub(crate) fn user(&self) -> User {
         match &self.subject {
             Some(subject) => User::Subject(subject.clone()),
@@ -141,7 +149,8 @@ impl Policy {
         }
     }
 
-    /// The bucket that it names now.
+    /// Resolves the policy's bucket name with the current aliases that are visible to `key`.
+    /// Returns `None` if no bucket has that name.
     pub(crate) fn bucket_id(&self, control: &ControlSnapshot, key: &AccessKey) -> Option<BucketId> {
         control
             .resolve_bucket(&self.bucket, key)
@@ -157,8 +166,9 @@ impl Policy {
     }
 }
 
-/// A null is a backend's unset variable, and such credentials would outlast their holder's
-/// revocation.
+/// Deserializes `subject`, and rejects `null`. A `null` usually comes from an unset variable in the
+/// issuing backend. If it counted as "no subject", revoking the user would not affect these
+/// credentials.
 fn not_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Subject>, D::Error> {
     let text = Option::<String>::deserialize(deserializer)?.unwrap_or_default();
     text.parse().map(Some).map_err(serde::de::Error::custom)

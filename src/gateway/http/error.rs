@@ -1,4 +1,4 @@
-//! Everything that a request can fail with, and the one place that says how it is answered.
+//! The errors of the K2V API, and their mapping to HTTP status codes and response bodies.
 
 use super::delegation::PolicyError;
 use super::json::{push_number, push_string};
@@ -36,27 +36,28 @@ const UNAVAILABLE: (StatusCode, &str) = (StatusCode::SERVICE_UNAVAILABLE, "Servi
 const PRECONDITION_FAILED: (StatusCode, &str) =
     (StatusCode::PRECONDITION_FAILED, "PreconditionFailed");
 
-/// Why a request was not served. 4xx: nothing happened. 503: it says whether anything may have
-/// happened.
+/// The reason why a K2V request failed. After a 4xx error, the request had no effect. A 503
+/// response states whether the request may have had an effect.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
     #[error(transparent)]
     Signature(#[from] SigV4Error),
-    /// The signature does not match, and what is known of the cause.
+    /// The signature does not match. Contains a diagnosis of the likely cause.
     #[error(transparent)]
     Mismatch(Mismatch),
     #[error("these credentials may not {} this bucket, or there is no bucket of this name", access_verb(*.needed))]
     Forbidden { needed: Access },
-    /// The permission covers only a part of the bucket.
+    /// The request accesses a partition outside the prefix that the credentials permit.
     #[error("these credentials may {} only the partitions whose keys begin with '{prefix}'", access_verb(*.needed))]
     OutsidePrefix { needed: Access, prefix: String },
-    /// The session token is proved, but holds no policy.
+    /// The signature is valid, but the session token does not contain a valid policy.
     #[error(transparent)]
     Policy(#[from] PolicyError),
     #[error("the temporary credentials have expired: get new ones")]
     ExpiredToken,
-    /// It has the code of expired credentials, so that clients renew theirs after a correction of
-    /// the clocks.
+    /// The `issued` time of the temporary credentials is in the future. This has the error code
+    /// `ExpiredToken`, so that clients renew their credentials after the clocks have been
+    /// corrected.
     #[error(
         "the temporary credentials are dated in the future: get new ones. If those are refused too, \
          check their issuer's clock, and that \"issued\" counts Unix milliseconds"
@@ -66,10 +67,11 @@ pub enum ApiError {
         "the temporary credentials were revoked: get new ones, whose policy has a later \"issued\""
     )]
     RevokedToken,
-    /// Revoke with temporary credentials, or with a URL whose holder chose the body.
+    /// A `Revoke` call was made with temporary credentials, or with a presigned URL whose signature
+    /// does not cover the body.
     #[error("a revocation and its body must be signed with the access key's own secret")]
     MayNotRevoke,
-    /// A rate of the key or of its user is used up.
+    /// A rate limit of the access key or of its user is exceeded.
     #[error(transparent)]
     SlowDown(#[from] RateExceeded),
     #[error("there is no bucket of this name")]
@@ -78,8 +80,8 @@ pub enum ApiError {
     NoSuchKey(ItemVersion),
     #[error("the item is not what 'if-match' or 'if-none-match' expects: nothing was done")]
     PreconditionFailed(ItemVersion),
-    /// Items of a batch or a transaction are not what it expects. `failed` is the JSON list that
-    /// names them.
+    /// The conditions on some items of a batch or transaction are not met. `failed` is a JSON list
+    /// of these items.
     #[error("the first item in 'failed' {problem}: nothing of the request was stored")]
     BatchPreconditionFailed {
         failed: Vec<u8>,
@@ -87,7 +89,7 @@ pub enum ApiError {
     },
     #[error("'if' must be \"absent\", \"exists\" or an ETag as it was received")]
     IfField,
-    /// A batch with a condition cannot be decided in one step.
+    /// A batch with a condition violates `rule`, and so cannot be applied atomically.
     #[error("a batch with a condition must {rule}")]
     ConditionalBatch { rule: &'static str },
     /// The path does not parse, or no call is defined for it.
@@ -122,23 +124,26 @@ pub enum ApiError {
         "{call:?} takes no body with this method: nothing was done, send the request without it"
     )]
     UnusedBody { call: Call },
-    /// A condition would replace more than the token covers.
+    /// A write has both a causality token and a condition. A conditional write replaces all values,
+    /// including values that the token does not cover.
     #[error(
         "a write takes a causality token or a condition, which replaces all values: send one of them"
     )]
     TokenAndCondition,
-    /// A batch item has an expiry and no value.
+    /// A batch item is a deletion, but has `ttl` or `expires`.
     #[error(
         "a deletion takes neither 'ttl' nor 'expires': to change an expiry, send the value in 'v' again"
     )]
     ExpiringDeletion,
-    /// A condition that would not be kept.
+    /// The request has an HTTP header that no call supports and that is unsafe to ignore, such as
+    /// `If-Unmodified-Since`.
     #[error(
         "the header '{name}' is not supported: nothing was done. Single items take 'if-match' and \
          'if-none-match', and the items of a batch take \"if\""
     )]
     Condition { name: HeaderName },
-    /// A value would be stored compressed, and shown without saying so.
+    /// The request has a `Content-Encoding`. Accepting it would store the compressed bytes, and
+    /// later return them without that header.
     #[error("the header 'content-encoding' is not supported: send the body as it is to be stored")]
     ContentEncoding,
     /// A partition key or sort key is empty or too long.
@@ -147,7 +152,8 @@ pub enum ApiError {
     /// The causality token was not issued by this cluster.
     #[error(transparent)]
     Token(#[from] TokenError),
-    /// Garage's token covers no value here, so the deletion would delete nothing.
+    /// A deletion has a causality token that Garage issued. Such a token covers no value in this
+    /// cluster, so nothing would be deleted.
     #[error(
         "the causality token is Garage's, so nothing was deleted: read the item, and delete it with the token of that read"
     )]
@@ -181,11 +187,11 @@ pub enum ApiError {
     BodyTimeout,
     #[error("the body ended before it was complete, or is badly framed: nothing was stored")]
     BodyIncomplete,
-    /// Other large bodies fill the memory that is set aside for them.
+    /// The memory budget for request bodies is exhausted.
     #[error("too many large requests are under way: nothing was stored, try again")]
     BodiesBusy,
-    /// Other large bodies that came before their signature could be verified fill their part of
-    /// that memory.
+    /// The memory budget for bodies that must be read before their signature can be verified is
+    /// exhausted.
     #[error(
         "too many large requests without x-amz-content-sha256 are under way: nothing was stored, try again, or send \
          that header"
@@ -196,17 +202,18 @@ pub enum ApiError {
          requests or polls at a time"
     )]
     ShareUsedUp,
-    /// Answers that their clients do not take fill the memory that is set aside for them.
+    /// The memory budget for responses is exhausted by responses that clients have not read yet.
     #[error(
         "too many large answers wait for their clients to take them: take yours, and try again"
     )]
     AnswersBusy,
-    /// The thread for a large body did not do its work.
+    /// The background thread that hashes or parses a large body failed.
     #[error(transparent)]
     BodyThread(#[from] BlockingError),
     #[error("no CORS rule of the bucket allows this origin, method and headers")]
     CorsForbidden,
-    /// The node knows too little of the cluster to let anybody in.
+    /// The node has no role or has lost contact with the majority, so its view of keys and
+    /// permissions may be stale.
     #[error(
         "this node has not heard from a majority of the cluster's nodes lately, or has no role: nothing was done, ask another node"
     )]
@@ -215,7 +222,8 @@ pub enum ApiError {
     DiskStalled,
     #[error("the bucket is being deleted and takes no writes: nothing was stored")]
     BucketClosing,
-    /// The bucket was closed between the last check and the commit.
+    /// The deletion of the bucket began between the last permission check and the commit of the
+    /// write.
     #[error("the deletion of the bucket began during the write: the write may or may not be kept")]
     BucketClosedMeanwhile,
     #[error(
@@ -237,7 +245,8 @@ pub enum ApiError {
     EventIdTooLong,
     #[error("the 'limit' of a take must be 1 to {TAKE_ITEMS_MAX}")]
     TakeLimit,
-    /// A transaction, a take or a conditional write was not acknowledged.
+    /// A transaction, a `Take` or a conditional write was not acknowledged, and may or may not have
+    /// taken effect.
     #[error(
         "the request may or may not have taken effect: if it has an id, send it again to get its outcome"
     )]
@@ -248,10 +257,10 @@ pub enum ApiError {
         "the signature of a pipeline must cover its body: sign the body's SHA-256, not UNSIGNED-PAYLOAD"
     )]
     UnsignedPipeline,
-    /// The fields of an operation do not go together.
+    /// An operation of a transaction has an invalid combination of fields.
     #[error("the operation is invalid: {rule}")]
     Operation { rule: &'static str },
-    /// A field or a parameter is not what it should be.
+    /// The JSON field or query parameter `name` violates `rule`.
     #[error("'{name}' {rule}")]
     Field {
         name: &'static str,
@@ -263,7 +272,7 @@ pub enum ApiError {
         min: String,
         max: String,
     },
-    /// The name would not fit into the job's sort key.
+    /// The name of a job is too long to fit into the job's sort key.
     #[error("the name of a job may have at most {bytes_max} bytes")]
     JobNameTooLong { bytes_max: usize },
     #[error(
@@ -271,12 +280,14 @@ pub enum ApiError {
         IDEMPOTENCY_KEY_DIGITS.start(), IDEMPOTENCY_KEY_DIGITS.end()
     )]
     IdempotencyKey,
-    /// The outcome would have to be kept for too long.
+    /// The timestamp in the idempotency key is too far in the future, so its idempotency record
+    /// would have to be kept for too long.
     #[error(
         "the time in 'id' is too far ahead of the node's, which the header 'date' has: nothing was done"
     )]
     IdempotencyKeyTooNew,
-    /// A plain write has no recorded outcome.
+    /// A write without a condition has an idempotency key. Such writes store no idempotency record,
+    /// so retries cannot be deduplicated.
     #[error(
         "'id' needs a condition, because a plain write takes effect each time it is sent: use Transact"
     )]
@@ -285,7 +296,8 @@ pub enum ApiError {
     PartlyWritten,
     #[error("part of the items was deleted, and part not: send it again")]
     PartlyDeleted,
-    /// See [`troupe_data_plane::Replicas::was_cut_off`].
+    /// The node lost contact with the cluster during a batch write, so the batch cannot be
+    /// acknowledged. See [`troupe_data_plane::Replicas::was_cut_off`].
     #[error("this node was cut off from the others during the batch, which may have been stored")]
     BatchCutOff,
     #[error(transparent)]
@@ -293,7 +305,7 @@ pub enum ApiError {
 }
 
 impl ApiError {
-    /// The HTTP status and the code in the body.
+    /// Returns the HTTP status, and the error code for the response body.
     fn status_and_code(&self) -> (StatusCode, &'static str) {
         use ApiError as E;
         match self {
@@ -384,13 +396,13 @@ impl ApiError {
         self.status_and_code().0
     }
 
-    /// The code in the body of its answer.
+    /// Returns the error code for the response body, such as `AccessDenied`.
     pub(crate) fn code(&self) -> &'static str {
         self.status_and_code().1
     }
 
-    /// Whether it is a 503 after which certainly nothing was stored. An error that is not listed
-    /// promises nothing.
+    /// Returns whether this error is a 503 that guarantees that nothing was stored. Errors that are
+    /// not explicitly listed give no such guarantee.
     fn is_safe_to_retry(&self) -> bool {
         use ApiError as E;
         let is_not_applied = matches!(self, E::Write(error) if error.is_certainly_not_stored())
@@ -409,7 +421,8 @@ impl ApiError {
         is_not_applied && self.status() == StatusCode::SERVICE_UNAVAILABLE
     }
 
-    /// The cause that is logged, but hidden from the client.
+    /// Returns the internal cause of the error, if there is one. The cause is logged, but not sent
+    /// to the client.
     fn inner_cause(&self) -> Option<String> {
         if let ApiError::Read(ReadError::Store(error)) = self {
             return Some(error.to_string());
@@ -427,7 +440,9 @@ impl ApiError {
         }
     }
 
-    /// The answer: `{"code","message","region","path","requestId"}`.
+    /// Builds the HTTP response for this error, with the JSON body
+    /// `{"code","message","region","path","requestId"}`. Also logs the error's internal cause, if
+    /// there is one.
     pub fn response(&self, region: &str, raw_path: &str) -> HttpResponse {
         self.log("a request failed");
         let (status, code) = self.status_and_code();
@@ -452,7 +467,7 @@ impl ApiError {
             body.extend_from_slice(br#","failed":"#);
             body.extend_from_slice(failed);
         }
-        // The client can correct its clock by this time.
+        // Include the server's time, so that the client can correct for its clock skew.
         if matches!(
             self,
             ApiError::Signature(SigV4Error::TimeTooSkewed { .. } | SigV4Error::Expired)
@@ -487,7 +502,8 @@ impl From<TimeUnknown> for ApiError {
     }
 }
 
-/// Keeps both ends, because the end of a message has the rule or the position.
+/// Shortens `text` to about `bytes_max` bytes by replacing its middle with an ellipsis. The end is
+/// kept because it usually states the violated rule or the position of the error.
 fn abridged(text: &str, bytes_max: usize) -> Cow<'_, str> {
     if text.len() <= bytes_max {
         return Cow::Borrowed(text);
@@ -510,7 +526,8 @@ fn read_status(error: &ReadError) -> (StatusCode, &'static str) {
     }
 }
 
-/// The cause of a storage error goes to the log only.
+/// Returns the client-facing message for a read error. The details of a storage error are omitted,
+/// and only logged.
 fn read_message(error: &ReadError) -> String {
     match error {
         ReadError::Store(_) => "the node cannot read its store".to_owned(),

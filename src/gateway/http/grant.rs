@@ -1,9 +1,9 @@
-//! A request's permission for a bucket, or for a prefix of its partition keys. It is checked when
-//! the request arrives, and again after every wait.
+//! A request's permission to access a bucket, or a prefix of its partition keys. The permission is
+//! checked when the request arrives, and again after every wait.
 //!
-//! Calls get partitions and ranges of partition keys only from a [`Grant`], so none can omit the
-//! check of the prefix. The grant remembers what it handed out, and a later check fails if the
-//! permission no longer covers all of that.
+//! Handlers can obtain partitions and ranges of partition keys only from a [`Grant`], so no handler
+//! can omit the prefix check. The grant records which partitions it has returned, and a later check
+//! fails if the permission no longer covers all of them.
 
 use super::delegation::{Policy, PolicyError};
 use super::error::ApiError;
@@ -41,25 +41,32 @@ use troupe_data_plane::quota::{CallerQuotas, QuotaScope};
 use troupe_data_plane::{Replicas, UserRevocations};
 use troupe_store::range::KeyRange;
 
-/// Who signed a request.
+/// The identity that signed a request: an access key, and the policy if temporary credentials were
+/// used.
 #[derive(Debug, Clone)]
 pub struct Requester {
     pub(crate) key: KeyId,
-    /// The policy of temporary credentials.
+    /// The policy from the session token, or `None` if the request was signed with the access key's
+    /// own secret.
     pub(crate) policy: Option<Arc<Policy>>,
-    /// The user that the policy names.
+    /// The user (subject or prefix) of the temporary credentials, or `None` without temporary
+    /// credentials.
     user: Option<User>,
-    /// For a presigned URL: the first second in which it is refused, since 1970.
+    /// The Unix time in seconds at which the presigned URL expires, or `None` if the request is not
+    /// presigned.
     url_expires_s: Option<u64>,
     tenant: Tenant,
-    /// For temporary credentials, once [`Requester::fetch_revocations`] has run.
+    /// The revocations that may apply to the temporary credentials. `None` until
+    /// [`Requester::fetch_revocations`] has run, and without temporary credentials.
     revocations: Option<UserRevocations>,
-    /// The request on its connection, once it is admitted.
+    /// The handle through which the request can be charged to its tenant or aborted. Set by
+    /// [`Requester::of_request`].
     request: Option<RequestHandle>,
 }
 
 impl Requester {
-    /// The signer of a verified request. Fails if its session token is no policy.
+    /// Creates the requester for a request whose signature has been verified. Fails if the session
+    /// token does not contain a valid policy.
     pub fn new(
         signed: &Authenticated<KeyId>,
         control: &ControlSnapshot,
@@ -74,8 +81,8 @@ impl Requester {
         let own = Tenant::of_key(signed.key.fingerprint());
         let key = policy.as_ref().and_then(|_| control.key_by_id(signed.key));
         let tenant = policy.as_ref().map_or(own, |policy| {
-            // By the id, because a bucket has several names. A policy that names no bucket permits
-            // nothing.
+            // Identify the tenant by bucket id, because a bucket can have several names. A policy
+            // whose bucket does not exist permits nothing, so the default id is harmless.
             let bucket = key.and_then(|key| policy.bucket_id(control, key));
             let bucket = bucket.map(|id| id.0).unwrap_or_default();
             match &policy.subject {
@@ -95,7 +102,8 @@ impl Requester {
         })
     }
 
-    /// Makes every later check cover the revocations of its prefix and its subject.
+    /// Loads the revocations for the prefix and the subject of the temporary credentials, so that
+    /// all later permission checks consider them. Does nothing without temporary credentials.
     pub(super) async fn fetch_revocations(&mut self, replicas: &Replicas) {
         if let Some(policy) = &self.policy {
             let fetch = replicas.revocations(self.key, policy.prefix_key(), policy.subject.clone());
@@ -103,7 +111,7 @@ impl Requester {
         }
     }
 
-    /// The account that its work is charged to.
+    /// Returns the tenant (access key or user) to which the request's resource usage is charged.
     pub(crate) fn tenant(&self) -> Tenant {
         self.tenant
     }
@@ -113,12 +121,14 @@ impl Requester {
         self.user.as_ref()
     }
 
-    /// The same signer, with the request that ends if its shares are taken away.
+    /// Attaches the handle of the HTTP request, through which the request can be aborted to free
+    /// its memory or connection slot.
     pub(super) fn of_request(self, request: Option<RequestHandle>) -> Requester {
         Requester { request, ..self }
     }
 
-    /// The peer of its connection; `None` for a Unix socket.
+    /// Returns the client's IP address, or `None` for a Unix socket or if the connection is not
+    /// known.
     pub(super) fn address(&self) -> Option<IpAddr> {
         self.request.as_ref()?.address()
     }
@@ -130,7 +140,8 @@ impl Requester {
         }
     }
 
-    /// Its rates, given the limits of its key.
+    /// Returns the rate limits that apply to the requester: the access key's limits, given as
+    /// `key`, and the limits in the policy of temporary credentials.
     pub(super) fn allowance(&self, key: Limits) -> Allowance {
         let user = self
             .policy
@@ -145,8 +156,9 @@ impl Requester {
         }
     }
 
-    /// The access key, unless it, the temporary credentials or the presigned URL have expired or
-    /// are revoked.
+    /// Returns the requester's access key if the credentials are still valid. Fails if the key was
+    /// deleted, or if the key, the temporary credentials or the presigned URL have expired or were
+    /// revoked.
     pub(super) fn live_key<'c>(
         &self,
         control: &'c ControlSnapshot,
@@ -154,7 +166,9 @@ impl Requester {
         self.live_key_in(control, None)
     }
 
-    /// Like [`Requester::live_key`]. `granted` is the bucket to which the request was admitted.
+    /// Returns the requester's access key if the credentials are still valid, like
+    /// [`Requester::live_key`]. If `granted` is set, revocations are matched against that bucket,
+    /// instead of the bucket to which the policy's name resolves now.
     fn live_key_in<'c>(
         &self,
         control: &'c ControlSnapshot,
@@ -169,8 +183,8 @@ impl Requester {
             return Ok(key);
         }
 
-        // Fails if the clocks cannot tell whether the first of the expiries has passed. Otherwise
-        // the checks below say which one has.
+        // Fail if the cluster time is too uncertain to tell whether the earliest expiry has passed.
+        // Otherwise the checks below find out which expiry has passed, if any.
         let time = cluster_time();
         let ends_s = self
             .policy
@@ -213,14 +227,16 @@ impl Requester {
         granted: Option<BucketId>,
         now: WallMs,
     ) -> Result<bool, ApiError> {
-        // Even new credentials would be refused until the date is stored, so clients should wait.
+        // A revocation of this key is waiting for its corrected date to be stored. Until then even
+        // new credentials would count as revoked, so return an error that makes clients retry.
         if control.awaits_date(key, now) {
             return Err(TimeUnknown.into());
         }
 
         let issued_ms = policy.issued.unwrap_or(0);
         let covers = |one: &Revocation| {
-            // A request that is under way stays with its bucket, even if that has lost the name.
+            // A request in flight keeps its bucket, even if the alias in the policy has since been
+            // removed from that bucket.
             let bucket = granted.or_else(|| policy.bucket_id(control, key));
             issued_ms <= control.clock_corrections.revoked_up_to_ms(one.date, now)
                 && one.applies_to(&policy.bucket, bucket)
@@ -232,8 +248,9 @@ impl Requester {
                 .map_or(Ok(false), |revocations| revocations.any(covers))?)
     }
 
-    /// Checks the permission on the bucket, and returns the prefix within which both key and policy
-    /// give it.
+    /// Checks that the requester has the `needed` permission on `bucket`. Returns the prefix of the
+    /// partition keys on which both the access key and the policy grant it, which is empty for the
+    /// whole bucket.
     fn authorise(
         &self,
         key: &AccessKey,
@@ -241,8 +258,8 @@ impl Requester {
         needed: Access,
     ) -> Result<String, ApiError> {
         let Some(bucket) = bucket else {
-            // The right to create buckets includes knowing which names are free. It is not
-            // delegated.
+            // A key that may create buckets may also learn which names are free. Temporary
+            // credentials do not inherit that right.
             let may_know = key.may_create_buckets && self.policy.is_none();
             return Err(if may_know {
                 ApiError::NoSuchBucket
@@ -268,7 +285,9 @@ impl Requester {
         Ok(prefix)
     }
 
-    /// Empty for the whole bucket; `None` without the permission.
+    /// Returns the prefix of the partition keys on which both `key` and the policy allow `access`.
+    /// The prefix is empty for the whole bucket. Returns `None` if `access` is not allowed on any
+    /// partition.
     fn prefix(&self, key: &AccessKey, bucket: BucketId, access: Access) -> Option<String> {
         let (permissions, prefixes) = key.grant(bucket)?;
         let policy = self.policy.as_deref();
@@ -289,8 +308,8 @@ impl Requester {
     }
 }
 
-/// The subject or else the prefix of temporary credentials, or a dash. It is quoted, so that it
-/// cannot forge a field or a line.
+/// Formats the user of temporary credentials for the log: the subject, or else the prefix, or a
+/// dash if there is neither. The value is quoted, so that it cannot forge a log field or line.
 pub(super) struct LoggedUser<'r>(Option<&'r User>);
 
 impl<'r> LoggedUser<'r> {
@@ -298,7 +317,7 @@ impl<'r> LoggedUser<'r> {
         LoggedUser(requester.and_then(Requester::user))
     }
 
-    /// The name of its field in a line of the log.
+    /// Returns the name of the log field for this user: `subject` or `prefix`.
     pub(super) fn field(&self) -> &'static str {
         match self.0.and_then(User::subject) {
             Some(_) => "subject",
@@ -316,8 +335,9 @@ impl fmt::Display for LoggedUser<'_> {
     }
 }
 
-/// The permission that admitted a request. Clones share what was handed out, also with a thread
-/// that parses the body.
+/// A request's permission to read or write a bucket. It records which partitions the request
+/// accesses, so that the permission can be checked again later. Clones share that record, even
+/// across threads.
 #[derive(Debug, Clone)]
 pub struct Grant {
     terms: Arc<GrantTerms>,
@@ -326,23 +346,27 @@ pub struct Grant {
 #[derive(Debug)]
 struct GrantTerms {
     requester: Requester,
-    /// The limits of the key at admission.
+    /// The access key's rate and storage limits at the time when the request was authorised.
     key_limits: Limits,
     bucket: BucketId,
     access: Access,
-    /// The prefix for `access` at admission; empty for the whole bucket.
+    /// The prefix of the partition keys on which `access` was permitted when the request was
+    /// authorised. Empty for the whole bucket.
     prefix: String,
-    /// For a write: the prefix for reading at admission, or `None` without that permission.
+    /// The prefix of the partition keys that the requester could read when the request was
+    /// authorised, or `None` without read permission. Used by writes that also read.
     read_prefix: Option<String>,
     /// Whether the request is a write that also reads.
     also_reads: AtomicBool,
-    /// The longest common prefix of the keys and prefixes that were handed out. A prefix covers all
-    /// of them exactly if it covers this. `None` before the first.
+    /// The longest common prefix of all partition keys and prefixes that the request has accessed,
+    /// or `None` before the first access. A permitted prefix covers all these accesses exactly if
+    /// it covers this value.
     used: Mutex<Option<Vec<u8>>>,
 }
 
 impl Grant {
-    /// The permission of `requester` for the bucket that it calls `name`.
+    /// Resolves the bucket `name` for `requester`, and checks that the credentials are valid and
+    /// permit `access` to that bucket.
     pub fn new(
         control: &ControlSnapshot,
         requester: &Requester,
@@ -360,7 +384,8 @@ impl Grant {
         Grant::on(bucket, requester, key, access)
     }
 
-    /// The same requester's permission for the same bucket and `access`.
+    /// Returns a grant for the same requester and bucket with the permission `access`. If `access`
+    /// differs from this grant's permission, it is checked against `control`.
     pub(super) fn for_access(
         &self,
         control: &ControlSnapshot,
@@ -400,8 +425,8 @@ impl Grant {
         ))
     }
 
-    /// A grant for running parsers without a control plane. It belongs to no key, so
-    /// [`Grant::check`] refuses it.
+    /// Creates a grant that permits everything, for testing parsers without a control plane. It
+    /// belongs to no access key, so [`Grant::check`] fails for it.
     #[cfg(test)]
     pub(crate) fn unrestricted(bucket: BucketId) -> Grant {
         let requester = Requester {
@@ -455,12 +480,12 @@ impl Grant {
         self.terms.access
     }
 
-    /// Who was admitted.
+    /// Returns the identity that signed the request.
     pub(crate) fn requester(&self) -> &Requester {
         &self.terms.requester
     }
 
-    /// The bucket that the request's name resolved to.
+    /// Returns the id of the bucket to which the name in the request resolved.
     pub(crate) fn bucket(&self) -> BucketId {
         self.terms.bucket
     }
@@ -469,7 +494,8 @@ impl Grant {
         self.terms.requester.allowance(self.terms.key_limits)
     }
 
-    /// Like [`Grant::allowance`], for a call that may be a poll or a watch.
+    /// Returns the rate limits that apply to `call`. Unlike [`Grant::allowance`], classifies polls
+    /// and watches as poll traffic.
     pub(super) fn allowance_for(&self, call: Call) -> Allowance {
         let traffic = if call.is_poll() {
             Traffic::Polls
@@ -482,7 +508,8 @@ impl Grant {
         }
     }
 
-    /// Waits until a revocation or a change of the control plane makes [`Grant::check`] fail.
+    /// Waits until a revocation or a control-plane change makes [`Grant::check`] fail, and returns
+    /// that error.
     pub(super) async fn ended(&self, control: &Control) -> ApiError {
         let mut changes = control.changes();
         loop {
@@ -496,7 +523,7 @@ impl Grant {
             }
             tokio::select! {
                 biased;
-                // It cannot fail, because `control` holds the sender.
+                // `changed` cannot fail, because `control` holds the sender.
                 _ = changes.changed() => {}
                 Some(()) = OptionFuture::from(revoked) => {}
             }
@@ -504,13 +531,14 @@ impl Grant {
         }
     }
 
-    /// Who is charged for what the request holds.
+    /// Returns the tenant and the request to which the request's memory is charged.
     pub(super) fn budget_owner(&self) -> BudgetOwner {
         self.terms.requester.budget_owner()
     }
 
-    /// Moves the request into its account's share of the connections, for as long as this grant is
-    /// valid.
+    /// Marks the request as authenticated, and charges it to its tenant's share of the connection
+    /// slots. Also registers this grant with the connection, which aborts a request that keeps
+    /// waiting for its client after the grant has become invalid.
     pub(super) fn claim(&self, purpose: Purpose) -> Result<(), ApiError> {
         let requester = &self.terms.requester;
         let Some(request) = &requester.request else {
@@ -522,7 +550,8 @@ impl Grant {
             .map_err(|ShareUsedUp| ApiError::ShareUsedUp)
     }
 
-    /// Counts the request as `count` further ones of this purpose.
+    /// Charges `count` extra connection slots to the tenant, until the returned share is dropped.
+    /// Returns `None` if the request has no connection.
     pub(super) fn weigh(&self, purpose: Purpose, count: usize) -> Result<Option<Share>, ApiError> {
         let requester = &self.terms.requester;
         let share = requester
@@ -534,7 +563,8 @@ impl Grant {
             .map_err(|ShareUsedUp| ApiError::ShareUsedUp)
     }
 
-    /// The quotas of the key and the user. `None` if only the bucket's own can apply.
+    /// Returns the storage quotas of the access key and of the user that apply to this request.
+    /// Returns `None` if only the bucket's quota can apply.
     pub(super) fn quotas(&self, control: &Control) -> Option<CallerQuotas> {
         let policy = self.terms.requester.policy.as_deref();
         let key_max = self.terms.key_limits.stored_bytes;
@@ -547,8 +577,9 @@ impl Grant {
         let access_key = control.key_by_id(self.key())?;
         let key = key_max.map(|max| (QuotaScope::of_key(access_key), max.get()));
 
-        // A user is limited by a quota of its own, or by its share of the key's or the bucket's.
-        // Both count the prefix, also with a subject, because an item does not record its writer.
+        // A user is limited by its own quota, or by its share of the key's or the bucket's quota.
+        // In both cases the usage is measured by prefix, even if the policy has a subject, because
+        // an item does not record its writer.
         let has_share = key.is_some() || control.bucket(bucket)?.quotas != Quotas::default();
         let user = policy.filter(|policy| has_share || policy.stored_bytes.is_some());
         let is_counted = may_count(access_key, bucket, &self.terms.prefix);
@@ -569,7 +600,8 @@ impl Grant {
         })
     }
 
-    /// `wait`, or less if the presigned URL or the temporary credentials expire before its end.
+    /// Returns `wait`, capped at the time that remains until the presigned URL or the temporary
+    /// credentials expire.
     pub(crate) fn shorten(&self, wait: Duration) -> Duration {
         let Requester {
             policy,
@@ -586,36 +618,40 @@ impl Grant {
         ends_s.map(left).fold(wait, Duration::min)
     }
 
-    /// The partition that a client's key names.
+    /// Validates the partition key `key`, checks that the grant covers it, and returns the
+    /// partition.
     ///
     /// # Errors
-    /// 400 for an invalid key, 403 for one outside the prefix.
+    /// 400 for an invalid key, and 403 for a key outside the permitted prefix.
     pub fn partition(&self, key: &str) -> Result<Partition, ApiError> {
         let key = PartitionKey::new(key)?;
         self.admit(key.as_str())?;
         Ok(Partition::new(self.terms.bucket, key))
     }
 
-    /// The prefix of the partition keys that begin with `asked` and are permitted.
+    /// Intersects the requested prefix `asked` with the permitted prefix of partition keys, and
+    /// returns the longer of the two.
     ///
     /// # Errors
-    /// 403 if there can be no such key.
+    /// 403 if no partition key can have both prefixes.
     pub(crate) fn partition_prefix(&self, asked: &str) -> Result<String, ApiError> {
         let prefix = narrower(asked, &self.terms.prefix).unwrap_or(asked);
         self.admit(prefix)?;
         Ok(prefix.to_owned())
     }
 
-    /// The partition keys that `listing` selects and that are permitted.
+    /// Returns the range of partition keys that `listing` selects, restricted to the permitted
+    /// prefix.
     ///
     /// # Errors
-    /// 403 if its prefix lies outside the permitted one.
+    /// 403 if the listing's prefix lies outside the permitted prefix.
     pub(crate) fn partition_range(&self, listing: &Listing) -> Result<KeyRange, ApiError> {
         self.partition_prefix(listing.prefix.as_deref().unwrap_or_default())?;
         Ok(listing.range_within(&self.terms.prefix)?)
     }
 
-    /// Whether [`Grant::require_read`] would succeed.
+    /// Returns whether the requester may also read the partitions accessed so far, that is, whether
+    /// [`Grant::require_read`] would succeed.
     pub(super) fn may_read(&self) -> bool {
         self.terms
             .read_prefix
@@ -623,8 +659,8 @@ impl Grant {
             .is_some_and(|prefix| self.check_used(prefix, Access::Read).is_ok())
     }
 
-    /// Makes a write need the permission to read as well, for the partitions that it names before
-    /// and after this call.
+    /// Marks a write request as also reading. Checks the read permission for the partitions
+    /// accessed so far, and requires it for all partitions accessed later.
     pub(crate) fn require_read(&self) -> Result<(), ApiError> {
         let prefix = self
             .terms
@@ -637,8 +673,8 @@ impl Grant {
         self.check_used(prefix, Access::Read)
     }
 
-    /// Checks that the permission covers `key` and every key that begins with it, and remembers
-    /// that it has to.
+    /// Checks that the grant covers `key` and every partition key that begins with `key`. Records
+    /// the access, so that later permission checks include it.
     pub(super) fn admit(&self, key: &str) -> Result<(), ApiError> {
         let GrantTerms {
             access,
@@ -665,8 +701,8 @@ impl Grant {
         Ok(())
     }
 
-    /// Checks the permission against the newest snapshot and the clock, for all that was handed
-    /// out.
+    /// Checks again, with the newest control-plane snapshot and the current time, that the
+    /// credentials are valid and permit all partitions that the request has accessed.
     pub(crate) fn check(&self, control: &Control) -> Result<(), ApiError> {
         let GrantTerms {
             requester,
@@ -702,8 +738,8 @@ impl Grant {
             .map_or(Ok(()), |used| check_covered(used, prefix, needed))
     }
 
-    /// Logs the error that ends a response after its status was sent. It is no warning, because
-    /// credentials expire all the time.
+    /// Logs an error that ends a streamed response after its status was sent. Uses the info level,
+    /// because credentials expire routinely.
     pub(super) fn log_stream_failure(&self, error: &ApiError) {
         let user = LoggedUser::of(Some(self.requester()));
         log::info!(
@@ -713,14 +749,19 @@ impl Grant {
         );
     }
 
-    /// Checks the permission once more before a response is returned.
+    /// Runs the final checks before a call's result is sent, and returns either `answer` or the
+    /// error of a check.
+    ///
+    /// For a read, checks the permission again, and makes a streamed body abort if the permission
+    /// ends. For a successful write, checks only that the deletion of the bucket has not begun.
     pub(crate) fn release(
         &self,
         control: &Control,
         answer: Result<HttpResponse, ApiError>,
     ) -> Result<HttpResponse, ApiError> {
         if matches!(self.terms.access, Access::Write) {
-            // A failed condition stored nothing and describes the item: it was a read.
+            // A write whose condition failed stored nothing but reveals the item's state, so check
+            // the permission again as for a read.
             let has_failed_condition = answer
                 .as_ref()
                 .is_err_and(|error| error.status() == StatusCode::PRECONDITION_FAILED);
@@ -733,7 +774,8 @@ impl Grant {
 
         self.check(control)?;
         let response = answer?;
-        // The 304 of a poll that timed out tells nothing about an item, unlike that of a read.
+        // The 304 of a poll that timed out reveals nothing about an item, unlike the 304 of a
+        // conditional read.
         let is_poll_timeout =
             response.status() == StatusCode::NOT_MODIFIED && !response.headers().contains_key(ETAG);
         if !is_poll_timeout {
@@ -759,13 +801,14 @@ impl Credential for GrantTerms {
     }
 }
 
-/// The key with this id, unless it has expired.
+/// Returns the access key with this id, or `None` if it does not exist or has expired.
 pub(crate) fn live_key(control: &ControlSnapshot, id: KeyId, now: WallMs) -> Option<&AccessKey> {
     control.key_by_id(id).filter(|key| !key.is_expired(now.0))
 }
 
-/// Whether a quota may depend on what a prefix holds. A key chooses its users' prefixes, so
-/// refusals would let it list partitions that it may not read.
+/// Returns whether `key` may read all partitions under `prefix`, which is required for a quota on
+/// that prefix. The key's owner chooses its users' prefixes, so quota errors would otherwise let it
+/// discover partitions that it may not read.
 fn may_count(key: &AccessKey, bucket: BucketId, prefix: &str) -> bool {
     key.grant(bucket).is_some_and(|(permissions, prefixes)| {
         permissions.read
@@ -776,14 +819,16 @@ fn may_count(key: &AccessKey, bucket: BucketId, prefix: &str) -> bool {
     })
 }
 
-/// The prefix of the keys that begin with both; `None` if no key does.
+/// Intersects two prefixes. Returns the longer prefix if it begins with the shorter prefix, and
+/// `None` otherwise.
 fn narrower<'p>(left: &'p str, right: &'p str) -> Option<&'p str> {
     let (short, long) = if left.len() < right.len() {
         (left, right)
     } else {
         (right, left)
     };
-    // Some processors compare empty strings slowly, because those point to no memory.
+    // Test for emptiness first: some CPUs compare empty strings slowly, because their pointers
+    // refer to unmapped memory.
     (short.is_empty() || long.starts_with(short)).then_some(long)
 }
 
@@ -816,8 +861,7 @@ impl MessageBody for Revocable {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Bytes, Self::Error>>> {
         let page = Pin::new(&mut self.body).poll_next(context);
-        // Checked after the page was read, so that it holds nothing that was written after a
-        // revocation.
+        // Check after reading the page, so that no data written after a revocation is sent.
         match check_serving(&self.control).and_then(|()| self.grant.check(&self.control)) {
             Ok(()) => page,
             Err(error) => {

@@ -1,14 +1,16 @@
-//! The node's limits for one item, so that a copy can foresee refusals. They are public, because
-//! the plan of an import needs them before a key or a bucket exists.
+//! The endpoint that publishes the node's size limits for one item, so that a client that copies
+//! data can predict which items would be rejected. It needs no authentication, because an import is
+//! planned before an access key or a bucket exists.
 
 use bytes::Bytes;
 use troupe_base::limits::{PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
 use troupe_config::Config;
 
-/// No bucket name begins with a dot.
+/// The path of the endpoint for item limits. It cannot collide with a bucket, because no bucket
+/// name begins with a dot.
 pub(super) const PATH: &str = "/.well-known/k2v-limits";
 
-/// The body of the answer.
+/// Builds the JSON response body that lists the limits for one item.
 pub(super) fn document(config: &Config) -> Bytes {
     let limits = serde_json::json!({
         "partitionKeyBytesMax": PARTITION_KEY_BYTES_MAX,

@@ -1,8 +1,8 @@
-//! JSON, written straight into the buffer that goes to the client.
+//! Functions that write JSON directly into a response buffer.
 //!
-//! Strings carry no needless escape (non-ASCII and `/` stand as they are): clients borrow them from
-//! the answer. Each escape has its shortest form, so a text of a request's body is no longer in the
-//! answer that repeats it.
+//! Strings are escaped only where JSON requires it (non-ASCII characters and `/` are not escaped),
+//! so that clients can borrow them from the response without copying. Each escape uses its shortest
+//! form, so a string that is echoed from a request is never longer in the response.
 
 use base64::Engine;
 use std::io::Write;
@@ -20,7 +20,7 @@ pub(crate) fn push_string(out: &mut Vec<u8>, text: &str) {
     out.push(b'"');
 }
 
-/// The length of `text` as a JSON string.
+/// Returns the length in bytes of `text` encoded as a JSON string, including the quotes.
 pub(crate) fn string_bytes(text: &str) -> usize {
     if !text.bytes().any(needs_escape) {
         return text.len() + 2;
@@ -69,7 +69,7 @@ pub(crate) fn push_bool(out: &mut Vec<u8>, truth: bool) {
     out.extend_from_slice(if truth { b"true" } else { b"false" });
 }
 
-/// Appends a list, each of whose elements `push` appends.
+/// Appends a JSON array, calling `push` to append each element.
 pub(crate) fn push_list<T>(
     out: &mut Vec<u8>,
     elements: impl IntoIterator<Item = T>,
@@ -105,14 +105,14 @@ fn push_escape(out: &mut Vec<u8>, byte: u8) {
     out.extend_from_slice(&[b'\\', short]);
 }
 
-/// The base64 engine for values in JSON. It uses SIMD where the processor has it.
+/// The base64 engine for values in JSON. It uses SIMD if the CPU supports it.
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 pub(crate) static BASE64: std::sync::LazyLock<base64::engine::Simd> =
     std::sync::LazyLock::new(|| {
         base64::engine::Simd::standard(base64::engine::general_purpose::PAD)
     });
 
-/// For other processors the crate has no vector instructions.
+/// The scalar base64 engine, for CPUs on which the `base64` crate has no SIMD support.
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 pub(crate) use base64::engine::general_purpose::STANDARD as BASE64;
 

@@ -1,217 +1,240 @@
-//! The bounds of the HTTP gateway: why this number, and what a client sees at the limit.
+//! The limits of the HTTP gateway, each with its reason and what a client sees at the limit.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// Longest body that is read for a call that needs none, only to check it against its signed
-/// digest. It also bounds the body of a take, which holds three keys at most. Beyond it: 413
-/// `EntityTooLarge`.
+/// The maximum body size of a call that needs no body, which is read only to verify its signed
+/// digest. Also limits bodies with a few short fields, such as that of `Take`, which contains at
+/// most three keys. If exceeded, the request fails with 413 `EntityTooLarge`.
 pub(crate) const UNUSED_BODY_BYTES_MAX: usize = 64 << 10;
 
-/// Characters of the explanation that is kept for a refused request. The rest is cut off.
+/// The maximum number of characters of the explanation that is recorded for a rejected or slow
+/// request. The rest is truncated.
 pub(super) const REFUSAL_DETAIL_CHARS: usize = 240;
 
-/// Bytes of an error's message. It may quote any part of a body, and no memory is reserved for it.
-/// The middle of a longer one is left out.
+/// The maximum length of the message in an error response, in bytes. A message may quote any part
+/// of the request body, and is not covered by a memory reservation. The middle of a longer message
+/// is omitted.
 pub(super) const ERROR_MESSAGE_BYTES_MAX: usize = 2 << 10;
 
-/// The same for the path in an error. That of any valid partition key fits.
+/// The maximum length of the request path that is quoted in an error response, in bytes. The path
+/// of any valid partition key fits. The middle of a longer path is omitted.
 pub(super) const ERROR_PATH_BYTES_MAX: usize = 4 << 10;
 
-/// Characters of a key id in the log and the metrics of 403s: enough for `troupe key info`, too few
-/// to sign with.
+/// The number of characters of an access key id that logs and metrics show for a 403. This is
+/// enough for `troupe key info`, but does not reveal the full id that a signature needs.
 pub(crate) const DENIAL_KEY_CHARS: usize = 10;
 
-/// The longest body of a refused request that is read and discarded, so that the connection can be
-/// reused. Beyond it: the connection is closed after the response.
+/// The maximum body size of a rejected request that is read and discarded, so that the connection
+/// can be reused. With a longer body, the connection is closed after the response.
 pub(crate) const DRAINED_BODY_BYTES_MAX: u64 = 64 << 10;
 
-/// Grace in seconds before a body must have begun to keep up with [`BODY_BYTES_PER_S_MIN`]. Beyond
-/// it: 408 `RequestTimeout`.
+/// The grace period for receiving a request body, in seconds. Every [`BODY_BYTES_PER_S_MIN`] bytes
+/// received extend the deadline by one second. After the deadline, the request fails with 408
+/// `RequestTimeout`.
 pub(crate) const BODY_GRACE_S: u64 = 20;
 
-/// The slowest pace at which a body may arrive after the grace, in bytes per second: that of a poor
-/// mobile link.
+/// The minimum average rate at which a request body must arrive after the grace period, in bytes
+/// per second. This is the speed of a poor mobile link.
 pub(crate) const BODY_BYTES_PER_S_MIN: u64 = 8 << 10;
 
-/// The longest body that is hashed and parsed at once. A longer one waits for its account's turn on
-/// a busy worker.
+/// The maximum size of a request body that is hashed and parsed immediately. On a busy worker, a
+/// longer body waits for its tenant's turn.
 pub(super) const SHORT_BODY_BYTES_MAX: usize = 16 << 10;
 
-/// The longest body that an HTTP worker hashes and parses itself, which takes it some milliseconds.
-/// A longer one gets a thread of its own.
+/// The maximum size of a request body that an HTTP worker hashes and parses itself, which takes a
+/// few milliseconds. A longer body is processed on a separate thread.
 pub(super) const INLINE_BODY_BYTES_MAX: usize = 1 << 20;
 
-/// Longer bodies that are hashed or parsed at once: one for each core, but at least this many, so
-/// that one slow body does not hold up all others on a small machine. Further ones wait for their
-/// turn.
+/// The lower bound on how many large request bodies may be hashed or parsed concurrently. The limit
+/// is one per core but at least this value, so that one slow body does not delay all other bodies
+/// on a small machine. Further bodies wait.
 pub(super) const BODY_THREADS_MIN: usize = 4;
 
-/// The longest `x-troupe-echo`, in bytes. A longer one is not sent back.
+/// The maximum length of the `x-troupe-echo` request header, in bytes. A longer value is not echoed
+/// in the response.
 pub(super) const ECHO_BYTES_MAX: usize = 64;
 
-/// What one element of a batch takes in memory once it is parsed, at most, besides its texts and
-/// values.
+/// An upper bound on the memory that one parsed element of a batch uses, in bytes, excluding its
+/// strings and values.
 pub(crate) const ELEMENT_BYTES: usize = 400;
 
-/// Most items of one InsertBatch. A row takes some 200 bytes of memory until it is written. Beyond
-/// it: 400.
+/// The maximum number of items in one `InsertBatch`. Each item uses about 200 bytes of memory until
+/// it is written. If exceeded, the request fails with 400.
 pub(crate) const BATCH_ITEMS_MAX: usize = 200_000;
 
-/// Most queries of one ReadBatch or DeleteBatch. A query takes some 200 bytes of memory until it is
-/// answered. Beyond it: 400.
+/// The maximum number of queries in one `ReadBatch` or `DeleteBatch`. Each query uses about 200
+/// bytes of memory until it is answered. If exceeded, the request fails with 400.
 pub(crate) const BATCH_QUERIES_MAX: usize = 50_000;
 
-/// Queries that a rate counts as one request. Each is a read of its own at a quorum.
+/// The number of queries in a batch that count as one request for rate limiting. Queries are
+/// charged because each is a separate quorum read.
 pub(crate) const QUERIES_PER_REQUEST: usize = 10;
 
-/// Partitions of a ReadBatch, or queries of a DeleteBatch, that are read side by side. They share
-/// the memory of one page, so each may have 4 KiB and 15 items. Larger ones are read in smaller
-/// numbers.
+/// The maximum number of partitions of a `ReadBatch`, or queries of a `DeleteBatch`, that are read
+/// concurrently. They share the memory of one response page, so each may return 4 KiB and 15 items.
+/// If the results are larger, fewer are read at a time.
 pub(crate) const SIDE_BY_SIDE_MAX: usize = 64;
 
-/// Bytes that a take expects of each item that it asks for, up to those of one page, and reserves
-/// for its response. If the first item is larger, the take reserves more and starts again. The
-/// bytes of one item need no share of the budget.
+/// The response memory that a `Take` reserves for each requested item, in bytes, up to the size of
+/// one page in total. If the first item is larger, the `Take` reserves more and starts again. The
+/// amount for a single item is small enough not to count against the memory budget.
 pub(crate) const TAKE_BYTES_PER_ITEM: usize = 16 << 10;
 
-/// Bytes that a transaction expects of each operation that returns values or a job's key. If they
-/// are more, it reserves more and starts again.
+/// The response memory that a transaction reserves for each operation that returns values or a
+/// job's key, in bytes. If the results are larger, the transaction reserves more and starts again.
 pub(crate) const RESULT_BYTES_ESTIMATE: usize = 1 << 10;
 
-/// Entries of one Pipeline. With so many, the request's own cost no longer matters. Beyond it: 400.
+/// The maximum number of entries in one `Pipeline` request. At this size, the overhead of the HTTP
+/// request is already negligible. If exceeded, the request fails with 400.
 pub(crate) const PIPELINE_ENTRIES_MAX: usize = 64;
 
-/// The body of a Pipeline, in bytes: far below the 1 MiB that proxies usually allow, and parsed
-/// without holding up a worker. Beyond it: 413.
+/// The maximum body size of a `Pipeline` request, in bytes. This is far below the 1 MiB that
+/// proxies usually allow, and small enough to parse without blocking a worker. If exceeded, the
+/// request fails with 413.
 pub(crate) const PIPELINE_BODY_BYTES_MAX: usize = 128 << 10;
 
-/// The memory that is reserved for an entry besides its keys and operations, in bytes: for its task,
-/// and for the largest answer that needs no share, in base64. Without room, all entries are answered
-/// with `alone`.
+/// The memory reserved for each pipeline entry in addition to its keys and operations, in bytes. It
+/// covers the entry's task, and the base64 form of the largest response that needs no reservation
+/// of its own. If the memory is not available, every entry is answered with `alone`, which tells
+/// the client to send it as a separate request.
 pub(crate) const PIPELINE_ENTRY_BYTES: usize = 32 << 10;
 
-/// Bytes for an entry's field names and `traceparent`. Like the head of a request, they count
-/// towards no rate. Further bytes do.
+/// The number of bytes per pipeline entry that do not count towards the byte rate limit, to cover
+/// the entry's field names and `traceparent`. They correspond to the headers of a separate request,
+/// which do not count either.
 pub(crate) const PIPELINE_ENTRY_FRAME_BYTES: usize = 128;
 
-/// Random hex digits of a request id. With 96 bits, ids of the same millisecond do not collide.
-/// Outside it: 400.
+/// The allowed number of random hex digits in an idempotency key. With at least 96 bits, keys
+/// created in the same millisecond do not collide. Any other length fails with 400.
 pub(crate) const IDEMPOTENCY_KEY_DIGITS: RangeInclusive<usize> = 24..=64;
 
-/// A take stops waiting this many milliseconds before its id expires, which leaves time for its
-/// last attempt.
+/// A `Take` stops waiting for items this many milliseconds before its idempotency key expires,
+/// which leaves time for its last attempt.
 pub(crate) const IDEMPOTENCY_KEY_MARGIN_MS: u64 = 60_000;
 
-/// The timeout of a poll that names none, in seconds.
+/// The timeout of a poll whose request specifies no timeout, in seconds.
 pub(crate) const POLL_TIMEOUT_S_DEFAULT: u64 = 300;
 
-/// The shortest wait of a poll in seconds: a shorter one is raised to it.
+/// The minimum timeout of a poll, in seconds. A shorter timeout is raised to this value.
 pub(crate) const POLL_TIMEOUT_S_MIN: u64 = 1;
 
-/// The longest wait of a poll in seconds: a longer one is lowered to it. A take that asks for more
-/// gets 400.
+/// The maximum timeout of a poll, in seconds. A longer timeout is lowered to this value, but a
+/// `Take` with a longer wait fails with 400.
 pub(crate) const POLL_TIMEOUT_S_MAX: u64 = 600;
 
-/// Partitions that one watch may list. Each adds a seen marker to the event id: with three
-/// replicas, the id fits the 8 KiB that proxies allow for a header. Beyond it: 400.
+/// The maximum number of partitions that one watch may list. Each partition adds a seen marker to
+/// the event id. With three replicas, the id then still fits the 8 KiB that proxies allow for a
+/// header. If exceeded, the request fails with 400.
 pub(crate) const WATCH_PARTITIONS_MAX: usize = 64;
 
-/// Stamps and positions in an event id: enough if each partition has joined its own id and one for
-/// a write. Beyond it: 400, because a stamp that is ignored may hide a loss.
+/// The maximum number of parts (history stamps and resume positions) in the event id with which a
+/// client resumes a watch. This is enough for a client to concatenate, for each partition, one
+/// event id and the stamp of one write. If exceeded, the request fails with 400, because ignoring a
+/// stamp could hide a loss of data.
 pub(crate) const WATCH_ID_PARTS_MAX: usize = 4 * WATCH_PARTITIONS_MAX;
 
-/// An event id, in bytes: about twice what those parts take with three replicas. Beyond it: 400.
+/// The maximum length of the event id with which a client resumes a watch, in bytes. This is about
+/// twice the size of [`WATCH_ID_PARTS_MAX`] parts with three replicas. If exceeded, the request
+/// fails with 400.
 pub(crate) const WATCH_ID_BYTES_MAX: usize = 64 << 10;
 
-/// The body of a watch, in bytes: enough for the longest keys with every byte escaped, and an event
-/// id. Beyond it: 413.
+/// The maximum body size of a watch request, in bytes. This fits the longest partition keys with
+/// every byte escaped, and an event id. If exceeded, the request fails with 413.
 pub(crate) const WATCH_BODY_BYTES_MAX: usize = 512 << 10;
 
-/// What a listed partition of a watch takes in memory besides its key, in bytes: its subscriptions
-/// and its marker. A watch counts as one more poll for each 16 KiB, so the polls of one node cannot
-/// fill a shard's table of pollers.
+/// The memory that a watch uses for each listed partition, in bytes: its subscriptions and its seen
+/// marker, but not its key. Every 16 KiB count as one additional poll against the poll limit, so
+/// that the polls of one node cannot fill a shard's table of pollers.
 pub(crate) const WATCHED_PARTITION_BYTES: usize = 3 << 10;
 
-/// Change logs, one for each node, that the event id of a bucket's watch names. It keeps the id
-/// below 20 KiB. With more nodes, a client that resumes may get a `reset`.
+/// The maximum number of change logs (one per node) whose positions are stored in the event id of a
+/// whole-bucket watch. This keeps the id below 20 KiB. With more nodes, a client that resumes the
+/// watch may get a `reset` event.
 pub(crate) const WATCH_LOGS_MAX: usize = 256;
 
-/// Logs in one sealed part of that id. With a nonce they fit a seen marker.
+/// The number of change log positions in each sealed part of a watch's event id. A part is encoded
+/// like a seen marker, which has room for this many positions and a nonce.
 pub(crate) const WATCH_LOGS_PER_SEAL: usize = 60;
 
-/// Items whose last event a bucket's watch remembers, at 8 bytes each. An item that it has
-/// forgotten may be sent once for each replica.
+/// The number of items for which a whole-bucket watch remembers the last event sent, in order to
+/// suppress duplicates. Each uses 8 bytes. An item that is no longer remembered may be sent once
+/// per replica.
 pub(crate) const WATCH_SENT_ITEMS: usize = 1024;
 
-/// The longest silence of an event stream, well below the 60 s after which proxies give up. An idle
-/// stream also checks its grant this often.
+/// The keep-alive interval of a watch's event stream, well below the 60 s after which proxies close
+/// idle connections. An idle stream also checks its permission at this interval.
 pub(crate) const WATCH_KEEP_ALIVE: Duration = Duration::from_secs(15);
 
-/// How often a watch repeats a read that found too few replicas, which covers the loss of a node in
-/// mid-read. Beyond it: an `error` event with `ServiceUnavailable`.
+/// How many times a watch retries a read that reached too few replicas, which covers the loss of a
+/// node during the read. After that, the watch sends an `error` event with `ServiceUnavailable`.
 pub(crate) const WATCH_RETRIES_MAX: u32 = 5;
 
-/// The pause before each of these retries.
+/// The delay before a watch retries a read that reached too few replicas.
 pub(crate) const WATCH_RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
-/// The watches of all users together get one part in this many of a worker's time. Beyond it, their
-/// events come later.
+/// The watches of all users of temporary credentials together may use 1/N of a worker's time, where
+/// N is this value. At the limit, their events are delayed.
 pub(crate) const FAN_OUT_TIME_DIVISOR: u32 = 4;
 
-/// After a quiet time, they may use their part of this period at once. That is enough for about a
-/// hundred small pages.
+/// The burst allowance for users' watches: after an idle period, they may use their fraction of
+/// this much worker time without delay. That is enough for about a hundred small pages of events.
 pub(crate) const FAN_OUT_BURST: Duration = Duration::from_millis(40);
 
-/// What a page is taken to cost beyond its measured time: waking its watch, and writing to the
-/// socket.
+/// The fixed cost that is added to the measured time of each page of watch events, to account for
+/// waking the watch and writing to the socket.
 pub(crate) const FAN_OUT_PAGE_OVERHEAD: Duration = Duration::from_micros(50);
 
-/// How long a stopping node still accepts connections that were being established. Nothing is
-/// measured of their clients yet, so this covers a round trip to a distant site. A slower one gets
-/// 408, or is reset.
+/// How long a node that shuts down keeps accepting connections whose TCP handshake had already
+/// begun. The latency of these clients is unknown, so this covers a round trip to a distant site. A
+/// slower client gets a 408 or a reset.
 pub(crate) const HANDSHAKE: Duration = Duration::from_millis(200);
 
-/// How long a stopping node waits for a busy worker to admit the connections in its queue. After
-/// that they are reset.
+/// How long a node that shuts down waits for a busy worker to admit the accepted connections in its
+/// queue. After that, these connections are reset.
 pub(crate) const WORKER_DRAIN: Duration = Duration::from_secs(3);
 
-/// How long a stopping node sends `Connection: close` before it closes connections itself. Active
-/// clients send another request within this time.
+/// How long a node that shuts down responds with `Connection: close` before it closes connections
+/// itself. Active clients send another request within this time.
 pub(crate) const LEAVE: Duration = Duration::from_millis(500);
 
-/// [`LEAVE`] is repeated while connections keep closing, because busy or slow clients need longer.
-/// At the limit, the node closes the idle ones. A request that crosses the close gets 408.
+/// The maximum number of [`LEAVE`] periods during shutdown. The wait is repeated while the number
+/// of connections keeps falling, because busy or slow clients need longer. The node then closes
+/// idle connections, and a request that races with that close gets a 408.
 pub(crate) const LEAVE_ROUNDS_MAX: usize = 6;
 
-/// Requests in progress have this long to finish after a stop was asked for, in seconds. It is a
-/// third of the service manager's patience, and several transactions between distant sites with
+/// The grace period for requests in flight during shutdown, in seconds. This is a third of the
+/// service manager's stop timeout, and enough for several transactions between distant sites with
 /// slow disks.
 pub(crate) const DRAIN_S: u64 = 10;
 
-/// The shortest time between two checks of a waiting request's permission, however often the
+/// The minimum interval between two permission checks of a waiting request, however often the
 /// control plane changes.
 pub(crate) const GRANT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a 429 is held back, and the shortest pause of a throttled stream. A client that ignores
-/// `Retry-After` thus causes ten refusals a second on each connection.
+/// The delay before a 429 response is sent, and the minimum backoff of a rate-limited response
+/// stream. A client that ignores `Retry-After` therefore causes at most ten rejections per second
+/// on each connection.
 pub(crate) const THROTTLE_BACKOFF_MIN: Duration = Duration::from_millis(100);
 
-/// A throttled stream looks at its rate and its permission at least so often.
+/// The maximum time that a rate-limited response stream sleeps before it checks its rate limit and
+/// its permission again.
 pub(crate) const THROTTLE_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// After so long a wait, a stream sends a little in spite of its account's debt. Its client would
-/// otherwise take the connection for broken.
+/// After waiting this long, a rate-limited response stream sends a small chunk even though its
+/// tenant is over the limit. Otherwise the client would assume that the connection is broken.
 pub(crate) const THROTTLED_SILENCE: Duration = Duration::from_secs(5);
 
-/// The most that it sends then. It must count as a small answer.
+/// The maximum size of the chunk that a rate-limited stream sends after waiting for
+/// [`THROTTLED_SILENCE`]. It must be small enough for the rate limiter to treat it as a small
+/// response.
 pub(crate) const THROTTLED_TRICKLE_BYTES: u64 = 4 << 10;
 
-/// The most bytes that a stream with a rate sends at once.
+/// The maximum size of one chunk of a rate-limited response stream, in bytes.
 pub(crate) const THROTTLED_CHUNK_BYTES_MAX: u64 = 16 << 10;
 
-/// A stream divides a second's worth of its rate into at least so many chunks, so that requests fit
-/// in between.
+/// A rate-limited response stream splits each second's byte allowance into at least this many
+/// chunks, so that the tenant's other requests can be admitted between them.
 pub(crate) const THROTTLED_CHUNKS_PER_S_MIN: u64 = 4;
 
 #[cfg(test)]

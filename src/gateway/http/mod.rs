@@ -1,4 +1,5 @@
-//! The HTTP gateway: what turns a request on the wire into a call on the actors, and back.
+//! The HTTP layer of the K2V API: translates requests into calls on the actors, and their results
+//! into responses.
 
 mod body;
 mod cors;

@@ -1,5 +1,6 @@
-//! Conditional headers (RFC 9110, section 13). Each is either honoured or refused: a client that
-//! sent `If-None-Match: *` takes a 204 as proof that it has created the item.
+//! Conditional request headers (RFC 9110, section 13). Each is either honoured or rejected, because
+//! ignoring it is unsafe: a client that sent `If-None-Match: *` takes a 204 as proof that it has
+//! created the item.
 
 use super::error::ApiError;
 use crate::call::{Access, Call};
@@ -10,8 +11,10 @@ use actix_web::http::header::{
 use troupe_causality::ETag;
 use troupe_shard::Condition;
 
-/// Refuses the headers of HTTP that no call honours. On a read, `If-Modified-Since` and `Range`
-/// only avoid a transfer, so a full response is correct, too.
+/// Rejects standard HTTP headers that no call supports and that are unsafe to ignore:
+/// `If-Unmodified-Since`, a `Content-Encoding` other than `identity`, and `Content-Range` on a
+/// write. `If-Modified-Since` and `Range` are ignored, because a full response to a read is also
+/// correct.
 pub(super) fn check(call: Call, headers: &HeaderMap) -> Result<(), ApiError> {
     static ALL: [HeaderName; 2] = [IF_UNMODIFIED_SINCE, CONTENT_RANGE];
     let refused = match call.access() {
@@ -40,14 +43,14 @@ pub(super) struct Preconditions {
     if_none_match: Option<Vec<Condition>>,
 }
 
-/// What the preconditions make of a read.
+/// The result of evaluating `If-Match` and `If-None-Match` for a read.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ReadDecision {
-    /// Answer as usual.
+    /// The preconditions are met, so the normal response is sent.
     Respond,
-    /// 304.
+    /// `If-None-Match` matches the item, so the response is 304.
     NotModified,
-    /// 412.
+    /// `If-Match` does not match the item, so the response is 412.
     Failed,
 }
 
@@ -72,7 +75,8 @@ impl Preconditions {
         })
     }
 
-    /// The condition of a write, which can have only one.
+    /// Converts the headers into the condition of a write, or `None` if there is no conditional
+    /// header. Fails unless the condition is a single `If-Match` value or `If-None-Match: *`.
     pub(super) fn into_condition(self) -> Result<Option<Condition>, ApiError> {
         let refused = |name, rule| Err(ApiError::Header { name, rule });
         match (self.if_match.as_deref(), self.if_none_match.as_deref()) {
@@ -88,7 +92,8 @@ impl Preconditions {
         }
     }
 
-    /// Evaluates the headers for a read of an item with this tag, in the order of section 13.2.2.
+    /// Evaluates the conditional headers for a read of an item with `etag`, in the order of RFC
+    /// 9110, section 13.2.2.
     pub(super) fn judge_read(&self, etag: ETag) -> ReadDecision {
         let any_holds =
             |conditions: &Vec<Condition>| conditions.iter().any(|condition| condition.holds(etag));
@@ -102,7 +107,8 @@ impl Preconditions {
     }
 }
 
-/// The field `if` of a batch item.
+/// Parses the `if` field of a batch item: `absent`, `exists`, or an entity tag with or without its
+/// quotes.
 pub(super) fn parse_condition(text: &str) -> Result<Condition, ApiError> {
     match text {
         "absent" => Ok(Condition::Absent),
@@ -116,7 +122,8 @@ pub(super) fn parse_condition(text: &str) -> Result<Condition, ApiError> {
     }
 }
 
-/// `None` if the lines are neither `*` nor a list of at least one entity tag.
+/// Parses the values of an `If-Match` or `If-None-Match` header. Returns `None` unless they are a
+/// single `*` or a list of at least one entity tag.
 fn parse_tags<'h>(
     lines: impl Iterator<Item = &'h [u8]>,
     accepts_weak: bool,
@@ -150,8 +157,8 @@ fn parse_tags<'h>(
     }
 }
 
-/// Splits an entity tag off the front of `text`. A weak tag matches nothing unless the comparison
-/// `accepts_weak`.
+/// Parses the entity tag at the start of `text`, and returns it with the remaining bytes. Unless
+/// `accepts_weak` is set, a weak tag is returned as a tag that matches nothing.
 fn split_tag(text: &[u8], accepts_weak: bool) -> Option<(ETag, &[u8])> {
     let weak = text.strip_prefix(b"W/");
     let opaque = weak.unwrap_or(text).strip_prefix(b"\"")?;

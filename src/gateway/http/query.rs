@@ -1,4 +1,4 @@
-//! The query string: the parameters that K2V knows, each at most once.
+//! Parses the query string of a K2V request. Each parameter may appear at most once.
 
 use super::sigv4::escapes_are_complete;
 use memchr::memchr;
@@ -6,8 +6,8 @@ use percent_encoding::percent_decode_str;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-/// The known parameters of a request, percent-decoded. `None` means absent; `Some("")` may come
-/// bare.
+/// The percent-decoded query parameters of a request. `None` means that a parameter is absent. A
+/// parameter without a value (`?name` or `?name=`) is `Some("")`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Query<'a> {
     pub(crate) sort_key: Option<Cow<'a, str>>,
@@ -33,7 +33,7 @@ pub struct Query<'a> {
     pub(crate) id: Option<Cow<'a, str>>,
     pub(crate) has_tokens: bool,
     pub(crate) stamp: Option<Cow<'a, str>>,
-    /// The names that are none of the above.
+    /// The names of the parameters that K2V does not define.
     others: BTreeSet<Cow<'a, str>>,
 }
 
@@ -50,7 +50,7 @@ pub enum QueryError {
 }
 
 impl<'a> Query<'a> {
-    /// Reads what follows the `?`.
+    /// Parses a raw query string, without its leading `?`.
     pub fn parse(raw: &'a str) -> Result<Query<'a>, QueryError> {
         let mut query = Query::default();
         for pair in raw.split('&').filter(|pair| !pair.is_empty()) {
@@ -147,7 +147,8 @@ pub enum PercentError {
     Utf8,
 }
 
-/// Decodes a name or a value of a query: `%xx`, and `+` for a space, as the signature reads them.
+/// Percent-decodes a name or a value of a query string, and turns `+` into a space, as signature
+/// verification does.
 fn decode_query(text: &str) -> Result<Cow<'_, str>, PercentError> {
     if memchr(b'+', text.as_bytes()).is_none() {
         return decode(text);
@@ -155,7 +156,7 @@ fn decode_query(text: &str) -> Result<Cow<'_, str>, PercentError> {
     decode(&text.replace('+', " ")).map(|decoded| Cow::Owned(decoded.into_owned()))
 }
 
-/// Decodes a path: `%xx`; everything else stands for itself.
+/// Percent-decodes a path. All other characters, including `+`, are left unchanged.
 pub(crate) fn decode(text: &str) -> Result<Cow<'_, str>, PercentError> {
     if memchr(b'%', text.as_bytes()).is_none() {
         return Ok(Cow::Borrowed(text));

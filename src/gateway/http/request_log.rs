@@ -1,5 +1,6 @@
-//! Counts and logs requests, and keeps the last slow and refused ones for `troupe activity`. Sort
-//! keys and values are never logged. The logger adds the request's id to each line.
+//! Counts and logs requests, and keeps the most recent slow and rejected requests for
+//! `troupe activity`. Sort keys and values are never logged. The logger adds the request id to each
+//! line.
 
 use super::error::ApiError;
 use super::grant::{LoggedUser, Requester};
@@ -22,36 +23,37 @@ use troupe_base::request_context::{REQUEST_LOG_TARGET, RequestContext, current_c
 use troupe_control::{AccessKey, Control, ControlSnapshot, KeyId};
 use troupe_shard::WriteError;
 
-/// Where the requests of a gateway are recorded.
+/// Records the requests of a gateway in the log and the metrics.
 #[derive(Clone)]
 pub(super) struct RequestLog {
     pub(super) metrics: Arc<CallMetrics>,
     pub(super) top: Arc<Top>,
-    /// A request that takes longer is slow.
+    /// The duration above which a request is logged as slow.
     pub(super) slow_after: Duration,
-    /// Whether a partition is named by its key, which may be personal data, and not by its hash.
+    /// Whether the log shows partition keys, which may be personal data, instead of their hashes.
     pub(super) shows_partition_keys: bool,
 }
 
-/// The caller and the call, as far as they are known.
+/// The details of a request for the log and the metrics, as far as they are known.
 pub(super) struct RequestInfo<'r> {
     pub(super) call: CallKind,
-    /// A poll is slow on purpose.
+    /// Whether the request waits for changes. Such a request is never reported as slow.
     pub(super) is_poll: bool,
     pub(super) requester: Option<&'r Requester>,
     pub(super) bucket: Option<BucketId>,
-    /// Of a batch, one of its partitions.
+    /// The partition that the request accessed. For a batch, this is one of its partitions.
     pub(super) partition: Option<&'r Partition>,
 }
 
 struct OrDash<T>(Option<T>);
 
 impl RequestLog {
-    /// Records a request whose response begins now.
+    /// Records a request in the metrics and the debug log when its response begins, and reports the
+    /// request if it was slow.
     pub(super) fn answered(&self, asked: &RequestInfo<'_>, status: u16, took: Duration) {
         self.metrics.answered(asked.call, status, took);
         if asked.call == CallKind::Call(Call::Pipeline) && status == 200 {
-            // Each of its entries is recorded as a request.
+            // Each entry of the pipeline is recorded as a separate request.
             return;
         }
 
@@ -70,7 +72,9 @@ impl RequestLog {
         );
     }
 
-    /// Records an error with its reason. `requester` is known if the signature was verified.
+    /// Logs a failed request with its reason, and records it for `troupe activity`. Skips missing
+    /// items and failed conditions, which are normal results. `requester` is `Some` if the
+    /// signature was verified.
     pub(super) fn refused(
         &self,
         control: &Control,
@@ -78,7 +82,7 @@ impl RequestLog {
         requester: Option<&Requester>,
         error: &ApiError,
     ) {
-        // A missing item and a failed condition are ordinary answers.
+        // A missing item and a failed condition are normal results.
         if error.code() == "NoSuchKey" || error.status() == StatusCode::PRECONDITION_FAILED {
             return;
         }
@@ -116,7 +120,7 @@ impl RequestLog {
             error.code()
         };
 
-        // A user is counted under the bucket of its policy, whichever it has asked for.
+        // Count the user under the bucket in its policy, even if the request named another bucket.
         let user = requester.and_then(Requester::user);
         let user_bucket = requester
             .and_then(|requester| requester.policy.as_deref())
@@ -142,8 +146,8 @@ impl RequestLog {
         });
     }
 
-    /// Logs and counts a 403. `id` is the one that the request claims, and `key` is set if it
-    /// exists.
+    /// Logs and counts a 403. `id` is the access key id that the request claims, and `key` is that
+    /// access key if it exists.
     fn denied(
         &self,
         reason: &'static str,
@@ -168,7 +172,8 @@ impl RequestLog {
             "a request was denied"
         );
 
-        // Invented ids would exhaust the limit of metric series.
+        // Label the metric only with existing keys, because invented ids would exhaust the limit on
+        // metric series.
         let counted = key.map_or("-", |key| abbreviated(&key.id));
         self.metrics.denials.count(reason, counted, bucket);
     }
@@ -257,7 +262,8 @@ fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The call that a refused request was meant to be.
+/// Determines which call a rejected request was trying to make, or `Unknown` if the request cannot
+/// be routed.
 fn call_of(head: &RequestHead<'_, HeaderMap>, target: Option<&Target<'_>>) -> CallKind {
     if head.method == "OPTIONS" {
         return CallKind::Options;
@@ -269,7 +275,8 @@ fn call_of(head: &RequestHead<'_, HeaderMap>, target: Option<&Target<'_>>) -> Ca
     call.map_or(CallKind::Unknown, CallKind::Call)
 }
 
-/// The beginning of a text that may quote a client, with control and formatting characters escaped.
+/// Makes text that may contain client input safe to display: escapes control and formatting
+/// characters, and truncates the text to [`REFUSAL_DETAIL_CHARS`].
 fn printable(text: &str) -> String {
     let escaped = |c: char| {
         c.escape_debug()
@@ -281,8 +288,9 @@ fn printable(text: &str) -> String {
         .collect()
 }
 
-/// The cause of a refusal. It is more precise than the client's message where that hides something,
-/// and less precise where that quotes keys or values.
+/// Returns the explanation of a rejected request for operators. Unlike the client's error message,
+/// it includes causes that are hidden from clients, such as an unknown key id, and omits quoted
+/// keys and values.
 fn detail(error: &ApiError, reason: &str, key: Option<KeyId>, has_bucket: bool) -> String {
     let text = match (reason, error) {
         ("unknown_key", _) if key.is_none() => "no access key has the id in the request",
@@ -305,14 +313,16 @@ fn detail(error: &ApiError, reason: &str, key: Option<KeyId>, has_bucket: bool) 
     text.to_owned()
 }
 
-/// The key id that a request claims, unless it may be a misplaced secret: many secrets are valid
-/// ids.
+/// Returns the access key id that a request claims, if the id is safe to log: the key exists, or
+/// the id has the format of a generated id. Any other text may be a secret that was sent in place
+/// of the id, because many secrets are syntactically valid ids.
 fn loggable_key_id(control: &ControlSnapshot, head: &RequestHead<'_, HeaderMap>) -> Option<KeyId> {
     let id: KeyId = claimed_key_id(head)?.parse().ok()?;
     (id.looks_random() || control.key_by_id(id).is_some()).then_some(id)
 }
 
-/// At most half of an id, because metrics are often open to the whole network.
+/// Returns the start of an access key id: at most [`DENIAL_KEY_CHARS`] characters, and at most half
+/// of the id. Full ids are hidden because metrics are often readable by the whole network.
 fn abbreviated(id: &KeyId) -> &str {
     let id = id.as_str();
     &id[..DENIAL_KEY_CHARS.min(id.len() / 2)]

@@ -18,7 +18,8 @@ use troupe_quorum::ReadError;
 /// One request's view of the memory budget for responses.
 #[derive(Debug, Clone)]
 pub struct ResponseBudget {
-    /// `None` if the response must do without a share.
+    /// The node's budget for responses. If `None`, every attempt to reserve memory fails, so only
+    /// small responses are possible.
     answers: Option<Arc<Budget>>,
     budget_owner: BudgetOwner,
 }
@@ -31,7 +32,8 @@ impl ResponseBudget {
         }
     }
 
-    /// A budget of `bytes_max` with one payer, apart from the clients' budget.
+    /// Creates a separate budget in which a single owner, such as the admin console, can reserve up
+    /// to `bytes_max` bytes. It is independent of the budget for K2V clients.
     pub fn separate(bytes_max: usize) -> ResponseBudget {
         ResponseBudget {
             answers: Some(Budget::new(2 * bytes_max, bytes_max)),
@@ -39,7 +41,8 @@ impl ResponseBudget {
         }
     }
 
-    /// Waits for a share of about `bytes`. The caller must build the response at once.
+    /// Waits until `bytes`, the estimated size of a response, can be reserved. The caller must then
+    /// build the response promptly, because only a few estimates may be open at a time.
     ///
     /// # Errors
     /// [`ApiError::AnswersBusy`]
@@ -51,8 +54,8 @@ impl ResponseBudget {
             .map_err(|_| ApiError::AnswersBusy)
     }
 
-    /// Waits for a share that covers an item of `bytes` in transit and the response that is built
-    /// from it.
+    /// Waits until enough memory is reserved to fetch an item of `bytes` from other nodes and to
+    /// build a response from it.
     ///
     /// # Errors
     /// [`ApiError::AnswersBusy`]
@@ -64,8 +67,8 @@ impl ResponseBudget {
         Ok(share)
     }
 
-    /// The read of ReadItem. Returns what `render` made of the item, the replicas that answered,
-    /// and the share of a large item.
+    /// Reads one item for `ReadItem`, reserving memory if the item is large. Returns the output of
+    /// `render`, the replicas that responded, and the memory reservation, if any.
     ///
     /// # Errors
     /// As [`ResponseBudget::read`].
@@ -80,8 +83,9 @@ impl ResponseBudget {
         self.read(UNCOUNTED_BYTES_MAX, read).await
     }
 
-    /// Runs `read` with a limit of `small_bytes` per item. If an item is larger, reserves memory
-    /// for it and runs `read` again. Returns that share with the result.
+    /// Runs `read` with a size limit of `small_bytes` per item. If an item is larger, reserves
+    /// memory for it and runs `read` again with a higher limit. Returns the result and the memory
+    /// reservation, if any.
     ///
     /// # Errors
     /// [`ApiError::AnswersBusy`], or the error of the read.
@@ -103,8 +107,8 @@ impl ResponseBudget {
             };
 
             match result {
-                // The item may have grown since the last attempt. No share is held while waiting
-                // for one.
+                // This can repeat, because the item may have grown since the last attempt. Release
+                // the old share first, because waiting while holding a share could deadlock.
                 Err(ReadError::TooLarge(bytes)) => {
                     drop(share.take());
                     share = Some(self.item(bytes).await?);
@@ -116,7 +120,8 @@ impl ResponseBudget {
     }
 }
 
-/// Resizes an estimated share to the response's length, and holds it until the response is sent.
+/// Resizes the memory reservation `share` to the response's actual length, and keeps it until the
+/// response is sent.
 pub(crate) fn attach_share(mut response: HttpResponse, mut share: Share) -> HttpResponse {
     share.set_size(sized_bytes(&response));
     if !share.is_empty() {
@@ -125,10 +130,12 @@ pub(crate) fn attach_share(mut response: HttpResponse, mut share: Share) -> Http
     hold(response, share)
 }
 
-/// Marks a response whose whole length is counted.
+/// A response extension that marks a response whose whole length is already charged to the memory
+/// budget.
 struct HasShare;
 
-/// The bytes of a response that must be counted, and that have no share of their own.
+/// Returns how many bytes of `response` still have to be charged to a memory budget. This is zero
+/// if the response is small, streamed or already charged.
 pub(crate) fn uncounted_bytes(response: &HttpResponse) -> usize {
     let bytes = sized_bytes(response);
     if bytes <= UNCOUNTED_BYTES_MAX || response.extensions().contains::<HasShare>() {
@@ -137,7 +144,8 @@ pub(crate) fn uncounted_bytes(response: &HttpResponse) -> usize {
     bytes
 }
 
-/// Zero for a stream, which counts its pages itself.
+/// Returns the length of the response's body. Returns zero for a streamed body, which reserves
+/// memory for each page itself.
 pub(crate) fn sized_bytes(response: &HttpResponse) -> usize {
     match response.body().size() {
         BodySize::Sized(bytes) => usize::try_from(bytes).unwrap_or(usize::MAX),
@@ -145,7 +153,8 @@ pub(crate) fn sized_bytes(response: &HttpResponse) -> usize {
     }
 }
 
-/// Counts a response until it is sent, unless it is too small to have a share.
+/// If there is a memory reservation `share`, resizes it to the response's length and keeps it until
+/// the response is sent. Small responses have no reservation.
 pub fn attach_share_if_any(response: HttpResponse, share: Option<Share>) -> HttpResponse {
     match share {
         Some(share) => attach_share(response, share),
@@ -153,7 +162,8 @@ pub fn attach_share_if_any(response: HttpResponse, share: Option<Share>) -> Http
     }
 }
 
-/// Keeps a share until the answer is sent.
+/// Attaches the memory reservation `share` to the response's body, so that it is released only
+/// after the response is sent.
 pub(crate) fn hold(response: HttpResponse, share: Share) -> HttpResponse {
     if share.is_empty() {
         return response;

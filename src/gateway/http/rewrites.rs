@@ -1,12 +1,14 @@
-//! Charges a writer for the stored values that its request has made the nodes write again.
+//! Charges a client's byte rate limit for stored values that its request causes to be written
+//! again.
 //!
-//! A `touch` of a hundred bytes writes its item's values to every replica's disk, and sends them to
-//! every watch. So does a job that moves, and a write that leaves siblings. Only the replica that
-//! makes the write knows their size, so they are charged afterwards.
+//! A `touch` request of a hundred bytes writes the item's values to every replica's disk again, and
+//! sends them to every watch. The same happens when a job is moved, and when a write leaves
+//! siblings. Only the replica that performs the write knows the size of these values, so they are
+//! charged afterwards.
 //!
-//! Small requests pass during a debt of bytes. Once a caller has rewritten too much that way, its
-//! writes that may rewrite values are refused. Its other small requests, such as the deletion of a
-//! finished job, still pass.
+//! Small requests are normally admitted even while a caller is over its byte rate. Once a caller
+//! has rewritten too much in that way, its writes that may rewrite values are rejected. Its other
+//! small requests, such as the deletion of a finished job, are still admitted.
 
 use super::grant::Grant;
 use crate::call::{Access, Call};
@@ -16,22 +18,24 @@ use std::rc::Rc;
 use std::sync::Arc;
 use troupe_shard::WrittenVersion;
 
-/// Counts what one request has rewritten, and charges it when it is dropped.
+/// Counts the bytes of stored values that one request causes to be written again (for example by
+/// `touch`). Charges them to the caller's rate limit when dropped.
 ///
-/// The request holds it until its answer is admitted, so that the answer does not wait for this
-/// debt. The write holds it too, and must run to its end in a task of its own. Otherwise a client
-/// could escape the charge by hanging up.
+/// The request keeps a reference until its response has passed the rate limiter, so that this
+/// charge does not delay that response. The write also keeps a reference, and must run to
+/// completion in its own task. Otherwise a client could avoid the charge by disconnecting.
 pub(crate) struct RewriteMeter {
     rates: Arc<RateLimiter>,
     allowance: Allowance,
-    /// Whether the request was allowed to rewrite values when it was admitted.
+    /// Whether the rate limit allowed the request to rewrite stored values, as decided when the
+    /// request was admitted.
     admission: Result<(), RateExceeded>,
     bytes: Cell<u64>,
 }
 
 impl RewriteMeter {
-    /// Returns the meter for a request with a body of `body_bytes`, which must not have been
-    /// charged yet. Returns `None` for a read, and for a caller without a rate of bytes.
+    /// Creates the meter for a request with a body of `body_bytes`, which must not have been
+    /// charged yet. Returns `None` for a read, and for a caller without a byte rate limit.
     pub(super) fn of(
         rates: &Arc<RateLimiter>,
         grant: &Grant,
@@ -50,8 +54,8 @@ impl RewriteMeter {
         })
     }
 
-    /// Returns an error if the request has to wait before it may rewrite stored values. Every write
-    /// that may rewrite values must call this before it has any effect.
+    /// Returns an error if the caller's rate limit does not allow this request to rewrite stored
+    /// values. Every write that may rewrite values must call this before it has any effect.
     pub(super) fn check(&self) -> Result<(), RateExceeded> {
         self.admission
     }

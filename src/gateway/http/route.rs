@@ -1,41 +1,45 @@
-//! Which call a request is: from its method, its raw path and its query keywords.
+//! Routing: determines the K2V call from a request's method, raw path and query keywords.
 
 use super::query::{PercentError, Query, decode};
 use crate::call::Call;
 use std::borrow::Cow;
 
-/// What a path names.
+/// The bucket and the optional partition key in a request's path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target<'a> {
     /// The bucket, by name or id.
     pub(crate) bucket: Cow<'a, str>,
-    /// Everything after the bucket's slash; `None` without one. May be empty.
+    /// The percent-decoded rest of the path after `/<bucket>/`, which may be empty. `None` if no
+    /// slash follows the bucket.
     pub partition_key: Option<Cow<'a, str>>,
 }
 
-/// A request that is not a call.
+/// The reason why a request's method, path and query match no K2V call.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RouteError {
     #[error("the path cannot be read: {0}")]
     Path(#[from] PercentError),
-    /// `/` alone, or no slash at all.
+    /// The path has no bucket name, or does not begin with a slash.
     #[error("the path names no bucket: use /<bucket> or /<bucket>/<partition key>")]
     NoBucket,
     #[error("the path names no partition: use /<bucket>/<partition key>")]
     NoPartition,
     #[error("the query says both 'search' and 'delete': send one of them")]
     Keywords,
-    /// `?take` or `?transact` on another call.
+    /// `?take` or `?transact` was used with another keyword, without a partition, or with a method
+    /// other than POST.
     #[error(
         "'{0}' needs POST on a partition, and no other keyword: send POST /<bucket>/<partition key>?{0}"
     )]
     PostOnPartition(&'static str),
-    /// A batch was sent to a partition.
+    /// A POST or SEARCH on a partition has no keyword that selects a call. Batches must be sent to
+    /// the bucket.
     #[error(
         "{method} on a partition needs '?poll_range', '?take' or '?transact': send a batch to /<bucket>"
     )]
     BatchOnPartition { method: String },
-    /// A watch with another method, or of a path that names a partition.
+    /// `?watch` was used with another keyword, with a partition in the path, or with a method other
+    /// than GET or POST.
     #[error(
         "'?watch' needs GET or POST /<bucket>, and no other keyword: name partitions in 'partitions'"
     )]
@@ -47,8 +51,8 @@ pub enum RouteError {
 }
 
 impl<'a> Target<'a> {
-    /// Splits the raw path: nothing is normalised, so `a//b` and `a/../b` are ordinary partition
-    /// keys.
+    /// Splits a raw path into bucket and partition key, and percent-decodes both. The path is not
+    /// normalised, so `a//b` and `a/../b` are ordinary partition keys.
     pub fn parse(raw_path: &'a str) -> Result<Target<'a>, RouteError> {
         let path = raw_path.strip_prefix('/').ok_or(RouteError::NoBucket)?;
         let (bucket, partition_key) = match path.split_once('/') {
@@ -65,10 +69,11 @@ impl<'a> Target<'a> {
     }
 }
 
-/// The call that a request makes.
+/// Determines which K2V call a request makes.
 ///
-/// `/<bucket>/` names the bucket, because clients that join paths write it that way. If the query
-/// names an item or a range to poll, the partition key is empty instead, and is refused later.
+/// `/<bucket>/` is treated like `/<bucket>`, because clients that join paths add the slash. But if
+/// the query has `sort_key` or `poll_range`, the path is taken to have an empty partition key,
+/// which is rejected later.
 pub fn route(method: &str, target: &Target<'_>, query: &Query<'_>) -> Result<Call, RouteError> {
     let has_partition = match target.partition_key.as_deref() {
         None => false,
@@ -77,8 +82,8 @@ pub fn route(method: &str, target: &Target<'_>, query: &Query<'_>) -> Result<Cal
     };
     let has_other_keyword = query.has_poll_range || query.has_search || query.has_delete;
 
-    // The first arm that fits decides, so a keyword that is misplaced is refused before the method
-    // alone could select a call.
+    // The order of the arms matters: a misplaced keyword is rejected before the method alone could
+    // select a call.
     match (method, has_partition) {
         ("POST", false) if query.has_pipeline => Ok(Call::Pipeline),
         _ if query.has_pipeline => Err(RouteError::Pipeline),

@@ -1,4 +1,4 @@
-//! The HTTP server around the gateway: its start and its stop.
+//! Starts and stops the HTTP server of the K2V API.
 
 use super::gateway::Gateway;
 use super::k2v::Service;
@@ -28,17 +28,17 @@ use troupe_data_plane::Replicas;
 
 /// The dependencies of the K2V server.
 pub struct K2vParts {
-    /// The replicas of all shards.
+    /// The interface for reading and writing the replicas of all shards.
     pub replicas: Replicas,
-    /// Buckets, keys, permissions, layout.
+    /// The control plane, which provides buckets, access keys, permissions and the layout.
     pub control: Control,
     /// Returns whether this node's disk has completed no write for seconds.
     pub is_disk_stuck: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// The limit of connections.
+    /// The listener's connection limit.
     pub capacity: Arc<Capacity>,
     /// The watchdog's heartbeats.
     pub beats: Beats,
-    /// Where its requests are counted.
+    /// The metrics in which the server counts its requests.
     pub metrics: Arc<CallMetrics>,
     /// Where operations are counted for `troupe top`.
     pub top: Arc<Top>,
@@ -48,34 +48,36 @@ pub struct K2vParts {
 
 /// The K2V server, bound and ready to be run.
 pub struct K2vServer {
-    /// Where it will listen; empty for a Unix socket.
+    /// The bound TCP addresses, or an empty list for a Unix socket.
     pub addrs: Vec<SocketAddr>,
-    /// The future that runs it. Await or spawn it.
+    /// The future that runs the server. Await or spawn it.
     pub server: Server,
-    /// Opens the port. Connections are refused until then.
+    /// The handle that starts listening on the port. TCP connections are refused until it is
+    /// opened.
     pub gate: AcceptGate,
     pub stop: K2vStop,
 }
 
 /// Stops the K2V server in two steps.
 ///
-/// First the node drains: each response carries `Connection: close`, so a client that sends one
-/// request after another disconnects by itself. Then the node stops: polls are answered, and the
-/// remaining connections are closed. A request that crosses that close gets a 408, which its client
-/// must repeat.
+/// First, [`K2vStop::take_leave`] drains the server: each response carries `Connection: close`, so
+/// active clients disconnect by themselves. Then [`K2vStop::stop`] answers waiting polls and closes
+/// the remaining connections. A request that races with that close gets a 408, and its client must
+/// retry it.
 pub struct K2vStop {
     handle: ServerHandle,
     leaving: Stop,
     stopping: Stop,
     capacity: Arc<Capacity>,
     gate: AcceptGate,
-    /// Each worker holds a receiver until it has [emptied its queue](report_empty_queue).
+    /// Used to wait for all workers during shutdown. Each worker holds a receiver until it has
+    /// [admitted its queued connections](report_empty_queue).
     queues: watch::Sender<()>,
 }
 
 impl K2vStop {
-    /// Sends clients to other nodes: new connections are refused, and responses carry
-    /// `Connection: close`.
+    /// Drains the server, so that clients move to other nodes: refuses new connections, and adds
+    /// `Connection: close` to responses. Then waits a limited time for clients to disconnect.
     pub async fn take_leave(&self) {
         self.gate.stop_accepting();
         tokio::time::sleep(HANDSHAKE).await;
@@ -83,8 +85,9 @@ impl K2vStop {
         self.gate.close();
         self.leaving.begin();
 
-        // An accepted connection waits in the queue of a worker, where nothing counts it. A busy
-        // worker that found the order to stop first would reset it. One that hangs is given up.
+        // An accepted connection is not counted while it waits in a worker's queue, and would be
+        // reset if a busy worker handled the stop command first. So wait for the workers, with a
+        // timeout in case a worker hangs.
         let _ = tokio::time::timeout(WORKER_DRAIN, self.queues.closed()).await;
 
         for _ in (0..LEAVE_ROUNDS_MAX).take_while(|_| self.capacity.is_in_use()) {
@@ -96,8 +99,8 @@ impl K2vStop {
         }
     }
 
-    /// Accepts nothing more, answers waiting polls with 304, ends event streams, and gives the rest
-    /// time to finish.
+    /// Stops the server: accepts no more connections, answers waiting polls with 304, ends event
+    /// streams, and gives other requests a grace period to finish.
     pub async fn stop(&self) {
         self.leaving.begin();
         self.stopping.begin();
@@ -107,8 +110,8 @@ impl K2vStop {
     }
 }
 
-/// Runs on a worker, and drops `pending` once the node leaves and the worker has had its turn to
-/// admit the connections that were accepted for it.
+/// Runs on each worker. Once shutdown begins, lets the worker admit the connections that were
+/// already accepted for it, and then drops `pending` to signal that its queue is empty.
 async fn report_empty_queue(leaving: Stop, pending: watch::Receiver<()>) {
     leaving.wait().await;
     // The worker first starts a task for each connection, and that task admits it.

@@ -1,7 +1,8 @@
-//! Charges requests and responses to the [rates](crate::rate) of their callers.
+//! Charges requests and responses to the [rate limits](crate::rate) of their callers.
 //!
-//! Only a request that has not begun is refused. A response of known length is sent at once and
-//! becomes a debt, if the rates admit it. Otherwise it is slowed down, like every stream.
+//! Only a request that has not started is rejected. If the rate limits admit a response of known
+//! length, it is sent at once, and its bytes become a *debt* that delays the caller's later
+//! requests. Other responses, including all streams, are sent in chunks at the permitted rate.
 
 use super::body::UnreadBody;
 use super::error::ApiError;
@@ -24,8 +25,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use troupe_control::{Control, ControlSnapshot};
 
-/// Charges a call whose body has `bytes`, unless its caller has to wait. A pipeline is only checked,
-/// because each of its entries pays for itself.
+/// Charges a call with a body of `bytes` to the caller's rate limits, or fails without charging if
+/// a limit is exceeded. A pipeline is only checked, because each of its entries is charged
+/// separately.
 pub(super) fn admit(
     rates: &RateLimiter,
     grant: &Grant,
@@ -41,22 +43,26 @@ pub(super) fn admit(
     }
 }
 
-/// What a request with a body of `bytes` uses. A key that has used up its rates can still revoke.
+/// Returns what to charge to the rate limits for a request with a body of `bytes` (`None` if
+/// chunked). A `Revoke` with the access key's own credentials is free, so that a key can revoke
+/// even when it is over its limits.
 pub(super) fn usage(grant: &Grant, call: Call, bytes: Option<u64>) -> Usage {
     if call == Call::Revoke && !grant.requester().tenant().is_user() {
         Usage::Admitted(0)
     } else if call == Call::Pipeline {
-        // The least that one of its entries can use. Like any chunked body, that of a pipeline waits
-        // for a debt.
+        // Check only the minimum that one entry would use. A chunked pipeline body is still
+        // rejected while the caller is over its byte rate, like any chunked body.
         Usage::Request(bytes.map(|_| 0))
     } else {
         Usage::Request(bytes)
     }
 }
 
-/// Charges a request whose head is refused with `error`, after `read_bytes` of its body were read.
-/// Returns that error, or a 429 beyond the rate. Expired and revoked credentials are not charged, or
-/// their holder could use up the rate of their successors.
+/// Charges the rate limits for a request that is rejected with `error` before its call starts,
+/// after `read_bytes` of its body were read. Returns `error`, or a 429 if a limit is exceeded.
+///
+/// Expired and revoked credentials are not charged, because their holder could otherwise use up the
+/// limits of the credentials that replace them.
 pub(super) fn refused(
     rates: &RateLimiter,
     requester: &Requester,
@@ -76,14 +82,16 @@ pub(super) fn refused(
         .map_or(error, ApiError::from)
 }
 
-/// Charges the body of the error for a request that no call has seen, unless it is a 429.
+/// Charges the caller's byte rate limit for the error response to a request that was rejected
+/// before reaching a handler. A 429 is not charged.
 pub(super) fn send_refusal(
     rates: &RateLimiter,
     requester: &Requester,
     control: &Control,
     response: &HttpResponse,
 ) {
-    // The answer to a pipeline is none: its entries pay for their lines.
+    // A successful response here belongs to a pipeline, whose entries are charged for their own
+    // results.
     let status = response.status();
     if status.is_success() || status == StatusCode::TOO_MANY_REQUESTS {
         return;
@@ -96,13 +104,15 @@ pub(super) fn send_refusal(
     }
 }
 
-/// Charges a pipeline as one request with its body, if it fails or is dropped before its entries
-/// start.
+/// A guard that charges a pipeline to the rate limits as one request with its body, if the pipeline
+/// fails or is cancelled before its entries start.
 pub(super) struct UnpaidPipeline<'r> {
     rates: &'r RateLimiter,
-    /// `None` once its entries pay.
+    /// The rate limits to charge on drop. Set to `None` when the entries start, because they are
+    /// charged individually.
     allowance: Option<Allowance>,
-    /// Zero for a chunked body until it is whole, because [`MeteredBody`] charges a part.
+    /// The body size to charge on drop. Zero for a chunked body until it is complete, because
+    /// [`MeteredBody`] charges an incomplete body.
     pub(super) body_bytes: u64,
 }
 
@@ -130,7 +140,8 @@ impl Drop for UnpaidPipeline<'_> {
     }
 }
 
-/// Charges a chunked body, also if its request fails or is dropped while it is read.
+/// A guard that charges the bytes of a chunked request body to the caller's rate limit, even if the
+/// request fails or is cancelled while the body is read.
 pub(super) struct MeteredBody<'r, 'b> {
     pub(super) body: &'r mut UnreadBody<'b>,
     pub(super) rates: &'r RateLimiter,
@@ -138,7 +149,9 @@ pub(super) struct MeteredBody<'r, 'b> {
 }
 
 impl MeteredBody<'_, '_> {
-    /// Charges what was read. Of large bodies that were admitted together, only the first passes.
+    /// Charges the bytes of a chunked body that were read since the last call. Fails if the rate
+    /// limit is exceeded, so if several large chunked bodies were admitted concurrently, only the
+    /// first to finish succeeds.
     pub(super) fn charge(&mut self) -> Result<(), RateExceeded> {
         self.rates
             .admit(&self.allowance, Usage::Body(self.body.take_unannounced()))
@@ -147,13 +160,17 @@ impl MeteredBody<'_, '_> {
 
 impl Drop for MeteredBody<'_, '_> {
     fn drop(&mut self) {
-        // The request has failed already if anything is left.
+        // If any bytes are still uncharged, the request has already failed, so the result does not
+        // matter.
         let _ = self.charge();
     }
 }
 
-/// Charges the body of a response, unless it is a 429. `request_bytes` include those that the
-/// request has rewritten.
+/// Charges a response's body to the caller's byte rate limit. If the body is streamed or exceeds
+/// the limit, wraps it so that it is sent at the permitted rate. A 429 is not charged.
+///
+/// `request_bytes` is the size of the request's body plus the stored bytes that the request
+/// rewrote. A response up to that size is admitted even if the caller is over the limit.
 pub(super) fn send(
     rates: &Arc<RateLimiter>,
     grant: &Grant,
@@ -166,7 +183,8 @@ pub(super) fn send(
         return response;
     }
 
-    // The outcome of a large write does not wait for the debt that this write has made.
+    // Do not delay the response to a large write because of the bytes that this write was just
+    // charged.
     let usage = |bytes| {
         if bytes <= request_bytes {
             Usage::Admitted(bytes)
@@ -180,11 +198,13 @@ pub(super) fn send(
     };
 
     let is_small = match response.body().size() {
-        // Also without a rate, because the key may get one while the stream lasts.
+        // Wrap a stream even without a rate limit, because the key may get a limit while the stream
+        // is open.
         BodySize::Stream => false,
         BodySize::Sized(bytes) if !admit(bytes) => {
-            // A write is never displaced, so a slow response would pin its memory. The client
-            // learns the outcome from the status, so from now on it counts as a read.
+            // Writes are never aborted to free memory, so a throttled response would pin its
+            // memory. The client learns the result from the status, so treat the request as a read
+            // from now on.
             if let Some(request) = grant.budget_owner().request {
                 request.allow_displacement();
             }
@@ -193,7 +213,7 @@ pub(super) fn send(
         BodySize::Sized(_) | BodySize::None => return response,
     };
 
-    // The edge does not count the pauses of a stream against its client.
+    // Send the body as a stream, because the edge does not count a stream's delays as client lag.
     response.map_body(|_, body| {
         let rates = Arc::clone(rates);
         let grant = grant.clone();
@@ -216,9 +236,11 @@ pub(super) fn send(
 
 struct ThrottledStream {
     body: BoxBody,
-    /// Whether the whole response is small enough to pass a debt.
+    /// Whether the whole response is small enough to be sent even while the caller is over its byte
+    /// rate limit.
     is_small: bool,
-    /// The rest of the current page. `body` counts its memory until it is polled again.
+    /// The unsent rest of the current page. `body` keeps the page's memory reserved until it is
+    /// polled again.
     unsent: Bytes,
     rates: Arc<RateLimiter>,
     grant: Grant,
@@ -227,7 +249,9 @@ struct ThrottledStream {
 }
 
 impl ThrottledStream {
-    /// Pages leave in chunks, because clients take a long silence for a broken connection.
+    /// Waits until the rate limit allows the next chunk of the response, and returns that chunk, or
+    /// `None` at the end. Pages are split into small chunks, because clients treat a long silence
+    /// as a broken connection.
     async fn next_chunk(
         mut self,
     ) -> Result<Option<(Bytes, ThrottledStream)>, <BoxBody as MessageBody>::Error> {
@@ -254,8 +278,8 @@ impl ThrottledStream {
                 return Ok(Some((std::mem::take(&mut self.unsent), self)));
             };
 
-            // A debt can outlast the client's patience. The stream then trickles, as small
-            // answers do.
+            // The wait for the rate limit can exceed the client's timeout. The stream then sends
+            // small chunks, which are admitted like small responses.
             let is_overdue = waited >= THROTTLED_SILENCE;
             let chunk_bytes_max = if is_overdue {
                 THROTTLED_TRICKLE_BYTES
@@ -267,7 +291,8 @@ impl ThrottledStream {
                 .min(chunk_bytes_max)
                 .min(self.unsent.len() as u64);
 
-            // The account's requests go first, but not for ever.
+            // Leave headroom so that the tenant's other requests go first, but only for a limited
+            // time.
             let headroom = if waited < THROTTLE_BACKOFF_MAX {
                 bytes
             } else {

@@ -1,7 +1,8 @@
-//! The words of the API: its query parameters, JSON fields and request headers. A call refuses each
-//! word that it does not honour, because the client relies on it: a DeleteBatch that dropped a
-//! `limit` would delete more than was meant. A write also refuses parameters and fields that are no
-//! words at all, such as `dry_run`.
+//! Validates the names in a request: query parameters, JSON fields and headers.
+//!
+//! A call rejects every name that the API defines but the call does not support, because the client
+//! relies on it: a `DeleteBatch` that ignored `limit` would delete more than intended. A write also
+//! rejects parameters and fields that the API does not define at all, such as `dry_run`.
 
 use super::error::ApiError;
 use super::k2v::expiry::EXPIRES_HEADER;
@@ -10,15 +11,15 @@ use super::query::Query;
 use crate::call::{Access, Call, Header};
 use actix_web::http::header::{ETAG, HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
 
-/// The header by which an `EventSource` resumes.
+/// The header with which an `EventSource` resumes a watch after reconnecting.
 pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
-/// With `true`, a read does not wait for its repair.
+/// The header that, if `true`, lets a read return without waiting for read repair.
 pub(crate) const NON_MONOTONIC_HEADER: HeaderName =
     HeaderName::from_static("x-garage-non-monotonic-read");
 
-/// The names of all query parameters and JSON fields, and of the conditions, in lower case and
-/// without separators.
+/// The names of all query parameters, JSON fields and conditional headers of the API, in lower case
+/// and without separators. Must stay sorted for binary search.
 const NAMES: [&str; 55] = [
     "add",
     "allpartitions",
@@ -77,7 +78,8 @@ const NAMES: [&str; 55] = [
     "watch",
 ];
 
-/// The headers that mean something in a request or in a response.
+/// All headers that have a K2V-specific meaning in a request or a response. A request is rejected
+/// if it has such a header that its call does not support.
 static HEADERS: [HeaderName; 8] = [
     TOKEN_HEADER,
     IF_MATCH,
@@ -89,8 +91,8 @@ static HEADERS: [HeaderName; 8] = [
     NON_MONOTONIC_HEADER,
 ];
 
-/// Whether some call has a parameter or a field of this name. Case and separators do not count, so
-/// `seen_marker` is refused instead of being taken for an unknown name.
+/// Returns whether any call has a parameter or field named `name`, ignoring case, `_` and `-`. A
+/// misspelling such as `seen_marker` is thus rejected instead of being ignored as unknown.
 pub(super) fn is_word(name: &str) -> bool {
     let letters = name
         .bytes()
@@ -101,8 +103,8 @@ pub(super) fn is_word(name: &str) -> bool {
         .is_ok()
 }
 
-/// Refuses the query parameters and the headers that the call does not honour. `request` does so
-/// for JSON fields.
+/// Rejects query parameters and K2V headers that `call` does not support. A read ignores parameters
+/// that the API does not define. JSON fields are checked in the `request` module.
 pub fn check_head(
     call: Call,
     method: &str,
@@ -137,7 +139,8 @@ pub fn check_head(
     }
 }
 
-/// Refuses a body that the call would not read.
+/// Rejects a non-empty body unless the method is PUT, POST or SEARCH, because the call would ignore
+/// the body.
 pub(super) fn check_body(call: Call, method: &str, body: &[u8]) -> Result<(), ApiError> {
     let is_read = matches!(method, "PUT" | "POST" | "SEARCH");
     if is_read || body.is_empty() {
@@ -147,7 +150,8 @@ pub(super) fn check_body(call: Call, method: &str, body: &[u8]) -> Result<(), Ap
     }
 }
 
-/// The parameters of a presigned URL, and the name of the operation that AWS SDKs add.
+/// Returns whether a query parameter was added by a signing library: the `x-amz-*` parameters of a
+/// presigned URL, or the operation name `x-id` that AWS SDKs add.
 fn is_of_signers(name: &str) -> bool {
     name == "x-id"
         || name

@@ -5,46 +5,49 @@ use super::limits::{
 };
 use std::time::{Duration, Instant};
 
-/// What the client is expected to do next.
+/// The stage of the request cycle that a connection is in. The phase determines the connection's
+/// deadline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ConnectionPhase {
-    /// Nothing: its last response was sent, or it has just connected.
+    /// No request is in flight, and the server waits for the next request.
     Idle,
     Head,
-    /// Send a body that the application reads.
+    /// The client is sending a request body, which the application reads.
     Body,
-    /// Wait for its response and receive it.
+    /// The response is being computed or sent.
     Answer,
-    /// Notice that the response was sent before its body was read.
+    /// The response was sent before the request was read completely. The server discards further
+    /// input until the client disconnects.
     Leftover,
-    /// Wait for the responses to several requests and receive them.
+    /// An HTTP/2 connection has at least one request in flight.
     Streams,
 }
 
-/// Why a connection is closed.
+/// The reason why the server closes a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CloseReason {
-    /// A head took too long.
+    /// The client took too long to send a request's headers.
     SlowHead,
-    /// The connection was idle for too long, or its slot is needed.
+    /// The connection was idle for too long, or was evicted or aborted by the server.
     Idle,
-    /// An unread body does not end.
+    /// Discarding an unread request body exceeded the time or size limit.
     Leftover,
 }
 
-/// How much of its next head a client has sent.
+/// Whether a client has sent any part of its next request's headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum HeadProgress {
     Nothing,
     Part,
 }
 
-/// The state of one connection. This is a core: it does no I/O.
+/// The state machine of one connection, which tracks its phase and deadline. It does no I/O.
 #[derive(Debug)]
 pub(super) struct ConnectionCore {
     phase: ConnectionPhase,
     since: Instant,
-    /// Bytes read in this phase, other than those of a body that the application reads.
+    /// The number of bytes of request headers or of discarded input that were read in the current
+    /// phase.
     non_body_bytes: usize,
     /// Bytes read ahead and not yet passed to the HTTP parser.
     ahead_bytes: usize,
@@ -54,14 +57,14 @@ pub(super) struct ConnectionCore {
     is_body_read: bool,
     /// Whether the client may send a request after the current one.
     keeps_alive: bool,
-    /// From the first byte of a TLS handshake to the end of the phase.
+    /// Whether a TLS handshake has begun. Stays set until the connection enters its next phase.
     is_in_handshake: bool,
     cut: Option<CloseReason>,
 }
 
 impl ConnectionCore {
-    /// A new connection starts under the deadline for a head, because connecting costs a client
-    /// nothing.
+    /// Creates the state of a new connection. It starts with the short deadline for request headers
+    /// instead of the idle timeout, because opening a connection costs a client nothing.
     pub(super) fn new(now: Instant) -> ConnectionCore {
         ConnectionCore {
             phase: ConnectionPhase::Head,
@@ -94,7 +97,8 @@ impl ConnectionCore {
         self.is_in_handshake
     }
 
-    /// Whether incoming bytes must wait until the current response is sent.
+    /// Returns whether a response is in progress, so that incoming bytes must be buffered instead
+    /// of parsed.
     pub(super) fn is_ahead(&self) -> bool {
         self.phase == ConnectionPhase::Answer
     }
@@ -107,7 +111,8 @@ impl ConnectionCore {
     /// Records bytes that were passed to the HTTP parser.
     pub(super) fn read(&mut self, bytes: usize, clock: impl FnOnce() -> Instant) {
         match self.phase {
-            // Frames of HTTP/2 are bounded by its own settings.
+            // In these phases, and on an idle HTTP/2 connection, no head is being read. HTTP/2
+            // frames are bounded by the HTTP/2 settings.
             ConnectionPhase::Body | ConnectionPhase::Answer | ConnectionPhase::Streams => return,
             ConnectionPhase::Idle if self.streams.is_some() => return,
             ConnectionPhase::Idle => self.enter(ConnectionPhase::Head, clock()),
@@ -120,8 +125,9 @@ impl ConnectionCore {
         }
     }
 
-    /// A client that owes a body counts like one that owes the rest of a head. A flood of those is
-    /// then shed before a client that has just connected.
+    /// Returns whether the client has sent part of a request, which groups connections for
+    /// eviction. An incomplete body counts like incomplete headers, so that a flood of incomplete
+    /// requests is evicted before a client that has just connected.
     pub(super) fn head(&self) -> HeadProgress {
         if self.is_body_read {
             self.head
@@ -130,13 +136,15 @@ impl ConnectionCore {
         }
     }
 
-    /// How many more bytes the parser may get before it has found the end of a head.
+    /// Returns how many more bytes of the current request's headers may be read before they exceed
+    /// [`HEAD_BYTES_MAX`].
     pub(super) fn head_room(&self) -> usize {
         let is_head = self.phase == ConnectionPhase::Head;
         HEAD_BYTES_MAX.saturating_sub(if is_head { self.non_body_bytes } else { 0 })
     }
 
-    /// Records that a head was too long. What follows is discarded like an unread body.
+    /// Records that a request's headers were too long. Further input is discarded like an unread
+    /// body.
     pub(super) fn refuse_head(&mut self, now: Instant) {
         self.keeps_alive = false;
         self.enter(ConnectionPhase::Leftover, now);
@@ -174,8 +182,9 @@ impl ConnectionCore {
         }
     }
 
-    /// Begins a request whose head is complete. Returns false if the connection was closed, because
-    /// the response could not be sent.
+    /// Records the start of an HTTP/1.1 request whose headers are complete. Returns false if the
+    /// connection is already closed: the request must then not run, because its response could not
+    /// be sent.
     pub(super) fn begin(&mut self, has_body: bool, now: Instant) -> bool {
         if self.cut.is_some() {
             return false;
@@ -192,7 +201,7 @@ impl ConnectionCore {
         true
     }
 
-    /// Whether the body was read to its end.
+    /// Returns whether the current request's body was read to its end.
     pub(super) fn is_body_read(&self) -> bool {
         self.is_body_read
     }
@@ -206,8 +215,8 @@ impl ConnectionCore {
         }
     }
 
-    /// Records that no further request will be served. Returns whether an HTTP/1.1 client is
-    /// between requests and has not been told so.
+    /// Records that no further request will be served. Returns true if this is an HTTP/1.1
+    /// connection between requests, whose client still expects to be able to send another request.
     pub(super) fn end_keep_alive(&mut self) -> bool {
         let is_between = matches!(self.phase, ConnectionPhase::Idle | ConnectionPhase::Head);
         std::mem::take(&mut self.keeps_alive) && is_between && !self.is_multiplexed()
@@ -227,7 +236,8 @@ impl ConnectionCore {
         waits
     }
 
-    /// How long it has been in this phase; `None` while it has a request.
+    /// Returns how long the connection has been waiting for its client in the current phase, or
+    /// `None` while a request is in flight.
     pub(super) fn waited(&self, now: Instant) -> Option<Duration> {
         self.allowance()
             .map(|_| now.saturating_duration_since(self.since))
@@ -260,7 +270,8 @@ impl ConnectionCore {
     }
 
     fn enter(&mut self, phase: ConnectionPhase, now: Instant) {
-        // Otherwise a deadline could close the connection under a waiting poll.
+        // Otherwise the deadline of another phase could close the connection while a poll is
+        // waiting.
         debug_assert!(
             !self.has_streams() || phase == ConnectionPhase::Streams,
             "a connection with open streams only waits for their responses"

@@ -1,13 +1,15 @@
-//! The connections of one listener. The registry checks their deadlines every second and sheds some
-//! when it is full.
+//! The open connections of one listener. The registry checks their deadlines every second (the
+//! *sweep*), and evicts (*sheds*) some of them when all connection slots are in use.
 //!
-//! A full listener frees a slot for a new client in the order of [`shedding`]. It never sheds a
-//! verified request that makes progress or waits for the server. If only those remain, it refuses
-//! the new client. There is no limit per address, because the users behind a proxy share one.
+//! A full listener frees a slot for a new client in the order that [`shedding`] defines. It never
+//! sheds an authenticated request that makes progress or waits for the server. If only such
+//! requests remain, it refuses the new client. There is no limit per IP address, because all users
+//! behind a proxy share one address.
 //!
 //! All workers of a listener share its registry and its capacity. With a registry per worker, a
-//! worker that was delayed while the others took all slots would have nothing to shed. The lock is
-//! taken when a client connects or opens an additional stream, and once a second.
+//! worker that was delayed while other workers took all slots would have nothing to shed. The
+//! registry's lock is taken when a client connects or opens an additional HTTP/2 stream, and once
+//! per second.
 
 use super::capacity::{Capacity, Slot};
 use super::connection::ConnectionCore;
@@ -20,7 +22,7 @@ use std::time::Instant;
 use troupe_base::lock;
 use troupe_control::Control;
 
-/// The connections of one listener.
+/// The open connections of one listener. Enforces their deadlines and the connection limit.
 pub struct Registry {
     control: Option<Control>,
     capacity: Arc<Capacity>,
@@ -29,15 +31,18 @@ pub struct Registry {
 
 #[derive(Debug, Default)]
 struct RegistryState {
-    /// Clients refused since the last sweep.
+    /// The number of connections and HTTP/2 streams that were refused since the last periodic
+    /// check.
     refused: usize,
-    /// Closed connections stay listed until the next sweep.
+    /// All connections of the listener. A closed connection stays in the list until the next
+    /// periodic check.
     links: Vec<Weak<ClientLink>>,
 }
 
 impl Registry {
-    /// Creates a registry and spawns its sweep task, which ends when the registry is dropped. The
-    /// task checks the credentials of requests against `control`.
+    /// Creates a registry, and spawns a task that checks all its connections every second until the
+    /// registry is dropped. The task enforces deadlines, and checks the credentials of requests
+    /// against `control`.
     pub fn start(capacity: Arc<Capacity>, control: Option<Control>) -> Arc<Registry> {
         let registry = Arc::new(Registry {
             control,
@@ -59,7 +64,8 @@ impl Registry {
         registry
     }
 
-    /// Admits a connection; `None` if it must be refused.
+    /// Registers a new connection, evicting other connections if the listener is full. Returns
+    /// `None` if no slot can be freed, in which case the connection must be refused.
     pub fn admit(&self, now: Instant, address: Option<IpAddr>) -> Option<Arc<ClientLink>> {
         let mut state = self.lock();
         let slot = self.take_slot(&mut state, now)?;
@@ -68,12 +74,14 @@ impl Registry {
         Some(link)
     }
 
-    /// A slot for an additional request on a connection; `None` if it must be refused.
+    /// Takes a connection slot for an additional concurrent HTTP/2 request, evicting other
+    /// connections if necessary. Returns `None` if no slot can be freed.
     pub(super) fn slot(&self, now: Instant) -> Option<Slot> {
         self.take_slot(&mut self.lock(), now)
     }
 
-    /// The caller holds the lock during shedding, so that no other worker takes the freed slot.
+    /// Takes a free connection slot, evicting other connections if there is none. The caller holds
+    /// the registry's lock throughout, so that no other worker takes the freed slot.
     fn take_slot(&self, state: &mut RegistryState, now: Instant) -> Option<Slot> {
         let slot = self.capacity.slot().or_else(|| {
             shed(
@@ -122,7 +130,8 @@ impl Registry {
     }
 }
 
-/// Frees some slots, if any can be shed.
+/// Frees connection slots by closing a batch of idle, stalled or unauthenticated connections and
+/// streams, if there are any.
 fn shed(links: &[Weak<ClientLink>], unauthenticated_share: usize, now: Instant) {
     let links: Vec<Arc<ClientLink>> = links.iter().filter_map(Weak::upgrade).collect();
     let mut slots = Vec::new();

@@ -25,7 +25,7 @@ use troupe_base::request_context::current_tenant;
 use troupe_base::tenant::FairSemaphore;
 use troupe_base::tenant::cpu::time_sliced;
 
-/// A body that has not been read yet.
+/// A request body that has not been read yet.
 pub(crate) struct UnreadBody<'b> {
     payload: Payload,
     /// The declared length, which the HTTP codec enforces. `None` for a chunked body.
@@ -35,22 +35,24 @@ pub(crate) struct UnreadBody<'b> {
     budget: &'b Arc<Budget>,
 }
 
-/// A body that was read, and its share of the budget.
+/// A request body that was read completely, and its memory reservation.
 #[derive(Debug)]
 pub(crate) struct Body {
     /// The whole body.
     pub(crate) bytes: Bytes,
-    /// Must be held as long as anything that was parsed from the body.
+    /// The memory reservation for the body. It must be kept as long as any data that was parsed
+    /// from the body.
     pub(crate) share: Share,
 }
 
-/// The declared length of a body.
+/// Returns the value of the `Content-Length` header, or `None` if it is absent or invalid.
 pub(crate) fn announced_length(headers: &HeaderMap) -> Option<u64> {
     headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
-/// Runs `work`, whose time grows with the length of `body`. For a large body it runs on a thread of
-/// its own, so that the worker goes on serving its other connections.
+/// Runs `work`, such as hashing or parsing, on `body` without blocking the worker for long. A short
+/// body is processed immediately, a medium body in its tenant's turn on the worker, and a large
+/// body on a separate thread.
 pub(crate) async fn process<T: Send + 'static>(
     body: &Bytes,
     work: impl FnOnce(&[u8]) -> Result<T, ApiError> + Send + 'static,
@@ -68,7 +70,7 @@ pub(crate) async fn process<T: Send + 'static>(
     }
 
     let body = body.clone();
-    // Boxed, so that a waiting poll does not carry the memory for it.
+    // Boxed, so that this future does not enlarge the future of every waiting poll.
     Box::pin(async move {
         if body.len() <= INLINE_BODY_BYTES_MAX {
             return time_sliced(lazy(|_| work(&body))).await;
@@ -78,7 +80,8 @@ pub(crate) async fn process<T: Send + 'static>(
             .acquire(current_tenant(), 1, body.len() as u64)
             .await;
         blocking::run(move || {
-            // The thread holds the permit, because it goes on if the client disconnects.
+            // The thread owns the permit, because the thread keeps running if the client
+            // disconnects.
             let _permit = permit;
             work(&body)
         })
@@ -106,12 +109,13 @@ impl<'b> UnreadBody<'b> {
         }
     }
 
-    /// `None` for a chunked body.
+    /// Returns the declared length of the body, or `None` for a chunked body.
     pub(super) fn announced(&self) -> Option<u64> {
         self.announced
     }
 
-    /// The bytes of a chunked body that were read since the last call.
+    /// Returns the number of bytes of a chunked body that were read since the last call, and resets
+    /// that count. Returns zero for a body with a declared length.
     pub(super) fn take_unannounced(&mut self) -> u64 {
         if self.announced.is_some() {
             0
@@ -125,9 +129,9 @@ impl<'b> UnreadBody<'b> {
         matches!(self.payload, Payload::None)
     }
 
-    /// Reads the whole body, or fails with `too_large` beyond `bytes_max`. The memory is charged to
-    /// the signer's account, or to the anonymous budget if the signature can only be verified
-    /// afterwards.
+    /// Reads the whole body, and charges its memory to `budget_owner`. Fails with `too_large` if
+    /// the body exceeds `bytes_max`. Also fails if the body arrives too slowly, or if the memory
+    /// budget is exhausted.
     pub(crate) async fn read(
         &mut self,
         bytes_max: usize,
@@ -154,8 +158,8 @@ impl<'b> UnreadBody<'b> {
         let mut all = BytesMut::new();
         let mut has_waited = false;
         loop {
-            // Even a body that came with its head arrives only after the first wait. That wait
-            // needs no timer.
+            // Even a body that arrived with its headers is delivered only after one yield, so the
+            // first wait needs no timer.
             let timed_out = poll_fn(|context| {
                 if has_waited {
                     return timeout.as_mut().poll(context);
@@ -192,8 +196,8 @@ impl<'b> UnreadBody<'b> {
 
             self.received += chunk.len() as u64;
             if all.is_empty() && self.announced == Some(chunk.len() as u64) {
-                // The usual small body came in one piece: no copy, and the end need not be waited
-                // for.
+                // Fast path for a body that arrives in one chunk: avoid a copy, and do not wait for
+                // the end of the stream.
                 return Ok(Body {
                     bytes: chunk,
                     share,
@@ -240,8 +244,8 @@ impl<'b> UnreadBody<'b> {
                 left -= chunk.len() as u64;
             }
         };
-        // Yield once, so that the connection delivers what came with the head. If more is due, it
-        // is closed after the response.
+        // Yield once, so that the connection delivers the bytes that arrived with the headers. If
+        // the body is still incomplete, the connection is closed after the response.
         tokio::select! {
             biased;
             () = all => {}

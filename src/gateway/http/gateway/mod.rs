@@ -1,19 +1,20 @@
-//! One request from its head to its answer.
+//! The life cycle of one K2V request, from its headers to its response.
 //!
 //! ```text
 //! head ─▶ signature ─▶ permission ─▶ body, up to a cap ─▶ digest ─▶ parse ─▶ call
 //!    └──▶ claim ─▶ body, up to a cap, from a smaller budget ─▶ signature ─▶ permission ─▶ parse ─▶ call
 //! ```
 //!
-//! The second path is for requests whose signature covers the body's hash without stating it in a
-//! header. The body is not parsed and nothing happens until signature and digest are verified
-//! (invariant 11).
+//! The second path is for requests whose signature covers the body's hash without stating the hash
+//! in a header, so that the body must be read first. On both paths, the body is not parsed and the
+//! request has no effect until the signature and the digest are verified (invariant 11 in
+//! `docs/design/invariants.md`).
 //!
-//! Key and permission are checked again after a body, in a new control snapshot: one that was held
-//! while waiting for a client would miss a revocation and block a layout change. A request without
-//! a body is admitted in one snapshot.
+//! After a body is read, the access key and the permission are checked again in a new control-plane
+//! snapshot. A snapshot that was held while waiting for a client would miss revocations and block
+//! layout changes. A request without a body is authorised in a single snapshot.
 //!
-//! The `entries` of a Pipeline join the first path after the signature.
+//! The `entries` of a `Pipeline` follow the first path, starting after the signature check.
 
 mod entries;
 #[cfg(test)]
@@ -68,30 +69,32 @@ use troupe_base::request_context::set_current_tenant;
 use troupe_base::tenant::cpu::time_sliced;
 use troupe_control::{AccessKey, ControlSnapshot, KeyId};
 
-/// A request's value comes back in the response, so that a client can tell whether the response is
-/// the one to its request.
+/// A request header whose value is copied into the response, so that a client can verify that a
+/// response belongs to its request.
 const ECHO_HEADER: HeaderName = HeaderName::from_static("x-troupe-echo");
 
-/// The body of a client's probe. No other valid body of a ReadBatch has this length.
+/// The body of the empty `ReadBatch` with which clients probe a node's health. No other valid
+/// `ReadBatch` body has this length, so a probe is recognised by its length alone.
 const PROBE_BODY: &str = "[]";
 
-/// What a worker needs to serve requests.
+/// The state and configuration that an HTTP worker needs to serve K2V requests.
 #[derive(Clone)]
 pub(crate) struct Gateway {
-    /// What the calls are served with.
+    /// The dependencies of the K2V call handlers.
     pub(crate) service: Service,
-    /// Once it has begun, answers ask their clients to close the connection.
+    /// Signals that the node is draining before shutdown. From then on, responses carry
+    /// `Connection: close`.
     pub(crate) leaving: Stop,
     /// Returns whether this node's disk has completed no write for seconds.
     pub(crate) is_disk_stuck: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// The debts of callers that have rates.
+    /// The rate limiter for access keys and users.
     pub(crate) rates: Arc<RateLimiter>,
-    /// Where its requests are counted and logged.
+    /// Records requests in the log and the metrics.
     pub(super) log: RequestLog,
-    /// Region and clock window.
+    /// The settings for signature verification: the region and the maximum clock skew.
     pub(crate) verifier: VerifierConfig,
     pub(crate) body_bytes_max: usize,
-    /// The limits of an item, as JSON.
+    /// The prebuilt JSON response that lists the node's limits for one item.
     pub(crate) item_limits: Bytes,
 }
 
@@ -101,24 +104,27 @@ impl sigv4::SignerKey for AccessKey {
     }
 }
 
-/// What is known of a request once its head was read.
+/// The state of one request, filled in as the request is routed, authenticated and served.
 #[derive(Default)]
 struct RequestState {
     call: Option<Call>,
     grant: Option<Grant>,
-    /// Set once the signature is verified.
+    /// The identity that signed the request. Set once the signature is verified.
     requester: Option<Requester>,
     is_poll: bool,
     body_bytes: u64,
     first_partition: OnceCell<Partition>,
-    /// The memory of a large body stays reserved until the response is sent.
+    /// The memory reservation for the request's body, which is kept until the response is sent.
     share: Option<Share>,
-    /// Set for a write whose caller has a rate of bytes.
+    /// Counts the stored bytes that the request writes again. Set only for a write whose caller has
+    /// a byte rate limit.
     rewrites: Option<Rc<RewriteMeter>>,
 }
 
 impl RequestState {
-    /// Adopts the permission and the purpose that a call has found in its body.
+    /// Updates the request's state if the handler returned `CallResult::Revised` after parsing the
+    /// body. Stores the revised grant and, if the request turned out to wait for changes, charges
+    /// it as a poll and releases its body's memory.
     fn revise(&mut self, result: CallResult) -> Result<CallResult, ApiError> {
         if let CallResult::Revised { grant, is_poll, .. } = &result {
             self.grant = Some(grant.clone());
@@ -131,7 +137,7 @@ impl RequestState {
         Ok(result)
     }
 
-    /// What the log and the metrics record of the request.
+    /// Returns the details of the request for the log and the metrics.
     fn info(&self, method: &str) -> RequestInfo<'_> {
         let call = match self.call {
             Some(call) => CallKind::Call(call),
@@ -189,7 +195,8 @@ impl ReceivedRequest {
 }
 
 impl Gateway {
-    /// Serves one request. Never fails: every error is an answer.
+    /// Serves one request, and records it in the log and the metrics. Errors are converted to HTTP
+    /// responses.
     pub(crate) async fn serve(self: &Rc<Self>, request: &mut ServiceRequest) -> HttpResponse {
         let started = monotonic_now();
         let pause_guard = PauseGuard::begin();
@@ -207,16 +214,16 @@ impl Gateway {
             begun
         };
 
-        // Taken now, because the headers are dropped before the call waits.
+        // Copy these headers now, because all headers are dropped before the call waits.
         let origin = request.headers().get(ORIGIN).cloned();
         let echo = echo_of(request.headers());
         if let Ok(CallResult::Later(_) | CallResult::Revised { .. }) = begun {
-            // The headers share the connection's read buffer, which can be used again once they are
-            // gone.
+            // The headers refer to the connection's read buffer, so dropping them lets the buffer
+            // be reused.
             request.headers_mut().clear();
             if request_state.is_poll {
-                // Polls wait in their thousands, and the headers are the largest part of what one
-                // would hold.
+                // Also free the map itself: thousands of polls may be waiting, and the map would be
+                // the largest part of each poll's memory.
                 *request.headers_mut() = HeaderMap::new();
             }
         }
@@ -335,7 +342,8 @@ impl Gateway {
         Ok((VerifiedRequest { signed, early_body }, control))
     }
 
-    /// Loads the revocations that may apply to `requester`, if it uses derived credentials.
+    /// Loads the revocations that may apply to `requester`, if it uses temporary credentials.
+    /// Returns a current control snapshot.
     async fn fetch_revocations(
         &self,
         control: Arc<ControlSnapshot>,
@@ -469,7 +477,8 @@ impl Gateway {
         self.serving_snapshot()
     }
 
-    /// What a call is given, if it has a request of its own whose sender has chosen the body.
+    /// Assembles the input of a call handler, with the defaults for a standalone request:
+    /// `is_entry` and `is_body_open` are false.
     fn admitted<'r>(
         &'r self,
         routed: Routed<'r>,
@@ -497,7 +506,9 @@ impl Gateway {
         }
     }
 
-    /// Waits for the answer of a call that has begun, and checks that it may still be given.
+    /// Waits for the response of a call that has started. Before returning it, runs the final
+    /// permission checks, and checks that the machine was not paused during a call other than a
+    /// poll.
     async fn finish(
         &self,
         begun: Result<CallResult, ApiError>,
@@ -509,7 +520,8 @@ impl Gateway {
             CallResult::Later(later) | CallResult::Revised { answer: later, .. } => later,
         };
 
-        // Longer calls share the worker's time fairly with other accounts.
+        // Calls other than single-item operations share the worker's time fairly with other
+        // tenants.
         let is_short = matches!(
             request_state.call,
             Some(Call::ReadItem | Call::InsertItem | Call::DeleteItem)
@@ -528,8 +540,11 @@ impl Gateway {
         }
     }
 
-    /// Counts what a response holds beyond the `reserved` bytes of its request. No reservation can
-    /// foresee stored data, such as causality tokens, which grow with the writers of an item.
+    /// Charges the memory budget for the part of `response` that exceeds the `reserved` bytes, even
+    /// if the budget is full. Returns `None` if there is no excess.
+    ///
+    /// The reservation is made from the request alone, so it cannot account for stored data such as
+    /// causality tokens, which grow with the number of an item's writers.
     fn overdraft(
         &self,
         request_state: &RequestState,
@@ -545,7 +560,8 @@ impl Gateway {
         })
     }
 
-    /// Charges a response to its rates, which may slow down that of an admitted call.
+    /// Charges a response to the caller's rate limits. The response of a call that reached its
+    /// handler may also be slowed down to the permitted rate.
     fn throttle(&self, request_state: &RequestState, response: HttpResponse) -> HttpResponse {
         let control = &self.service.control;
         let (Some(grant), Some(call)) = (&request_state.grant, request_state.call) else {
@@ -563,7 +579,8 @@ impl Gateway {
         throttle::send(&self.rates, grant, call, control, written, response)
     }
 
-    /// Answers the requests that need no signature.
+    /// Serves the requests that need no signature: CORS preflights and the endpoint for item
+    /// limits. Returns `None` for any other request.
     fn serve_unsigned(&self, request: &HttpRequest) -> Option<Result<HttpResponse, ApiError>> {
         if request.method() == Method::OPTIONS {
             return Some(self.preflight(request));
@@ -576,11 +593,12 @@ impl Gateway {
         (request.path() == item_limits::PATH && request.method() == Method::GET).then(limits)
     }
 
-    /// Refuses a client's probe while this node's disk hangs, so that the client moves to another
-    /// node. The probe is a ReadBatch without queries, which Garage answers too.
+    /// Rejects a client's health probe while this node's disk is stalled, so that the client fails
+    /// over to another node. The probe is a `ReadBatch` without queries, which Garage also
+    /// supports.
     ///
-    /// This check precedes those of the signature, the permission and the rates, because clients
-    /// take any other refusal as proof that the node works.
+    /// This check runs before the signature, permission and rate checks, because clients treat any
+    /// other error as proof that the node works.
     fn check_probe(&self, call: Option<Call>, body_bytes: Option<u64>) -> Result<(), ApiError> {
         let is_probe = call == Some(Call::ReadBatch) && body_bytes == Some(PROBE_BODY.len() as u64);
         if is_probe && (self.is_disk_stuck)() {
@@ -589,12 +607,14 @@ impl Gateway {
         Ok(())
     }
 
-    /// The newest control snapshot, unless this node is cut off from the control plane.
+    /// Returns the newest control snapshot. Fails if this node is isolated from the control plane.
     fn serving_snapshot(&self) -> Result<Arc<ControlSnapshot>, ApiError> {
         check_serving(&self.service.control).map(|()| self.service.control.snapshot())
     }
 
-    /// Reads the body that a signature covers without stating its hash, and verifies the signature.
+    /// Reads the body and then verifies the signature, for a request whose signature covers the
+    /// body's hash without stating the hash in a header. The body's memory is charged to the budget
+    /// for unauthenticated clients.
     async fn prove(
         &self,
         unproven: Unproven<'_, KeyId>,
@@ -611,8 +631,9 @@ impl Gateway {
         Ok((unproven.prove(hash).map_err(explain)?, body))
     }
 
-    /// Checks the route, the permission and the body's length of a verified request. A refusal
-    /// counts towards its rates, with the body if that was read.
+    /// Checks the route, the permission and the body length of an authenticated request. A rejected
+    /// request still counts towards the caller's rate limits, including its body if that was
+    /// already read.
     fn authorise<'a>(
         &self,
         routed: Result<Routed<'a>, ApiError>,
@@ -633,7 +654,8 @@ impl Gateway {
             .map_err(|error| throttle::refused(&self.rates, requester, control, read_bytes, error))
     }
 
-    /// Decides an `Expect: 100-continue`: whether the client should send its body.
+    /// Decides whether a client that sent `Expect: 100-continue` may send its body. Returns the
+    /// error response if not.
     pub(crate) fn judge(&self, request: &Request) -> Result<(), Response<BoxBody>> {
         let mut requester = None;
         self.check_head(request, &mut requester).map_err(|error| {
@@ -653,8 +675,8 @@ impl Gateway {
         error.response(&self.verifier.region, head.raw_path)
     }
 
-    /// The checks that need no body. They are repeated after the body is read. Sets `signer` once
-    /// it is verified.
+    /// Runs the checks that need no body, for `Expect: 100-continue`. They run again when the
+    /// request is served. Sets `signer` once the signature is verified.
     fn check_head(
         &self,
         request: &Request,
@@ -694,8 +716,9 @@ impl Gateway {
         let now = time.estimate;
         let mut now_s = (now.0 / 1000).cast_signed();
         if time.latest.is_err() {
-            // The cluster's time is unknown, so any later date may be right. A date near this
-            // machine's clock passes too, because a client on this machine shares that clock.
+            // The cluster time has no known upper bound, so accept any request date after the
+            // estimate. Also accept a date near this machine's clock, because a client on this
+            // machine shares that clock.
             let window_s = self.verifier.clock_skew_max.as_secs();
             let is_own =
                 |date_s: i64| date_s.abs_diff((wall_now().0 / 1000).cast_signed()) <= window_s;
@@ -724,8 +747,9 @@ impl Gateway {
         }
     }
 
-    /// Adds the cause to the error of a signature that does not match. `body` is empty unless it
-    /// was read.
+    /// Converts a signature error into an API error, and adds the likely cause if the signature
+    /// does not match. `body` is the hash of the request's body, or of an empty body if the body
+    /// was not read.
     fn explain(
         &self,
         error: SigV4Error,
@@ -759,22 +783,24 @@ impl Gateway {
             .await?;
 
         if call == Call::Pipeline {
-            // Its entries pay for a body that is whole.
+            // A complete pipeline body is charged through its entries, so do not charge it here.
             metered.body.take_unannounced();
         }
         metered.charge()?;
         Ok(body)
     }
 
-    /// Like [`Self::body_cap`], and within what the caller's rates allow at once.
+    /// Returns the body size limit for `call`, and the error for exceeding it. This is the limit of
+    /// [`Self::body_cap`], or less if the caller's byte rate limit allows less in one request.
     fn granted_body_cap(&self, call: Call, grant: &Grant) -> (usize, ApiError) {
         let bytes_max = grant.allowance().body_bytes_max();
         let of_rate = (bytes_max, ApiError::BodyBeyondRate { bytes_max });
         std::cmp::min_by_key(self.body_cap(Some(call)), of_rate, |(bytes, _)| *bytes)
     }
 
-    /// `call` is `None` for an invalid route. Its body is read only to verify the signature before
-    /// the error is returned.
+    /// Returns the body size limit for `call`, and the error for exceeding it. `call` is `None` for
+    /// a request that matches no route, whose body is read only to verify the signature before the
+    /// routing error is returned.
     fn body_cap(&self, call: Option<Call>) -> (usize, ApiError) {
         let bytes_max = match call.map_or(BodyKind::Unused, |call| call.properties().body) {
             BodyKind::Value => {
@@ -798,8 +824,8 @@ impl Gateway {
         cors::preflight(control.cors_rules(&target.bucket), request.headers())
     }
 
-    /// Adds the CORS headers. A local alias names another bucket for each signer, so the rules are
-    /// those of the bucket that the signer means.
+    /// Adds the CORS headers to a response. The bucket name is resolved with the signer's access
+    /// key if there is one, because a local alias can refer to a different bucket for each key.
     fn decorate(
         &self,
         request: &HttpRequest,
@@ -807,7 +833,8 @@ impl Gateway {
         origin: &str,
         response: &mut HttpResponse,
     ) {
-        // By this answer, which has no body, a page tells a missing rule from a proxy's error page.
+        // `HEAD /` is readable from any origin. Its response has no body, and lets a web page
+        // distinguish a missing CORS rule from a proxy's error page.
         if request.method() == Method::HEAD && request.uri().path() == "/" {
             cors::open_to_all(response.headers_mut());
             return;
@@ -831,14 +858,16 @@ impl Gateway {
     }
 }
 
-/// Holds a 429 back, which slows a client that ignores `Retry-After`.
+/// Delays a 429 by [`THROTTLE_BACKOFF_MIN`], to slow down clients that ignore `Retry-After`.
+/// Returns at once for any other result.
 async fn slow_down(begun: &Result<CallResult, ApiError>) {
     if let Err(ApiError::SlowDown(_)) = begun {
         Box::pin(tokio::time::sleep(THROTTLE_BACKOFF_MIN)).await;
     }
 }
 
-/// The signer of a verified request. From here on the request's work is charged to its account.
+/// Creates the requester for a request whose signature is verified, and makes its tenant the
+/// current tenant, to which the request's further work is charged.
 fn identify(
     signed: &Authenticated<KeyId>,
     control: &ControlSnapshot,
@@ -846,7 +875,8 @@ fn identify(
     Requester::new(signed, control).inspect(|requester| set_current_tenant(requester.tenant()))
 }
 
-/// A copy, because a clone would keep the connection's read buffer.
+/// Returns the value of the `x-troupe-echo` header, unless it is absent or too long. The bytes are
+/// copied, because a clone would keep the connection's read buffer alive.
 fn echo_of(headers: &HeaderMap) -> Option<HeaderValue> {
     let echo = headers
         .get(ECHO_HEADER)
@@ -854,8 +884,9 @@ fn echo_of(headers: &HeaderMap) -> Option<HeaderValue> {
     HeaderValue::from_bytes(echo.as_bytes()).ok()
 }
 
-/// Clients take the time of their request ids from `Date`, which actix would set by this machine's
-/// clock.
+/// Sets the `Date` header to the cluster time if this machine's clock deviates noticeably from it.
+/// Clients derive the timestamps in their idempotency keys from `Date`, which actix would otherwise
+/// set from the local clock.
 fn correct_date(response: &mut HttpResponse) {
     let now = cluster_now();
     if now.0.abs_diff(wall_now().0) > CLOCK_OFF_MS / 2
@@ -874,12 +905,12 @@ fn head_of(request: &Request) -> RequestHead<'_, HeaderMap> {
     }
 }
 
-/// What is known of a body when its request is authorised.
+/// The length of a request's body, as far as it is known when the request is authorised.
 #[derive(Clone, Copy)]
 enum BodyLength {
-    /// It is not read yet. `None` if it is chunked.
+    /// The declared length of a body that has not been read yet, or `None` if the body is chunked.
     Announced(Option<u64>),
-    /// It was read in order to verify a signature.
+    /// The actual length of a body that was already read in order to verify the signature.
     Read(u64),
 }
 
@@ -892,7 +923,8 @@ impl BodyLength {
     }
 }
 
-/// What a request asks for.
+/// The result of routing a request: its bucket and partition, its query parameters and its K2V
+/// call.
 struct Routed<'a> {
     target: Target<'a>,
     query: Query<'a>,
@@ -921,8 +953,11 @@ impl<'a> Routed<'a> {
         })
     }
 
-    /// A partition in the path is checked here already, so that the body of a forbidden request is
-    /// not read.
+    /// Checks the requester's permission for the call and the bucket, and returns the grant. A call
+    /// that may either read or write falls back to read permission.
+    ///
+    /// A partition key in the path is checked too, so that the body of a forbidden request is never
+    /// read.
     fn grant(&self, control: &ControlSnapshot, requester: &Requester) -> Result<Grant, ApiError> {
         let grant = |access| -> Result<Grant, ApiError> {
             let grant = Grant::new(control, requester, &self.target.bucket, access)?;
