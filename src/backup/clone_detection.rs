@@ -36,13 +36,13 @@ pub(crate) async fn claim(
     shipper: Option<NodeId>,
     rights: ClaimRights,
 ) -> Result<Marker, BackupError> {
-    let sequence_number_of = |user: Option<NodeId>| {
+    let run_of = |user: Option<NodeId>| {
         let digest = Sha256::digest(encode(&(id, user, repository.location.absolute())));
         RunId(u64::from_be_bytes(std::array::from_fn(|at| digest[at])))
     };
 
     let recorded: Option<u64> = cluster
-        .ask(Request::RecordedSequenceNumber(sequence_number_of(shipper)))
+        .ask(Request::RecordedSequenceNumber(run_of(shipper)))
         .await?;
     let is_unused = recorded == Some(0);
     let rights = ClaimRights {
@@ -66,7 +66,7 @@ pub(crate) async fn claim(
         for user in [None, shipper] {
             let _: bool = cluster
                 .ask(Request::RecordSequenceNumber {
-                    run: sequence_number_of(user),
+                    run: run_of(user),
                     number: 1,
                 })
                 .await?;

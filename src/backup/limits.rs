@@ -23,7 +23,7 @@ pub(crate) const OBJECT_BYTES: usize = 16 * CHUNK_BYTES as usize;
 
 /// The size at which buffered changes are uploaded while batch writes are paused. It is larger than
 /// [`OBJECT_BYTES`], so that paused batch writes rarely wait for an upload.
-pub(crate) const HELD_OBJECT_BYTES: usize = 4 * OBJECT_BYTES;
+pub(crate) const PAUSED_OBJECT_BYTES: usize = 4 * OBJECT_BYTES;
 
 /// The maximum size of a repository object, both compressed and decompressed. It is small enough
 /// for the object's items to fit into one request to a node. A backup fails if an item is larger.

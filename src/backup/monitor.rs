@@ -31,7 +31,7 @@ pub enum BackupStopped {
     Unconfigured,
     /// Only the listed nodes have a backup repository configured, and none of them has been
     /// reachable for five minutes.
-    NodesAway(Vec<NodeId>),
+    NodesDown(Vec<NodeId>),
 }
 
 impl BackupMonitor {
@@ -113,7 +113,7 @@ impl BackupStopped {
         if nodes.is_empty() {
             Some(BackupStopped::Unconfigured)
         } else {
-            (absence > LATE_AGE).then_some(BackupStopped::NodesAway(nodes))
+            (absence > LATE_AGE).then_some(BackupStopped::NodesDown(nodes))
         }
     }
 }
@@ -127,6 +127,6 @@ mod tests {
         let nodes = vec![NodeId([1; 32])];
         let after = |seconds| BackupStopped::of(nodes.clone(), Duration::from_secs(seconds));
         assert_eq!(after(120), None);
-        assert_eq!(after(301), Some(BackupStopped::NodesAway(nodes.clone())));
+        assert_eq!(after(301), Some(BackupStopped::NodesDown(nodes.clone())));
     }
 }

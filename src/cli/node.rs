@@ -36,17 +36,11 @@ pub(super) async fn run(client: &Client, command: &NodeCommand) -> Result<Report
 }
 
 async fn connect(client: &Client, peer: &PeerAddr) -> Result<Report, CliError> {
-    let idempotency_records: Vec<ConnectNodeResponse> = client
+    let results: Vec<ConnectNodeResponse> = client
         .post("ConnectClusterNodes", &[], &[peer.to_string()])
         .await?;
-    match idempotency_records
-        .iter()
-        .find_map(|result| result.error.clone())
-    {
-        None => Ok(Report::new(
-            &idempotency_records,
-            format!("Connected to {peer}."),
-        )),
+    match results.iter().find_map(|result| result.error.clone()) {
+        None => Ok(Report::new(&results, format!("Connected to {peer}."))),
         Some(reason) => Err(CliError::NotConnected {
             peer: peer.clone(),
             reason,

@@ -81,7 +81,8 @@ mod tests {
 
     /// Reruns the test below in a child process, where it panics on `thread`.
     fn panic_on(thread: &str) -> ExitStatus {
-        let test = "vital::tests::a_panic_ends_the_process_if_the_thread_is_critical_and_only_then";
+        let test =
+            "critical::tests::a_panic_ends_the_process_if_the_thread_is_critical_and_only_then";
         let mut process = Command::new(std::env::current_exe().unwrap());
         process
             .args(["--exact", test])
@@ -96,7 +97,7 @@ mod tests {
         if let Ok(role) = std::env::var(ROLE) {
             end_with_critical_threads();
             actix::System::new().block_on(async {
-                let arbiter = if role == "vital" {
+                let arbiter = if role == "critical" {
                     arbiter(&Beats::default(), "test").unwrap()
                 } else {
                     Arbiter::new()
@@ -109,7 +110,7 @@ mod tests {
         }
         assert!(panic_on("other").success());
         assert_eq!(
-            panic_on("vital").code(),
+            panic_on("critical").code(),
             None,
             "ended by a signal of its own"
         );

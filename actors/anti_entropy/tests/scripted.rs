@@ -961,7 +961,7 @@ fn idempotency_records_are_copied_page_by_page_and_only_by_a_replica_that_catche
         troupe_base::ids::SortKey::new("a").unwrap(),
     );
     for (second, effects) in [
-        (page(6, true, vec![]), "Merge, Outcomes"),
+        (page(6, true, vec![]), "Merge, IdempotencyRecords"),
         (page(6, false, vec![]), "Merge"),
         (page(4, false, vec![]), ""),
         (page(5, false, vec![]), ""),
@@ -969,10 +969,10 @@ fn idempotency_records_are_copied_page_by_page_and_only_by_a_replica_that_catche
         (page(6, false, vec![item]), ""),
     ] {
         let mut scene = Scene::recovering();
-        assert_eq!(scene.compare(has_idempotency_records), "Outcomes");
+        assert_eq!(scene.compare(has_idempotency_records), "IdempotencyRecords");
         assert_eq!(
             scene.answer_with(page(5, true, vec![]), 0),
-            "Merge, Outcomes"
+            "Merge, IdempotencyRecords"
         );
         let rest = IdempotencySpan {
             after: Some(request(5)),

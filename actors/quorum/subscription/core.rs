@@ -61,7 +61,7 @@ pub(super) enum WaitStep {
 enum Extension {
     /// There are none, or the poller was woken after their confirmation.
     #[default]
-    Resolved,
+    Idle,
     /// Other nodes have been asked.
     Requested { retry_at: Instant },
     /// This node's own replica has refused.
@@ -83,7 +83,7 @@ impl WakeCore {
 
     /// This node's own replica has refused to be added.
     pub(super) fn refuse_extension(&mut self) {
-        debug_assert_ne!(self.extension, Extension::Resolved, "one has begun");
+        debug_assert_ne!(self.extension, Extension::Idle, "one has begun");
         if let Extension::Requested { retry_at } = self.extension {
             self.extension = Extension::Refused { retry_at };
         }
@@ -92,17 +92,17 @@ impl WakeCore {
     /// The next step of a poller that waits.
     pub(super) fn next_step(&mut self, remote: RemoteState) -> WaitStep {
         match (self.extension, remote) {
-            (Extension::Resolved, RemoteState::Lost) => WaitStep::Wake(WakeReason::Lost),
+            (Extension::Idle, RemoteState::Lost) => WaitStep::Wake(WakeReason::Lost),
             (Extension::Refused { retry_at }, _)
             | (Extension::Requested { retry_at }, RemoteState::Lost) => WaitStep::LoseAt(retry_at),
 
             // If c was read at 0 ms and has confirmed at 20 ms, it has signalled no commit of
             // 10 ms. Only another read can find that.
             (Extension::Requested { .. }, RemoteState::Confirmed) => {
-                self.extension = Extension::Resolved;
+                self.extension = Extension::Idle;
                 WaitStep::Wake(WakeReason::Signalled)
             }
-            (Extension::Requested { .. } | Extension::Resolved, _) => WaitStep::Listen,
+            (Extension::Requested { .. } | Extension::Idle, _) => WaitStep::Listen,
         }
     }
 

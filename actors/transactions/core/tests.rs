@@ -662,7 +662,7 @@ fn a_preempted_leader_backs_off_ever_longer_and_tries_harder_once_it_has_propose
     let mut leader = Leader::new(plan(3));
     assert_eq!(
         leader.preempted_for_ever(),
-        (CONDITIONAL_BACKOFFS_MS.to_vec(), "Outbid".to_owned())
+        (CONDITIONAL_BACKOFFS_MS.to_vec(), "Preempted".to_owned())
     );
     assert!(leader.ballot() > COMPETITOR);
     let mut longer = CONDITIONAL_BACKOFFS_MS.to_vec();

@@ -171,7 +171,7 @@ async fn connect(admin: &Admin, call: &AdminCall) -> AdminResult {
         )));
     }
 
-    let idempotency_records = peers.iter().map(|peer| async move {
+    let results = peers.iter().map(|peer| async move {
         let result = match peer.parse::<PeerAddr>() {
             Ok(peer) => admin.node.connect(peer).await.map(|_| ()),
             Err(error) => Err(error.to_string()),
@@ -181,17 +181,17 @@ async fn connect(admin: &Admin, call: &AdminCall) -> AdminResult {
             error: result.err(),
         }
     });
-    let idempotency_records = join_all(idempotency_records).await;
+    let results = join_all(idempotency_records).await;
 
     let failed: Vec<_> = peers
         .iter()
-        .zip(&idempotency_records)
+        .zip(&results)
         .filter_map(|(peer, result)| (!result.success).then_some(peer))
         .collect();
     if !failed.is_empty() {
         call.audit.note(FAILED_NODES, failed);
     }
-    json(&idempotency_records)
+    json(&results)
 }
 
 /// Executes `call` on this node and on all peers that are up, and returns the responses by node.

@@ -337,16 +337,13 @@ async fn the_alarm_about_a_link_that_keeps_failing_names_the_mtu() {
 async fn connecting_reports_a_result_for_each_node() {
     let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
     let peers = [format!("{PEER}@b:1"), "b:1".to_owned(), "b".to_owned()];
-    let idempotency_records = api.post("/v2/ConnectClusterNodes", json!(peers)).await;
+    let results = api.post("/v2/ConnectClusterNodes", json!(peers)).await;
+    assert_eq!(results[0], json!({ "success": true, "error": null }));
     assert_eq!(
-        idempotency_records[0],
-        json!({ "success": true, "error": null })
-    );
-    assert_eq!(
-        idempotency_records[1],
+        results[1],
         json!({ "success": false, "error": "nobody is there" })
     );
-    let error = idempotency_records[2]["error"].as_str().unwrap();
+    let error = results[2]["error"].as_str().unwrap();
     assert!(error.contains("a host and a port"), "{error}");
     let many = vec!["b:1"; 101];
     assert_eq!(

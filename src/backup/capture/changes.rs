@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::cluster::request::{Keys, Request};
 use crate::error::BackupError;
 use crate::limits::{
-    BATCH_PAUSE_TIMEOUT, CHANGE_PAGES_MAX, HELD_OBJECT_BYTES, LOOKUPS_MAX, OBJECT_BYTES,
+    BATCH_PAUSE_TIMEOUT, CHANGE_PAGES_MAX, LOOKUPS_MAX, OBJECT_BYTES, PAUSED_OBJECT_BYTES,
 };
 use crate::record::Record;
 use crate::repository::Repository;
@@ -189,7 +189,7 @@ impl ChangeReader {
             })
             .await
         {
-            Ok(true) => self.follow(cluster, writer, HELD_OBJECT_BYTES).await,
+            Ok(true) => self.follow(cluster, writer, PAUSED_OBJECT_BYTES).await,
             failed => failed,
         };
         // Release the pause before returning any error.

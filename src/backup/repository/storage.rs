@@ -235,14 +235,14 @@ fn delete(root: &Path, name: &str) -> io::Result<()> {
 /// Lists the directory `name` in `root`. Skips entries whose names contain anything but ASCII
 /// letters, digits and `-`, because they are not part of the repository and may be unreadable.
 fn list(root: &Path, name: &str) -> io::Result<Vec<Child>> {
-    let is_plaintext = |name: &String| {
+    let is_simple_name = |name: &String| {
         name.bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     };
     let mut children = Vec::new();
     for entry in fs::read_dir(root.join(name))? {
         let entry = entry?;
-        if let Some(name) = entry.file_name().into_string().ok().filter(is_plaintext)
+        if let Some(name) = entry.file_name().into_string().ok().filter(is_simple_name)
             && let Some(file) = found(entry.path().metadata())?
         {
             let written = BackupTime(0).plus(

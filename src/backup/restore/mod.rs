@@ -83,7 +83,7 @@ pub struct RestoreOptions {
     pub mode: RestoreMode,
     /// Whether to restore access keys and permissions as they are in the backup, even if they were
     /// revoked later.
-    pub revives_access: bool,
+    pub restores_revoked_access: bool,
     /// Whether to skip damaged and missing objects instead of failing. [`RestoreReport::missing`]
     /// lists what they contained.
     pub skips_damaged: bool,
@@ -458,7 +458,7 @@ impl<'a> Restore<'a> {
         let is_recreated =
             options.into.is_none() && self.parts.iter().any(|part| part.target.is_new());
         if options.bucket.is_none() || is_recreated {
-            if options.revives_access {
+            if options.restores_revoked_access {
                 self.warn_of_kept_expirations(&catalog.keys);
             } else {
                 self.keep_revoked(&mut catalog, backup.manifest).await?;
@@ -467,7 +467,7 @@ impl<'a> Restore<'a> {
             let deleted = self.cluster.ask(Request::DeletedKeys).await?;
             self.plan_keys(catalog.keys, &deleted);
             self.plan_grants();
-        } else if options.revives_access {
+        } else if options.restores_revoked_access {
             self.report.warnings.push(NO_REVOKED_ACCESS.to_owned());
         }
         self.warn_of_side_effects();

@@ -125,7 +125,7 @@ fn options(bucket: Option<&str>, at: BackupTime) -> RestoreOptions {
         into: None,
         at: Some(RestoreTime::At(at)),
         mode: RestoreMode::Missing,
-        revives_access: false,
+        restores_revoked_access: false,
         skips_damaged: false,
     }
 }
@@ -347,7 +347,7 @@ async fn no_kind_of_revocation_is_undone_unless_that_is_asked_for() {
         );
 
         options.bucket = None;
-        options.revives_access = true;
+        options.restores_revoked_access = true;
         assert!(
             into_new_cluster(&world, &options)
                 .await
@@ -653,7 +653,7 @@ async fn a_deleted_bucket_returns_under_a_new_id_with_the_grants_that_it_had_las
         write_prefix: prefix("a"),
         ..grant("app")
     };
-    for (former_grants, revives_access, grants) in [
+    for (former_grants, restores_revoked_access, grants) in [
         (None, false, vec![grant("app")]),
         (Some(vec![]), false, vec![]),
         (Some(vec![]), true, vec![grant("app")]),
@@ -669,7 +669,7 @@ async fn a_deleted_bucket_returns_under_a_new_id_with_the_grants_that_it_had_las
             ..Destination::same_cluster(changed(|it| _ = it.buckets.remove(0)))
         };
         let options = RestoreOptions {
-            revives_access,
+            restores_revoked_access,
             skips_damaged: false,
             ..options(Some("mail"), time)
         };
@@ -693,7 +693,7 @@ async fn keys_are_created_only_if_they_never_were_there_and_all_are_restricted_f
         it.keys[3].secret = None;
     }))
     .await;
-    for revives_access in [false, true] {
+    for restores_revoked_access in [false, true] {
         let destination = Destination {
             present: Catalog {
                 keys: vec![access_key("peer")],
@@ -703,7 +703,7 @@ async fn keys_are_created_only_if_they_never_were_there_and_all_are_restricted_f
             ..Destination::default()
         };
         let options = RestoreOptions {
-            revives_access,
+            restores_revoked_access,
             skips_damaged: false,
             ..options(None, time)
         };

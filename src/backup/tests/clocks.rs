@@ -66,7 +66,7 @@ async fn planned(world: &World, at: BackupTime) -> RestoreReport {
         into: None,
         at: Some(RestoreTime::At(at)),
         mode: RestoreMode::Missing,
-        revives_access: false,
+        restores_revoked_access: false,
         skips_damaged: false,
     };
     let target = Model::new(0);

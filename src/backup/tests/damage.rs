@@ -93,7 +93,7 @@ fn skipping() -> RestoreOptions {
         into: None,
         at: None,
         mode: RestoreMode::Exact,
-        revives_access: false,
+        restores_revoked_access: false,
         skips_damaged: true,
     }
 }

@@ -286,7 +286,7 @@ async fn each_mode_sends_only_the_chosen_partitions_and_only_an_exact_one_delete
                 into: None,
                 at: None,
                 mode,
-                revives_access: false,
+                restores_revoked_access: false,
                 skips_damaged: false,
             };
             let plan = Restore::plan(Cluster(&target), &world.repository, &options, &world.meter);
@@ -348,7 +348,7 @@ async fn a_bucket_is_taken_from_the_newest_backup_that_holds_it_unless_it_was_de
             into: None,
             at: None,
             mode: RestoreMode::Missing,
-            revives_access: false,
+            restores_revoked_access: false,
             skips_damaged: false,
         };
         let target = Model::new(0);

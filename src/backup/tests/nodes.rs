@@ -391,7 +391,7 @@ fn a_copy_whose_restore_was_interrupted_keeps_nothing_of_another_time_or_selecti
             into: "copy".parse().ok(),
             at: None,
             mode: RestoreMode::Missing,
-            revives_access: false,
+            restores_revoked_access: false,
             skips_damaged: false,
         };
         let of_another_user = RestoreOptions {
@@ -443,7 +443,7 @@ fn a_denial_on_a_restored_bucket_outlasts_its_renaming_and_another_restore() {
             into: None,
             at: None,
             mode: RestoreMode::Missing,
-            revives_access: false,
+            restores_revoked_access: false,
             skips_damaged: false,
         };
         let restore = async || {
@@ -522,7 +522,7 @@ fn a_restore_by_id_finds_a_bucket_whose_only_global_name_has_gone_to_another() {
             into: None,
             at: None,
             mode: RestoreMode::Exact,
-            revives_access: false,
+            restores_revoked_access: false,
             skips_damaged: false,
         };
         let plan = Restore::plan(Cluster(&service), &repository, &options, &meter);

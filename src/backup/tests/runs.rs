@@ -217,14 +217,14 @@ async fn a_prune_beside_a_run_that_omits_a_bucket_keeps_what_the_run_builds_on()
     assert!(world.verify().await.errors.is_empty());
 }
 
-fn everything(at: RestoreTime, revives_access: bool) -> RestoreOptions {
+fn everything(at: RestoreTime, restores_revoked_access: bool) -> RestoreOptions {
     RestoreOptions {
         bucket: None,
         partitions: PartitionFilter::All,
         into: None,
         at: Some(at),
         mode: RestoreMode::Missing,
-        revives_access,
+        restores_revoked_access,
         skips_damaged: false,
     }
 }
@@ -239,7 +239,7 @@ async fn a_restore_revokes_credentials_that_only_a_later_backup_knows_to_be_date
     });
     let last = world.create().await.unwrap().time;
 
-    for revives_access in [false, true] {
+    for restores_revoked_access in [false, true] {
         let target = Model::new(0);
         target.intercept(move |request, answer| match request {
             Request::RestrictKey {
@@ -261,7 +261,7 @@ async fn a_restore_revokes_credentials_that_only_a_later_backup_knows_to_be_date
                 Ok(answer)
             }
         });
-        let options = everything(RestoreTime::At(chosen), revives_access);
+        let options = everything(RestoreTime::At(chosen), restores_revoked_access);
         let plan = Restore::plan(Cluster(&target), &world.repository, &options, &world.meter);
         let applied = plan.await.unwrap().apply().await;
         assert!(matches!(applied, Err(BackupError::Protocol)));
@@ -395,12 +395,12 @@ async fn revocations_that_are_encrypted_stop_a_restore_of_access_unless_that_is_
     world.use_keys(None, None);
 
     let target = Model::new(0);
-    for revives_access in [false, true] {
-        let options = everything(plain, revives_access);
+    for restores_revoked_access in [false, true] {
+        let options = everything(plain, restores_revoked_access);
         let plan = Restore::plan(Cluster(&target), &world.repository, &options, &world.meter);
         match plan.await {
-            Ok(_) => assert!(revives_access),
-            Err(BackupError::RevocationsEncrypted) => assert!(!revives_access),
+            Ok(_) => assert!(restores_revoked_access),
+            Err(BackupError::RevocationsEncrypted) => assert!(!restores_revoked_access),
             Err(error) => panic!("{error}"),
         }
     }

@@ -137,7 +137,7 @@ impl World {
             partitions,
             into: None,
             at: at.map(RestoreTime::At),
-            revives_access: false,
+            restores_revoked_access: false,
             skips_damaged: false,
             mode: RestoreMode::Exact,
         };

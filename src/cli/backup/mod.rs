@@ -388,7 +388,7 @@ impl RestoreArgs {
             partitions: partitions.unwrap_or(PartitionFilter::All),
             into: self.into.clone(),
             at: self.at,
-            revives_access: self.restore_revoked_access,
+            restores_revoked_access: self.restore_revoked_access,
             skips_damaged: self.skip_damaged,
             mode: match self.mode {
                 Mode::Missing => RestoreMode::Missing,

@@ -69,7 +69,7 @@ pub(super) fn continuous(status: &BackupStatus, node: NodeId, has_role: bool) ->
 pub(super) fn stopped(stopped: BackupStopped) -> JobReport {
     let cause = match stopped {
         BackupStopped::Unconfigured => "no node has a repository any more".to_owned(),
-        BackupStopped::NodesAway(nodes) => {
+        BackupStopped::NodesDown(nodes) => {
             let nodes: Vec<String> = nodes.into_iter().map(short).collect();
             format!(
                 "the nodes with a repository are away ({})",

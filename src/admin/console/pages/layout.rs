@@ -283,7 +283,7 @@ async fn history(visit: &Visit<'_>) -> Result<Markup, CallFailure> {
                 p { "Shards are moving to their new nodes. Until reads use the new version, it can be taken back." }
                 @if let Ok(cancellation) = cancellation {
                     div.buttons {
-                        (confirmed(visit, ("Take it back", "Withdraw this version"), &url("/layout/withdraw", &[("version", &version)]), &lines(&cancellation.message)))
+                        (confirmed(visit, ("Take it back", "Withdraw this version"), &url("/layout/cancel", &[("version", &version)]), &lines(&cancellation.message)))
                     }
                 }
             }

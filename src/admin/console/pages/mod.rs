@@ -52,7 +52,7 @@ pub(super) async fn act(visit: &Visit<'_>, path: &str, form: &Fields) -> Result<
         "/layout/copies" => layout::set_copies(visit, form).await,
         "/layout/apply" => layout::apply(visit, form).await,
         "/layout/revert" => layout::revert(visit).await,
-        "/layout/withdraw" => layout::cancel(visit).await,
+        "/layout/cancel" => layout::cancel(visit).await,
         "/bucket/create" => buckets::create(visit, form).await,
         "/bucket/quotas" => bucket::set_quotas(visit, form).await,
         "/bucket/delete" => bucket::delete(visit).await,

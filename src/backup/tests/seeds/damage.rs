@@ -45,7 +45,7 @@ impl Scenario {
             into: copy.parse().ok().filter(|_| in_place.is_none()),
             at: Some(RestoreTime::At(point.manifest.time)),
             mode: site.pick(&MODES),
-            revives_access: false,
+            restores_revoked_access: false,
             skips_damaged: true,
         };
 

@@ -631,7 +631,7 @@ impl Scenario {
                 into: "check".parse().ok(),
                 at: Some(RestoreTime::At(point.manifest.time)),
                 mode: RestoreMode::Missing,
-                revives_access: false,
+                restores_revoked_access: false,
                 skips_damaged: false,
             };
             let sink = Sink(site, RefCell::default());
@@ -818,7 +818,7 @@ impl Scenario {
         RestoreOptions {
             bucket: (!is_all).then(|| dice.pick(&names)),
             partitions,
-            revives_access: into.is_none() && dice.one_in(4),
+            restores_revoked_access: into.is_none() && dice.one_in(4),
             skips_damaged: false,
             into,
             at: (!dice.one_in(5))
@@ -977,7 +977,10 @@ impl Scenario {
                     *is_new && is_same_cluster && options.into.is_none(),
                     "a bucket returns",
                 ),
-                (*is_new && options.revives_access, "access is revived"),
+                (
+                    *is_new && options.restores_revoked_access,
+                    "access is revived",
+                ),
             ];
             effects.extend(happened.iter().filter(|it| it.0).map(|it| it.1));
         }

@@ -200,7 +200,7 @@ impl Restoration<'_> {
         if self.bucket.is_none() || parts.iter().any(is_recreated) {
             let mut keys = self.points[0].state.keys.clone();
             keys.retain(|id, _| self.bucket.is_none() || parts[0].settings.refers_to(id));
-            if self.options.revives_access {
+            if self.options.restores_revoked_access {
                 for (id, key) in &keys {
                     let own_ms = self.present.keys.get(id).and_then(|own| own.expires_ms);
                     if earlier(own_ms, key.expires_ms) != key.expires_ms {
@@ -211,7 +211,7 @@ impl Restoration<'_> {
                 self.keep_revoked(&mut keys, &mut parts, &mut result)?;
             }
             self.restore_keys(keys, &mut result);
-        } else if self.options.revives_access {
+        } else if self.options.restores_revoked_access {
             result.warnings.push("has no effect".to_owned());
         }
 
