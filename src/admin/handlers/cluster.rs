@@ -171,7 +171,7 @@ async fn connect(admin: &Admin, call: &AdminCall) -> AdminResult {
         )));
     }
 
-    let results = peers.iter().map(|peer| async move {
+    let attempts = peers.iter().map(|peer| async move {
         let result = match peer.parse::<PeerAddr>() {
             Ok(peer) => admin.node.connect(peer).await.map(|_| ()),
             Err(error) => Err(error.to_string()),
@@ -181,7 +181,7 @@ async fn connect(admin: &Admin, call: &AdminCall) -> AdminResult {
             error: result.err(),
         }
     });
-    let results = join_all(idempotency_records).await;
+    let results = join_all(attempts).await;
 
     let failed: Vec<_> = peers
         .iter()
