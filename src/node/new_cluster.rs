@@ -5,7 +5,7 @@
 //! does not start until the command has been run again.
 //!
 //! ```text
-//! node_key.new-cluster written ─▶ control plane written ─▶ node_key replaced ─▶ peers, incarnation, reverted removed
+//! node_key.new-cluster written ─▶ control plane written ─▶ peers, incarnation, reverted removed ─▶ node_key replaced
 //! ```
 
 use super::committer::{self, Committer};
@@ -97,13 +97,20 @@ impl NewClusterPlan {
             path: self.dir.clone(),
             source,
         };
-        remove(&self.dir, store_identity::FILE)?;
-        fs::rename(self.dir.join(NEW_KEY_FILE), self.dir.join(KEY_FILE)).map_err(failed)?;
-        sync_dir(&self.dir).map_err(failed)?;
-        for file in [known_peers::FILE, "incarnation", reverted::FILE] {
+        let old_files = [
+            store_identity::FILE,
+            known_peers::FILE,
+            "incarnation",
+            reverted::FILE,
+        ];
+        for file in old_files {
             remove(&self.dir, file)?;
         }
-        Ok(())
+        sync_dir(&self.dir).map_err(failed)?;
+
+        // Replacing the key allows the node to start, so this step must be the last.
+        fs::rename(self.dir.join(NEW_KEY_FILE), self.dir.join(KEY_FILE)).map_err(failed)?;
+        sync_dir(&self.dir).map_err(failed)
     }
 }
 

@@ -48,6 +48,16 @@ fn one_surviving_copy_becomes_a_new_cluster_and_grows_again() {
     (0..3).for_each(|at| cluster.stop(at));
     let asked = cluster.try_command(0, &["meta", "new-cluster"]);
     assert!(asked.err.contains("--yes"), "it asks first: {asked:?}");
+
+    // If the old list of peers cannot be removed, the node keeps its old key and does not start.
+    let meta = cluster.home(0).path().join("meta");
+    std::fs::remove_file(meta.join("peers")).unwrap();
+    std::fs::create_dir(meta.join("peers")).unwrap();
+    let interrupted = cluster.try_command(0, &["meta", "new-cluster", "--yes"]);
+    assert!(!interrupted.is_success(), "{interrupted:?}");
+    assert!(meta.join("node_key.new-cluster").exists());
+    std::fs::remove_dir(meta.join("peers")).unwrap();
+
     revive(&mut cluster, 0);
     cluster.start_node(0);
     cluster.wait_until_served(0);
