@@ -1,9 +1,9 @@
-//! The entry point to replicated data. It joins `troupe-quorum`, `troupe-transactions` and
-//! `troupe-polls`.
+//! The entry point to replicated data. This crate combines `troupe-quorum`, `troupe-transactions`
+//! and `troupe-polls`.
 //!
-//! [`Replicas`] serves the requests of this node, and [`ReplicaService`] those of other nodes.
-//! `totals` counts what each bucket stores, and [`quota`] lets a write pass only if it finds room
-//! for it.
+//! [`Replicas`] serves requests that start on this node, and [`ReplicaService`] serves requests
+//! from other nodes. `totals` counts how much each bucket stores, and [`quota`] reserves quota for
+//! each write before it is sent to a replica.
 
 mod origins;
 mod peer_reads;

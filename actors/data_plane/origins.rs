@@ -1,8 +1,9 @@
-//! The history that a backup carries, and that a restored bucket adopts as its *origin*. See
-//! `docs/design/history.md`.
+//! The commit history that is saved in a backup. A restored bucket stores this history as its
+//! *origin*, so that the cluster can tell a subscriber of the old bucket whether the backup
+//! contains everything that the subscriber has received. See `docs/design/history.md`.
 //!
 //! ```text
-//! bucket   the notes of backups
+//! bucket   BACKUP_SEQUENCE_NUMBERS
 //! item     the restored bucket's id, and "origin"  →  postcard: BucketOrigin
 //! ```
 
@@ -26,31 +27,38 @@ use troupe_quorum::message::{
 use troupe_shard::{ItemWrite, WriteError};
 use troupe_store::BACKUP_SEQUENCE_NUMBERS;
 
-/// How long a backup waits for a slow replica beyond the hedge delay. No client waits with it, and
-/// each answer lets it vouch for more stamps.
+/// How long a backup waits for a slow replica's commit history, in addition to the hedge delay. The
+/// wait delays no client, and each additional response lets the backup confirm more subscribers'
+/// history stamps.
 const SLOW_REPLICA_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What the replicas of all shards vouch for.
+/// The merged commit histories of the replicas of all shards. They record which commits the
+/// cluster's data contains.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ClusterHistory {
-    /// The entries for each node's newest timeline. They change with every write.
+    /// The entries for each node's newest timeline (the commits since the node last started). These
+    /// entries change with every write.
     pub current: Vec<HistoryEntry>,
-    /// The others. They are many, and seldom change.
+    /// The entries for all older timelines. There can be many, but they rarely change.
     pub past: Vec<HistoryEntry>,
 }
 
-/// What a backup knows of the stamps that were issued for one of its buckets.
+/// The data that a backup saves so that subscribers' history stamps for one of its buckets can be
+/// checked after a restore.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct BackupHistory {
-    /// The bucket's id in the backup. Its seals and its partitions' shards depend on that.
+    /// The id that the bucket had when it was backed up. The encryption of its seen markers and the
+    /// shards of its partitions depend on this id.
     pub bucket: BucketId,
     pub marker_keys: MarkerKeys,
-    /// It was read before the backup's last items.
+    /// The cluster's commit history. It was read before the backup's last items, so the backup
+    /// covers the commits in it.
     pub history: ClusterHistory,
 }
 
 impl BackupHistory {
-    /// Whether the backup has all that the holder of `stamp` has received of `shards`.
+    /// Returns whether the backup contains everything that the subscriber with `stamp` has received
+    /// from `shards`.
     pub fn contains(&self, stamp: &HistoryStamp, shards: &ShardSet) -> bool {
         let ClusterHistory { current, past } = &self.history;
         let with_shards = |change| {
@@ -60,8 +68,9 @@ impl BackupHistory {
         };
         let covered: BTreeMap<_, _> = stamp.changes().map(with_shards).collect();
 
-        // A backup reads quorums, so it may lack a write that only one replica had. A single later
-        // change can have brought that write to a majority, and so to the subscriber.
+        // A backup reads at quorums, so it may lack a write that only one replica had. A single
+        // commit after the backup may have brought that write to a majority, and thus to the
+        // subscriber. So a frontier with any such commit does not count as contained.
         let is_later = |change: &StoreChange| {
             let mut timelines = current.iter().map(|(end, _)| end.timeline);
             covered[change].is_empty() && timelines.any(|it| it == change.timeline)
@@ -77,22 +86,28 @@ impl BackupHistory {
     }
 }
 
-/// The backup that a bucket was last restored from as a whole.
+/// A record of the backup from which a whole bucket was last restored. It is used to check the
+/// history stamps that were issued before the restore.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct BucketOrigin {
     pub backup: BackupHistory,
-    /// Covers the restored items, because this cluster may lose them too.
+    /// The last commit of each replica when the restore finished. It is used to detect whether this
+    /// cluster later loses the restored items.
     restored: Frontier,
 }
 
 impl BucketOrigin {
-    /// The partition of the backup that became `restored`.
+    /// Returns the partition that `restored` was restored from: the same partition key under the
+    /// bucket id in the backup.
     pub fn partition(&self, restored: &Partition) -> Partition {
         Partition::new(self.backup.bucket, restored.key.clone())
     }
 
-    /// Turns a stamp for these shards of the backup into one of this cluster. Its holder is told of
-    /// an expiry if it has lost nothing, and of a loss otherwise.
+    /// Converts a history stamp that was issued for `shards` of the backed-up bucket into a stamp
+    /// of this cluster.
+    ///
+    /// The converted stamp never lets the subscriber resume. The subscriber is told `expired` if
+    /// the backup contains everything that it has received, and `lost` otherwise.
     pub fn translate(&self, stamp: &HistoryStamp, shards: &ShardSet) -> HistoryStamp {
         let is_contained = self.backup.contains(stamp, shards);
         HistoryStamp {
@@ -104,10 +119,11 @@ impl BucketOrigin {
 }
 
 impl Replicas {
-    /// The history for a backup that has yet to read its last items.
+    /// Collects the commit history of all shards for a backup. Call this before the backup reads
+    /// its last items, so that the backup covers every commit in the history.
     ///
     /// # Errors
-    /// [`ReadError::Unavailable`] unless a read quorum of each shard answers.
+    /// [`ReadError::Unavailable`] unless a read quorum of each shard responds.
     pub async fn history(&self) -> Result<ClusterHistory, ReadError> {
         let answers = self.histories_of_readers().await?;
         let newest: Vec<_> = answers.iter().map(|it| it.progress.last.timeline).collect();
@@ -119,10 +135,11 @@ impl Replicas {
         Ok(ClusterHistory { current, past })
     }
 
-    /// Records that every item of `backup` has been written to `bucket`.
+    /// Stores `backup` as the origin of `bucket`, replacing any earlier origin. Call this after a
+    /// restore has written every item of the backup to `bucket`.
     ///
     /// # Errors
-    /// As [`Replicas::write`].
+    /// The same as [`Replicas::write`].
     pub async fn set_origin(
         &self,
         bucket: BucketId,
@@ -149,24 +166,30 @@ impl Replicas {
         Ok(())
     }
 
-    /// `None` unless the bucket was restored.
+    /// Reads the record of the backup that `bucket` was last restored from. Returns `None` if the
+    /// bucket has no such record.
     ///
     /// # Errors
-    /// As [`Replicas::read_item`].
+    /// The same as [`Replicas::read_item`].
     pub async fn origin(
         &self,
         bucket: BucketId,
         bytes_max: usize,
     ) -> Result<Option<BucketOrigin>, ReadError> {
         let (partition, key) = item_of(bucket);
-        // Each sibling is of a restore that has finished.
+        // If there are concurrent values, any of them will do, because each is from a finished
+        // restore.
         let render =
             |item: &Item<'_>| decode(item.values().into_iter().find_map(Value::bytes)?).ok();
         let (origin, _) = self.read_item(&partition, &key, bytes_max, render).await?;
         Ok(origin)
     }
 
-    /// Asks each node about the shards that are read there.
+    /// Requests the commit history from each reachable node, for the shards in which that node
+    /// serves reads.
+    ///
+    /// Waits for all nodes for the hedge delay plus `SLOW_REPLICA_TIMEOUT`, and after that only
+    /// until a read quorum of each shard has responded.
     async fn histories_of_readers(&self) -> Result<Vec<HistoryAnswer>, ReadError> {
         let router = self.router();
         let layout = self.layout();

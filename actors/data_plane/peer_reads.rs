@@ -1,4 +1,4 @@
-//! Reads this node's replicas for another node, and encodes the answers.
+//! Serves other nodes' read requests from this node's replicas, and encodes the responses.
 
 use crate::totals;
 use std::borrow::Cow;
@@ -21,10 +21,10 @@ use troupe_store::StoreError;
 use troupe_store::timelines::StoreProgress;
 use troupe_transport::Refusal;
 
-/// An encoded answer, or why there is none.
+/// An encoded response, or the reason why the request was rejected.
 type Answer = Result<Vec<u8>, Refusal>;
 
-/// Serves the reads of the node `from`.
+/// The handler for read requests from the node `from`.
 pub(crate) struct PeerReads<'r> {
     router: &'r Router,
     from: NodeId,
@@ -35,7 +35,8 @@ impl<'r> PeerReads<'r> {
         PeerReads { router, from }
     }
 
-    /// Refuses a message that is not a read.
+    /// Executes the read request `message` and returns the encoded response. Rejects any other kind
+    /// of message with `Refusal::NotServed`.
     pub(crate) async fn answer(&self, message: Message<'_>) -> Answer {
         let shards = self.router.shards();
 

@@ -35,8 +35,8 @@ use troupe_transactions::batch_gate::RunningBatch;
 use troupe_transactions::{AdmittedWrite, HealthRank, TakeWaiter, Transactions};
 use troupe_transport::Peers;
 
-/// The replicas of all shards, as one node reaches them. Cheap to clone. Every wait for another
-/// node has a deadline.
+/// A handle through which this node reads and writes the replicas of all shards. It is cheap to
+/// clone. Every wait for another node has a timeout.
 #[derive(Clone)]
 pub struct Replicas {
     operations: Arc<Operations>,
@@ -53,11 +53,11 @@ struct Operations {
 }
 
 impl Replicas {
-    /// Returns the handle for this node's requests, and the service that answers other nodes.
-    /// Background tasks run on the current Tokio runtime.
+    /// Creates the handle for this node's own requests, and the service that handles requests from
+    /// other nodes. Background tasks run on the current Tokio runtime.
     ///
     /// # Panics
-    /// Outside of a Tokio runtime.
+    /// If called outside of a Tokio runtime.
     pub fn new(
         node: NodeId,
         shards: Shards,
@@ -88,8 +88,11 @@ impl Replicas {
         (replicas, service)
     }
 
-    /// A handle whose reads of items and ranges do not wait for their repairs. They include every
-    /// acknowledged write, but a later read may lack any other write that they return.
+    /// Returns a handle whose item and range reads do read repair in the background instead of
+    /// waiting for it.
+    ///
+    /// These reads still include every acknowledged write. However, they may return an
+    /// unacknowledged write that a later read does not return.
     #[must_use]
     pub fn non_monotonic(&self) -> Replicas {
         Replicas {
@@ -98,7 +101,8 @@ impl Replicas {
         }
     }
 
-    /// A handle whose plain writes must also fit the quota of a reservation.
+    /// Returns a handle whose plain (non-transactional) writes must also fit the quota of
+    /// `reservation`. With `None`, only the bucket's quota applies.
     #[must_use]
     pub fn within(self, reservation: Option<&QuotaReservation>) -> Replicas {
         Replicas {
@@ -107,9 +111,10 @@ impl Replicas {
         }
     }
 
-    /// Reserves room for a write, as far as there is any. It refuses nothing, because only the
-    /// coordinator knows whether the write grows its items. It may wait for a count of what the
-    /// caller stores.
+    /// Reserves quota for a write: as much of `demand` as the caller's quotas have room for.
+    ///
+    /// This never rejects the write, because only the coordinating replica knows how much the write
+    /// really grows its items. It may wait until the caller's current usage has been counted.
     pub async fn reserve(&self, caller: &CallerQuotas, demand: WriteDemand) -> QuotaReservation {
         self.operations
             .quotas
@@ -117,8 +122,8 @@ impl Replicas {
             .await
     }
 
-    /// Waits for a new count of a key's scope, unless the scope is large and has been counted
-    /// before.
+    /// Recounts the usage in `scope`, the partitions that an access key may write to, and waits for
+    /// the result. Skips the count if an earlier count found the scope to be large.
     pub async fn recount_key(&self, scope: &QuotaScope) {
         self.operations
             .quotas
@@ -126,41 +131,42 @@ impl Replicas {
             .await;
     }
 
-    /// The bytes in a key's scope by the last count, or zero before the first. An old count is
-    /// renewed in the background.
+    /// Returns the bytes stored in an access key's `scope` according to the last count, or zero
+    /// before the first count. Starts a new count in the background if the last count is out of
+    /// date.
     pub fn stored_bytes_of_key(&self, scope: &QuotaScope) -> u64 {
         self.operations
             .quotas
             .stored_bytes_of_key(&self.operations.router, scope)
     }
 
-    /// The totals and the largest of a bucket's partitions. Each node that is asked reads at most
-    /// `rows_max`.
+    /// Returns the totals of a bucket's partitions, and its largest partitions. Each queried node
+    /// reads at most `rows_max` partitions.
     pub async fn largest_partitions(&self, bucket: BucketId, rows_max: u64) -> RangeTotals {
         totals::of_prefix(self.router(), bucket, "", rows_max).await
     }
 
-    /// The current layout. A layout change waits until older values are dropped, so take a new one
-    /// for each page of a long response.
+    /// Returns the current layout. A layout change waits until all older `Layout` values are
+    /// dropped, so call this again for each page of a long response.
     pub fn layout(&self) -> Layout {
         self.router().layout()
     }
 
-    /// The cluster's time, by which values expire.
+    /// Returns the clock that provides the cluster time, which decides when values expire.
     pub fn time(&self) -> &ClusterClock {
         self.router().shards().time()
     }
 
-    /// See [`marker_renewal`].
+    /// Returns the age at which a subscriber's seen marker is replaced. See [`marker_renewal`].
     pub fn marker_renewal(&self) -> std::time::Duration {
         marker_renewal(self.router())
     }
 
-    /// Writes items of one shard in one transaction, at the nearest replica that can coordinate
-    /// them. Returns an item version for each write, in their order.
+    /// Writes items of one shard in one commit, through the nearest replica that can coordinate the
+    /// write. Returns the new item version for each of `writes`, in the same order.
     ///
     /// # Errors
-    /// [`WriteError`] says whether the write may have been stored.
+    /// The [`WriteError`] tells whether the write may have been stored despite the error.
     pub async fn write(
         &self,
         layout: &Layout,
@@ -170,8 +176,8 @@ impl Replicas {
         self.writer().write(layout, shard, writes).await
     }
 
-    /// Writes each part of a batch as [`Replicas::write`] does. Returns the outcomes in the order
-    /// of the parts, with item versions only if `wants_item_versions`.
+    /// Writes each part of a batch as [`Replicas::write`] does. Returns one result for each part,
+    /// in the same order. The results contain item versions only if `wants_item_versions` is set.
     pub async fn write_all(
         &self,
         layout: &Layout,
@@ -183,8 +189,8 @@ impl Replicas {
             .await
     }
 
-    /// Checks, without writing, that no part of a batch would be refused now and that the whole
-    /// fits the quotas.
+    /// Checks, without writing anything, that no part of a batch would currently be rejected, and
+    /// that all parts together fit the quotas.
     ///
     /// # Errors
     /// The error that [`Replicas::write`] would return.
@@ -192,12 +198,14 @@ impl Replicas {
         self.writer().check_all(layout, parts).await
     }
 
-    /// Has the leader of the partition's shard decide a transaction. Dropping the future withdraws
-    /// it, unless it is proposed already. A take has no results only if every item that it could
-    /// get when it began has been deleted or moved.
+    /// Runs a transaction at the leader of its partition's shard, and returns the result.
+    ///
+    /// Dropping the future cancels the transaction, unless the leader has already proposed it. A
+    /// take (a transaction that removes or leases the first items of a range) returns no items only
+    /// if every item that was available when it began has since been deleted or moved.
     ///
     /// # Errors
-    /// [`WriteError`] says whether this copy of the request may have taken effect.
+    /// The [`WriteError`] tells whether this attempt may have taken effect despite the error.
     pub async fn transact(&self, transaction: Arc<Transaction>) -> RequestResult {
         let result = self.operations.transactions.run(&transaction).await;
 
@@ -214,18 +222,21 @@ impl Replicas {
         result
     }
 
-    /// A way to wait for an item, for a take that has found none.
+    /// Returns a waiter with which a take that found no item (for example, in an empty job queue)
+    /// can wait until an item becomes available.
     pub fn take_waiter(&self, partition: &Partition, kind: &TakeKind) -> TakeWaiter {
         self.operations.transactions.take_waiter(partition, kind)
     }
 
-    /// Reads an item at a quorum and passes it to `render`, which may borrow from a snapshot. An
-    /// item without siblings does not exist. `key` lies in `partition`. Also returns the replicas
-    /// that were read, for [`Replicas::subscribe_at_readers`].
+    /// Reads the item `key` of `partition` at a quorum, and passes it to `render`. The item may
+    /// borrow from a store snapshot. A missing item is passed as an item without siblings.
+    ///
+    /// Returns the result of `render`, and the replicas that were read, which a poll passes to
+    /// [`Replicas::subscribe_at_readers`].
     ///
     /// # Errors
-    /// [`ReadError::TooLarge`] if one replica's state has more than `bytes_max` bytes of values. A
-    /// merge of several states may exceed the limit.
+    /// [`ReadError::TooLarge`] if the values at one replica exceed `bytes_max` bytes. The merged
+    /// state of several replicas may exceed the limit without an error.
     pub async fn read_item<T>(
         &self,
         partition: &Partition,
@@ -245,13 +256,16 @@ impl Replicas {
         read.map(|(rendered, sources)| (rendered, sources.readers))
     }
 
-    /// The read of a poll: as [`Replicas::read_item`], but it ends early, and names no replicas, if
-    /// the signals of `subscription` prove a state that `is_wanted`. That state includes what the
-    /// last read with this subscription returned, and is stored at a write quorum. It may lack a
-    /// write that was acknowledged after that read began.
+    /// Reads an item for a poll. This works like [`Replicas::read_item`], but can finish without
+    /// waiting for the quorum read.
+    ///
+    /// It finishes early, with an empty list of replicas, if the hashes that `subscription` has
+    /// received prove that a write quorum stores the local replica's state, and `is_wanted` accepts
+    /// that state. Such a state includes everything that the previous read with this subscription
+    /// returned, but may lack a write that was acknowledged after that read began.
     ///
     /// # Errors
-    /// As [`Replicas::read_item`].
+    /// The same as [`Replicas::read_item`].
     pub async fn poll_item<T>(
         &self,
         subscription: &mut QuorumSubscription,
@@ -267,7 +281,7 @@ impl Replicas {
 
         let (rendered, sources) = tokio::select! {
             biased;
-            // Boxed, so that a waiting poll does not carry the memory for it.
+            // Boxed to keep the future of a waiting poll small.
             proven = Box::pin(subscription.proven(router, key, bytes_max, render_wanted)) => {
                 return Ok((proven, Vec::new()));
             }
@@ -280,8 +294,8 @@ impl Replicas {
         Ok((rendered, sources.readers))
     }
 
-    /// Advances `reader` at a quorum and passes its items to `emit`, until `budget` is spent or the
-    /// range ends.
+    /// Reads the next items of `reader`'s range at a quorum and passes them to `emit`, until
+    /// `budget` is spent or the range ends.
     ///
     /// # Errors
     /// [`ReadError::TooLarge`] if the next item exceeds `limits.item_bytes_max`.
@@ -298,17 +312,19 @@ impl Replicas {
         range_read::read_one(router, partition, reader, limits, repair_time, budget, emit).await
     }
 
-    /// Advances `readers` one after the other as [`Replicas::read_range`] does, and passes each
-    /// item to `emit` with its reader's position. Returns the progress of the first readers, of at
-    /// least one. Only the last of them may have more.
+    /// Reads several ranges of one partition in order, each as [`Replicas::read_range`] does.
+    /// Passes each item to `emit` together with the index of its reader in `readers`.
     ///
-    /// With a whole budget and at most [`troupe_base::limits::PAGE_ITEMS_MAX`] readers whose rows,
-    /// tombstones included, fit into one page together, all items come from one snapshot of each
-    /// replica.
+    /// Returns the progress of the readers that were reached, at least one. Every returned reader
+    /// except the last has finished.
+    ///
+    /// All items come from a single snapshot of each replica if `budget` is unused, there are at
+    /// most [`troupe_base::limits::PAGE_ITEMS_MAX`] readers, and their rows, including tombstones,
+    /// together fit into one page.
     ///
     /// # Errors
-    /// As [`Replicas::read_range`]. After [`ReadError::TooLarge`], no reader but the first has
-    /// advanced.
+    /// The same as [`Replicas::read_range`]. After [`ReadError::TooLarge`], only the first reader
+    /// may have advanced.
     pub async fn read_ranges(
         &self,
         partition: &Partition,
@@ -329,13 +345,14 @@ impl Replicas {
         .await
     }
 
-    /// Reads at most [`troupe_base::limits::PAGE_ITEMS_MAX`] numbered queries at the same time.
-    /// Each partition gets an equal part of `budget`. Returns, by number, what `render` made of a
-    /// query's items and how the query ended.
+    /// Runs up to [`troupe_base::limits::PAGE_ITEMS_MAX`] numbered range queries concurrently. Each
+    /// partition gets an equal share of `budget`. Returns a map from each query's number to its
+    /// rendered items and its final progress.
     ///
-    /// The queries of a partition are answered together, from one snapshot of each replica. They
-    /// are left out, and cost no budget, if they exceed their part or their read fails:
-    /// [`Replicas::read_ranges`] then reads them, or says why not.
+    /// All queries of one partition are served together from a single snapshot of each replica. If
+    /// they exceed their share or the read fails, they are omitted from the result and are not
+    /// charged to `budget`. The caller should then use [`Replicas::read_ranges`], which reads them
+    /// or returns the error.
     pub async fn read_side_by_side<T: Send>(
         &self,
         queries: Vec<(usize, &Partition, ItemsReader)>,
@@ -346,11 +363,12 @@ impl Replicas {
             .await
     }
 
-    /// Lets other tasks run, and then reads as [`Replicas::read_range`] does, with a whole budget.
-    /// A loop over it yields once for each budget, however little it finds.
+    /// Yields to other tasks, and then reads one page as [`Replicas::read_range`] does, with a new
+    /// budget. A loop that calls this therefore yields once per page, even if the pages contain no
+    /// items.
     ///
     /// # Errors
-    /// As [`Replicas::read_range`].
+    /// The same as [`Replicas::read_range`].
     pub async fn read_page(
         &self,
         partition: &Partition,
@@ -369,19 +387,19 @@ impl Replicas {
         .await
     }
 
-    /// Lists at most `limit` partitions of a bucket.
+    /// Starts a listing of at most `limit` partitions of `bucket` whose keys are in `range`.
     pub fn index(&self, bucket: BucketId, range: KeyRange, limit: Option<u64>) -> IndexPages {
         IndexPages::new(Arc::clone(self.router()), bucket, range, limit)
     }
 
-    /// The totals of buckets in the whole cluster, as far as a complete replica of each shard
-    /// responds.
+    /// Counts how much each of `buckets` stores in the whole cluster. A shard is left out of the
+    /// count if none of its in-sync replicas responds.
     pub async fn bucket_totals(&self, buckets: &[BucketId]) -> BucketCount {
         totals::collect(self.router(), buckets).await
     }
 
-    /// The bytes of a pool's outcomes that this node has recorded as a leader, and that are not
-    /// purged yet.
+    /// Returns the size in bytes of the unpurged idempotency records in `pool` that this node has
+    /// recorded as a leader.
     pub fn own_idempotency_bytes(&self, pool: IdempotencyPool) -> u64 {
         self.operations
             .transactions
@@ -390,15 +408,16 @@ impl Replicas {
             .bytes(pool)
     }
 
-    /// The same for all nodes that respond.
+    /// Returns the size in bytes of the idempotency records in `pool`, summed over this node and
+    /// all other nodes that respond.
     pub async fn idempotency_bytes(&self, pool: IdempotencyPool) -> u64 {
         totals::idempotency_records_of_others(self.router(), pool)
             .await
             .saturating_add(self.own_idempotency_bytes(pool))
     }
 
-    /// A bucket in which this node has lately refused an outcome, because a pool had no room for
-    /// it.
+    /// Returns a bucket for which this node has recently rejected an idempotency record because a
+    /// pool was full, or `None` if there was no such rejection.
     pub fn short_of_idempotency_records(&self) -> Option<BucketId> {
         self.operations
             .transactions
@@ -407,18 +426,21 @@ impl Replicas {
             .short_bucket()
     }
 
-    /// Subscribes at a read quorum. Every write that is acknowledged after this returns wakes the
-    /// subscription.
+    /// Subscribes to changes of `watched` at a read quorum of replicas. Every write to `watched`
+    /// that is acknowledged after this call returns wakes the subscription.
     ///
     /// # Errors
-    /// [`ReadError::Unavailable`], or [`ReadError::Poll`] if this node's shard refuses.
+    /// [`ReadError::Unavailable`], or [`ReadError::Poll`] if the local shard rejects the
+    /// subscription.
     pub async fn subscribe(&self, watched: Watched) -> Result<QuorumSubscription, ReadError> {
         QuorumSubscription::new(self.router(), watched).await
     }
 
-    /// A poller calls this before it waits, with the replicas of its last read. It adds
-    /// subscriptions until a read quorum of those is subscribed. [`QuorumSubscription::wait`]
-    /// reports the outcome. If this is cancelled, call it again.
+    /// Extends `subscription` until it covers a read quorum of `readers`, the replicas that served
+    /// the poll's last read. A poll must call this before it waits, or it could miss a write.
+    ///
+    /// [`QuorumSubscription::wait`] reports whether the added subscriptions succeeded. If this call
+    /// is cancelled, call it again.
     pub async fn subscribe_at_readers(
         &self,
         subscription: &mut QuorumSubscription,
@@ -428,7 +450,7 @@ impl Replicas {
         subscription.extend(self.router(), watched, readers).await;
     }
 
-    /// Starts to read what changed in a range since `seen`.
+    /// Starts a read of the items in `range` that have changed since the seen marker `seen`.
     ///
     /// # Errors
     /// [`ReadError::Unavailable`], or [`ReadError::Poll`] if the marker has expired.
@@ -441,12 +463,14 @@ impl Replicas {
         RangeChanges::new(self.router(), partition, range, seen).await
     }
 
+    /// Returns a history stamp that covers everything read from or written to `partition` so far.
     /// See [`fresh_stamp`].
     pub async fn stamp(&self, partition: &Partition) -> Result<HistoryStamp, ReadError> {
         fresh_stamp(self.router(), [partition.shard()].into_iter().collect()).await
     }
 
-    /// See [`ReadSetSubscription::new`].
+    /// Subscribes to changes of `watched` at a read quorum, with a subscription that also detects
+    /// layout changes. See [`ReadSetSubscription::new`].
     pub async fn subscribe_at_read_set(
         &self,
         layout_changes: ChangeListener,
@@ -455,7 +479,8 @@ impl Replicas {
         ReadSetSubscription::new(self.router(), layout_changes, watched).await
     }
 
-    /// See [`BucketFeed::new`].
+    /// Creates a change feed for the partitions of `bucket` that start with `prefix`, resuming from
+    /// `position`. See [`BucketFeed::new`].
     pub fn bucket_feed(
         &self,
         bucket: BucketId,
@@ -471,7 +496,8 @@ impl Replicas {
         )
     }
 
-    /// See [`PartitionsFeed::new`].
+    /// Creates a change feed for a list of partitions, resuming each from its position. See
+    /// [`PartitionsFeed::new`].
     pub fn partitions_feed(
         &self,
         layout_changes: ChangeListener,
@@ -486,8 +512,9 @@ impl Replicas {
         )
     }
 
-    /// What has changed in a bucket since `positions`, up to about `bytes_max` of keys. Unlike a
-    /// feed, it costs writers no message between two calls.
+    /// Returns the keys that have changed in `bucket` since `positions` in the nodes' change logs,
+    /// up to about `bytes_max` bytes of keys. Unlike a feed, this keeps no subscription between
+    /// calls, so writes cause no notification messages.
     ///
     /// # Errors
     /// [`ReadError::Unavailable`].
@@ -504,12 +531,13 @@ impl Replicas {
             .await
     }
 
-    /// Reads a page of the items that [`Replicas::logged_changes`] has named, at every replica: a
-    /// quorum may still lack the commit that one of them has logged. Adds the replicas that did not
-    /// answer to `unread`.
+    /// Reads one page of the items whose keys [`Replicas::logged_changes`] returned.
+    ///
+    /// Reads at every reachable replica, because a quorum may not yet have a commit that one
+    /// replica has already logged. Adds the replicas that did not respond to `unread`.
     ///
     /// # Errors
-    /// As [`Replicas::read_range`].
+    /// The same as [`Replicas::read_range`].
     pub async fn read_logged(
         &self,
         partition: &Partition,
@@ -521,8 +549,8 @@ impl Replicas {
         range_read::read_logged(self.router(), partition, reader, limits, unread, emit).await
     }
 
-    /// Waits until a batch without conditions is admitted. Keep the result until the batch is
-    /// written.
+    /// Waits until admission control admits a batch of unconditional writes. Keep the returned
+    /// value until the batch has been written.
     ///
     /// # Errors
     /// [`WriteError::Overloaded`].
@@ -530,21 +558,27 @@ impl Replicas {
         self.operations.transactions.admit_batch(parts).await
     }
 
-    /// Call it before writes that a backup must hold together. It waits while the bucket's batches
-    /// are held, at most for [`troupe_transactions::batch_gate::BATCH_PAUSE`].
+    /// Registers a batch of writes that a backup must capture either completely or not at all. Call
+    /// this before the first write of the batch.
+    ///
+    /// If a backup has paused the bucket's batch writes, this waits for at most
+    /// [`troupe_transactions::batch_gate::BATCH_PAUSE`].
     pub async fn begin_batch(&self, bucket: BucketId) -> RunningBatch {
         self.operations.transactions.batch_gate.enter(bucket).await
     }
 
-    /// Whether this node was cut off since `batch` began, and has returned. A backup may then have
-    /// read a part of a plain batch, so that must not be acknowledged.
+    /// Returns whether this node has been isolated from the cluster since `batch` began, and has
+    /// reconnected. A backup may then have captured only part of the batch, so a non-transactional
+    /// batch must not be acknowledged.
     pub fn was_cut_off(&self, batch: &RunningBatch) -> bool {
         batch.was_cut_off(self.router().node(), &self.layout())
     }
 
-    /// Holds back a bucket's new batches at those of `nodes` that can be reached, and returns
-    /// whether the running ones have ended. `batch_pause` is a random number. Release it also after a
-    /// failure.
+    /// Pauses new batch writes to `bucket` on the reachable nodes among `nodes`, and returns
+    /// whether the batches in flight have finished.
+    ///
+    /// `batch_pause` is a random number that identifies the pause. Call
+    /// [`Replicas::release_batches`] afterwards, even if this returned `false`.
     pub async fn pause_batches(
         &self,
         nodes: &[NodeId],
@@ -557,8 +591,9 @@ impl Replicas {
             .await
     }
 
-    /// Ends a hold, and returns whether it has lasted at all of `nodes` that can be reached, while
-    /// none of their links changed.
+    /// Ends the pause of batch writes that `batch_pause` identifies. Returns whether the pause
+    /// stayed in effect on all reachable nodes among `nodes`, and none of their links changed in
+    /// the meantime.
     pub async fn release_batches(
         &self,
         nodes: &[NodeId],
@@ -571,14 +606,16 @@ impl Replicas {
             .await
     }
 
-    /// Whether requests are sent to this node at present.
+    /// Returns whether this node can currently send requests to `node`.
     pub fn reaches(&self, node: NodeId) -> bool {
         !self.router().nearest(&[node]).is_empty()
     }
 
-    /// Sends other nodes' writes and transactions to other replicas from now on, and waits for
-    /// those that have begun here. A node calls this before it closes its links, so that its stop
-    /// leaves no outcome unknown.
+    /// Redirects new writes and transactions from other nodes to other replicas, and waits for the
+    /// requests in flight on this node to finish.
+    ///
+    /// A node calls this before it closes its links, so that its shutdown leaves no request with an
+    /// unknown outcome.
     pub async fn drain(&self) {
         self.router()
             .calls()
@@ -586,13 +623,14 @@ impl Replicas {
             .await;
     }
 
-    /// The reachable replicas that lead last, as this node sees them, each with the reason.
+    /// Returns the reachable replicas that this node ranks behind a healthier replica when it
+    /// selects a shard's leader, each with the reason.
     pub fn demoted_leaders(&self) -> BTreeMap<NodeId, HealthRank> {
         let finder = self.operations.transactions.leaders.finder();
         finder.passed_over(self.router())
     }
 
-    /// Counters since the node started.
+    /// Returns the counters of replication events since the node started.
     pub fn counts(&self) -> ReplicaCounts {
         *self.router().counts()
     }
@@ -608,7 +646,7 @@ impl Replicas {
         &self.operations.revocations
     }
 
-    /// How this node reaches the replicas.
+    /// Returns the router through which this node sends requests to replicas.
     pub fn router(&self) -> &Arc<Router> {
         &self.operations.router
     }

@@ -1,4 +1,4 @@
-//! What a node knows of its users' revocations.
+//! A node's in-memory cache of the revocations of temporary credentials.
 
 use futures_util::future::OptionFuture;
 use std::collections::BTreeMap;
@@ -11,22 +11,22 @@ use troupe_base::process::lease_now;
 use troupe_control::{KeyId, Revocation, User};
 use troupe_quorum::ReadError;
 
-/// What this node knows of the revocations that can end some temporary credentials. It is kept up
-/// to date while a request holds a clone.
+/// The cached revocations that may apply to one set of temporary credentials. The node keeps them
+/// up to date for as long as a request holds a clone of this value.
 #[derive(Clone, Debug)]
 pub struct UserRevocations {
     pub(crate) of_prefix: CacheEntry,
     pub(crate) of_subject: Option<CacheEntry>,
 }
 
-/// What this node knows of the revocations that name one prefix or one subject.
+/// The cached revocations for one partition prefix or one subject of an access key.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CacheEntry(Arc<watch::Sender<Known>>);
 
 #[derive(Debug, Default)]
 struct Known {
     revocations: Vec<Revocation>,
-    /// When the latest successful read began.
+    /// The start time of the latest successful read of these revocations from the replicas.
     read_at: Option<Instant>,
 }
 
@@ -36,20 +36,24 @@ pub(crate) struct RevocationCache(Mutex<CachedUsers>);
 #[derive(Default)]
 pub(crate) struct CachedUsers {
     users: BTreeMap<(KeyId, User), CacheEntry>,
-    /// The number of users who were added since the idle ones were last dropped.
+    /// The number of users added to the cache since idle users were last evicted.
     added: usize,
-    /// Whether the store may lack revocations, so that no read counts.
+    /// Whether the store may have lost revocations. While this is set, cache entries are not
+    /// refreshed.
     pub(crate) is_distrusted: bool,
 }
 
 impl UserRevocations {
-    /// Whether one of them `covers` the caller's credentials.
+    /// Returns whether the credentials are revoked, that is, whether `covers` returns `true` for
+    /// any cached revocation.
     ///
     /// # Errors
-    /// [`ReadError::Unavailable`] if this node may have missed one.
+    /// [`ReadError::Unavailable`] if no revocation matches, but the cache is too old to rule out a
+    /// missed revocation.
     pub fn any(&self, mut covers: impl FnMut(&Revocation) -> bool) -> Result<bool, ReadError> {
         let entries = || std::iter::once(&self.of_prefix).chain(&self.of_subject);
-        // Asked first, because an entry that a read refreshes meanwhile was not searched yet.
+        // Check freshness before searching. Otherwise a refresh between the two steps could make an
+        // entry count as fresh although its new revocations were not searched.
         let is_complete = entries().all(CacheEntry::is_fresh);
         let is_revoked = entries().any(|entry| entry.any(&mut covers));
         if is_revoked || is_complete {
@@ -59,7 +63,9 @@ impl UserRevocations {
         }
     }
 
-    /// Waits until this node learns of another revocation, counted from this call.
+    /// Returns a future that completes when this node learns of a new revocation for the
+    /// credentials' prefix or subject. Revocations count from this call on, not from the first poll
+    /// of the future.
     pub fn changed(&self) -> impl Future<Output = ()> + '_ {
         let of_prefix = self.of_prefix.changed();
         let of_subject = OptionFuture::from(self.of_subject.as_ref().map(CacheEntry::changed));
@@ -80,7 +86,7 @@ impl CacheEntry {
 
     fn changed(&self) -> impl Future<Output = ()> + '_ {
         let mut changes = self.0.subscribe();
-        // It cannot fail, because `self` holds the sender.
+        // `changed` cannot fail, because `self` holds the sender.
         async move { _ = changes.changed().await }
     }
 
@@ -103,7 +109,8 @@ impl CacheEntry {
 }
 
 impl RevocationCache {
-    /// A user who is not cached needs no update: a read that begins later finds the revocation.
+    /// Adds `revocation` to its user's cache entry. Does nothing if the user is not cached, because
+    /// the read that later fills the entry will find the revocation.
     pub(crate) fn learn(&self, revocation: Revocation) {
         if let Some(known) = self
             .lock()

@@ -1,4 +1,5 @@
-//! Users' revocations: items in a bucket that no client can name.
+//! Storage of the revocations of temporary credentials. Revocations are items in an internal bucket
+//! that clients cannot access.
 //!
 //! ```text
 //! bucket   hash of the key's id[16] ‖ "revocation store"
@@ -6,9 +7,10 @@
 //! value    postcard: [Revocation]
 //! ```
 //!
-//! Promise: no node admits revoked credentials `CUT_OFF_AFTER_MS` after the revocation was
-//! acknowledged. A node relies on a quorum read for that long from its start. It usually learns of
-//! a revocation at once, by [`Message::Revoked`].
+//! Guarantee: at the latest `CUT_OFF_AFTER_MS` after a revocation was acknowledged, no node accepts
+//! the revoked credentials. This holds because a node trusts a quorum read of the revocations only
+//! for that long, measured from the start of the read. Usually a node learns of a revocation
+//! immediately, through [`Message::Revoked`].
 
 use crate::quota::{CallerQuotas, QuotaScope, WriteDemand};
 use crate::replicas::Replicas;
@@ -27,11 +29,11 @@ use troupe_shard::{ItemWrite, WriteError};
 use troupe_transport::Subsystem;
 
 impl Replicas {
-    /// Stores a revocation, and tells all nodes. The revocations of its key may take `bytes_max`
-    /// together.
+    /// Stores a revocation at a write quorum and notifies all nodes. `bytes_max` limits the total
+    /// size of all stored revocations of the same access key.
     ///
     /// # Errors
-    /// As [`Replicas::write`].
+    /// The same as [`Replicas::write`].
     pub async fn revoke(
         &self,
         revocation: Revocation,
@@ -84,7 +86,8 @@ impl Replicas {
         let peers = self.router().peers();
         let is_other = |node: &_| *node != self.router().node();
         for node in self.layout().nodes().into_iter().filter(is_other) {
-            // A node that misses it finds the revocation with its next read.
+            // A node that misses this message finds the revocation when it next refreshes its
+            // cache.
             let _ = peers.tell(node, Subsystem::Replication, message.clone().into());
         }
 
@@ -92,8 +95,9 @@ impl Replicas {
         Ok(())
     }
 
-    /// The revocations that can end a key's credentials for `prefix`, or for all partitions, with
-    /// this `subject`. They are read, unless this node has done so lately.
+    /// Returns the revocations that may apply to temporary credentials of the access key `key` with
+    /// the given `prefix` (`None` for all partitions) and `subject`. Reads them from the replicas
+    /// unless the cached revocations are recent.
     pub async fn revocations(
         &self,
         key: KeyId,
@@ -109,8 +113,8 @@ impl Replicas {
         }
     }
 
-    /// Forgets the users who have no request under way, and reads the revocations of the others.
-    /// Never returns.
+    /// Periodically refreshes the revocation cache: evicts the users that have no request in
+    /// flight, and rereads the revocations of the remaining users. Never returns.
     pub async fn keep_revocations_fresh(self) {
         loop {
             tokio::time::sleep(Duration::from_millis(REVOCATION_REFRESH_MS)).await;
@@ -122,8 +126,9 @@ impl Replicas {
         }
     }
 
-    /// Admits no temporary credentials from this call until `repair` has ended. Call it before the
-    /// node serves.
+    /// Makes this node reject all temporary credentials from this call until `repair` completes,
+    /// because the store may have lost revocations. The returned future runs `repair`. Call this
+    /// before the node starts serving requests.
     pub fn distrust_revocations_during<F: Future>(self, repair: F) -> impl Future<Output = ()> {
         self.revocation_cache().lock().is_distrusted = true;
         async move {
@@ -135,7 +140,7 @@ impl Replicas {
     async fn cache_entry(&self, user: (KeyId, User)) -> CacheEntry {
         let known = self.revocation_cache().lock().get(&user);
         if !known.is_fresh() {
-            // Boxed, so that other requests do not carry its state.
+            // Boxed to keep the future small for requests that need no refresh.
             Box::pin(self.refresh(&user, &known)).await;
         }
         known
@@ -170,7 +175,8 @@ impl Replicas {
     }
 }
 
-/// The item that holds the revocations of a key and a user.
+/// Returns the partition and sort key of the item that stores the revocations for an access key and
+/// a user.
 pub fn item_of((key, user): &(KeyId, User)) -> Option<(Partition, SortKey)> {
     let hash = Partition::new(BucketId([0; 32]), PartitionKey::new(key.as_str()).ok()?).hash;
     let bucket = BucketId([hash.0, *b"revocation store"].concat().try_into().ok()?);

@@ -1,5 +1,5 @@
-//! Answers the requests of other nodes: reads through [`PeerReads`], writes and subscriptions
-//! through the shards.
+//! Handles requests from other nodes. Reads are served by [`PeerReads`], and writes and
+//! subscriptions by the shards.
 
 use crate::peer_reads::{PeerReads, item_key, malformed};
 use crate::revocation_cache::RevocationCache;
@@ -33,10 +33,11 @@ use troupe_store::range::KeyRange;
 use troupe_transactions::{Forwarder, Transactions, resolve};
 use troupe_transport::{NotSent, PeerService, Refusal, Subsystem};
 
-/// The outcome of a withdrawn request, which may have been proposed already.
+/// The error for a cancelled transaction. Its outcome is unknown, because the leader may already
+/// have proposed it.
 const CANCELLED: WriteError = WriteError::Unknown(UnknownCause::Remote);
 
-/// The service that other nodes send their replication requests to.
+/// The service that handles replication requests from other nodes.
 pub struct ReplicaService {
     inner: Arc<Inner>,
 }
@@ -45,7 +46,7 @@ struct Inner {
     router: Arc<Router>,
     transactions: Arc<Transactions>,
     revocations: Arc<RevocationCache>,
-    /// The tasks that signal commits to other nodes, by node and subscription number.
+    /// The tasks that notify other nodes of commits, by subscribing node and subscription number.
     subscribers: Mutex<BTreeMap<(NodeId, u64), AbortHandle>>,
 }
 
@@ -213,7 +214,8 @@ impl Inner {
         }
     }
 
-    /// Decides a transaction as its leader, or passes it on to `relay_to`.
+    /// Runs another node's transaction as the shard's leader, or relays it to the leader `relay_to`
+    /// if that is set. Returns the encoded result.
     async fn transact(
         &self,
         sender: Forwarder,
@@ -238,7 +240,7 @@ impl Inner {
             .serve_unless_cancelled((from, call), pin!(decided))
             .await?;
 
-        // A withdrawn transaction may have been proposed already, and can still take effect.
+        // A cancelled transaction may already have been proposed, so it can still take effect.
         if result.is_none() {
             self.transactions
                 .batch_gate
@@ -256,15 +258,16 @@ impl Inner {
         let node = self.router.node();
         let shards = self.router.shards();
 
-        // The leader may be the first to know that this node has gained the shard. A node that had
-        // no shards before then needs a moment more, until its peers have verified it.
+        // The leader may learn before this node that this node has become a replica of the shard,
+        // so wait briefly. A node that had no shards before must also wait until its peers have
+        // verified it.
         let is_kept = || self.router.layout().keeps(node, shard);
         let is_new = || !self.router.layout().read_set(shard).nodes.contains(&node);
         let is_ready = || is_kept() && !(shards.is_held_back(shard) && is_new());
         LayoutLag::default().until(is_ready).await;
 
-        // A leader that knows only retired versions was skipped as dead, and its majorities
-        // mean nothing.
+        // A leader that knows only retired layout versions was skipped as dead during a layout
+        // change. Its majorities are no longer valid, so reject its request.
         if !is_kept() || version < self.router.layout().oldest_live() {
             return RegisterAnswer(Err(WriteError::NotHere));
         }
@@ -280,7 +283,8 @@ impl Inner {
         register: Register,
     ) -> Result<Vec<u8>, Refusal> {
         let layout = self.router.layout();
-        // A former replica is refused: its proposal may outrank those that were chosen without it.
+        // Reject a former replica, because its proposal may have a higher ballot than the proposals
+        // that were chosen without it.
         let is_current = (layout.oldest_live()..=layout.version().number).contains(&version);
         if !is_current || !layout.is_replica(from, shard) {
             return Err(Refusal::NotServed);
@@ -301,11 +305,13 @@ impl Inner {
             encode(&health.ok_or(Refusal::NotServed)?)
         };
 
-        // A node that is stopping refuses probes, as it refuses transactions.
+        // A node that is shutting down rejects probes, just as it rejects transactions.
         self.router.calls().serve(async { answer }).await
     }
 
-    /// Coordinates writes of another node's client, by this node's own layout.
+    /// Coordinates (or, in a dry run, checks) writes that another node has forwarded, using this
+    /// node's own layout. Responds with `WriteError::NotHere` if that layout is older than the
+    /// sender's `version`.
     async fn write(
         &self,
         from: NodeId,
@@ -350,13 +356,14 @@ impl Inner {
             .changes(partition, range.clone(), marker.clone())
             .await;
 
-        // The asking node has committed a state that is probably on its way here.
+        // The requesting node has committed a state that is probably about to arrive here. Wait
+        // briefly for it.
         if let Some(awaited) = awaited
             && let Some(keys) = recent_keys(&changes)
             && keys.iter().all(|key| key.as_str() != awaited.sort_key)
         {
             let wait = Duration::from_millis(awaited.wait_ms.into());
-            // The report is true whether or not the state has come.
+            // The response is correct whether or not the state arrives in time.
             let _ = tokio::time::timeout(wait, self.await_state(partition, awaited)).await;
             changes = shards.changes(partition, range, marker).await;
         }
@@ -395,7 +402,8 @@ impl Inner {
         .encode())
     }
 
-    /// Waits for the next commit of an item, unless this replica holds the awaited state.
+    /// Waits for the next commit of the item that `awaited` names. Returns immediately if the local
+    /// replica already has the awaited state.
     async fn await_state(&self, partition: PartitionHash, awaited: AwaitedState<'_>) {
         let shards = self.router.shards();
         let Ok(key) = item_key(partition.0, awaited.sort_key) else {
@@ -427,8 +435,10 @@ impl Inner {
         Ok(answer.encode())
     }
 
-    /// A change log has every commit since it began, so it counts even if a replica has lost
-    /// earlier data.
+    /// Subscribes the node `from` to this node's change log for `bucket`.
+    ///
+    /// The subscription always counts towards a quorum, even if a local replica has lost earlier
+    /// data, because a change log contains every commit since the log was created.
     fn subscribe_to_bucket(&self, from: NodeId, poll: u64, bucket: BucketId) -> SubscribeAnswer {
         let router = Arc::clone(&self.router);
         let appended = subscribe_to_log(&self.router, bucket);
@@ -441,7 +451,8 @@ impl Inner {
         SubscribeAnswer::Subscribed { may_vote: true }
     }
 
-    /// Runs `signals` until the subscription ends.
+    /// Spawns `signals`, the task that notifies the node `to` of commits, and keeps it running
+    /// until subscription `poll` ends. Aborts any earlier task for the same subscription.
     fn keep_signalling(
         &self,
         to: NodeId,
@@ -494,11 +505,15 @@ impl Inner {
     }
 }
 
-/// Signals a commit to the node `to`. If the link's queue is full, one later signal stands for all
-/// commits until then. If the link is down, the other node notices that itself.
+/// Notifies the node `to` of a commit for its subscription `poll`, including the state hash of
+/// `item` if one is given.
+///
+/// If the link's queue is full, this retries, and the single delayed notification covers all
+/// commits until then. If the link is down, the notification is dropped, because the other node
+/// detects the lost link itself.
 async fn signal(router: &Router, to: NodeId, poll: u64, item: Option<&ItemKey>) {
     loop {
-        // Boxed, so that a waiting subscription does not carry the memory for it.
+        // Boxed to keep the future of a waiting subscription small.
         let vote = OptionFuture::from(
             item.map(|key| Box::pin(local_replica::item_hash(router.shards(), key))),
         );
@@ -517,7 +532,8 @@ async fn signal(router: &Router, to: NodeId, poll: u64, item: Option<&ItemKey>) 
     }
 }
 
-/// The keys that changed, if the shard still remembers them.
+/// Returns the changed keys if the shard could list them from its in-memory record of recent
+/// changes, and `None` otherwise.
 fn recent_keys(changes: &Result<Changes, PollError>) -> Option<&[SortKey]> {
     match &changes.as_ref().ok()?.since {
         Since::Recent(keys) => Some(keys),

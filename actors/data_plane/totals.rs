@@ -1,8 +1,10 @@
-//! The cluster-wide totals of buckets and of prefixes, computed without reading an item.
+//! Computes the cluster-wide usage totals of buckets and of partition prefixes, without reading any
+//! item.
 //!
-//! Each node keeps the totals of buckets in memory, by shard. For a prefix it reads the rows of the
-//! partitions. One replica of each shard is asked: the nearest, and another if that one is
-//! unreachable or incomplete. The result is exact once the replicas are equal.
+//! Each node keeps the totals of buckets in memory, per shard. For a prefix, it reads the index
+//! rows of the matching partitions. One replica of each shard is queried: the nearest, or the next
+//! if that replica is unreachable or not in sync. The result is exact once the replicas have
+//! converged.
 
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
@@ -23,42 +25,45 @@ use troupe_store::range::KeyRange;
 use troupe_store::totals::{BucketTotal, Growth};
 use troupe_transport::LinkState;
 
-/// How long another node may take for totals from its memory, beyond the transit. Then the next
-/// replica is asked.
+/// The timeout for another node to return totals that it has in memory, not counting network
+/// transit time. After the timeout, the next replica is queried.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The answer to [`Message::BucketTotals`], fields in this order: the totals of some buckets in
-/// some shards.
+/// The response to [`Message::BucketTotals`]: the totals of the requested buckets in the counted
+/// shards. The field order is the wire format.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct CollectedTotals {
     pub held: BTreeMap<BucketId, BucketTotal>,
-    /// The shards that were counted. The node has no complete replica of the others.
+    /// The shards that were counted. A requested shard is missing if the node has no in-sync
+    /// replica of it.
     pub shards: ShardSet,
 }
 
-/// What a node has counted of some buckets, at its own replicas and at those that it asked.
+/// The totals of some buckets, summed over this node's replicas and the remote replicas that it
+/// queried.
 #[derive(Debug, Default)]
 pub struct BucketCount {
     pub held: BTreeMap<BucketId, BucketTotal>,
-    /// The shards that were counted. No complete replica of the others responded.
+    /// The shards that were counted. A shard is missing if none of its in-sync replicas responded.
     pub shards: ShardSet,
-    /// All that this node stored when it counted its part of `held`. What it stores beyond that is
-    /// not in its part yet.
+    /// The totals of everything in this node's store, taken at the same moment as its contribution
+    /// to `held`. If the store's totals are higher later, the difference is not included in `held`.
     pub local: BTreeMap<BucketId, BucketTotal>,
 }
 
-/// The totals of a range of partitions, including those with only tombstones. It is also the answer
-/// to [`Message::RangeTotals`], fields in this order.
+/// The totals of a range of partitions, including partitions that contain only tombstones. This is
+/// also the response to [`Message::RangeTotals`], so the field order is the wire format.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct RangeTotals {
-    /// What quotas charge for them.
+    /// The usage that quotas charge for these partitions.
     pub stored: Growth,
-    /// Their number.
+    /// The number of partitions counted.
     pub partitions: u64,
-    /// The [`LARGEST_PARTITIONS_MAX`] largest, in descending order: the charged bytes, the key and
-    /// the state.
+    /// The [`LARGEST_PARTITIONS_MAX`] largest partitions, largest first. Each entry has the bytes
+    /// charged to quotas, the partition key and the partition's state.
     pub largest: Vec<(u64, String, PartitionState)>,
-    /// If the count ended before the range did, a key at which it ended.
+    /// The partition key at which a node stopped counting because of the row limit, or `None` if
+    /// the whole range was counted.
     pub upto: Option<String>,
     /// The shards that were counted.
     pub shards: ShardSet,
@@ -80,7 +85,8 @@ impl RangeTotals {
     }
 }
 
-/// The totals of buckets in the whole cluster.
+/// Counts the cluster-wide totals of `buckets`. Uses this node's in-sync replicas, and queries one
+/// remote replica for each remaining shard.
 pub(super) async fn collect(router: &Router, buckets: &[BucketId]) -> BucketCount {
     let mut found = own(router, buckets, &ShardIndex::all().collect());
     let mut tried = vec![router.node()];
@@ -104,7 +110,8 @@ pub(super) async fn collect(router: &Router, buckets: &[BucketId]) -> BucketCoun
     found
 }
 
-/// The bytes of a pool's outcomes that the other nodes have recorded, as far as they respond.
+/// Returns the size in bytes of the idempotency records in `pool` on all other nodes. Nodes that do
+/// not respond count as zero.
 pub(super) async fn idempotency_records_of_others(router: &Router, pool: IdempotencyPool) -> u64 {
     let nodes: Vec<NodeId> = router
         .layout()
@@ -120,7 +127,8 @@ pub(super) async fn idempotency_records_of_others(router: &Router, pool: Idempot
         .fold(0, u64::saturating_add)
 }
 
-/// The totals of a prefix in the whole cluster. Each node reads at most `rows_max` partitions.
+/// Counts the cluster-wide totals of the partitions of `bucket` whose keys start with `prefix`.
+/// Each node reads at most `rows_max` partitions.
 pub(super) async fn of_prefix(
     router: &Router,
     bucket: BucketId,
@@ -146,7 +154,8 @@ pub(super) async fn of_prefix(
     found
 }
 
-/// This node's totals in those of the requested shards for which its replica is complete.
+/// Returns this node's totals of `buckets`, counting only the shards of `asked` for which the local
+/// replica is in sync.
 pub(super) fn own(router: &Router, buckets: &[BucketId], asked: &ShardSet) -> BucketCount {
     let totals = router.shards().store().digests().buckets();
     let mut count = BucketCount {
@@ -162,7 +171,8 @@ pub(super) fn own(router: &Router, buckets: &[BucketId], asked: &ShardSet) -> Bu
     count
 }
 
-/// As [`own`], for the first `rows_max` partitions of a range. `None` if the store cannot be read.
+/// Returns this node's totals of the first `rows_max` partitions in `range`. Like [`own`], it
+/// counts only the in-sync shards of `asked`. Returns `None` if the store cannot be read in time.
 pub(super) async fn own_page(
     router: &Router,
     bucket: BucketId,
@@ -174,7 +184,7 @@ pub(super) async fn own_page(
     let shards = synced_shards(router, asked);
 
     let count = move || {
-        // One row beyond the limit shows whether the range goes on.
+        // Read one row more than the limit, to find out whether the range continues.
         let mut page =
             StoredPartition::page(&store.snapshot().ok()?, bucket, &range, rows_max + 1).ok()?;
         let mut found = RangeTotals {
@@ -214,7 +224,9 @@ pub(super) async fn own_page(
         .ok()?
 }
 
-/// Has one node count a range, page by page.
+/// Counts the totals of `range` in `shards` at `node`, page by page, reading at most `rows_left`
+/// partitions. Returns `None` if the node fails, or if its set of in-sync shards changes between
+/// pages.
 async fn count_at(
     router: &Router,
     node: NodeId,
@@ -238,7 +250,8 @@ async fn count_at(
             ask(router, node, request).await?
         };
 
-        // A replica that became incomplete between two pages would be counted in part.
+        // Give up if the counted shards changed between two pages, because a shard would be counted
+        // only in part.
         let is_continued = found.upto.is_some();
         if is_continued && page.shards != shards {
             return None;
@@ -246,7 +259,7 @@ async fn count_at(
 
         shards = page.shards;
         rows_left -= u64::from(rows_max);
-        // Only the last page says where the count ends.
+        // Only the last page determines where the count ended.
         found.upto = None;
         found.add(page);
         match &found.upto {
@@ -256,7 +269,8 @@ async fn count_at(
     }
 }
 
-/// Without a layout, this node holds all data.
+/// Returns the shards of `asked` for which this node has an in-sync replica. Before the first
+/// layout is assigned, this node stores all data, so all shards qualify.
 fn synced_shards(router: &Router, asked: &ShardSet) -> ShardSet {
     let layout = router.layout();
     let is_complete = |shard| {
@@ -269,8 +283,9 @@ fn synced_shards(router: &Router, asked: &ShardSet) -> ShardSet {
         .collect()
 }
 
-/// For each uncounted shard, picks the nearest replica that was not tried yet. `None` if there is
-/// none for any.
+/// Picks the nearest untried replica for each shard that is not in `counted`, and adds the picked
+/// nodes to `tried`. Returns the shards to request from each node, or `None` if there is no replica
+/// left to try.
 fn next_replicas(
     router: &Router,
     counted: &ShardSet,
@@ -298,7 +313,8 @@ fn next_replicas(
     (!asked.is_empty()).then_some(asked)
 }
 
-/// Asks for what the node has in memory.
+/// Sends `request` with the short timeout that suits data which `node` has in memory. Returns
+/// `None` on failure or timeout.
 async fn ask_briefly<T: DeserializeOwned>(
     router: &Router,
     node: NodeId,

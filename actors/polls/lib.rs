@@ -1,12 +1,12 @@
-//! Polls and watches: what changed, and waiting until something does.
+//! Polls and watches: finding out what has changed, and waiting for changes.
 //!
-//! | module | part |
+//! | module | purpose |
 //! |---|---|
-//! | [`feed`] | turns the changes of a bucket or of some partitions into the events of a watch |
-//! | [`bucket_watch`] | names the items that change in a whole bucket |
-//! | [`range_poll`] | reads what changed in a range since the client's last answer, which its *seen marker* names |
-//! | [`stamps`] | finds out whether the store has lost what a subscriber has seen |
-//! | [`poll`] | the loop of every poll: subscribe, read, wait |
+//! | [`feed`] | turns the changes of a bucket or of a list of partitions into watch events |
+//! | [`bucket_watch`] | reports the keys of the items that change anywhere in a bucket |
+//! | [`range_poll`] | reads what has changed in a range since the previous response, which the client identifies with a *seen marker* |
+//! | [`stamps`] | detects whether the cluster has lost data that a subscriber has already received |
+//! | [`poll`] | implements the loop of every poll: subscribe, read, wait |
 
 pub mod bucket_watch;
 pub mod feed;

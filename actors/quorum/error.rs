@@ -1,24 +1,24 @@
-//! The one error of reads and polls.
+//! The error type of all reads and polls.
 
 use troupe_base::cluster_time::TimeUnknown;
 use troupe_shard::PollError;
 use troupe_store::StoreError;
 
-/// A read or a poll failed.
+/// The reason why a read or a poll failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// Fewer replicas answered than a read quorum needs.
+    /// Fewer than a read quorum of replicas responded.
     #[error("too few replicas can be reached: try again, or see `troupe status`")]
     Unavailable,
-    /// The item, or the first item of a page, has this many bytes, which exceeds the caller's
-    /// limit. The caller may reserve the memory and repeat the call: a reader continues at that
-    /// item.
+    /// The item, or the first item of a page, exceeds the caller's size limit. The field is the
+    /// item's size in bytes. The caller can reserve more memory and retry, and a reader then
+    /// continues at that item.
     #[error("there is no memory for an item of {0} bytes: try again")]
     TooLarge(usize),
-    /// The result has a value that may have expired.
+    /// The cluster time is unknown, and the result contains a value that may have expired.
     #[error(transparent)]
     Time(#[from] TimeUnknown),
-    /// A shard refused the poll.
+    /// A shard rejected the poll.
     #[error(transparent)]
     Poll(#[from] PollError),
     /// This node is the only replica and cannot read its store.

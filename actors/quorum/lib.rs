@@ -1,21 +1,21 @@
-//! Reads and writes over the replicas of a shard, from any node.
+//! Quorum reads and writes over the replicas of a shard, from any node.
 //!
-//! | module | part |
+//! | module | purpose |
 //! |---|---|
-//! | [`write`](mod@write) | chooses the coordinator of a write |
+//! | [`write`](mod@write) | chooses the replica that coordinates a write |
 //! | [`index`] | lists a bucket's partitions with exact counters |
 //! | [`item_read`], [`range_read`] | read one item, or a range page by page |
-//! | [`subscription`] | asks as many replicas as a read does to report their next change |
+//! | [`subscription`] | subscribes to commits at a read quorum |
 //! | [`repair`] | sends a merged state to a stale replica |
-//! | [`local_replica`] | reads this node's replica, also for other nodes |
-//! | [`history`] | records which commits, its own and other nodes', this node's data contains |
-//! | [`router`] | chooses and reaches replicas |
-//! | [`message`] | all requests to replicas, also those of transactions and polls |
+//! | [`local_replica`] | reads this node's replica, for this node and for other nodes |
+//! | [`history`] | records which commits, of this node and of other nodes, this node's data contains |
+//! | [`router`] | chooses replicas and sends requests to them |
+//! | [`message`] | defines all requests to replicas, including requests for transactions and polls |
 //! | [`page`] | limits, filters and merges pages |
 //!
-//! An operation has a core, which decides whom to ask and what to answer, and a shell, which sends
-//! the requests. If this node is the only replica, a shell takes a shortcut: it passes borrowed
-//! items from a snapshot straight to the caller.
+//! Each operation has a *core*, a state machine without I/O that decides which replicas to query
+//! and what to return, and a *shell*, which sends the requests. If this node is the only replica,
+//! the shell uses a fast path: it passes borrowed items from a snapshot directly to the caller.
 
 mod error;
 pub mod history;

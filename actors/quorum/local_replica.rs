@@ -1,7 +1,8 @@
-//! Reads of this node's own replica. The shells of this node call these functions directly;
-//! `ReplicaService` calls the same ones for other nodes and encodes the result.
+//! Reads from this node's own replica. Reads that start on this node call these functions directly.
+//! `ReplicaService` calls the same functions for other nodes, and encodes the results.
 //!
-//! Each read first has its rows fetched, so that the calling thread does not wait for the disk.
+//! Each read first prefetches its rows into memory, so that the calling thread does not block on
+//! the disk.
 
 use crate::error::ReadError;
 use crate::message::PageForm;
@@ -24,17 +25,18 @@ use troupe_store::range::KeyRange;
 use troupe_store::readers::Fetch;
 use troupe_store::{Snapshot, StoreError, StoreSnapshot, StoredItem};
 
-/// One replica's reply to a read.
+/// One replica's reply to a read, and whether the reply counts towards the read quorum.
 pub struct Vote<T> {
-    /// Whether the reply counts towards a quorum. The replica must have its vote both before and
-    /// after the snapshot: it gains the vote after its last rows, and gives it up before it loses
-    /// any.
+    /// Whether the reply counts towards a quorum. The replica must be allowed to serve reads both
+    /// before and after the snapshot. This is sufficient because a replica starts serving reads
+    /// after it has received its last rows, and stops before it removes any.
     pub counts: bool,
     pub reply: T,
 }
 
 impl<T> Vote<T> {
-    /// `had_vote` is [`Shards::may_read`] from before the snapshot.
+    /// Wraps `reply`, and counts the request in the shards' statistics. `had_vote` must be the
+    /// result of [`Shards::may_read`] from before the snapshot was taken.
     fn of(shards: &Shards, shard: ShardIndex, had_vote: bool, reply: T) -> Vote<T> {
         shards.count_client_request();
         Vote {
@@ -43,35 +45,37 @@ impl<T> Vote<T> {
         }
     }
 
-    /// The reply, if it counts towards a quorum.
+    /// Returns the reply if it counts towards a quorum, and `None` otherwise.
     pub fn counted(self) -> Option<T> {
         self.counts.then_some(self.reply)
     }
 }
 
-/// A request for a page of each of several queries, from one snapshot.
+/// A request for one page for each of several queries on a partition, all read from one snapshot.
 #[derive(Clone, Copy)]
 pub struct PageRequest<'r> {
     pub partition: PartitionHash,
     pub queries: &'r [PageQuery<'r>],
-    /// The queries share the limits on bytes, and may scan [`PAGE_ITEMS_MAX`] rows together.
+    /// The limits for the whole request. The queries share the byte limits, and may scan
+    /// [`PAGE_ITEMS_MAX`] rows in total.
     pub limits: PageLimits,
 }
 
 /// One replica's reply to a [`PageRequest`].
 pub struct PageReply<'a> {
     pub pages: Pages<'a>,
-    /// The sum of the state hashes of the tombstones that were read and left out. `None` if the
-    /// queries exceed the limits.
+    /// The sum of the state hashes of the tombstones that were scanned but omitted from the pages,
+    /// so that replicas can compare them. `None` if the queries did not fit into the limits.
     pub omitted: Option<u64>,
 }
 
-/// A page for each query, as far as the limits allow.
+/// One page for each query of a request, for as many queries as fit into the limits.
 pub enum Pages<'a> {
-    /// States or outlines, and the clock that they were stripped by.
+    /// Pages of item states or outlines, and the shard clock that was stripped from the items'
+    /// contexts.
     States(Context, Vec<SourcePage<'a>>),
     Hashes(Vec<HashPage>),
-    /// The first item has this many bytes, which exceeds the request's limit.
+    /// The first item exceeds the request's size limit. The field is the item's size in bytes.
     TooLarge(usize),
 }
 
@@ -103,13 +107,14 @@ impl PageReply<'_> {
     }
 }
 
-/// `None` if this replica failed, so that a quorum read uses the others.
+/// Converts the result of a local read to an `Option`. A store error is logged and becomes `None`,
+/// so that the quorum read continues with other replicas.
 pub(super) fn or_log<T>(reply: Result<T, StoreError>) -> Option<T> {
     let log = |error: &StoreError| log::error!("reading from other replicas instead: {error}");
     reply.inspect_err(log).ok()
 }
 
-/// Brings an item into memory.
+/// Prefetches an item's row from disk, so that the following read does not block.
 pub(super) fn fetch_item(shards: &Shards, key: &ItemKey) -> Fetch {
     shards.fetch(
         || key.clone(),
@@ -117,7 +122,8 @@ pub(super) fn fetch_item(shards: &Shards, key: &ItemKey) -> Fetch {
     )
 }
 
-/// Brings into memory what [`read_items`] reads for each of `readers`, until the budget is spent.
+/// Prefetches from disk the rows that [`read_items`] will read for each of `readers`, within
+/// `budget`. Neither the readers nor the budget are advanced.
 pub fn fetch_items(
     shards: &Shards,
     partition: PartitionHash,
@@ -142,7 +148,8 @@ pub fn fetch_items(
     })
 }
 
-/// Brings into memory what [`scan_page`] reads for each of `queries`, until the budget is spent.
+/// Prefetches from disk the rows that [`scan_page`] will read for each of `queries`, within
+/// `budget`.
 fn fetch_pages(
     shards: &Shards,
     partition: PartitionHash,
@@ -186,7 +193,8 @@ fn fetch_pages(
     })
 }
 
-/// The state hash of an item; `None` if it has no row.
+/// Reads the hash of an item's state from the local replica. The hash is `None` if the item has no
+/// row.
 pub async fn item_hash(shards: &Shards, key: &ItemKey) -> Result<Vote<Option<u64>>, StoreError> {
     fetch_item(shards, key).done().await?;
     let shard = key.partition.shard();
@@ -199,8 +207,8 @@ pub async fn item_hash(shards: &Shards, key: &ItemKey) -> Result<Vote<Option<u64
     Ok(Vote::of(shards, shard, had_vote, hash))
 }
 
-/// Passes an item's stripped state and the shard clock to `take`, as `item_within` returns the
-/// state.
+/// Reads an item from the local replica, and passes its stored state and the shard clock to `take`.
+/// If the item's values exceed `bytes_max` bytes, `take` gets their size instead of the state.
 pub async fn item_state<T>(
     shards: &Shards,
     key: &ItemKey,
@@ -217,8 +225,8 @@ pub async fn item_state<T>(
     Ok(take(Vote::of(shards, shard, had_vote, (item, clock))))
 }
 
-/// The item, which is empty if it has no row; or its size, if its values have more than `bytes_max`
-/// bytes.
+/// Reads an item from `snapshot`. Returns an empty item if there is no row. If the item's values
+/// exceed `bytes_max` bytes, the inner result is an error with their size.
 pub(super) fn item_within<'s>(
     snapshot: &'s impl Snapshot,
     key: &ItemKey,
@@ -233,7 +241,8 @@ pub(super) fn item_within<'s>(
     })
 }
 
-/// Passes the pages of one snapshot to `take`. States borrow from the snapshot.
+/// Reads the pages for `request` from one snapshot of the local replica, and passes them to `take`
+/// in the requested `form`. The item states borrow from the snapshot.
 pub async fn pages<T>(
     shards: &Shards,
     request: PageRequest<'_>,
@@ -245,7 +254,8 @@ pub async fn pages<T>(
         queries,
         limits,
     } = request;
-    // A query limits the items that are listed. Omitted tombstones count only against a full page.
+    // Each query's own limit applies to the items that it returns. Omitted tombstones count only
+    // against the limit of a full page.
     let mut budget = PageBudget::new(PageLimits {
         items_max: PAGE_ITEMS_MAX,
         ..limits
@@ -276,7 +286,7 @@ pub async fn pages<T>(
     let pages = match form {
         PageForm::StatesIfAllFit if omitted.is_none() => Pages::States(clock, Vec::new()),
         PageForm::States | PageForm::StatesIfAllFit => {
-            // A larger item spends the budget, so only the last page can have one.
+            // An oversized item uses up the budget, so only the last page can contain such an item.
             match pages.pop().map(|last| last.within(limits.item_bytes_max)) {
                 Some(Err(bytes)) if pages.is_empty() => Pages::TooLarge(bytes),
                 last => {
@@ -299,8 +309,8 @@ pub async fn pages<T>(
     Ok(take(Vote::of(shards, partition.shard(), had_vote, reply)))
 }
 
-/// The state hashes of the first of `keys`, as far as one page goes. An item without a row has the
-/// hash zero.
+/// Returns the local state hashes of `keys`, in order, for as many keys as fit into one page. The
+/// hash of an item without a row is zero. Returns no hashes if the read fails.
 pub async fn key_hashes(shards: &Shards, partition: PartitionHash, keys: &[SortKey]) -> Vec<u64> {
     let selection = Selection::Keys(keys.to_vec());
     let queries = &[PageQuery::new(&selection, PAGE_ITEMS_MAX, true)];
@@ -313,7 +323,8 @@ pub async fn key_hashes(shards: &Shards, partition: PartitionHash, keys: &[SortK
         Pages::Hashes(mut pages) => pages.pop(),
         Pages::States(..) | Pages::TooLarge(_) => None,
     };
-    // The reader asks for the items whose hashes are missing, and gets the error then.
+    // Ignore errors here. The reader requests the items whose hashes are missing, and gets the
+    // error then.
     let page = pages(shards, request, PageForm::Hashes, first)
         .await
         .ok()
@@ -321,8 +332,9 @@ pub async fn key_hashes(shards: &Shards, partition: PartitionHash, keys: &[SortK
     page.map_or(Vec::new(), |page| page.hashes_of(keys))
 }
 
-/// The keys of a page that changed since the pairs `seen` of a seen marker; without pairs, all
-/// keys.
+/// Returns one page of the keys in `selection` that have changed at the local replica since a seen
+/// marker. `seen` contains the marker's pairs of writer id and sequence number. If it is empty, all
+/// keys count as changed.
 pub async fn changed_keys(
     shards: &Shards,
     partition: PartitionHash,
@@ -368,14 +380,14 @@ pub async fn changed_keys(
     })
 }
 
-/// At most `rows_max` partitions of a bucket that have entries.
+/// Lists at most `rows_max` non-empty partitions of `bucket` in `range` from the local store.
 pub async fn partitions(
     shards: &Shards,
     bucket: BucketId,
     range: &KeyRange,
     rows_max: usize,
 ) -> Result<PartitionsPage, StoreError> {
-    // Read before and after the snapshots, as for a `Vote`.
+    // As for a `Vote`, check both before and after the snapshots which shards may not serve reads.
     let voteless = || ShardIndex::all().filter(|shard| !shards.may_read(*shard));
     let mut page = PartitionsPage {
         voteless: voteless().collect(),
@@ -405,7 +417,8 @@ pub async fn partitions(
     }
 }
 
-/// At most `rows_max` partitions of a bucket, from a new snapshot.
+/// Reads at most `rows_max` partitions of `bucket` from a new snapshot. Expired values are
+/// subtracted from their counters.
 pub(super) async fn fetch_index_page(
     shards: &Shards,
     bucket: BucketId,
@@ -430,8 +443,8 @@ pub(super) async fn fetch_index_page(
         return Ok(page);
     }
 
-    // Too many values are due to subtract them on this thread. They and the counters must come from
-    // one snapshot, so the read cannot be cut into time slices.
+    // Too many values have expired to subtract them on this thread. The expired values and the
+    // counters must come from one snapshot, so the read cannot be split into time slices.
     let store = Arc::clone(store);
     let range = range.clone();
     let whole = move || read(&store.snapshot()?, &range, usize::MAX);
@@ -440,11 +453,12 @@ pub(super) async fn fetch_index_page(
         .expect("no store has that many rows"))
 }
 
-/// Advances a reader over one snapshot, until the budget is spent, the selection ends, or the next
-/// item exceeds `item_bytes_max`.
+/// Reads the next items of `reader` from one snapshot and passes them to `emit`, until the budget
+/// is spent, the selection ends, or the next item exceeds `item_bytes_max`.
 ///
 /// # Errors
-/// [`ReadError::TooLarge`] if that item is the first, or [`ReadError::Store`].
+/// [`ReadError::TooLarge`] if an item exceeds `item_bytes_max` before any item was emitted, or
+/// [`ReadError::Store`].
 pub fn read_items<'s>(
     snapshot: &'s impl Snapshot,
     partition: PartitionHash,
@@ -468,8 +482,8 @@ pub fn read_items<'s>(
     Ok(ReadProgress::End)
 }
 
-/// Reads a page of items. It borrows from the snapshot, so no value is copied. Skipped items are
-/// charged to the budget here; the reader charges the returned ones.
+/// Reads a page of items. The page borrows from the snapshot, so no value is copied. This function
+/// charges only skipped items to `budget`. The `ItemsReader` charges the returned items.
 ///
 /// # Errors
 /// [`StoreError`] if the snapshot cannot be read, or returns rows out of order.
@@ -482,7 +496,8 @@ pub(crate) fn items_page<'s>(
     scan_page(snapshot, partition, query, budget, &mut |_| ())
 }
 
-/// Like [`items_page`], and passes the items that it reads and skips to `on_omitted`.
+/// Reads a page of items like [`items_page`], and also passes each item that it scans but skips to
+/// `on_omitted`.
 fn scan_page<'s>(
     snapshot: &'s impl Snapshot,
     partition: PartitionHash,
@@ -553,14 +568,15 @@ fn scan_page<'s>(
     Ok(page)
 }
 
-/// Whether the page of `query` includes this row.
+/// Returns whether the row passes the filters of `query`, and so belongs in its page.
 fn is_listed(query: PageQuery<'_>, stored: &StoredItem<'_>) -> bool {
     let is_unseen =
         |unseen: Unseen| unseen.is_unseen(stored.changed) && stored.item.sibling_count() > 0;
     query.unseen.is_none_or(is_unseen) && (query.with_tombstones || !stored.item.is_tombstone())
 }
 
-/// Reads at most `rows_max` partitions, within the budget.
+/// Reads at most `rows_max` partitions of `bucket` in `range` from `snapshot`, stopping early if
+/// `budget` is spent.
 ///
 /// # Errors
 /// [`StoreError`] if the snapshot cannot be read, or returns rows out of order.

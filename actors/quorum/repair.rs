@@ -12,18 +12,21 @@ use troupe_shard::message::{MergeAnswer, MergeRequest};
 use troupe_shard::{ItemState, States};
 use troupe_transport::{Link, Subsystem};
 
-/// Whether a read waits for its repair.
+/// Whether a read waits for read repair before it returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RepairTime {
-    /// Every later read includes what this one returns.
+    /// The read waits for the repair, so every later read includes what this read returns.
     BeforeAnswer,
-    /// The read includes every acknowledged write. A later one may lack any other write that it
-    /// returns.
+    /// The repair runs in the background. The read includes every acknowledged write, but may also
+    /// return an unacknowledged write that a later read does not return.
     Background,
 }
 
-/// Asks the replica `node` to merge filled states. Resolves to whether they are durable there, for
-/// which it has [`READ_REPAIR_TIMEOUT_MS`]. They may still become durable later.
+/// Sends item states to the replica `node` to be merged. The states must be *filled*: their
+/// contexts must include the shard clock.
+///
+/// Resolves to whether the replica stored them durably within [`READ_REPAIR_TIMEOUT_MS`]. After
+/// `false`, the replica may still store them later.
 pub fn read_repair<'a>(
     router: &Router,
     node: NodeId,
@@ -35,8 +38,8 @@ pub fn read_repair<'a>(
     let deadline = Duration::from_millis(READ_REPAIR_TIMEOUT_MS);
 
     if node == router.node() {
-        // The layout version that the read uses may have drained. Rows that arrive after that would
-        // never be removed.
+        // This node may have given up the shard since the read took its layout. Rows that are
+        // stored after that would never be removed.
         if !router.layout().keeps(node, shard) {
             return Box::pin(std::future::ready(false));
         }
@@ -62,7 +65,8 @@ pub fn read_repair<'a>(
     })
 }
 
-/// Filled states need no clock beside them.
+/// Encodes item states for a merge at a replica. The states must be filled (their contexts include
+/// the shard clock), so they are sent with an empty clock.
 pub fn encode<'a>(
     partition: &Partition,
     states: impl IntoIterator<Item = (&'a SortKey, &'a Item<'a>)>,

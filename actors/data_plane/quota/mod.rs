@@ -1,12 +1,13 @@
-//! The quotas of access keys and users, at the node that receives a write.
+//! Enforces the quotas of access keys and users (temporary credentials), on the node that receives
+//! a write.
 //!
 //! ```text
 //! count what the caller stores ─▶ reserve what the write may add ─▶ the coordinator checks the real growth
-//! (only if room is short)         (until the next count)            (against the room that the write brings)
+//! (only if room is short)         (until the next count)            (against the quota sent with the write)
 //! ```
 //!
-//! Nothing is stored for a user, and an idle one costs nothing: a count reads the rows of the
-//! partitions under a prefix.
+//! No usage record is stored for a user, so an idle user costs nothing. Instead, usage is counted
+//! on demand from the index rows of the partitions under the user's prefix.
 
 mod core;
 
@@ -26,15 +27,18 @@ use troupe_quorum::router::Router;
 use troupe_shard::Quota;
 use troupe_store::totals::Growth;
 
-/// The scopes that this node has counted.
+/// This node's usage estimates for all quota scopes (the sets of partitions that quotas apply to).
 #[derive(Default)]
 pub(crate) struct QuotaScopes {
-    /// Buckets are in theirs only for their writes in flight, because the shards count them.
+    /// One table each for access keys, users and buckets. The bucket table tracks only writes in
+    /// flight, because the shards count a bucket's stored usage.
     tables: PerScope<ScopeTable>,
 }
 
-/// Room in the quotas of a key, a user and a bucket, for one write. If it is dropped, the write's
-/// outcome counts as unknown.
+/// Room reserved for one write in the quotas of its access key, user and bucket.
+///
+/// If the reservation is dropped without a call to `end`, the write's outcome is unknown, and the
+/// room counts as used.
 #[must_use]
 pub struct QuotaReservation {
     router: Arc<Router>,
@@ -49,14 +53,15 @@ struct ScopeTable(Mutex<BTreeMap<Arc<QuotaScope>, Arc<TrackedScope>>>);
 struct TrackedScope {
     scope: Arc<QuotaScope>,
     created: Instant,
-    /// A key's is locked before a user's, and that before a bucket's.
+    /// The usage estimate. The lock order across scopes is access key, then user, then bucket.
     usage: Mutex<ScopeUsage>,
-    /// Held by the running count.
+    /// Locked while a count runs, so that the scope has only one count at a time.
     counting: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl QuotaScopes {
-    /// See [`super::Replicas::reserve`].
+    /// Reserves quota for a write, recounting the caller's usage first if necessary. See
+    /// [`super::Replicas::reserve`].
     pub(crate) async fn reserve(
         &self,
         router: &Arc<Router>,
@@ -84,8 +89,8 @@ impl QuotaScopes {
             )
         };
 
-        // Count the key's and the user's scope again where that is due. The write may wait for the
-        // first count, so the second decision looks at the usage anew.
+        // Recount the scopes of the access key and the user if necessary. The write may wait for
+        // the key's count, so the usage is read again before the decision about the user's count.
         let usage = || {
             let of_scope = |scope: &Option<Arc<TrackedScope>>| Some(*scope.as_ref()?.usage());
             scopes.each_ref().map(|it| of_scope(it).unwrap_or_default())
@@ -104,7 +109,8 @@ impl QuotaScopes {
             scope.count_if_due(router, usage.user, has_credit).await;
         }
 
-        // All scopes stay locked until the room is taken, so no other write gets the same room.
+        // Keep all scopes locked until the room is reserved, so that no other write gets the same
+        // room.
         let locked = scopes
             .each_ref()
             .map(|scope| scope.as_deref().map(TrackedScope::usage));
@@ -125,14 +131,16 @@ impl QuotaScopes {
         }
     }
 
-    /// See [`super::Replicas::recount_key`].
+    /// Recounts the usage in an access key's scope, unless the scope is known to be large. See
+    /// [`super::Replicas::recount_key`].
     pub(crate) async fn recount_key(&self, router: &Arc<Router>, scope: &QuotaScope) {
         let scope = self.tables.key.get(scope);
         let counts_begun = scope.usage().counts_begun();
         scope.count_after(router, counts_begun).await;
     }
 
-    /// See [`super::Replicas::stored_bytes_of_key`].
+    /// Returns the bytes stored in an access key's scope according to the last count. See
+    /// [`super::Replicas::stored_bytes_of_key`].
     pub(crate) fn stored_bytes_of_key(&self, router: &Arc<Router>, scope: &QuotaScope) -> u64 {
         let scope = self.tables.key.get(scope);
         let usage = *scope.usage();
@@ -144,17 +152,20 @@ impl QuotaScopes {
 }
 
 impl QuotaReservation {
-    /// The quota that the write has to bring to its coordinator.
+    /// Returns the quota to send with the write. The coordinating replica checks the write's real
+    /// growth against it.
     pub fn quota(&self) -> Quota {
         self.quota
     }
 
-    /// Whether the caller has temporary credentials.
+    /// Returns whether the write was made with temporary credentials.
     pub fn is_of_user(&self) -> bool {
         self.scopes.user.is_some()
     }
 
-    /// Ends the reservation of a write that has been stored, or that certainly never will be.
+    /// Releases the reservation once the write's outcome is known. If `is_stored` is set, the
+    /// reserved room counts as used until the next count. Pass `false` only if the write will
+    /// certainly never be stored.
     pub fn end(mut self, is_stored: bool) {
         let reserved = std::mem::take(&mut self.reserved);
         for scope in self.scopes.each_ref().into_values().flatten() {
@@ -164,7 +175,8 @@ impl QuotaReservation {
 }
 
 impl Drop for QuotaReservation {
-    /// A write goes on when its client hangs up, so the next count might miss it.
+    /// Keeps the room reserved for another `WRITE_TIMEOUT_S`, and then counts it as used. A write
+    /// continues after its client disconnects, so a count that starts earlier could miss the write.
     fn drop(&mut self) {
         if self.reserved != Growth::default() {
             let scopes = std::mem::take(&mut self.scopes);
@@ -210,7 +222,11 @@ impl TrackedScope {
         u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Counts the scope if its `usage` is old, or leaves this node no credit for a write.
+    /// Recounts the scope if `usage` is out of date, or if `has_credit` is false (this node has too
+    /// little room to admit the write without a count).
+    ///
+    /// Waits for the count if it is the first, or if credit is short and the scope is small.
+    /// Otherwise the count runs in the background.
     async fn count_if_due(
         self: &Arc<Self>,
         router: &Arc<Router>,
@@ -233,7 +249,9 @@ impl TrackedScope {
         }
     }
 
-    /// Waits for a count that begins after the first `counts_begun`. Concurrent writes share it.
+    /// Waits for a new count of the scope. `counts_begun` is the number of counts that had started
+    /// when the caller read the usage. If another count has started since, that count is enough, so
+    /// concurrent writes share one count. Does not count a scope that is known to be large.
     async fn count_after(self: &Arc<Self>, router: &Arc<Router>, counts_begun: u64) {
         let guard = Arc::clone(&self.counting).lock_owned().await;
         let usage = *self.usage();
@@ -243,7 +261,8 @@ impl TrackedScope {
             if let delay_ms @ 1.. = usage.delay_left_ms(self.now_ms()) {
                 tokio::time::sleep(Duration::from_millis(delay_ms)).await;
             }
-            // The task outlives a client that hangs up. It fails only if the node stops.
+            // Count in a separate task, which continues if the client disconnects. The task fails
+            // only if the node shuts down.
             let count = Arc::clone(self).count(Arc::clone(router), guard);
             let _ = router.spawn(for_tenant(current_tenant(), count)).await;
         }
@@ -252,8 +271,8 @@ impl TrackedScope {
     async fn count(self: Arc<Self>, router: Arc<Router>, _guard: OwnedMutexGuard<()>) {
         self.usage().begin_count();
 
-        // A prefix is counted from the rows of its partitions. Whole buckets have their totals in
-        // memory, and are asked for together.
+        // A prefix is counted from the index rows of its partitions. The totals of whole buckets
+        // are in memory, and are requested together.
         let mut count = ScopeCount::default();
         let mut buckets = Vec::new();
         for (bucket, prefix) in &self.scope.0 {

@@ -1,14 +1,15 @@
-//! Where the watchers of one bucket stand in the change logs of the nodes, and what each has to do
-//! next.
+//! Tracks the positions of one bucket's watchers in the nodes' change logs, and decides what each
+//! watcher must do next.
 //!
-//! Every acknowledged write is committed at a write quorum. So the logs of a read quorum of every
-//! shard together name every acknowledged write. A watcher has a *cursor* in each log, and misses
-//! nothing as long as its usable cursors make up such quorums. Otherwise it starts over.
+//! Every acknowledged write is committed at a write quorum, so the logs of a read quorum of every
+//! shard together contain every acknowledged write. A watcher has a *cursor* in each log. It misses
+//! nothing as long as its usable cursors form such quorums. Otherwise it must start over with a
+//! listing.
 //!
-//! The node reads each log once, for all its watchers, and marks the cursors of those whose prefix
-//! is affected as *behind*. Any other cursor is implicitly at the log's *head*, as far as the node
-//! has read. So a change costs nothing for the watchers that it does not concern, and their cursors
-//! do not age.
+//! The node reads each log once for all its watchers. The position up to which it has read is the
+//! log's *head*. When a change matches a watcher's prefix, the watcher's cursor is marked as
+//! *behind*. Every other cursor implicitly moves with the head. A change therefore costs nothing
+//! for the watchers that it does not affect, and their cursors do not become outdated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::NodeId;
@@ -21,17 +22,17 @@ pub(crate) struct WatcherId(u64);
 /// What a watcher must do next.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum WatchPlan {
-    /// Wait: some node has neither answered nor failed yet.
+    /// Wait, because the first read of some node's log has neither succeeded nor failed yet.
     Wait,
-    /// Too few nodes can be reached.
+    /// Fail, because the reachable nodes do not form a read quorum of every shard.
     Unavailable,
-    /// Changes may have been missed. The cursors are now at the heads, and the watcher lists the
-    /// bucket after this.
+    /// Changes may have been missed. The watcher's cursors have been moved to the ends of the logs,
+    /// and the watcher must list the bucket.
     Reset,
-    /// Read these logs from these positions, deliver the items, and only then report
-    /// [`WatchTable::delivered`].
+    /// Read these nodes' logs from the given positions, deliver the changed items, and only then
+    /// call [`WatchTable::delivered`].
     Read(Vec<(NodeId, LogPosition)>),
-    /// Wait until the watcher is woken.
+    /// The watcher has caught up. Wait until it is woken.
     Idle,
 }
 
@@ -42,17 +43,18 @@ pub(crate) struct WatchTable {
     sets: Vec<(Vec<NodeId>, usize)>,
     sources: BTreeMap<NodeId, Source>,
     watchers: BTreeMap<WatcherId, Watcher>,
-    /// The watchers that a change can affect: those with a cursor that is not behind. The others
-    /// read on anyway.
+    /// The watchers that have at least one cursor that is not behind, indexed by prefix. Only these
+    /// watchers need to be woken by a change, because the remaining watchers keep reading anyway.
     by_prefix: BTreeMap<String, BTreeSet<WatcherId>>,
     next_watcher: u64,
 }
 
-/// A node whose log is read.
+/// The state of one node whose change log is being followed.
 #[derive(Debug, Default)]
 struct Source {
     head: Option<LogPosition>,
-    /// `None` until the first attempt has ended.
+    /// Whether the last attempt to read the node's log succeeded. `None` until the first attempt
+    /// has ended.
     is_reachable: Option<bool>,
 }
 
@@ -60,8 +62,9 @@ struct Source {
 struct Watcher {
     prefix: String,
     cursors: BTreeMap<LogId, Cursor>,
-    /// Future cursors in logs that are new to the watcher. Such a log lacks earlier writes, so it
-    /// counts only after the other logs were read to their ends.
+    /// The offsets of pending cursors in logs that are new to this watcher, for example after a
+    /// node's restart. A new log lacks earlier writes, so it counts towards a quorum only after the
+    /// watcher has read its other logs to the end.
     joining: BTreeMap<LogId, u64>,
     is_caught_up: bool,
 }
@@ -69,18 +72,19 @@ struct Watcher {
 #[derive(Clone, Copy, Debug)]
 struct Cursor {
     offset: u64,
-    /// Whether a change after `offset` may concern the watcher.
+    /// Whether the log may contain a change after `offset` that matches the watcher's prefix.
     is_behind: bool,
-    /// Whether the log must be read to its end once, before the watcher is caught up or other logs
-    /// join.
+    /// Whether the watcher must read this log to its end once before it counts as caught up, or may
+    /// start using new logs.
     must_drain: bool,
-    /// Whether the last delivery from `offset` failed, because the log's own replica did not return
-    /// the items.
+    /// Whether the last delivery from `offset` failed because the replica that logged the items did
+    /// not return them.
     has_failed: bool,
 }
 
 impl WatchTable {
-    /// Sets the read sets. Returns the nodes whose logs are to be read.
+    /// Replaces the read sets (the groups of replicas that serve reads, each with its read quorum).
+    /// Returns the nodes whose logs must be followed.
     pub(crate) fn set_read_sets(&mut self, sets: Vec<(Vec<NodeId>, usize)>) -> BTreeSet<NodeId> {
         let nodes: BTreeSet<NodeId> = sets.iter().flat_map(|(nodes, _)| nodes).copied().collect();
         self.sources.retain(|node, _| nodes.contains(node));
@@ -91,8 +95,8 @@ impl WatchTable {
         nodes
     }
 
-    /// Adds a watcher of the partitions that begin with `prefix`, which has received everything
-    /// before `positions`.
+    /// Adds a watcher of the partitions whose keys start with `prefix`. The watcher has already
+    /// received all changes before `positions`.
     pub(crate) fn add(&mut self, prefix: String, positions: &[LogPosition]) -> WatcherId {
         let id = WatcherId(self.next_watcher);
         self.next_watcher += 1;
@@ -121,13 +125,14 @@ impl WatchTable {
         );
     }
 
-    /// How far this node has read the log of `node`.
+    /// Returns the position up to which this node has read the change log of `node`.
     pub(crate) fn head(&self, node: NodeId) -> Option<LogPosition> {
         self.sources.get(&node)?.head
     }
 
-    /// Takes the page of all partitions that follows [`WatchTable::head`]. Returns the watchers to
-    /// wake.
+    /// Advances the head of `node`'s log past `page`, and marks the cursors of the affected
+    /// watchers as behind. `page` must start at [`WatchTable::head`] and cover all partitions.
+    /// Returns the watchers to wake.
     pub(crate) fn advance_head(&mut self, node: NodeId, page: &LogPage) -> Vec<WatcherId> {
         let Some(source) = self.sources.get_mut(&node) else {
             return Vec::new();
@@ -172,7 +177,8 @@ impl WatchTable {
             return concerned.into_iter().collect();
         }
 
-        // A delivery that failed with the link says nothing about the replica.
+        // The node is reachable again. A delivery that failed because the link was down says
+        // nothing about the replica, so clear the failures.
         let cursors = self
             .watchers
             .values_mut()
@@ -181,7 +187,7 @@ impl WatchTable {
         self.watchers.keys().copied().collect()
     }
 
-    /// The log of `node` cannot be read at present. Returns the watchers to wake.
+    /// Marks the log of `node` as currently unreadable. Returns the watchers to wake.
     pub(crate) fn unreachable(&mut self, node: NodeId) -> Vec<WatcherId> {
         let is_news = |source: &mut Source| source.is_reachable.replace(false) != Some(false);
         if self.sources.get_mut(&node).is_some_and(is_news) {
@@ -191,7 +197,8 @@ impl WatchTable {
         }
     }
 
-    /// The watcher's next step. It must have finished or abandoned the previous one.
+    /// Decides what the watcher `id` must do next. The watcher must have finished or abandoned its
+    /// previous step.
     pub(crate) fn plan(&mut self, id: WatcherId) -> WatchPlan {
         let is_any_untried = self
             .sources
@@ -209,7 +216,8 @@ impl WatchTable {
         let heads: BTreeMap<NodeId, LogPosition> = reachable
             .filter_map(|(node, source)| Some((*node, source.head?)))
             .collect();
-        // Whether the reachable logs that count make a quorum of every replica set.
+        // Returns whether the reachable logs that satisfy `counts` form a read quorum of every read
+        // set.
         let covers = |counts: &dyn Fn(&LogPosition) -> bool| {
             let counts = |node: &&NodeId| heads.get(node).is_some_and(counts);
             self.sets
@@ -263,8 +271,9 @@ impl WatchTable {
         }
     }
 
-    /// The watcher has delivered the items of `page`, which `node` returned for the position
-    /// `from`.
+    /// Records that the watcher has delivered the items in `page`, which `node` returned for the
+    /// position `from`. Advances the watcher's cursor in that log, or removes the cursor if the
+    /// page reports a gap.
     pub(crate) fn delivered(
         &mut self,
         id: WatcherId,
@@ -294,9 +303,11 @@ impl WatchTable {
         self.assert_invariants(id);
     }
 
-    /// The replica that keeps `log` did not return the items that it had logged, so the watcher
-    /// abandons its step. After a second time in a row the log counts as new: a replica that may
-    /// not vote would hold the watcher up for ever.
+    /// Records that the replica that owns `log` did not return the items that it had logged, so the
+    /// watcher has abandoned its step.
+    ///
+    /// After two consecutive failures, the watcher's cursor is removed and the log counts as new.
+    /// Otherwise a replica that does not serve reads would block the watcher forever.
     pub(crate) fn failed(&mut self, id: WatcherId, log: LogId) {
         let Some(Watcher { cursors, .. }) = self.watchers.get_mut(&id) else {
             return;
@@ -309,7 +320,8 @@ impl WatchTable {
         }
     }
 
-    /// The positions before which the watcher has received everything.
+    /// Returns the watcher's position in each log. The watcher has received all changes before
+    /// these positions.
     pub(crate) fn positions(&self, id: WatcherId) -> Vec<LogPosition> {
         let Some(watcher) = self.watchers.get(&id) else {
             return Vec::new();
@@ -322,15 +334,15 @@ impl WatchTable {
         watcher.cursors.iter().map(position).collect()
     }
 
-    /// Whether, as of its last plan, the watcher has received every change that was acknowledged
-    /// before it was added or reset.
+    /// Returns whether, as of the last call to `plan`, the watcher has received every change that
+    /// was acknowledged before the watcher was added or reset.
     pub(crate) fn is_caught_up(&self, id: WatcherId) -> bool {
         self.watchers
             .get(&id)
             .is_some_and(|watcher| watcher.is_caught_up)
     }
 
-    /// Takes a watcher out of `by_prefix`.
+    /// Removes a watcher from the `by_prefix` index.
     fn unlist(&mut self, id: WatcherId) {
         let Some(Watcher { prefix, .. }) = self.watchers.get(&id) else {
             return;
@@ -344,7 +356,8 @@ impl WatchTable {
         }
     }
 
-    /// The last known heads of all nodes.
+    /// Returns the position up to which this node has read each log, including the logs of nodes
+    /// that are now unreachable.
     fn known_heads(&self) -> BTreeMap<LogId, LogPosition> {
         self.sources
             .values()
@@ -364,7 +377,7 @@ impl WatchTable {
         let listed = self.by_prefix.get(&watcher.prefix);
         let is_listed = listed.is_some_and(|ids| ids.contains(&id));
         for (log, cursor) in &watcher.cursors {
-            // Otherwise the cursor would follow the head past a change that concerns it.
+            // Otherwise the cursor would move with the head past a change that matches its prefix.
             debug_assert!(
                 cursor.is_behind || is_listed,
                 "a watcher with a cursor at a head is found by its prefix"
@@ -382,8 +395,10 @@ impl WatchTable {
 }
 
 impl Watcher {
-    /// Forgets logs that have ended. Each of the `unreachable` nodes may have one that this node
-    /// does not know, and that the client needs when it resumes elsewhere.
+    /// Removes the cursors in logs that no longer exist, that is, logs that are not in `known`.
+    ///
+    /// Keeps up to `unreachable` cursors in unknown logs. Each unreachable node may own such a log,
+    /// and the client needs that cursor if it resumes on another node.
     fn forget_ended(&mut self, known: &BTreeMap<LogId, LogPosition>, unreachable: usize) {
         let mut unknown = 0..unreachable;
         self.cursors
@@ -391,8 +406,11 @@ impl Watcher {
         self.joining.retain(|log, _| known.contains_key(log));
     }
 
-    /// Lets new logs join. `known` are the heads of all nodes, and `reachable` those of the nodes
-    /// that answer. The cursors in the latter make up read quorums.
+    /// Adds cursors for logs that are new to the watcher. The new cursors become usable, and the
+    /// watcher counts as caught up, once it has read its reachable old logs to the end.
+    ///
+    /// `known` contains the log heads of all nodes, and `reachable` the heads of the nodes that
+    /// respond. The watcher's cursors in the reachable logs must form read quorums.
     fn admit(
         &mut self,
         known: &BTreeMap<LogId, LogPosition>,
@@ -407,7 +425,7 @@ impl Watcher {
             }
         }
 
-        // The new logs count only once the reachable old ones have been read to their ends.
+        // The new logs count only after the reachable old logs have been read to the end.
         let mut cursors = reachable
             .values()
             .filter_map(|head| self.cursors.get(&head.log));
@@ -433,8 +451,8 @@ impl Cursor {
         }
     }
 
-    /// The offset before which the watcher has received everything, given the head of the cursor's
-    /// log.
+    /// Returns the offset before which the watcher has received all changes. A cursor that is not
+    /// behind implicitly advances to `head`, the position up to which this node has read the log.
     fn offset_given(self, head: LogPosition) -> u64 {
         if self.is_behind {
             self.offset
@@ -443,7 +461,8 @@ impl Cursor {
         }
     }
 
-    /// The same for a cursor in `log`, whose head may be unknown.
+    /// Returns the offset in `log` before which the watcher has received all changes. Looks up the
+    /// log's head in `heads`, and returns the stored offset if the head is unknown.
     fn offset_among(self, log: LogId, heads: &BTreeMap<LogId, LogPosition>) -> u64 {
         heads
             .get(&log)

@@ -1,7 +1,9 @@
-//! Following all changes of a bucket, through the change logs of the nodes that hold it.
+//! Follows all changes in a bucket through the change logs of the nodes that store it. A change log
+//! is a node's in-memory list of the keys that it has committed.
 //!
-//! One task for each watched bucket reads the heads of the nodes' logs into a table of watchers,
-//! and each [`BucketWatch`] reads the parts that concern it.
+//! For each watched bucket, one task reads the new entries of all nodes' logs and marks the
+//! affected watchers in a table. Each [`BucketWatch`] then reads the log entries for its own
+//! prefix.
 
 mod core;
 #[cfg(test)]
@@ -28,31 +30,34 @@ use troupe_quorum::router::Router;
 use troupe_quorum::router::signals::Subscriber;
 use troupe_shard::{LogPage, LogPosition};
 
-/// One client's watch of a bucket. It names the items that changed, and holds no layout between two
-/// calls.
+/// One client's watch of a bucket. It reports the keys of changed items. It holds no `Layout`
+/// between calls, so it does not delay layout changes.
 pub struct BucketWatch {
     watched: Arc<WatchedBucket>,
     id: WatcherId,
     prefix: String,
     wake: Arc<Notify>,
-    /// The pages behind the last [`WatchStep::Changed`], without their changes.
+    /// The log pages that the last [`WatchStep::Changed`] was built from, with their lists of
+    /// changes removed. They are used to advance the cursors once the items have been delivered.
     undelivered: Vec<(NodeId, LogPosition, LogPage)>,
-    /// Bytes of changes in the next step. The positions move only between steps. So the first step
-    /// has one change of each log, and steps grow with what was read: a client whose connections
-    /// are short still advances.
+    /// The maximum bytes of log entries to read in the next step.
+    ///
+    /// The watch's positions advance only between steps. The first step therefore reads one change
+    /// from each log, and the limit grows with the number of changes read, so that a client with
+    /// short-lived connections still makes progress.
     step_bytes: usize,
 }
 
-/// What a [`BucketWatch`] found.
+/// The result of one step of a [`BucketWatch`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum WatchStep {
-    /// Changes may have been missed. A listing that begins now, together with the later steps,
-    /// misses nothing.
+    /// Changes may have been missed, so the client must list the bucket again. A listing that
+    /// begins now, together with the later steps, misses nothing.
     Reset,
-    /// These items changed; there may be none. Read and deliver them, then call
-    /// [`BucketWatch::delivered`].
+    /// The keys of the changed items, by partition. The map may be empty. Read and deliver the
+    /// items, then call [`BucketWatch::delivered`].
     Changed(BTreeMap<PartitionKey, LoggedItems>),
-    /// Nothing is left to read before [`BucketWatch::changed`] returns.
+    /// The watch has caught up. Wait for [`BucketWatch::changed`] before the next step.
     Idle,
 }
 
@@ -60,29 +65,31 @@ pub(crate) enum WatchStep {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct LoggedItems {
     pub(crate) sort_keys: BTreeSet<SortKey>,
-    /// The nodes whose logs name one of them.
+    /// The nodes whose change logs contain at least one of `sort_keys`.
     nodes: Vec<NodeId>,
 }
 
-/// The items that the change logs of a bucket name after some positions.
+/// The keys that the nodes' change logs of a bucket contain after given positions.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct LoggedChanges {
-    /// If not, changes may have been missed, and there are no keys. A listing that begins now,
-    /// together with the changes after the new positions, misses nothing.
+    /// Whether the logs could be read without a gap. If `false`, changes may have been missed and
+    /// `keys` is empty. A listing that begins now, together with the changes after the new
+    /// `positions`, misses nothing.
     pub is_continuous: bool,
-    /// Whether the keys include every write that was acknowledged before the call.
+    /// Whether `keys` includes every write that was acknowledged before the logs were queried.
     pub is_caught_up: bool,
     pub keys: BTreeMap<PartitionKey, BTreeSet<SortKey>>,
-    /// Where the next call continues. A node's position counts only if the items are read at that
-    /// node.
+    /// The position in each node's log at which the next call continues. The caller may use a
+    /// node's position only if it has read the changed items at that node.
     pub positions: BTreeMap<NodeId, LogPosition>,
 }
 
-/// The buckets that this node's clients watch.
+/// The buckets that clients are watching through this node.
 #[derive(Default)]
 pub struct WatchedBuckets(Mutex<BTreeMap<BucketId, Weak<WatchedBucket>>>);
 
-/// Dropping it, with the last watch of the bucket, ends the task and its subscriptions.
+/// The state shared by all watches of one bucket. It is dropped with the last watch, which stops
+/// the task that follows the logs and ends its subscriptions.
 struct WatchedBucket {
     shared: Arc<Shared>,
     task: AbortHandle,
@@ -98,12 +105,12 @@ struct Shared {
 struct State {
     table: WatchTable,
     wakers: BTreeMap<WatcherId, Arc<Notify>>,
-    /// The layout version whose read sets the table has.
+    /// The layout version that the read sets in `table` were taken from.
     reads_by: Option<u64>,
     nodes: BTreeSet<NodeId>,
 }
 
-/// A subscription to one node's log.
+/// A subscription to one node's change log.
 enum LogSignals {
     Local(Arc<Notify>),
     Remote(Subscriber, Arc<Notify>),
@@ -126,15 +133,17 @@ impl BucketWatch {
         }
     }
 
-    /// A watch of the same partitions that begins with a reset.
+    /// Creates a new watch of the same partitions without any log positions, so that its first step
+    /// is a reset.
     pub(crate) fn without_positions(&self) -> BucketWatch {
         BucketWatch::new(Arc::clone(&self.watched), self.prefix.clone(), &[])
     }
 
-    /// The next step. Changes that were not reported as delivered are returned again.
+    /// Returns the next step of the watch. Changes are returned again until
+    /// [`BucketWatch::delivered`] is called for them.
     ///
     /// # Errors
-    /// [`ReadError::Unavailable`]. The watch keeps its place, and may be asked again.
+    /// [`ReadError::Unavailable`]. The watch keeps its positions, so the call can be retried.
     pub(crate) async fn next_step(&mut self) -> Result<WatchStep, ReadError> {
         let shared = &self.watched.shared;
         self.undelivered.clear();
@@ -173,7 +182,8 @@ impl BucketWatch {
         Ok(WatchStep::Changed(changed))
     }
 
-    /// Takes steps until the watch has caught up, or their keys exceed `bytes_max`.
+    /// Collects changed keys until the watch has caught up, the keys reach `bytes_max` bytes, or a
+    /// gap in the logs is found.
     pub async fn collect(mut self, bytes_max: usize) -> Result<LoggedChanges, ReadError> {
         let mut changes = LoggedChanges {
             is_continuous: true,
@@ -217,9 +227,12 @@ impl BucketWatch {
         })
     }
 
-    /// Whether the items of a partition were read at every replica that logged them. If not, the
-    /// step must be abandoned: the `readers` may lack a write that is still in flight, which is
-    /// then neither delivered nor gone.
+    /// Returns whether `readers`, the replicas at which a partition's changed items were read,
+    /// include every replica that logged those changes.
+    ///
+    /// If not, this records a failure for the logs of the missing replicas, and the caller must
+    /// abandon the step. The `readers` may lack a write that is still in flight, and advancing the
+    /// cursors would skip that write.
     pub(crate) fn confirm_readers(
         &self,
         shard: ShardIndex,
@@ -243,7 +256,8 @@ impl BucketWatch {
         is_confirmed
     }
 
-    /// Moves the positions past the last [`WatchStep::Changed`].
+    /// Advances the log positions past the changes of the last [`WatchStep::Changed`]. Call this
+    /// after the items have been sent to the client.
     pub(crate) fn delivered(&mut self) {
         let mut state = self.watched.shared.state();
         for (node, from, page) in self.undelivered.drain(..) {
@@ -251,17 +265,19 @@ impl BucketWatch {
         }
     }
 
-    /// Waits until there may be a next step. Cancelling it loses nothing.
+    /// Waits until there may be a new step. This method is cancel safe.
     pub(crate) async fn changed(&self) {
         self.wake.notified().await;
     }
 
-    /// Where a later watch, at any node, continues this one: about one position for each node.
+    /// Returns the log positions from which a later watch can resume on any node. There is about
+    /// one position per node.
     pub(crate) fn positions(&self) -> Vec<LogPosition> {
         self.watched.shared.state().table.positions(self.id)
     }
 
-    /// Whether every change that was acknowledged before the watch began was delivered.
+    /// Returns whether the watch has delivered every change that was acknowledged before the watch
+    /// began.
     pub(crate) fn is_caught_up(&self) -> bool {
         self.watched.shared.state().table.is_caught_up(self.id)
     }
@@ -275,8 +291,9 @@ impl Drop for BucketWatch {
     }
 }
 
-/// Subscribes to this node's log of a bucket. A log outlives its subscribers for a while, so that
-/// clients can resume.
+/// Subscribes to this node's change log of `bucket`, creating the log if necessary. Returns a
+/// `Notify` that fires when the log grows. The log is kept for a while after its last subscriber
+/// leaves, so that clients can resume.
 pub fn subscribe_to_log(router: &Router, bucket: BucketId) -> Arc<Notify> {
     let logs = Arc::clone(router.shards().change_logs());
     let (signals, is_new) = logs.subscribe(bucket);
@@ -291,8 +308,8 @@ pub fn subscribe_to_log(router: &Router, bucket: BucketId) -> Arc<Notify> {
 }
 
 impl WatchedBuckets {
-    /// Watches the partitions of a bucket that begin with `prefix`, from where an earlier watch
-    /// ended.
+    /// Starts a watch of the partitions of `bucket` whose keys start with `prefix`. The watch
+    /// resumes from `positions`, the log positions of an earlier watch.
     pub fn watch(
         &self,
         router: &Arc<Router>,
@@ -330,7 +347,8 @@ impl Drop for WatchedBucket {
 }
 
 impl Shared {
-    /// Follows the logs of all nodes that reads go to, until it is aborted.
+    /// Follows the change logs of all nodes that serve reads, and updates that set of nodes when
+    /// the layout changes. Runs until its task is aborted.
     async fn follow_all(self: Arc<Shared>) {
         loop {
             self.apply_layout();
@@ -364,7 +382,8 @@ impl Shared {
         }
     }
 
-    /// Subscribes, reads, waits, as a poll does. Never returns.
+    /// Follows the change log of `node`: subscribes, reads new entries into the watch table, and
+    /// waits for more. After a failure, marks the node as unreachable and retries. Never returns.
     async fn follow(&self, node: NodeId) {
         loop {
             let mut signals = LogSignals::subscribe(&self.router, node, self.bucket).await;
@@ -386,7 +405,8 @@ impl Shared {
         }
     }
 
-    /// `None` if the node does not answer.
+    /// Reads a page of the change log of `node`, starting at `from` and limited to partitions that
+    /// start with `prefix`. Returns `None` if the node does not return a page.
     async fn read(
         &self,
         node: NodeId,
@@ -415,7 +435,7 @@ impl Shared {
         decode(&answer.await.ok()?).ok()
     }
 
-    /// Changes the table, and wakes the watchers that it names.
+    /// Applies `change` to the watch table, and wakes the watchers that `change` returns.
     fn update(&self, change: impl FnOnce(&mut WatchTable) -> Vec<WatcherId>) {
         let mut state = self.state();
         let woken = change(&mut state.table);
@@ -431,7 +451,8 @@ impl Shared {
 }
 
 impl LogSignals {
-    /// `None` if the node refuses or does not answer in time.
+    /// Subscribes to the change log of `bucket` on `node`. Returns `None` if the node rejects the
+    /// subscription or does not respond in time.
     async fn subscribe(router: &Router, node: NodeId, bucket: BucketId) -> Option<LogSignals> {
         if node == router.node() {
             return Some(LogSignals::Local(subscribe_to_log(router, bucket)));

@@ -1,9 +1,10 @@
-//! The feed of a whole bucket: the items that the change logs name, and after a reset a listing of
-//! all others.
+//! The change feed of a whole bucket. It emits the items whose keys appear in the change logs and,
+//! after a reset, a listing of the bucket.
 //!
-//! The two take turns, so that the logs do not run away from a client while it receives a large
-//! bucket. Both read the present state of an item, so their order does not matter. A page that the
-//! listing has read ahead is no longer present once the logs name its partition, and is dropped.
+//! Listing pages alternate with reads of the logs, so that a client does not fall too far behind
+//! the logs while it receives a large bucket. Both read the current state of an item, so their
+//! order does not matter. A listing page that was read ahead is discarded if the logs report a
+//! change in its partition, because the page may be stale.
 
 use super::{EmitEvent, Feed, FeedEvent, ResetReason, UnmarkedBytes, keys_after};
 use crate::bucket_watch::{BucketWatch, LoggedItems, WatchStep, WatchedBuckets};
@@ -26,62 +27,68 @@ use troupe_quorum::router::Router;
 use troupe_shard::{LogId, LogPosition, PollError};
 use troupe_store::range::KeyRange;
 
-/// What a client has received of a bucket.
+/// A client's position in the feed of a bucket, from which it can resume.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BucketPosition {
     /// A cursor in the change log of each node.
     pub logs: Vec<LogPosition>,
-    /// Covers all that the client holds. If that is nothing, it names no change and has only the
-    /// date of the reset. `None` before the first reset.
+    /// The history stamp that covers everything the client has received. If the client has received
+    /// nothing, the stamp contains only the time of the reset. `None` before the first reset.
     pub stamp: Option<HistoryStamp>,
-    /// While the bucket is being listed: the last partition that was sent, or nothing before the
-    /// first. If only a part of it was sent, also the last sort key.
+    /// The progress of the bucket listing, or `None` if no listing is in progress. The string is
+    /// the key of the last partition sent, and is empty before the first. The sort key is the last
+    /// one sent if that partition was sent only in part.
     pub listed_upto: Option<(String, Option<SortKey>)>,
 }
 
-/// The changes of the partitions of a bucket whose keys begin with a prefix. Each replica logs a
-/// write at its own time, so the feed may emit the same state of an item once for each.
+/// A feed of the changes in all partitions of a bucket whose keys start with a prefix. Each replica
+/// logs a write separately, so the feed may emit the same item state once per replica.
 pub struct BucketFeed {
     router: Arc<Router>,
     bucket: BucketId,
     prefix: String,
     watch: BucketWatch,
-    /// The rest of the last [`WatchStep::Changed`].
+    /// The items of the last [`WatchStep::Changed`] that have not been emitted yet.
     changed: Option<ChangedItems>,
     listing: Option<BucketListing>,
     is_listings_turn: bool,
     owes_ready: bool,
-    /// The reason that the next reset gives.
+    /// The reason to report with the next reset event.
     next_reset: ResetReason,
     stamps: StampKeeper,
-    /// See [`BucketPosition::stamp`].
+    /// The history stamp that covers everything the client has received. See
+    /// [`BucketPosition::stamp`].
     stamp: Option<HistoryStamp>,
-    /// The logs that the watch had cursors in when the replicas were last asked about the stamp.
+    /// The logs in which the watch had cursors when the history stamp was last checked with the
+    /// replicas. A different set of logs means that a node may have restarted.
     checked_logs: Vec<LogId>,
     emitted: Option<BucketPosition>,
 }
 
 struct ChangedItems {
     keys: BTreeMap<Partition, LoggedItems>,
-    /// The reads of the first partitions, each with how many items it has returned.
+    /// The reads in progress for the first partitions in `keys`, each with the number of items that
+    /// it has returned so far.
     reading: VecDeque<(ChangePages, usize)>,
 }
 
 #[derive(Default)]
 struct BucketListing {
-    /// See [`BucketPosition::listed_upto`]. A partition that was sent in part is the first of
-    /// `next`.
+    /// The progress of the listing, as in [`BucketPosition::listed_upto`]. A partition that was
+    /// sent only in part is the first entry of `next`.
     upto: (String, Option<SortKey>),
     unmarked: UnmarkedBytes,
     next: VecDeque<Partition>,
-    /// The read of the first of `next`, once it is that partition's turn.
+    /// The read in progress for the first partition in `next`.
     reading: Option<ChangePages>,
-    /// The reads of the following ones, each with its first page.
+    /// The reads that were started early for later partitions in `next`, each with its first page
+    /// already fetched.
     ahead: BTreeMap<Partition, ChangePages>,
 }
 
 impl BucketListing {
-    /// Takes the read of `first`. If that has not begun, the next partitions are read beside it.
+    /// Removes and returns the read of the partition `first`. If that read has not started yet,
+    /// starts it, and concurrently reads ahead in the following partitions.
     async fn take_read(
         &mut self,
         router: &Arc<Router>,
@@ -105,14 +112,15 @@ impl BucketListing {
             .skip(1)
             .filter(|partition| !self.ahead.contains_key(partition));
         let (first, others) = join(begin(first), join_all(others.map(begin))).await;
-        // A later partition that cannot be read fails in its turn.
+        // Ignore errors of the later partitions. Each is read again when its turn comes.
         self.ahead.extend(others.into_iter().flatten());
         Ok(first?.1)
     }
 }
 
 impl BucketFeed {
-    /// Continues from `position`. If that is not possible, the first event is a reset.
+    /// Creates a feed that resumes from `position`. If the feed cannot resume from there, its first
+    /// event is a reset.
     pub fn new(
         router: Arc<Router>,
         buckets: &WatchedBuckets,
@@ -179,7 +187,7 @@ impl BucketFeed {
         item_bytes_max: usize,
         emit: EmitEvent<'_, BucketPosition>,
     ) -> Result<bool, ReadError> {
-        // During a listing, its pages take turns with the steps through the logs.
+        // During a listing, listing pages alternate with steps through the logs.
         let lists_next = self.is_listings_turn && self.listing.is_some();
         if self.changed.is_none() && !lists_next {
             let step = self.watch.next_step().await?;
@@ -234,14 +242,17 @@ impl BucketFeed {
         Ok(false)
     }
 
-    /// A loss leaves no entry in a log, so the stamp is checked at each step, even without items.
+    /// Checks that the cluster has lost nothing that the client has received, and renews the
+    /// client's history stamp. A data loss leaves no entry in a change log, so this runs for every
+    /// step, even a step without items.
     async fn check_stamp(&mut self, step: &WatchStep) -> Result<(), ReadError> {
         let holds_nothing = self
             .stamp
             .as_ref()
             .is_none_or(|it| it.read == Frontier::default());
         if holds_nothing {
-            // It can lose nothing, but all its values may be hidden by a clock that is ahead.
+            // A client without items cannot be affected by a loss. But a clock that is ahead may
+            // have hidden all values as expired, so record the time of the reset.
             if *step == WatchStep::Reset {
                 self.stamp = Some(HistoryStamp {
                     read: Frontier::default(),
@@ -252,7 +263,8 @@ impl BucketFeed {
             return Ok(());
         }
 
-        // A node that has restarted has a new log.
+        // A restarted node has a new log, so check with the replicas if the set of logs has
+        // changed.
         let logs: Vec<LogId> = self.watch.positions().iter().map(|at| at.log).collect();
         if logs != self.checked_logs {
             self.stamps.ask_next_time();
@@ -263,7 +275,8 @@ impl BucketFeed {
             self.stamps.advance_next_time();
         }
         let renewed = self.stamps.renew().await;
-        // The watch has moved its cursors for a reset that the client does not get now.
+        // The watch has already moved its cursors for a reset, but the error keeps the client from
+        // receiving that reset. So the next step must be a reset again.
         if renewed.is_err() && *step == WatchStep::Reset {
             self.start_over();
         }
@@ -271,8 +284,9 @@ impl BucketFeed {
         Ok(())
     }
 
-    /// Whether the clocks were ahead at this date of a stamp. No log names the values that they
-    /// have hidden from the client.
+    /// Returns whether the cluster time has moved backwards since a stamp was `issued`. The clocks
+    /// were then ahead and may have hidden values as expired too early, and no change log reports
+    /// that those values are visible again.
     fn is_from_the_future(&self, issued: WallMs) -> bool {
         self.router
             .shards()
@@ -281,14 +295,14 @@ impl BucketFeed {
             .is_rolled_back_from(issued)
     }
 
-    /// Makes the next event a reset.
+    /// Discards the feed's log positions and pending reads, so that the next event is a reset.
     fn start_over(&mut self) {
         self.watch = self.watch.without_positions();
         self.changed = None;
         self.listing = None;
     }
 
-    /// Emits one page of the changed items.
+    /// Reads and emits one page of the items that the change logs have reported.
     async fn emit_changed(
         &mut self,
         item_bytes_max: usize,
@@ -304,7 +318,8 @@ impl BucketFeed {
             let reads = next.map(|(partition, logged)| {
                 ChangePages::of_keys(&self.router, partition, &logged.sort_keys)
             });
-            // A later partition that cannot be read fails in its turn.
+            // Stop at the first partition that cannot be read. Its error is returned when its turn
+            // comes.
             let mut reads: Vec<ChangePages> = reads.map_while(Result::ok).collect();
             let bytes_max = PAGE_BYTES_MAX / reads.len().max(1);
             join_all(
@@ -372,8 +387,9 @@ impl BucketFeed {
         Ok(())
     }
 
-    /// Emits one page of the listing. It may skip deletions and be repeated after an error, because
-    /// the logs name whatever has changed since the reset.
+    /// Emits one page of the bucket listing. The listing can skip tombstones, and a page can be
+    /// repeated after an error, because the change logs report everything that has changed since
+    /// the reset.
     async fn emit_listed(
         &mut self,
         item_bytes_max: usize,
@@ -422,7 +438,8 @@ impl BucketFeed {
         match is_last {
             Ok(true) => {}
             Ok(false) | Err(ReadError::TooLarge(_)) => listing.reading = Some(changes),
-            // The pages that were read beside this one would fail in turn.
+            // Discard the pages that were read ahead, because each would probably fail in the same
+            // way.
             Err(_) => listing.ahead.clear(),
         }
         if is_last? {
@@ -434,7 +451,8 @@ impl BucketFeed {
         Ok(())
     }
 
-    /// The next partitions of the index; none at its end.
+    /// Returns the next batch of watched partitions whose keys are greater than `after`, from the
+    /// bucket's index. The result is empty at the end of the index.
     async fn partitions_after(&self, after: &str) -> Result<Vec<Partition>, ReadError> {
         let mut range = KeyRange::prefix(&self.prefix);
         if !after.is_empty() {
@@ -456,7 +474,8 @@ impl BucketFeed {
         Ok(keys)
     }
 
-    /// `None` outside the prefix, which may be all that the client is permitted to read.
+    /// Returns the watched partition with `key`, or `None` if `key` is outside the feed's prefix.
+    /// The client may not be authorized to read outside the prefix.
     fn partition(&self, key: PartitionKey) -> Option<Partition> {
         key.as_str()
             .starts_with(&self.prefix)
@@ -495,7 +514,8 @@ impl Feed for BucketFeed {
             self.start_over();
         }
 
-        // The step gives the stamp a new date, so a correction during it must be noticed here.
+        // The step gives the stamp a new issue time. So if the clock moves backwards during the
+        // step, that must be detected here, with the old issue time.
         let mut result = self.step(item_bytes_max, emit).await;
         if !starts_over && self.is_from_the_future(issued) {
             self.start_over();
@@ -507,7 +527,8 @@ impl Feed for BucketFeed {
             result = Err(error.into());
         }
         match result {
-            // The store has gone back, or a logged tombstone was collected before it was sent.
+            // The data was rolled back, or a logged tombstone was garbage-collected before it was
+            // sent.
             Err(ReadError::Poll(PollError::MarkerExpired)) => {
                 self.start_over();
                 Ok(false)

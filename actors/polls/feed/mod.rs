@@ -1,7 +1,9 @@
-//! Change feeds: the events by which a client keeps a copy of a bucket, or of some partitions.
+//! Change feeds: the events with which a client maintains a local copy of a bucket or of a list of
+//! partitions.
 //!
-//! A client that applies the events in order, and resumes at any node from the last position that
-//! it received, ends with what the store holds. The gateway only renders the events.
+//! A client that applies the events in order ends up with the same data as the cluster, even if it
+//! reconnects to another node and resumes from the last position that it received. The HTTP gateway
+//! only formats the events.
 
 mod bucket;
 mod partitions;
@@ -17,47 +19,54 @@ use troupe_quorum::ReadError;
 use troupe_quorum::page::weight;
 use troupe_store::range::KeyRange;
 
-/// What a client is told. `P` is the position from which another feed continues.
+/// An event that a change feed sends to its client. `P` is the type of the position from which
+/// another feed can resume.
 #[derive(Debug)]
 pub enum FeedEvent<'a, P> {
-    /// The present items of this partition, or of everything, follow. The position must reach the
-    /// client together with the reset.
+    /// The client must start over: a listing of the current items follows, for the given partition
+    /// or, with `None`, for all watched partitions. The position must reach the client together
+    /// with the reset.
     Reset(Option<&'a PartitionKey>, ResetReason, &'a P),
-    /// Of the items after one sort key and up to another, only those with the keys `kept` exist.
-    /// `None` is an open end.
+    /// Among the sort keys greater than `after` and up to and including `upto`, only the keys in
+    /// `kept` still exist, so the client must delete its other items in that range. A bound of
+    /// `None` is unbounded.
     Prune {
         partition: &'a PartitionKey,
         after: Option<&'a SortKey>,
         upto: Option<&'a SortKey>,
         kept: &'a [String],
     },
-    /// The present state of the item with this sort key. It may be a tombstone.
+    /// The current state of the item with this partition and sort key. The state may be a
+    /// tombstone.
     Item(&'a Partition, &'a str, &'a Item<'a>),
-    /// The copy has every write that was acknowledged before the feed began. It is repeated after a
-    /// reset or a pruning.
+    /// The client now has every write that was acknowledged before the feed began. This event is
+    /// sent again after each reset or pruning.
     Ready,
-    /// Covers all events so far. Its stamp also covers the items up to the next position.
+    /// A position from which the client can resume. It covers all earlier events. Its history stamp
+    /// also covers the items that follow, up to the next position.
     Position(&'a P),
 }
 
-/// Why a client gets a listing.
+/// The reason why a client must start over with a full listing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ResetReason {
-    /// It had no position.
+    /// The client sent no position to resume from.
     New,
-    /// Its changes are no longer known. What the listing lacks was deleted.
+    /// The changes since the client's position are no longer known. Items that are missing from the
+    /// listing were deleted.
     Expired,
-    /// The store may have lost writes, so the client may hold the last copy of what the listing
-    /// lacks.
+    /// The cluster may have lost writes. If an item is missing from the listing, the client may
+    /// have its last copy.
     Lost,
 }
 
-/// The bytes of the items since the last position.
+/// The size in bytes of the items emitted since the last position event.
 #[derive(Default)]
 struct UnmarkedBytes(usize);
 
 impl UnmarkedBytes {
-    /// Counts an item, and returns its key if a position is to follow it.
+    /// Adds the size of an emitted item. Once enough bytes have accumulated for a position event,
+    /// resets the count and returns the item's sort key.
     fn add(&mut self, sort_key: &str, item: &Item<'_>) -> Option<SortKey> {
         self.0 += WATCH_ITEM_BYTES_FIXED + weight(sort_key, item);
         if self.0 < Knob::WatchIdIntervalBytes.or(WATCH_ID_INTERVAL_BYTES) {
@@ -68,7 +77,7 @@ impl UnmarkedBytes {
     }
 }
 
-/// The keys after `key`, or all.
+/// Returns the range of all keys greater than `key`, or of all keys if `key` is `None`.
 fn keys_after(key: Option<&SortKey>) -> KeyRange {
     let mut range = KeyRange::all();
     if let Some(key) = key {
@@ -77,30 +86,32 @@ fn keys_after(key: Option<&SortKey>) -> KeyRange {
     range
 }
 
-/// Receives the events of a page.
+/// A callback that receives the events of a feed's page.
 pub type EmitEvent<'e, P> = &'e mut (dyn FnMut(FeedEvent<'_, P>) + Send);
 
-/// A source of [`FeedEvent`]s. It queues nothing, and holds neither a snapshot nor a layout between
-/// two calls.
+/// A source of [`FeedEvent`]s. A feed queues no events, and holds neither a store snapshot nor a
+/// layout between calls.
 pub trait Feed {
-    /// What a client has received. The default is nothing.
+    /// A position that records what a client has received. The default value means that the client
+    /// has received nothing.
     type Position: Default;
 
-    /// Emits the next page, and returns whether nothing is left until [`Feed::changed`] returns.
+    /// Emits the events of the next page. Returns `true` if the feed has caught up, in which case
+    /// the caller should wait for [`Feed::changed`].
     ///
     /// # Errors
-    /// [`ReadError::TooLarge`] if the next item exceeds `item_bytes_max`. After any error
-    /// the events so far are valid, and the next page continues without a gap.
+    /// [`ReadError::TooLarge`] if the next item exceeds `item_bytes_max`. After any error, the
+    /// events emitted so far remain valid, and the next call continues without a gap.
     fn next_page(
         &mut self,
         item_bytes_max: usize,
         emit: EmitEvent<'_, Self::Position>,
     ) -> impl Future<Output = Result<bool, ReadError>>;
 
-    /// Waits until there may be another page. Cancelling it loses nothing.
+    /// Waits until there may be another page. This method is cancel safe.
     fn changed(&mut self) -> impl Future<Output = ()>;
 
-    /// The memory for the keys that it has yet to read and the pages that it has read ahead, in
-    /// bytes.
+    /// Returns the bytes of memory that the feed uses for keys that it has yet to read and for
+    /// pages that it has read ahead.
     fn pending_bytes(&self) -> usize;
 }

@@ -1,4 +1,5 @@
-//! The feed of a list of partitions: one range poll for each, which never ends.
+//! The change feed of a list of partitions. Each partition has its own range poll, which never
+//! ends.
 //!
 //! ```text
 //! Unknown ── reset ──▶ Listing ── read ──▶ Following ◀── all keys named ── Pruning
@@ -6,9 +7,9 @@
 //!    └──────── lost, or expired ─────────────┘
 //! ```
 //!
-//! A read emits positions as it goes. One that was interrupted continues after its last key, and
-//! ends with the marker of its first part. The next read then brings what has changed in that part
-//! meanwhile.
+//! A long read emits positions as it goes. If the read is interrupted, it resumes after the last
+//! key sent, and ends with the seen marker from before the interruption. The next read then returns
+//! whatever has changed in the meantime among the keys that were sent first.
 
 use super::{EmitEvent, Feed, FeedEvent, ResetReason, UnmarkedBytes, keys_after};
 use crate::poll::ReadSetSubscription;
@@ -32,51 +33,57 @@ use troupe_quorum::router::Router;
 use troupe_shard::{PollError, Watched};
 use troupe_store::range::KeyRange;
 
-/// What a client has received of each partition.
+/// A client's position in each watched partition, from which it can resume.
 pub type PartitionPositions = Vec<(PartitionHash, PartitionPosition)>;
 
-/// What a client has received of a partition.
+/// A client's position in one watched partition, from which it can resume.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PartitionPosition {
     pub stage: Stage,
-    /// Covers the whole partition. During a listing it has only the time of the reset.
+    /// The seen marker that covers the whole partition. During a listing, it contains only the time
+    /// of the reset.
     pub seen: SeenMarker,
-    /// The marker of a read that has not ended, and the last key that it covers.
+    /// If a read of the partition is unfinished: the seen marker of that read, and the last sort
+    /// key that the read has sent.
     pub unfinished: Option<(SeenMarker, Option<SortKey>)>,
-    /// Together they cover all that the client holds. It may bring several, and gets one back. The
-    /// first came with `seen`.
+    /// The history stamps that together cover everything the client has received. A client may send
+    /// several stamps, and gets a single stamp back. The first stamp was issued together with
+    /// `seen`.
     pub stamps: Vec<HistoryStamp>,
 }
 
-/// What a client holds of a partition.
+/// The synchronization state of a client's copy of one partition.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Stage {
     /// The client has sent no position, so the feed begins with a reset.
     #[default]
     Unknown,
-    /// What it has received since a reset.
+    /// The client is receiving the full listing that follows a reset.
     Listing,
-    /// What its marker covers.
+    /// The client has everything that its seen marker covers, and receives only changes.
     Following,
-    /// The same, and perhaps deleted items whose tombstones are gone: after this key, or anywhere.
+    /// The client has everything that its seen marker covers, but may also have deleted items whose
+    /// tombstones were garbage-collected. Such items may exist after the given sort key or, with
+    /// `None`, anywhere in the partition.
     Pruning(Option<SortKey>),
 }
 
-/// The changes of some partitions.
+/// A feed of the changes in a fixed list of partitions.
 pub struct PartitionsFeed {
     router: Arc<Router>,
     layout_changes: ChangeListener,
     partitions: Vec<WatchedPartition>,
     stamps: StampKeeper,
-    /// Whether the client keeps its copy when its marker has expired, and is told which items still
-    /// exist.
+    /// Whether an expired seen marker leads to pruning instead of a reset. With pruning, the client
+    /// keeps its copy and is told which keys still exist.
     prunes: bool,
     unmarked: UnmarkedBytes,
     owes_ready: bool,
-    /// Whether the client gets a position when the feed has caught up, even if no item changed.
+    /// Whether to emit a position when the feed has caught up, even if no item has changed.
     owes_position: bool,
-    /// When all markers are replaced. That of a quiet partition would expire when a tombstone of
-    /// another one in its shard is collected.
+    /// The time at which all seen markers are next renewed. Without renewal, the marker of an idle
+    /// partition would expire when a tombstone of another partition in the same shard is
+    /// garbage-collected.
     renews_at: Instant,
 }
 
@@ -84,19 +91,21 @@ struct WatchedPartition {
     partition: Partition,
     position: PartitionPosition,
     subscribed: Option<ReadSetSubscription>,
-    /// The replicas of its last read.
+    /// The replicas that served the partition's last read.
     readers: Vec<NodeId>,
-    /// Whether it is read before the feed waits again.
+    /// Whether the partition must be read before the feed waits for changes again.
     is_due: bool,
-    /// It is sent before anything else is read.
+    /// The reason for a pending reset of this partition. The reset is emitted before anything else
+    /// is read.
     owed_reset: Option<ResetReason>,
-    /// Its read, while it is due. Only that of the first such partition has emitted anything.
+    /// The partition's read in progress. Several partitions may have a read, but only the first has
+    /// emitted events. The other reads are read-ahead.
     reading: Option<Box<Reading>>,
 }
 
 impl WatchedPartition {
-    /// Subscribes if necessary, and only then asks what changed. The first page is read ahead if it
-    /// fits `bytes_max`.
+    /// Starts a read of the partition's changes, subscribing first if necessary so that no commit
+    /// is missed. Also prefetches the first page if it fits into `bytes_max`.
     async fn begin(
         &mut self,
         router: &Arc<Router>,
@@ -116,7 +125,8 @@ impl WatchedPartition {
             unfinished,
             ..
         } = &self.position;
-        // The first part of a read ends with its own marker, which may have expired too.
+        // An interrupted read has its own marker, which may have expired too. Check that marker
+        // first.
         if !prunes && let Some((marker, _)) = unfinished {
             ChangePages::new(router, &self.partition, KeyRange::all(), marker.clone()).await?;
         }
@@ -153,7 +163,8 @@ impl WatchedPartition {
         self.is_due = true;
         self.owed_reset = None;
 
-        // After an expiry the client holds its old copy until the listing has ended.
+        // After an expiry, the client keeps its old copy until the listing ends, so its stamps are
+        // still needed. Only a loss clears them.
         if reason == ResetReason::Lost {
             self.position.stamps.clear();
         }
@@ -163,13 +174,15 @@ impl WatchedPartition {
 struct Reading {
     changes: ChangePages,
     began: WallMs,
-    /// Whether an earlier read has emitted the first keys.
+    /// Whether this read continues an interrupted read that has already emitted the first keys.
     is_continued: bool,
     marker: SeenMarker,
 }
 
 impl PartitionsFeed {
-    /// Continues each partition from its position. `layout_changes` signals each new layout.
+    /// Creates a feed that resumes each partition from its position. `layout_changes` must signal
+    /// each new layout. If `prunes` is set, an expired seen marker leads to pruning instead of a
+    /// reset.
     pub fn new(
         router: Arc<Router>,
         layout_changes: ChangeListener,
@@ -186,8 +199,8 @@ impl PartitionsFeed {
             reading: None,
         };
         let mut partitions: Vec<WatchedPartition> = partitions.into_iter().map(watched).collect();
-        // What was interrupted goes first, so that the position does not gather a sort key for each
-        // partition.
+        // Finish interrupted partitions first, so that the position does not accumulate a sort key
+        // for every partition.
         partitions
             .sort_by_key(|watched| watched.position.unfinished.is_none() && !watched.is_pruning());
 
@@ -211,7 +224,8 @@ impl PartitionsFeed {
         }
     }
 
-    /// Begins the read of the first partition that is due, and those of the next ones beside it.
+    /// Starts the read of the first partition that needs reading, and concurrently reads ahead in
+    /// the next such partitions.
     async fn begin(&mut self) -> Result<(), ReadError> {
         let due = self.partitions.iter_mut().filter(|watched| watched.is_due);
         let due: Vec<_> = due.take(WATCH_PARTITIONS_AHEAD).collect();
@@ -220,11 +234,12 @@ impl PartitionsFeed {
         let reads = unread.map(|watched| {
             watched.begin(&self.router, &self.layout_changes, self.prunes, bytes_max)
         });
-        // A later partition that cannot be read fails in its turn.
+        // Return only the first partition's error. A later partition is read again when its turn
+        // comes.
         join_all(reads).await.into_iter().next().unwrap_or(Ok(()))
     }
 
-    /// Reads one page of a partition.
+    /// Reads and emits one page of the partition at index `at`.
     async fn read(
         &mut self,
         at: usize,
@@ -264,7 +279,9 @@ impl PartitionsFeed {
                 *marker = next.issued_at(*began);
                 if let Some((first, _)) = &partitions[at].position.unfinished {
                     *marker = first.meet(marker);
-                    // The next read then repeats the first part, which may lack hidden values.
+                    // The clock was ahead when the first part was read, so that part may lack
+                    // values that were hidden as expired. Keeping the old issue time makes the next
+                    // read repeat it.
                     if let Some(issued) = first.issued()
                         && is_from_the_future(&self.router, first)
                     {
@@ -274,13 +291,15 @@ impl PartitionsFeed {
             }
             PagePart::Item(_, item) if is_listing && item.is_tombstone() => {}
             PagePart::Item(sort_key, item) => {
-                // A listing skips tombstones. Only its marker can report the deletion of an item
-                // that it has emitted.
+                // A listing skips tombstones. So record its marker before the first item: only a
+                // read from that marker reports the later deletion of an item that the listing has
+                // emitted.
                 if is_listing {
                     let unfinished = &mut partitions[at].position.unfinished;
                     unfinished.get_or_insert_with(|| (marker.clone(), None));
                 }
-                // The connection may break right after the item.
+                // Send the stamp before the item, because the connection may break right after the
+                // item.
                 if std::mem::take(&mut owes_stamp) {
                     emit(FeedEvent::Position(&positions(partitions)));
                 }
@@ -312,14 +331,16 @@ impl PartitionsFeed {
                 }
             }
             Ok(false) | Err(ReadError::TooLarge(_)) => watched.reading = Some(reading),
-            // The pages that were read beside this one would fail in turn.
+            // Discard the pages that were read ahead, because each would probably fail in the same
+            // way.
             Err(ReadError::Unavailable) => self.drop_reads(),
             Err(_) => {}
         }
         is_last.map(drop)
     }
 
-    /// Names the items of the partition's next page.
+    /// Emits a prune event for the next page of the partition at index `at`. The event lists the
+    /// keys after `after` that still exist, so that the client can delete its other items.
     async fn prune(
         &mut self,
         at: usize,
@@ -353,7 +374,7 @@ impl PartitionsFeed {
             }
         }
 
-        // The client sees deletions, so their stamp goes first.
+        // A prune event conveys deletions, so the stamp that covers them must be sent first.
         emit(FeedEvent::Position(&self.position()));
         emit(FeedEvent::Prune {
             partition: &partition.key,
@@ -362,8 +383,9 @@ impl PartitionsFeed {
             kept: &kept,
         });
 
-        // A kept key may have been deleted, collected, and written again after the last read. The
-        // client then still has the deleted value, which one more read replaces before `ready`.
+        // A kept key may have been deleted, garbage-collected and written again since the last
+        // read. The client would then still have the deleted value, so read the changes once more
+        // before `ready`.
         self.partitions[at].is_due = upto.is_none();
         self.partitions[at].position.stage = if upto.is_some() {
             Stage::Pruning(upto)
@@ -374,7 +396,8 @@ impl PartitionsFeed {
         Ok(())
     }
 
-    /// Resets one partition, or all.
+    /// Restarts the listing of the partition at index `at`, or of all partitions if `at` is `None`,
+    /// and emits the reset event.
     fn reset(
         &mut self,
         at: Option<usize>,
@@ -394,7 +417,8 @@ impl PartitionsFeed {
         self.owes_position = true;
     }
 
-    /// Has the partitions start over whose stamps have failed their check.
+    /// Schedules a reset or a pruning for each partition whose history stamp has failed its check,
+    /// as reported in `gaps`.
     fn start_over(&mut self, gaps: &Gaps) {
         // A page that was read ahead may be from before the loss.
         self.drop_reads();
@@ -409,7 +433,8 @@ impl PartitionsFeed {
             if gaps.lost.contains(shard) {
                 watched.owed_reset = Some(ResetReason::Lost);
             } else if gaps.expired.contains(shard) {
-                // The store may have given the marker's serial numbers to other changes.
+                // After a rollback, the replicas may have reused the marker's sequence numbers for
+                // other changes.
                 watched.position.seen = SeenMarker::default();
                 watched.position.unfinished = None;
                 watched.is_due = true;
@@ -428,7 +453,7 @@ impl PartitionsFeed {
         }
     }
 
-    /// The partitions stay due, and are read again from their positions.
+    /// Discards all reads in progress. The affected partitions are read again from their positions.
     fn drop_reads(&mut self) {
         for watched in &mut self.partitions {
             watched.reading = None;
@@ -445,8 +470,9 @@ impl PartitionsFeed {
             .position(|watched| watched.is_due || watched.is_pruning())
     }
 
-    /// Waits until a partition is due. All signalled ones become due together, so a busy one cannot
-    /// starve the others.
+    /// Waits until a commit is signalled or a subscription is lost, and marks the partition for
+    /// reading. All signalled partitions are marked together, so that a busy partition cannot
+    /// starve the rest.
     async fn signalled(&mut self) {
         let is_woken = Cell::new(false);
         let waits = self.partitions.iter_mut().map(async |watched| {
@@ -460,7 +486,7 @@ impl PartitionsFeed {
             is_woken.set(true);
         });
 
-        // Polls every wait, and ends as soon as one of them has ended.
+        // Poll all the futures, and finish as soon as any of them has finished.
         let mut waits = pin!(join_all(waits));
         std::future::poll_fn(|context| {
             let _ = waits.as_mut().poll(context);
@@ -487,14 +513,15 @@ impl Feed for PartitionsFeed {
             self.reset(None, ResetReason::New, emit);
         }
 
-        // Each reset carries the position of all partitions, so a page has only one.
+        // Each reset carries the positions of all partitions, so emit only one reset per page.
         let mut partitions = self.partitions.iter().enumerate();
         if let Some((at, reason)) = partitions.find_map(|(at, it)| Some((at, it.owed_reset?))) {
             self.reset(Some(at), reason, emit);
             return Ok(false);
         }
 
-        // No commit signals that values are shown again.
+        // When the clock moves backwards, values that were hidden as expired become visible again,
+        // and no commit signals that.
         if self.first_due().is_none() {
             for watched in &mut self.partitions {
                 watched.is_due = is_from_the_future(&self.router, &watched.position.seen);
@@ -537,7 +564,7 @@ impl Feed for PartitionsFeed {
     }
 
     async fn changed(&mut self) {
-        // After an error, a page that was read ahead may be older than a signal that is taken
+        // After an error, a page that was read ahead may be older than a signal that is consumed
         // below.
         self.drop_reads();
         tokio::select! {
@@ -565,7 +592,8 @@ fn positions(partitions: &[WatchedPartition]) -> PartitionPositions {
         .collect()
 }
 
-/// One stamp stands for all partitions, which keeps the event id short.
+/// Replaces the history stamps of all partitions with `stamp`. Sharing one stamp keeps the event id
+/// short.
 fn set_stamp(partitions: &mut [WatchedPartition], stamp: &HistoryStamp) {
     for watched in partitions {
         watched.position.stamps = vec![stamp.clone()];

@@ -1,30 +1,30 @@
-//! A poll subscribes, then reads, then waits. A commit after the subscription wakes the poll, and a
-//! commit before it is in the first read, so none is missed.
+//! The state machine of a poll: subscribe, then read, then wait. A commit after the subscription
+//! wakes the poll, and a commit before it is visible to the first read, so no commit is missed.
 //!
-//! A poll subscribes at a read quorum, because every acknowledged write is committed at one of
-//! those replicas. If a subscription is lost, the poll subscribes and reads again. If a read
-//! reaches other replicas than the subscribed ones, the poll adds subscriptions: see
+//! A poll subscribes at a read quorum, because every acknowledged write is committed at one or more
+//! of those replicas. If a subscription is lost, the poll subscribes and reads again. If a read is
+//! served by replicas other than the subscribed replicas, the poll adds subscriptions: see
 //! [`troupe_quorum::subscription::core`].
 
-/// What the shell reports.
+/// An input to the poll state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// Every commit from now on is signalled.
+    /// The subscription is established, so every later commit will be signalled.
     Subscribed,
     /// The last [`Effect::Read`] is done.
     ReadDone {
-        /// Whether there is something that the client has not seen.
+        /// Whether the read found a change that the client has not seen.
         has_changes: bool,
     },
     /// A commit was signalled.
     Signalled,
     /// A subscription ended, so commits may have been missed.
     Lost,
-    /// The client has waited long enough, or the node stops.
+    /// The poll's timeout has elapsed, or the node is shutting down.
     TimeIsUp,
 }
 
-/// What the shell must do next.
+/// An action that the poll state machine asks its caller to perform.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Effect {
     /// Subscribe at a read quorum, then report [`Event::Subscribed`]. Comes before the first read,
@@ -34,9 +34,9 @@ pub enum Effect {
     Read,
     /// Report the next [`Event::Signalled`] or [`Event::TimeIsUp`].
     Wait,
-    /// Answer with the result of the last read. The poll is over.
+    /// Respond with the result of the last read. This ends the poll.
     AnswerChanges,
-    /// Answer that nothing changed. The poll is over.
+    /// Respond that nothing has changed. This ends the poll.
     AnswerNotModified,
 }
 
@@ -50,15 +50,15 @@ pub struct PollCore {
 enum PollState {
     Subscribing,
     Reading,
-    /// A commit was signalled during the read, which may have missed it.
+    /// A read is in progress, and a commit was signalled that the read may miss.
     ReadingSignalled,
-    /// A subscription was lost during the read.
+    /// A read is in progress, and a subscription was lost during it.
     ReadingUnsubscribed,
     Waiting,
 }
 
 impl PollCore {
-    /// A new poll and its first effect.
+    /// Creates a poll, and returns it with its first effect, which is to subscribe.
     pub fn start() -> (PollCore, Effect) {
         let poll = PollCore {
             state: PollState::Subscribing,
@@ -67,7 +67,8 @@ impl PollCore {
         (poll, Effect::Subscribe)
     }
 
-    /// Handles one event. Returns `None` if the running effect has to finish first.
+    /// Handles one event and returns the next effect. Returns `None` if the effect in progress must
+    /// finish first.
     pub fn step(&mut self, event: Event) -> Option<Effect> {
         use PollState::{Reading, ReadingSignalled, ReadingUnsubscribed, Subscribing, Waiting};
 
@@ -83,7 +84,8 @@ impl PollCore {
             (Event::ReadDone { .. }, ReadingSignalled) => (Reading, Some(Effect::Read)),
             (Event::ReadDone { .. }, _) => (Waiting, Some(Effect::Wait)),
 
-            // A poll ends with one last read: a commit may be slightly ahead of its signal.
+            // Read once more on timeout too, because a commit may be visible shortly before its
+            // signal arrives.
             (Event::Signalled | Event::TimeIsUp, Waiting) => (Reading, Some(Effect::Read)),
             (Event::Signalled, Reading) => (ReadingSignalled, None),
             (Event::Lost, Waiting) => (Subscribing, Some(Effect::Subscribe)),
@@ -101,7 +103,7 @@ impl PollCore {
     }
 
     fn assert_invariants(&self) {
-        // The end of its time is reported once, so the poll could wait for ever.
+        // The timeout is reported only once, so a poll that waited after it could wait forever.
         debug_assert!(
             self.state != PollState::Waiting || !self.is_out_of_time,
             "a poll does not wait after its time is up"

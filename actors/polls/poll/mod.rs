@@ -1,4 +1,4 @@
-//! Waiting for commits, across changes of the layout.
+//! Waiting for commits, while following layout changes.
 
 pub mod core;
 #[cfg(test)]
@@ -13,7 +13,8 @@ use troupe_quorum::router::Router;
 use troupe_quorum::subscription::{QuorumSubscription, WakeReason};
 use troupe_shard::Watched;
 
-/// Subscriptions, and the read set that they were made for.
+/// A subscription to commits at a read quorum. It remembers which replicas served reads when it was
+/// created, so that it can detect a layout change.
 pub struct ReadSetSubscription {
     router: Arc<Router>,
     subscription: QuorumSubscription,
@@ -22,7 +23,8 @@ pub struct ReadSetSubscription {
 }
 
 impl ReadSetSubscription {
-    /// Subscribes at a read quorum. `layout_changes` signals each new layout.
+    /// Subscribes to commits of `watched` at a read quorum. `layout_changes` must signal each new
+    /// layout.
     pub async fn new(
         router: &Arc<Router>,
         layout_changes: ChangeListener,
@@ -42,8 +44,11 @@ impl ReadSetSubscription {
         &mut self.subscription
     }
 
-    /// Waits for a commit or a lost subscription, after a read at `readers`. A new read set counts
-    /// as lost: writes will soon stop reaching the old one. Cancelling it loses nothing.
+    /// Waits until a commit is signalled or the subscription is lost. First extends the
+    /// subscription to a read quorum of `readers`, the replicas that served the last read.
+    ///
+    /// A change of the shard's read set is reported as a lost subscription, because writes will
+    /// soon stop reaching the old replicas. This method is cancel safe.
     pub async fn next_event(&mut self, watched: &Watched, readers: &[NodeId]) -> Event {
         let router = &*self.router;
         if read_set_of(router, watched) == self.read_set {

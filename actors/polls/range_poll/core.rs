@@ -4,21 +4,22 @@
 //! replicas ── keys that changed ──▶ union ── read at every replica ──▶ merge ─▶ drop what was seen ─▶ repair ─▶ emit
 //! ```
 //!
-//! For each replica, the response's marker promises that the client has received that replica's
-//! state at the given serial number, or a newer one. The next poll relies on this and skips items
-//! that did not change there. It follows that:
+//! The seen marker in the response has one *pair* (writer id, sequence number) per replica. The
+//! pair guarantees that the client has received that replica's state as of the sequence number, or
+//! a newer state. The next poll relies on this and skips items that have not changed at that
+//! replica. This has three consequences:
 //!
 //! * **Items are read at every replica that the marker covers.** A quorum may lack a write that
-//!   another replica has committed and reported. Once all replicas hold that write, the marker
-//!   would count it as seen. The hashes in a replica's report stand for that read, if they are
-//!   those of the merged items.
+//!   another replica has committed and reported. Once all replicas store that write, the marker
+//!   would count it as seen. A replica need not be read again if the hashes in its report equal the
+//!   hashes of the merged items.
 //! * **Items are stored at a write quorum of every live layout version before they are emitted**,
 //!   as if they had been acknowledged. Otherwise a later poll could return an older state, while
-//!   the pair of an absent replica covers the newer one.
-//! * **If fewer than a write quorum can be reached** (a read quorum of an even number of replicas),
-//!   all reachable replicas store the items, and the marker holds only their pairs. A later poll at
-//!   other replicas may return an older state. The newer one is then emitted again when a poll
-//!   comes back to these replicas.
+//!   the pair of an absent replica covers the newer state.
+//! * **If fewer than a write quorum can be reached** (only a read quorum of an even number of
+//!   replicas), all reachable replicas store the items, and the marker contains only their pairs. A
+//!   later poll at other replicas may return an older state. The newer state is then emitted again
+//!   when a poll returns to these replicas.
 
 use super::marker::{
     ReplicaChanges, ReplicaEvidence, RowsSince, changed_anywhere, is_unseen, next_marker,
@@ -34,58 +35,62 @@ use troupe_quorum::page::merge::{HashPage, filled};
 use troupe_quorum::page::{ChangedKeys, Selection};
 use troupe_store::range::KeyRange;
 
-/// States that one replica is to merge.
+/// A read repair for one replica: the replica's id, and the item states that it must merge.
 pub(crate) type ReplicaRepair = (NodeId, Vec<(SortKey, Item<'static>)>);
 
-/// What the shell must do, in order.
+/// An action that [`ChangesRead`] asks its caller to perform. Effects must be performed in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Effect {
-    /// Ask each replica which keys of the selection changed since the given pairs; without pairs,
-    /// for all keys. Then report [`Event::Listed`].
+    /// Ask each listed replica which keys of the selection have changed since the given seen marker
+    /// pairs. With no pairs, ask for all keys. Then report [`Event::Listed`].
     List(Selection, Vec<(NodeId, Vec<(WriterId, u64)>)>),
-    /// Read these items at all of these replicas. The first one sends states. Then report
-    /// [`Event::Read`].
+    /// Read these keys at all of these replicas. The first replica sends full states, and the rest
+    /// send hashes. Then report [`Event::Read`].
     Read(Vec<NodeId>, Vec<SortKey>),
-    /// Send these repairs. If they are slow, send all their states to the
-    /// [`ChangesRead::stand_ins`] too. Report [`Event::Repaired`] once [`ChangesRead::is_repaired`]
-    /// holds, or all have ended.
+    /// Send these read repairs. If they are slow, also send all their states to the
+    /// [`ChangesRead::stand_ins`]. Report [`Event::Repaired`] once [`ChangesRead::is_repaired`]
+    /// returns `true` or all repairs have ended.
     Repair(Vec<ReplicaRepair>),
-    /// Send these repairs without waiting.
+    /// Send these read repairs in the background.
     RepairLater(Vec<ReplicaRepair>),
-    /// Return this page. [`ChangesRead::next_page`] continues after it.
+    /// Return this page to the client. Call [`ChangesRead::next_page`] to continue the read.
     Emit(ChangedPage),
-    /// A tombstone that the client has not seen was collected, so the client must start again. This
-    /// is the last effect.
+    /// Fail the read, because a tombstone that the client has not seen was garbage-collected. The
+    /// client must start over. This is the last effect.
     Expired,
-    /// Too few replicas answered. This is the last effect.
+    /// Fail the read, because too few replicas responded. This is the last effect.
     Unavailable,
 }
 
-/// What the shell reports.
+/// The result of an [`Effect`], which the caller reports to [`ChangesRead`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Event {
-    /// The answers to [`Effect::List`], in its order; `None` for a replica that did not answer.
+    /// The responses to [`Effect::List`], in request order. An entry is `None` if the replica did
+    /// not respond.
     Listed(Vec<Option<ChangedKeys>>),
-    /// The items, or the replica that failed.
+    /// The result of [`Effect::Read`]: the merged items, or the replica that failed.
     Read(Result<ItemsRead, NodeId>),
-    /// These replicas merged what they were sent, durably.
+    /// The result of [`Effect::Repair`]: the replicas that have durably stored their repair.
     Repaired(BTreeSet<NodeId>),
 }
 
 /// The merged items of the replicas that were read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ItemsRead {
-    /// The items that have siblings.
+    /// The merged items that exist, that is, have at least one value or tombstone.
     pub items: Vec<ItemEntry<'static>>,
     /// The last key that all replicas scanned; `None` if they scanned all keys.
     pub upto: Option<String>,
-    /// The items on which the replicas did not agree, filled.
+    /// The merged states of the items on which the replicas disagreed. Their contexts include the
+    /// shard clocks, so they can be sent as read repairs.
     pub differing: Vec<ItemEntry<'static>>,
-    /// The clock that the remaining items are stripped by.
+    /// The shard clock that was stripped from the contexts of the items on which the replicas
+    /// agreed. Add it back before sending such an item as a repair.
     pub clock: Context,
-    /// Each replica's state hashes, by key.
+    /// The hash of each item's state at each replica, by sort key.
     pub hashes: Vec<(NodeId, BTreeMap<String, u64>)>,
-    /// When the replicas had answered. The items still have the values that are hidden by then.
+    /// The cluster time just after the replicas responded. `items` still contains the values that
+    /// have expired by this time.
     pub time: ClusterTime,
 }
 
@@ -96,11 +101,12 @@ pub(crate) struct ChangedPage {
     pub is_last: bool,
 }
 
-/// The replicas that a read of changes is about.
+/// The replica sets and quorum sizes that a read of a shard's changes must satisfy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct PollQuorums {
     pub read: ReplicaSet,
-    /// The sets of the other live layout versions, which must also hold what is emitted.
+    /// The replica sets of the other live layout versions, which must also store each item before
+    /// it is emitted.
     pub others: Vec<ReplicaSet>,
 }
 
@@ -124,35 +130,37 @@ enum Phase {
         lists: Vec<ChangedKeys>,
         upto: Option<String>,
     },
-    /// Waiting for the keys that changed since the items were read.
+    /// Waiting for a second list of changed keys, which shows whether the `candidates` (items that
+    /// seem to be already seen) changed while they were being read.
     Rechecking {
         lists: Vec<ChangedKeys>,
         read: ItemsRead,
         candidates: Vec<SortKey>,
     },
-    /// Waiting until enough replicas hold the page. `replica_nodes` lists, per item, the replicas that
-    /// held it before.
+    /// Waiting until read repair has stored the page on enough replicas. For each item that needs
+    /// repair, `replica_nodes` lists the replicas that already had it.
     Storing {
         page: ChangedPage,
         replica_nodes: Vec<BTreeSet<NodeId>>,
     },
 }
 
-/// A read of what changed in a range.
+/// The state machine for reading the changes of a range from several replicas.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ChangesRead {
     seen: SeenMarker,
     rest: KeyRange,
     replicas: Vec<ReplicaChanges>,
     quorums: PollQuorums,
-    /// The marker has been emitted, so no replica that it covers may drop out.
+    /// Whether the first page, and with it the next seen marker, has been emitted. From then on,
+    /// the read fails if a replica that the marker covers stops responding.
     is_begun: bool,
     phase: Phase,
 }
 
 impl ChangesRead {
-    /// A read of `range` for a client with the marker `seen`. `replicas` are at least a read
-    /// quorum.
+    /// Creates a read of `range` for a client with the marker `seen`. `replicas` must contain the
+    /// reports of at least a read quorum.
     pub(crate) fn new(
         range: KeyRange,
         seen: SeenMarker,
@@ -173,10 +181,12 @@ impl ChangesRead {
         }
     }
 
-    /// The client's next marker. It is final once the first page is emitted.
+    /// Returns the client's next seen marker. The marker is final once the first page has been
+    /// emitted.
     pub(crate) fn marker(&self) -> SeenMarker {
-        // A replica that is new to the client may return an older state than a silent replica's
-        // pair covers.
+        // Keep the pairs of silent replicas only if a write quorum was read and recognizes the
+        // marker. A replica that is new to the client may return an older state than a silent
+        // replica's pair covers.
         let is_settled = self.reader_count() >= self.quorums.read.write_quorum
             && self.replicas.iter().all(knows_marker);
         let known = if is_settled {
@@ -187,14 +197,15 @@ impl ChangesRead {
         next_marker(&self.seen, &self.replicas, known)
     }
 
-    /// The replicas that have taken part in every page so far, or have joined by
+    /// Returns the replicas that have served every page so far, or were added by
     /// [`ChangesRead::move_to`].
     pub(crate) fn readers(&self) -> Vec<NodeId> {
         self.replicas.iter().map(|replica| replica.node).collect()
     }
 
-    /// Switches to the current layout between two pages. Newly read replicas return the whole rest
-    /// of the range, and get no pair in the marker.
+    /// Switches the read to the replica sets of the current layout. Call this between pages. An
+    /// added replica returns the whole rest of the range, and gets no entry in the next seen
+    /// marker.
     pub(crate) fn move_to(&mut self, quorums: PollQuorums) {
         if quorums.read != self.quorums.read {
             for &node in quorums.read.nodes.iter() {
@@ -234,8 +245,8 @@ impl ChangesRead {
         vec![Effect::List(Selection::Range(self.rest.clone()), unlisted)]
     }
 
-    /// Whether the page no longer waits for other repairs than those that the replicas in `stored`
-    /// have merged.
+    /// Returns whether enough replicas store the pending page for it to be emitted, given that the
+    /// replicas in `stored` have completed their read repairs.
     pub(crate) fn is_repaired(&self, stored: &BTreeSet<NodeId>) -> bool {
         let Phase::Storing { replica_nodes, .. } = &self.phase else {
             return true;
@@ -245,9 +256,11 @@ impl ChangesRead {
             .all(|held| self.is_safe(&held.union(stored).copied().collect()))
     }
 
-    /// The replicas that were not read, and may store the page in place of one whose repair is slow
-    /// or fails. There are none if fewer than a write quorum were read: the marker then promises
-    /// that exactly those hold the page.
+    /// Returns the spare replicas: replicas that were not read, and can store the page in place of
+    /// a replica whose repair is slow or fails.
+    ///
+    /// The result is empty if fewer than a repair quorum were read, because the marker then
+    /// guarantees that exactly the replicas that were read store the page.
     pub(crate) fn stand_ins(&self) -> Vec<NodeId> {
         let set = &self.quorums.read;
         let targets = self.repair_targets();
@@ -261,7 +274,8 @@ impl ChangesRead {
             .collect()
     }
 
-    /// Handles one event. Late events have no effect.
+    /// Handles one event and returns the resulting effects. An event that the current phase is not
+    /// waiting for is ignored.
     pub(crate) fn step(&mut self, event: Event) -> Vec<Effect> {
         match (std::mem::replace(&mut self.phase, Phase::Idle), event) {
             (Phase::Listing, Event::Listed(answers)) => self.listed(answers),
@@ -282,8 +296,9 @@ impl ChangesRead {
                     return self.decide(&lists, read);
                 }
 
-                // A replica may have received its state after it listed its changes. Then it is no
-                // evidence that the client has seen the state, so the replicas are asked again.
+                // A replica may have received its state after it listed its changes. That state
+                // would not prove that the client has seen it, so list the changes of these keys
+                // again.
                 let reports = self
                     .reports()
                     .map(|replica| (replica.node, self.seen.seen.clone()));
@@ -309,7 +324,8 @@ impl ChangesRead {
                     .zip(&mut lists)
                     .filter(|(replica, _)| knows_marker(replica));
                 for ((_, list), later) in reports.zip(answers) {
-                    // A key that a replica did not cover counts as changed.
+                    // A key beyond the end of a replica's response, or without a response, counts
+                    // as changed.
                     let is_listed = |key: &SortKey| {
                         let upto = later.as_ref().map(|later| later.upto.as_deref());
                         upto.is_some_and(|upto| upto.is_none_or(|upto| key.as_str() <= upto))
@@ -376,7 +392,8 @@ impl ChangesRead {
         self.read(keys, lists, upto)
     }
 
-    /// Reads `keys` at the first replica, and at the others unless they have reported the hashes.
+    /// Starts reading `keys` at the first replica, and at every other replica that has not already
+    /// reported the hashes of all these keys.
     fn read(
         &mut self,
         keys: Vec<SortKey>,
@@ -418,8 +435,9 @@ impl ChangesRead {
         vec![Effect::Read(nodes, keys)]
     }
 
-    /// Adds the hashes of the replicas that were not read. Returns `false` if one of them has
-    /// reported another state.
+    /// Adds to `read` the hashes that were reported earlier by replicas that were not read. Returns
+    /// `false` if such a hash differs from the merged state, in which case the caller must read all
+    /// replicas.
     fn add_reported_hashes(&self, read: &mut ItemsRead, keys: &[SortKey]) -> bool {
         let rows = read
             .items
@@ -453,8 +471,9 @@ impl ChangesRead {
             .for_each(|replica| replica.hashes.clear());
     }
 
-    /// A replica stopped answering. The read continues without it, unless the emitted marker covers
-    /// it.
+    /// Handles a replica that has stopped responding, by restarting the current page without it.
+    /// The read fails instead if the already emitted seen marker covers that replica, or if fewer
+    /// than a read quorum remain.
     fn lost(&mut self, node: NodeId) -> Vec<Effect> {
         let has_pair = self
             .replicas
@@ -468,8 +487,8 @@ impl ChangesRead {
         self.next_page()
     }
 
-    /// Drops the items that the client has seen, and repairs the rest until enough replicas hold
-    /// them.
+    /// Filters out the items that the client has already seen, and returns the effects that emit
+    /// the rest. If too few replicas store an unseen item, a read repair comes first.
     fn decide(&mut self, lists: &[ChangedKeys], read: ItemsRead) -> Vec<Effect> {
         debug_assert_eq!(
             lists.len(),
@@ -495,7 +514,7 @@ impl ChangesRead {
                 .collect()
         };
 
-        // The page waits until enough replicas hold each of its items.
+        // The page is emitted only after enough replicas store each of its items.
         let mut effects = Vec::new();
         let mut awaited = Vec::new();
         let mut unsafe_keys = BTreeSet::new();
@@ -551,12 +570,12 @@ impl ChangesRead {
         effects
     }
 
-    /// How many replicas of the read set must hold an emitted item.
+    /// Returns how many replicas of the read set must store an item before it is emitted.
     fn wanted(&self) -> usize {
         self.quorums.read.repair_quorum.min(self.reader_count())
     }
 
-    /// How many replicas of the read set take part.
+    /// Returns how many replicas of the read set take part in this read.
     fn reader_count(&self) -> usize {
         self.replicas
             .iter()
@@ -564,22 +583,25 @@ impl ChangesRead {
             .count()
     }
 
-    /// Whether these holders are enough for every later read to return the state, in any live
-    /// layout version.
+    /// Returns whether a state that is stored on `replica_nodes` will be returned by every later
+    /// read, in any live layout version.
     fn is_safe(&self, replica_nodes: &BTreeSet<NodeId>) -> bool {
         let is_held = |set: &ReplicaSet| set.count(replica_nodes) >= set.repair_quorum;
         self.quorums.read.count(replica_nodes) >= self.wanted()
             && self.quorums.others.iter().all(is_held)
     }
 
-    /// Whether these holders are enough to emit the state when no further repair succeeds.
+    /// Returns whether a state that is stored on `replica_nodes` may still be emitted when no
+    /// further repair can succeed. This requires only a read quorum in the other live layout
+    /// versions.
     fn is_readable(&self, replica_nodes: &BTreeSet<NodeId>) -> bool {
         let is_enough = |set: &ReplicaSet| set.count(replica_nodes) >= set.read_quorum;
         self.quorums.read.count(replica_nodes) >= self.wanted()
             && self.quorums.others.iter().all(is_enough)
     }
 
-    /// The replicas that answered, plus all replicas of any version in which those are too few.
+    /// Returns the replicas to send read repairs to: the replicas that responded, plus all replicas
+    /// of each other live layout version in which fewer than a repair quorum responded.
     fn repair_targets(&self) -> BTreeSet<NodeId> {
         let mut repair_targets: BTreeSet<NodeId> =
             self.replicas.iter().map(|replica| replica.node).collect();
@@ -620,7 +642,9 @@ impl ChangesRead {
         self.replicas.iter().filter(|replica| knows_marker(replica))
     }
 
-    /// Whether a tombstone was collected after a replica had listed it and before it was read.
+    /// Returns whether a replica listed a key as changed, but the item no longer existed when it
+    /// was read. Its tombstone was then garbage-collected in between, so the client would miss the
+    /// deletion.
     fn has_missed(&self, read: &ItemsRead, lists: &[ChangedKeys]) -> bool {
         let is_read = |key: &&String| read.upto.as_ref().is_none_or(|upto| *key <= upto);
         let is_gone = |key: &String| {
@@ -639,7 +663,7 @@ impl ChangesRead {
             .any(is_gone)
     }
 
-    /// The items that the client has seen.
+    /// Returns the keys of the items in `read` whose merged state the client has already seen.
     fn seen_of(&self, read: &ItemsRead, lists: &[ChangedKeys]) -> Vec<SortKey> {
         let of = |(replica, changed): (&ReplicaChanges, _)| {
             let (_, hashes) = read.hashes.iter().find(|(node, _)| *node == replica.node)?;
@@ -653,8 +677,9 @@ impl ChangesRead {
             self.replicas.iter().zip(lists).filter_map(of).collect();
         let is_seen = |(key, item): &&ItemEntry<'_>| !is_unseen(key, item.state_hash(), &reports);
 
-        // A value that is hidden but not deleted has the same hash as before its end. So a replica
-        // whose row has not changed proves that the client has seen the value, but not its end.
+        // An expired value that is not deleted yet has the same hash as before it expired. So an
+        // unchanged row proves that the client has seen the value, but not that it has seen the
+        // expiry.
         let hides_nothing = |(_, item): &&ItemEntry<'_>| !item.borrowed().expire(read.time);
         read.items
             .iter()

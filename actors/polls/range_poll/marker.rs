@@ -1,10 +1,12 @@
-//! Seen markers over several replicas: which items are unseen, and what the next marker is.
+//! Evaluates seen markers over several replicas: which items the client has not seen, and what its
+//! next marker is.
 //!
-//! A seen marker holds a serial number for each replica that answered. Each replica lists the rows
-//! that changed since its serial number, and the union of those keys is read. A changed row is not
-//! always unseen: a lagging replica may have just received a state that the client got from another
-//! one. The client has seen an item if some replica has the merged state in a row that did not
-//! change since that replica's serial number, and none of its values has ended without being deleted.
+//! A seen marker contains a sequence number for each replica that responded. Each replica lists the
+//! rows that have changed since its sequence number, and the union of those keys is read. A changed
+//! row is not always unseen, because a lagging replica may have just received a state that the
+//! client already got from another replica. The client has seen an item if some replica has the
+//! merged state in a row that has not changed since that replica's sequence number, and the item
+//! has no value that has expired but is not deleted yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, SortKey, WriterId};
@@ -13,32 +15,34 @@ use troupe_causality::SeenMarker;
 use troupe_quorum::page::ChangedKeys;
 use troupe_shard::{Changes, PollError, Since};
 
-/// Where a replica's changes since a marker are.
+/// What a replica knows about the rows that have changed since a seen marker.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum RowsSince {
-    /// The replica does not recognise the marker.
+    /// The replica does not recognize the marker, so every row counts as changed.
     Everything,
     /// Exactly these keys changed.
     Recent(BTreeSet<String>),
-    /// The rows must be scanned for their serial numbers.
+    /// The changed rows must be found by scanning the range for sequence numbers above the
+    /// marker's.
     Unseen,
 }
 
-/// One replica's report of its changes.
+/// One replica's report of what has changed since a seen marker.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ReplicaChanges {
     pub node: NodeId,
-    /// Its pair of the next marker.
+    /// The replica's entry in the next seen marker: its writer id and the sequence number that this
+    /// report covers.
     pub reach: Option<(WriterId, u64)>,
-    /// What changed there.
+    /// The rows that have changed at this replica.
     pub since: RowsSince,
-    /// The state hashes of some keys of [`RowsSince::Recent`], from a snapshot that contains
-    /// `reach`.
+    /// The state hashes of some of the keys in [`RowsSince::Recent`]. They come from a snapshot
+    /// that includes all changes up to `reach`.
     pub hashes: BTreeMap<String, u64>,
 }
 
 impl ReplicaChanges {
-    /// Converts the report of the local shard.
+    /// Creates a report from the `changes` that the local shard has returned.
     pub(crate) fn of(node: NodeId, changes: Changes) -> ReplicaChanges {
         let since = match changes.since {
             Since::Everything => RowsSince::Everything,
@@ -55,7 +59,8 @@ impl ReplicaChanges {
         }
     }
 
-    /// A replica that gets no pair in the marker.
+    /// Creates a report for a replica that takes part in the read, but gets no entry in the next
+    /// seen marker.
     pub(crate) fn unreported(node: NodeId, since: RowsSince) -> ReplicaChanges {
         ReplicaChanges {
             node,
@@ -65,7 +70,8 @@ impl ReplicaChanges {
         }
     }
 
-    /// Adds the hashes of the first keys that changed.
+    /// Attaches state hashes to the changed keys, matching them in key order. There may be fewer
+    /// hashes than keys.
     #[must_use]
     pub(crate) fn with_hashes(mut self, hashes: impl IntoIterator<Item = u64>) -> ReplicaChanges {
         if let RowsSince::Recent(keys) = &self.since {
@@ -75,11 +81,12 @@ impl ReplicaChanges {
     }
 }
 
-/// A replica's report, or why it refuses the marker.
+/// A replica's report of its changes, or the reason why it rejected the seen marker.
 pub(crate) type Report = Result<ReplicaChanges, PollError>;
 
-/// The keys that changed at any replica, and the key up to which that list is complete (`None`: to
-/// the end).
+/// Merges the replicas' lists of changed keys into one sorted list of at most `PAGE_ITEMS_MAX`
+/// keys. Also returns the key up to which the merged list is complete, or `None` if it covers the
+/// whole range.
 pub(crate) fn changed_anywhere(lists: &[ChangedKeys]) -> (Vec<SortKey>, Option<String>) {
     let mut upto = lists
         .iter()
@@ -98,18 +105,20 @@ pub(crate) fn changed_anywhere(lists: &[ChangedKeys]) -> (Vec<SortKey>, Option<S
     (keys, upto)
 }
 
-/// What one replica returned about the items that are read.
+/// One replica's evidence about whether the client has already seen the items being read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReplicaEvidence<'w> {
-    /// Whether it recognises the marker.
+    /// Whether the replica recognizes the client's seen marker.
     pub knows_marker: bool,
-    /// What changed there.
+    /// The keys that have changed at this replica since the marker.
     pub changed: &'w ChangedKeys,
-    /// Its state hashes.
+    /// The hash of each item's state at this replica, by sort key.
     pub hashes: &'w BTreeMap<String, u64>,
 }
 
-/// Whether the client has not seen the merged state of an item.
+/// Returns whether the client has yet to see the merged state of the item `key`. The client has
+/// seen the state if some replica stores it in a row that has not changed since the client's
+/// marker.
 pub(crate) fn is_unseen(key: &str, merged_hash: u64, reports: &[ReplicaEvidence<'_>]) -> bool {
     let was_seen = |report: &ReplicaEvidence<'_>| {
         let is_unchanged = !report.changed.keys.contains(key);
@@ -118,8 +127,9 @@ pub(crate) fn is_unseen(key: &str, merged_hash: u64, reports: &[ReplicaEvidence<
     !reports.iter().any(was_seen)
 }
 
-/// The next marker: the serial numbers of the replicas that answered, plus as many of the client's
-/// other pairs as there are silent replicas.
+/// Builds the client's next seen marker from the sequence numbers of the `replicas` that responded.
+/// For each of the `replica_count` replicas that did not respond, also keeps one of the remaining
+/// entries of the old marker `seen`.
 pub(crate) fn next_marker(
     seen: &SeenMarker,
     replicas: &[ReplicaChanges],

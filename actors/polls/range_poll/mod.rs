@@ -1,4 +1,5 @@
-//! Reading what changed in a range since a seen marker.
+//! Reads what has changed in a range since a seen marker, the token that records what a client has
+//! already received.
 
 mod core;
 mod marker;
@@ -40,13 +41,14 @@ use troupe_quorum::router::Router;
 use troupe_shard::{Changes, PollError, Since};
 use troupe_store::range::KeyRange;
 
-/// The age at which a subscriber's seen marker is replaced: half of the time for which every
-/// replica accepts it.
+/// Returns the age at which a subscriber's seen marker is replaced with a new marker. This is a
+/// quarter of the tombstone delay, and half of the time for which every replica accepts a marker.
 pub fn marker_renewal(router: &Router) -> Duration {
     Duration::from_millis(router.shards().limits().tombstone_delay_ms / 4)
 }
 
-/// When a marker has to be replaced, at the age of `age_max`; `None` if that is now.
+/// Returns the time at which the marker `seen` reaches the age `age_max` and must be replaced.
+/// Returns `None` if the marker must be replaced now.
 pub fn renewal_of(seen: &SeenMarker, now: WallMs, age_max: Duration) -> Option<Expiry> {
     let is_young = |issued: &WallMs| Duration::from_millis(issued.0.abs_diff(now.0)) < age_max;
     let issued = seen.issued().filter(is_young)?;
@@ -56,20 +58,21 @@ pub fn renewal_of(seen: &SeenMarker, now: WallMs, age_max: Duration) -> Option<E
     Expiry::at_ms(due_ms.min(EXPIRY_UNIX_MS_MAX))
 }
 
-/// What a poll of a range does after a page.
+/// What a range poll does after it has read a page.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PollDecision {
     /// Start the response: there is an unseen item, or the client needs a new marker.
     Respond,
-    /// No unseen item so far: read the next page.
+    /// No unseen item has been found so far, so read the next page.
     ReadMore,
-    /// The client has seen the whole range: keep waiting.
+    /// The client has seen the whole range, so keep waiting.
     Unchanged,
 }
 
 impl PollDecision {
-    /// `needs_marker`: the client sent no marker or an aging one, and gets a new one without
-    /// waiting.
+    /// Decides how a range poll continues after a page. `needs_marker` means that the client sent
+    /// no seen marker or a marker that is due for renewal, so the poll responds even if nothing has
+    /// changed.
     pub fn of(has_items: bool, is_last: bool, needs_marker: bool) -> PollDecision {
         match (has_items, is_last) {
             (true, _) => PollDecision::Respond,
@@ -80,22 +83,23 @@ impl PollDecision {
     }
 }
 
-/// A read of what changed in a range. It holds no layout between two pages, and follows layout
+/// A paged read of the changes in a range. It holds no `Layout` between pages, and adapts to layout
 /// changes.
 pub(crate) struct ChangePages {
     router: Arc<Router>,
     partition: Partition,
     state: State,
     has_emitted_marker: bool,
-    /// Lies before all answers from which the next page is made.
+    /// A mark taken before any of the replica responses that the next page is built from. It is
+    /// used to detect a replica that has reconnected since it responded.
     page_began: HeardMark,
     /// The next page, if it was read ahead.
     ahead: Option<Box<Result<ChangedPage, ReadError>>>,
 }
 
 enum State {
-    /// The shortcut while this node is the only replica. A quorum read continues with `rest` and
-    /// `seen`.
+    /// The fast path while this node is the only replica. If the shard gains replicas, a quorum
+    /// read continues with the unread range `rest` and the marker `seen`.
     Sole {
         reader: Box<ChangesReader>,
         rest: KeyRange,
@@ -104,20 +108,23 @@ enum State {
     Quorum(Box<ChangesRead>),
 }
 
-/// What [`ChangePages`] emits for each page, in this order.
+/// The parts that [`ChangePages`] emits for each page, in the order of the variants.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum PagePart<'a> {
-    /// Covers this page and all earlier ones.
+    /// The history stamp that covers this page and all earlier pages.
     Stamp(&'a HistoryStamp),
-    /// On the first page: the next seen marker. It is valid once the client has all items.
+    /// The client's next seen marker, emitted only on the first page. The marker is valid only
+    /// after the client has received the items of all pages.
     Marker(&'a SeenMarker),
     /// An item that the client has not seen, in key order. It may be a tombstone.
     Item(&'a str, &'a Item<'a>),
 }
 
 impl ChangePages {
-    /// Starts to read what changed in `rest` since `seen`. That is all of it, tombstones included,
-    /// if the marker [is from the future](is_from_the_future).
+    /// Starts a read of what has changed in the range `rest` since the marker `seen`.
+    ///
+    /// If the marker [was issued while the clocks were ahead](is_from_the_future), the read returns
+    /// the whole range, including tombstones.
     pub(crate) async fn new(
         router: &Arc<Router>,
         partition: &Partition,
@@ -125,7 +132,7 @@ impl ChangePages {
         mut seen: SeenMarker,
     ) -> Result<ChangePages, ReadError> {
         if is_from_the_future(router, &seen) {
-            // The replicas still have to check that it has not expired.
+            // The replicas must still check that the client's marker has not expired.
             let brought = std::mem::take(&mut seen);
             Box::pin(ChangePages::since(router, partition, rest.clone(), brought)).await?;
         }
@@ -151,15 +158,17 @@ impl ChangePages {
                 seen,
             }
         } else {
-            // Boxed, so that a waiting poll does not carry the memory for it.
+            // Boxed to keep the future of a waiting poll small.
             State::Quorum(Box::pin(start(router, &layout, partition, rest, seen)).await?)
         };
         Ok(ChangePages::of(router, partition, state, began))
     }
 
-    /// A read as if every replica had reported `keys` as its changes. They are read at every
-    /// reachable replica, because a quorum may still lack the commit that one of them has logged.
-    /// The read's marker is empty.
+    /// Creates a read of exactly `keys`, as if every replica had reported them as changed. The read
+    /// produces an empty seen marker.
+    ///
+    /// The items are read at every reachable replica, because a quorum may not yet have a commit
+    /// that one replica has already logged.
     pub(crate) fn of_keys(
         router: &Arc<Router>,
         partition: &Partition,
@@ -221,7 +230,8 @@ impl ChangePages {
         }
     }
 
-    /// The replicas that were read, at which a poller subscribes.
+    /// Returns the replicas that serve this read, which is where a poll must subscribe. The result
+    /// is empty if this node is the only replica.
     pub(crate) fn readers(&self) -> Vec<NodeId> {
         match &self.state {
             State::Sole { .. } => Vec::new(),
@@ -229,8 +239,8 @@ impl ChangePages {
         }
     }
 
-    /// Reads the next page from other nodes, within `bytes_max`, and keeps it for
-    /// [`ChangePages::next_page`].
+    /// Prefetches the next page, up to `bytes_max` bytes, and buffers it for
+    /// [`ChangePages::next_page`]. Does nothing if this node is the only replica.
     pub(crate) async fn read_ahead(&mut self, bytes_max: usize) {
         let State::Quorum(read) = &mut self.state else {
             return;
@@ -246,7 +256,7 @@ impl ChangePages {
         self.ahead = (!matches!(page, Err(ReadError::TooLarge(_)))).then(|| Box::new(page));
     }
 
-    /// The bytes of the page that was read ahead.
+    /// Returns the size in bytes of the prefetched page, or zero if there is none.
     pub(crate) fn bytes_ahead(&self) -> usize {
         let items = self
             .ahead
@@ -257,12 +267,13 @@ impl ChangePages {
         items.map(|(key, item)| weight(key, item)).sum()
     }
 
-    /// Emits the next page, and returns whether it was the last one.
+    /// Emits the next page, and returns whether it was the last page.
     ///
     /// # Errors
-    /// [`ReadError::TooLarge`] if the next item exceeds `item_bytes_max`. [`ReadError::Time`] if it
-    /// may have expired. [`ReadError::Unavailable`] if a replica has reconnected since it was read.
-    /// Those of [`StampKeeper::renew`].
+    /// * [`ReadError::TooLarge`] if the next item exceeds `item_bytes_max`.
+    /// * [`ReadError::Time`] if the cluster time is unknown and the item may have expired.
+    /// * [`ReadError::Unavailable`] if a replica has reconnected since it was read.
+    /// * Any error of [`StampKeeper::renew`].
     pub(crate) async fn next_page(
         &mut self,
         stamps: &mut StampKeeper,
@@ -302,7 +313,7 @@ impl ChangePages {
             *page_began = router.history().mark();
         }
 
-        // Held until the page is read.
+        // Hold the layout until the page has been read.
         let layout = router.layout();
         loop {
             match state {
@@ -320,7 +331,8 @@ impl ChangePages {
                     let snapshot = shards.store().snapshot()?;
                     let mut stamp = Some(stamps.with_own_progress(stamp));
 
-                    // The marker comes first, but not from a read that has to be repeated.
+                    // Emit the marker before the first item, but not if the read fails and must be
+                    // retried.
                     let mut marker =
                         (!*has_emitted_marker).then_some(PagePart::Marker(&reader.marker));
                     let on_item = &mut |key: &str, item: &Item<'_>| {
@@ -363,8 +375,8 @@ impl ChangePages {
                     *state = State::Quorum(read);
                 }
                 State::Quorum(read) => {
-                    // The readers of a page that was read ahead stay those that the caller is told
-                    // of.
+                    // Do not change the replicas if a page was read ahead, so that `readers`
+                    // returns the replicas that served that page.
                     if ahead.is_none() {
                         read.move_to(PollQuorums::of(&layout, partition.shard()));
                     }
@@ -379,8 +391,9 @@ impl ChangePages {
                     };
                     let mut stamp = stamps.renew().await?;
 
-                    // A replica that has reconnected since its answer may have gone back. The
-                    // stamp would then not cover the page, and its loss would never be reported.
+                    // A replica that has reconnected since it responded may have been rolled back.
+                    // The stamp would then not cover the page, and a loss of the page's items would
+                    // never be reported.
                     let has_reconnected = |node| router.history().has_forgotten(node, *page_began);
                     if read.readers().into_iter().any(has_reconnected) {
                         return Err(ReadError::Unavailable);
@@ -409,15 +422,20 @@ impl ChangePages {
     }
 }
 
-/// Whether a marker was issued while the clocks were ahead. Its holder may then lack values that
-/// were hidden too early, and no serial number tells which.
+/// Returns whether `marker` was issued while the clocks were ahead, that is, whether the cluster
+/// time has since moved backwards. The client may then lack values that were hidden as expired too
+/// early, and the sequence numbers cannot tell which.
 pub(crate) fn is_from_the_future(router: &Router, marker: &SeenMarker) -> bool {
     let is_rolled_back = |issued| router.shards().time().now().is_rolled_back_from(issued);
     marker.issued().is_some_and(is_rolled_back)
 }
 
-/// Asks every replica what changed since `seen`. After the hedge delay, a write quorum of answers
-/// is enough. If no more replicas can be reached, a read quorum is.
+/// Asks every reachable replica what has changed since `seen`, and builds a read from the
+/// responses.
+///
+/// Waits for all replicas until the hedge delay has passed, and after that only for a repair quorum
+/// (the number of replicas that should store a read's result). If fewer replicas respond, a read
+/// quorum is enough.
 async fn start(
     router: &Router,
     layout: &Layout,
@@ -434,8 +452,8 @@ async fn start(
     let has_own = || nodes.contains(&own) && router.shards().may_read(shard);
     let remote = || nodes.iter().copied().filter(|node| *node != own);
 
-    // The other replicas may wait for a change that this one has already.
-    // A wait can save two round trips to the nearest replica, and may take one.
+    // Let the other replicas wait briefly for a change that the local replica already has. The wait
+    // can save two round trips to the nearest replica, and lasts at most one round trip.
     let round_trip_us = remote()
         .next()
         .and_then(|node| router.peers().links().get(&node)?.round_trip_us);
@@ -465,7 +483,8 @@ async fn start(
         }
     }
 
-    // This node's replica reports last, so that it has the writes that the others have reported.
+    // Query the local replica last, so that it is likely to have the writes that the remote
+    // replicas have reported.
     if has_own() {
         let changes = router
             .shards()
@@ -481,7 +500,8 @@ async fn start(
     Ok(Box::new(ChangesRead::new(range, seen, replicas, quorums)))
 }
 
-/// An item that has changed at this node's replica since `seen`, and its state hash.
+/// Returns the sort key and state hash of one item that has changed at the local replica since
+/// `seen`, or `None` if no recent change is known.
 async fn own_change(
     router: &Router,
     partition: &Partition,
@@ -507,7 +527,8 @@ async fn own_change(
     Some((key.sort_key, WireHash(hash)))
 }
 
-/// `None` if the replica fails, may not vote, or lists its keys out of order.
+/// Asks the replica `node` what has changed in `range` since `seen`. Resolves to `None` if the
+/// replica fails, does not count towards a read quorum, or returns keys out of order.
 fn remote_changes<'r>(
     router: &'r Router,
     node: NodeId,
@@ -539,7 +560,7 @@ fn remote_changes<'r>(
         let since = match answer.since {
             WireSince::Everything => RowsSince::Everything,
             WireSince::Recent(keys) => {
-                // The hashes are matched with the keys by their positions.
+                // Hashes are matched to keys by position, so the keys must be sorted and unique.
                 if !accept_if_in_order(node, keys.is_sorted_by(|a, b| a < b)) {
                     return None;
                 }
@@ -587,7 +608,7 @@ async fn quorum_page(
                     Event::Repaired(store_page(router, partition, read, &repairs).await)
                 }
                 Effect::RepairLater(repairs) => {
-                    // The repairs go on without their handles.
+                    // The repair tasks keep running after their handles are dropped.
                     drop(repair(router, partition, &repairs));
                     continue;
                 }
@@ -673,7 +694,8 @@ async fn read_items(
     })
 }
 
-/// Carries out [`Effect::Repair`], and returns the replicas that have stored their part.
+/// Executes [`Effect::Repair`]: sends the read repairs and waits until enough replicas store the
+/// page, or all repairs have ended. Returns the replicas that have stored their repair.
 async fn store_page(
     router: &Router,
     partition: &Partition,
@@ -690,7 +712,8 @@ async fn store_page(
             biased;
             Some(result) = pending.next() => stored.extend(result.ok().flatten()),
             () = &mut hedge_delay, if !stand_ins.is_empty() => {
-                // A replica is slow. What the stand-ins lack is unknown, so they get every state.
+                // A repair is slow, so also repair the spare replicas. They were not read, so it is
+                // unknown what they lack, and they get every state.
                 let all = repairs.iter().flat_map(|(_, states)| states.clone());
                 let states: BTreeMap<_, _> = all.collect();
                 let states = Vec::from_iter(states);
@@ -705,8 +728,8 @@ async fn store_page(
     stored
 }
 
-/// Starts the repairs, which continue when the result is dropped. Each resolves to its replica if
-/// that stored it.
+/// Spawns one read repair task per replica. Each task returns its replica's id if the replica
+/// stored the repair. The tasks keep running if their handles are dropped.
 fn repair(
     router: &Router,
     partition: &Partition,
@@ -724,20 +747,20 @@ fn repair(
     repairs.iter().map(send).collect()
 }
 
-/// A reader of the items that changed.
+/// A reader of the changed items of a range in this node's store.
 ///
-/// Its snapshots are taken after the shard reported the changes. They therefore contain everything
-/// that the marker covers.
+/// It takes its snapshots after the shard has reported the changes, so they contain everything that
+/// `marker` covers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChangesReader {
-    /// Reads the changed items.
+    /// The reader that returns the changed items.
     pub items: ItemsReader,
     /// The client's next seen marker.
     pub marker: SeenMarker,
 }
 
 impl ChangesReader {
-    /// A reader of the `changes` that the shard reported for `range`.
+    /// Creates a reader of the `changes` that the local shard has reported for `range`.
     pub fn new(range: KeyRange, changes: Changes) -> ChangesReader {
         let selection = match changes.since {
             Since::Everything | Since::Unseen => Selection::Range(range),

@@ -1,4 +1,5 @@
-//! The read of one PollRange, whose seen marker carries the client's stamp.
+//! The read behind one PollRange request. It also checks and renews the history stamp inside the
+//! client's seen marker, which detects lost data.
 
 use super::{ChangePages, PagePart};
 use crate::stamps::StampKeeper;
@@ -9,27 +10,29 @@ use troupe_quorum::ReadError;
 use troupe_quorum::router::Router;
 use troupe_store::range::KeyRange;
 
-/// A read of what changed in a range since a seen marker.
+/// A paged read of what has changed in a range since a seen marker.
 pub struct RangeChanges {
     pages: ChangePages,
     stamps: StampKeeper,
     next_marker: SeenMarker,
 }
 
-/// What [`RangeChanges`] emits: the items, and then the marker.
+/// An output of [`RangeChanges`], which emits the changed items and then the next seen marker.
 #[derive(Clone, Copy, Debug)]
 pub enum RangeChange<'a> {
     /// An item that the client has not seen, in key order. It may be a tombstone.
     Item(&'a str, &'a Item<'a>),
-    /// The client's next seen marker. It comes last, because its stamp covers every page.
+    /// The client's next seen marker. It is emitted last, because its history stamp must cover
+    /// every page.
     Marker(&'a SeenMarker),
 }
 
 impl RangeChanges {
-    /// Starts to read what changed in `range` since `seen`.
+    /// Starts a read of what has changed in `range` since the marker `seen`.
     ///
     /// # Errors
-    /// [`ReadError::Unavailable`], or [`ReadError::Poll`] if the marker is lost or has expired.
+    /// [`ReadError::Unavailable`], or [`ReadError::Poll`] if the marker has expired or covers data
+    /// that the cluster has lost.
     pub async fn new(
         router: &Arc<Router>,
         partition: &Partition,
@@ -48,16 +51,18 @@ impl RangeChanges {
         })
     }
 
-    /// The replicas that were read, at which a poller subscribes.
+    /// Returns the replicas that serve this read, which is where a poll must subscribe.
     pub fn readers(&self) -> Vec<NodeId> {
         self.pages.readers()
     }
 
-    /// Emits the next page, and returns whether it was the last one.
+    /// Emits the next page, and returns whether it was the last page. The last page ends with the
+    /// next seen marker.
     ///
     /// # Errors
-    /// As [`RangeChanges::new`]. [`ReadError::TooLarge`] if the next item exceeds `item_bytes_max`,
-    /// and [`ReadError::Time`] if it may have expired.
+    /// The same as [`RangeChanges::new`]. Also [`ReadError::TooLarge`] if the next item exceeds
+    /// `item_bytes_max`, and [`ReadError::Time`] if the cluster time is unknown and the item may
+    /// have expired.
     pub async fn next_page(
         &mut self,
         item_bytes_max: usize,

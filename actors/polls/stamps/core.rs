@@ -1,39 +1,41 @@
-//! The rules of a stamp's renewal: when the replicas are asked, what the subscriber is told, and what
-//! the next stamp names.
+//! The rules for renewing a history stamp: when the replicas are queried, what the subscriber is
+//! told, and what the next stamp contains.
 //!
-//! In the examples, the replicas a, b and c run the timelines A, B and C, and `A:40` is commit 40 of
-//! timeline A.
+//! In the examples, the replicas a, b and c are on the timelines A, B and C, and `A:40` is commit
+//! 40 of timeline A. A node begins a new timeline each time it starts.
 //!
-//! Each answer to a read says how far its store has come. If the stamp names `{A:40, B:17}`, and the
-//! read is answered at `A:45` and `B:17`, neither replica has restarted. So nothing can have been
-//! lost, and no further message is needed. If a answers at `D:45`, it has restarted, perhaps from a
-//! snapshot of `A:30`. Then the replicas are asked what they vouch for, and `decision.rs` judges.
+//! Each response to a read includes the replica's latest commit. If the stamp contains
+//! `{A:40, B:17}` and the responses report `A:45` and `B:17`, neither replica has restarted. So
+//! nothing can have been lost, and no further message is needed. If replica a reports `D:45`, it
+//! has restarted, perhaps from a snapshot taken at `A:30`. The replicas are then asked which of the
+//! stamp's commits they still have, and `decision.rs` evaluates their reports.
 //!
 //! ```text
 //! begin ─▶ query ─┬─ None ────────────────────────┬─▶ finish
 //!                 └─ Some ─▶ the shell asks ─▶ check
 //! ```
 //!
-//! The [`StampState`] says when a renewal asks. It begins as `Unchecked`.
+//! The [`StampState`] determines when a renewal queries the replicas. The initial state is
+//! `Unchecked`.
 //!
 //! | from | when | to | in |
 //! |---|---|---|---|
-//! | any | a renewal has made a stamp | `Checked` | `finish` |
-//! | `Checked` | the next stamp will leave out a silent replica | `Unchecked` | `query` |
-//! | `Checked` | the replicas are asked, which may fail | `Unchecked` | `query` |
+//! | any | a renewal has produced a stamp | `Checked` | `finish` |
+//! | `Checked` | the next stamp will omit a replica that did not respond | `Unchecked` | `query` |
+//! | `Checked` | the replicas are queried, which may fail | `Unchecked` | `query` |
 //! | any | the live layout versions have changed | `Doubted` | `begin` |
 //! | any | no read precedes the renewal | `Doubted` | `ask_next_time` |
 //!
-//! The next stamp names at most one change for each replica:
+//! The next stamp contains at most one commit for each replica:
 //!
-//! | the replica | the change | in |
+//! | the replica | commit in the next stamp | in |
 //! |---|---|---|
-//! | continues the timeline of the stamps | its last | `next_change` |
-//! | does not, and is complete wherever it is read | its last | `next_change` |
-//! | does not, and is recovering | the old one | `next_change` |
-//! | is silent, but has shown the old change over its present link | the old one | `kept_change` |
-//! | cannot be reached, and reads need no majority | the old one | `kept_change` |
-//! | is silent otherwise | none | `kept_change` |
+//! | is still on the timeline in the stamps | its latest | `next_change` |
+//! | is on another timeline, and is in sync in all shards where it serves reads | its latest | `next_change` |
+//! | is on another timeline, and is recovering | the old commit | `next_change` |
+//! | did not respond, but has confirmed the old commit over its current link | the old commit | `kept_change` |
+//! | is unreachable, and reads need no majority | the old commit | `kept_change` |
+//! | did not respond, in any other case | none | `kept_change` |
 
 use super::decision::{Decision, ReplicaReports, has_quorum, is_covered, judge, needed};
 use super::held::{HeldStamp, HeldStamps};
@@ -47,72 +49,84 @@ use troupe_quorum::ReadError;
 use troupe_quorum::message::{HistoryPurpose, HistoryQuery};
 use troupe_shard::PollError;
 
-/// The stamps of one subscriber, and how far they are checked.
+/// The state machine that checks and renews the history stamps of one subscriber.
 pub(super) struct StampCore {
     shards: ShardSet,
     stamps: HeldStamps,
     state: StampState,
-    /// `None` before the first renewal, during one, and after one that has broken off.
+    /// The cached replicas of the subscriber's shards. `None` before the first renewal, during a
+    /// renewal, and after an aborted renewal.
     scope: Option<Scope>,
     next_page: NextPage,
     gaps: Gaps,
 }
 
-/// A [`Contact`] for each of [`Scope::replicas`].
+/// A [`Contact`] for each node in [`Scope::replicas`].
 pub(super) type Contacts = BTreeMap<NodeId, Contact>;
 
-/// What this node knows of one replica without asking it.
+/// What this node knows about one replica from earlier responses, without querying it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Contact {
-    /// Its last change, if it has answered since the subscriber came.
+    /// The replica's latest commit, if the replica has responded since the subscriber connected.
     pub(super) answered: Option<StoreChange>,
-    /// The last change that it has shown over its present link, also before the subscriber came.
+    /// The latest commit that the replica has reported over its current link, including reports
+    /// from before the subscriber connected.
     pub(super) shown: Option<StoreChange>,
     pub(super) is_reachable: bool,
 }
 
-/// The replicas of the subscriber's shards. It is kept from one renewal to the next, because for a
-/// whole bucket it would take too long to derive it for each page.
+/// The replicas of all of a subscriber's shards. They are cached between renewals, because
+/// computing them for every page would be too slow for a whole bucket.
 pub(super) struct Scope {
     /// The oldest and the newest live layout version.
     versions: (u64, u64),
     nodes: Vec<NodeId>,
-    /// Whether some shard is on its way to other nodes.
+    /// Whether a layout change is moving any of the subscriber's shards to other nodes.
     is_moving: bool,
-    /// The number of nodes in the last stamp, and its [`Frontier::needed`].
+    /// The number of nodes in the last stamp, and that stamp's [`Frontier::needed`], cached for the
+    /// next renewal.
     needed: Option<(usize, u8)>,
 }
 
-/// The shards in which a subscriber cannot go on, because the store lacks what it had at a read.
+/// The shards in which a subscriber cannot resume, because the cluster no longer has commits that
+/// existed at the subscriber's last read.
 #[derive(Default)]
 pub(crate) struct Gaps {
-    /// The subscriber may hold the last copy of a change.
+    /// The shards that may have lost data that the subscriber has received. The subscriber may have
+    /// the last copy of that data.
     pub(crate) lost: ShardSet,
-    /// The store has all that the subscriber has received, but the cursor lies beyond that.
+    /// The shards that still have everything the subscriber has received, but were rolled back to a
+    /// point before the subscriber's cursor.
     pub(crate) expired: ShardSet,
 }
 
 type LastChanges = BTreeMap<NodeId, StoreChange>;
 
-/// How far the answers to a read can confirm the subscriber's stamps. In any state, the replicas are
-/// asked if a shard is moving, or if an answer does not continue its timeline.
+/// Whether the responses to an ordinary read are enough to confirm a subscriber's history stamps,
+/// or the replicas must be queried separately.
+///
+/// In every state, the replicas are queried if a shard is moving, or if a response does not
+/// continue the timeline in the stamps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum StampState {
-    /// The last renewal has made the stamp for the present replicas. The answers are enough.
+    /// The last renewal issued the stamp for the current replicas, so the read's responses are
+    /// enough.
     Checked,
-    /// The stamps may be of other replicas. The answers are enough if they are a quorum of each
-    /// replica set, and the stamps name no other nodes.
+    /// The stamps may have been issued for other replicas. The read's responses are enough only if
+    /// they form a read quorum of each replica set, and the stamps mention no other nodes.
     Unchecked,
-    /// The answers prove nothing, so the replicas are asked.
+    /// The read's responses prove nothing, so the replicas must be queried.
     Doubted,
 }
 
-/// What the subscriber gets with the next stamp.
+/// The kind of page that the subscriber receives with the next history stamp.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum NextPage {
-    /// Changes, if there are any. It counts as idle until [`StampCore::advance`].
+    /// A page of changes, which may be empty. The subscriber counts as having received nothing
+    /// unless [`StampCore::advance`] is called.
     Changes,
-    /// A part of a listing. It counts as having received something.
+    /// A page of a listing. The subscriber counts as having received data even if the page is
+    /// empty.
     Listing,
 }
 
@@ -128,38 +142,46 @@ impl StampCore {
         }
     }
 
-    /// Adds the stamps that the subscriber has brought for some of its shards. The first came with
-    /// its cursor.
+    /// Adds the history stamps that the subscriber has sent for `shards`. The first of `stamps`
+    /// must be the stamp that was issued with the subscriber's cursor.
     pub(super) fn add(&mut self, shards: ShardSet, stamps: &[HistoryStamp]) {
         self.stamps.add(shards, stamps);
     }
 
-    /// For a renewal that follows no read, and so has no answers to go by.
+    /// Forces the next renewal to query the replicas. Use this if no read precedes the renewal, so
+    /// that there are no recent responses to rely on.
     pub(super) fn ask_next_time(&mut self) {
         self.state = StampState::Doubted;
     }
 
-    /// For the page of a listing, which shows deletions even if it has no item. A device that finds
-    /// its note missing from a listing at `A:41` has received that deletion.
+    /// Makes the next stamp record that the subscriber has received data, even if the page has no
+    /// items.
+    ///
+    /// Use this for a page of a listing, which conveys deletions by omission. For example, a device
+    /// that finds an item missing from a listing has thereby received the item's deletion.
     pub(super) fn advance_next_time(&mut self) {
         self.next_page = NextPage::Listing;
     }
 
-    /// Makes a stamp that was just renewed cover the items that are sent with it.
+    /// Updates a just-renewed `stamp` to record that items are sent with it, so that a later loss
+    /// of those items is reported.
     pub(super) fn advance(&mut self, stamp: &mut HistoryStamp) {
         stamp.idle_since = None;
         self.hold(stamp);
     }
 
-    /// What renewals have found. They fail until it is taken.
+    /// Returns and clears the shards whose stamps have failed their check. While there are such
+    /// shards, every renewal fails.
     pub(super) fn take_gaps(&mut self) -> Gaps {
         std::mem::take(&mut self.gaps)
     }
 
-    /// Begins a renewal. The shell may drop it at any later step.
+    /// Begins a renewal, and returns the replicas that it involves. The caller may abandon the
+    /// renewal at any later step.
     ///
     /// # Errors
-    /// That of the [`Gaps`] which an earlier renewal has found.
+    /// `MarkerLost` or `MarkerExpired` if an earlier renewal found [`Gaps`] that have not been
+    /// taken yet.
     pub(super) fn begin(&mut self, layout: &Layout) -> Result<Scope, PollError> {
         if let Some(error) = self.gaps.error() {
             return Err(error);
@@ -167,15 +189,16 @@ impl StampCore {
 
         match self.scope.take() {
             Some(scope) if scope.versions == live_versions(layout) => return Ok(scope),
-            // A shard may have moved from a to d. If a answered at `A:40` before the move, that
-            // says nothing of what d has taken over.
+            // The layout has changed, so a shard may have moved from a to d. A response from a at
+            // `A:40` before the move says nothing about the data that d has taken over.
             Some(_) => self.state = StampState::Doubted,
             None => debug_assert_ne!(self.state, StampState::Checked, "a renewal leaves a scope"),
         }
         Ok(self.scope_in(layout))
     }
 
-    /// What the shell has to ask all replicas, unless the `contacts` confirm the stamps.
+    /// Returns the query that the caller must send to all replicas, or `None` if the responses
+    /// recorded in `contacts` already confirm the stamps.
     pub(super) fn query(
         &mut self,
         layout: &Layout,
@@ -184,8 +207,8 @@ impl StampCore {
     ) -> Option<HistoryQuery> {
         debug_assert!(contacts.keys().eq(&scope.nodes), "one for each replica");
 
-        // If `{A:40, B:17, C:25}` shrinks to `{A:40, B:17}`, the next stamp needs another number of
-        // its changes, and the replicas that remain have to be a quorum.
+        // If `{A:40, B:17, C:25}` shrinks to `{A:40, B:17}`, `Frontier::needed` must be recomputed,
+        // and the remaining replicas must form a quorum.
         let is_dropped = |(node, contact): (&NodeId, &Contact)| {
             contact.answered.is_none()
                 && self.stamps.newest_named(*node).is_some()
@@ -210,8 +233,12 @@ impl StampCore {
         })
     }
 
-    /// Whether the shell may stop waiting for slow replicas. It never may if something seems lost:
-    /// with a at `A:30` and b at `B:17`, only the slow c can tell whether `{A:40, C:25}` survives.
+    /// Returns whether `reports` are sufficient, so that the caller may stop waiting for slow
+    /// replicas.
+    ///
+    /// They are never sufficient while data appears to be lost. For example, if the stamp has
+    /// `{A:40, C:25}` and replica a was rolled back to `A:30`, only the slow replica c can tell
+    /// whether the stamp's data survives.
     pub(super) fn are_enough(&self, layout: &Layout, reports: &ReplicaReports) -> bool {
         let has_majority = |set: &ReplicaSet| count_in(set, reports) >= set.majority();
         self.write_sets(layout).all(has_majority)
@@ -219,11 +246,11 @@ impl StampCore {
             && self.losses(layout, reports).is_empty()
     }
 
-    /// Judges the answers to the query, and notes the [`Gaps`]. Returns the stamps that prove a
-    /// rollback.
+    /// Evaluates the replicas' `reports`, and records the shards that have lost data as [`Gaps`].
+    /// Returns the stamps that prove that a majority of replicas was rolled back.
     ///
     /// # Errors
-    /// [`ReadError::Unavailable`] if too few complete replicas have answered.
+    /// [`ReadError::Unavailable`] if too few in-sync replicas have responded.
     pub(super) fn check(
         &mut self,
         layout: &Layout,
@@ -242,7 +269,8 @@ impl StampCore {
                 proofs.push(held.stamp.clone());
             }
 
-            // Something is gone, so a silent replica no longer gets the benefit of the doubt.
+            // Some data is gone, so a replica that did not respond is no longer assumed to have its
+            // commit.
             let is_covered = |change| is_covered(change, shard, layout.read_set(shard), reports);
             if held.stamp.received().missing(is_covered) > 0 {
                 gaps.lost.insert(shard);
@@ -251,8 +279,9 @@ impl StampCore {
             }
         }
 
-        // The subscriber starts over. If its next stamp kept `C:25` of the absent c, and c returned
-        // at `C:20`, the same rollback would count as a second loss.
+        // The subscriber starts over, so drop its stamps. If its next stamp kept `C:25` for the
+        // absent replica c, and c returned at `C:20`, the same rollback would count as a second
+        // loss.
         if !losses.is_empty() {
             self.stamps.clear();
         }
@@ -260,11 +289,13 @@ impl StampCore {
         Ok(proofs)
     }
 
-    /// Ends a renewal, and returns the stamp for a read that has found nothing. `reports` are
-    /// those of [`StampCore::check`], and the `contacts` then include their answers.
+    /// Ends a renewal and returns the new stamp, which assumes that the read found no items.
+    ///
+    /// If the replicas were queried, `reports` must be the reports that were passed to
+    /// [`StampCore::check`], and `contacts` must include those responses.
     ///
     /// # Errors
-    /// That of the [`Gaps`] which this renewal has found.
+    /// `MarkerLost` or `MarkerExpired` if this renewal has found [`Gaps`].
     pub(super) fn finish(
         &mut self,
         layout: &Layout,
@@ -331,8 +362,8 @@ impl StampCore {
         }
     }
 
-    /// The replica sets of all live layout versions. Neighbouring shards mostly share theirs, and
-    /// those repetitions are left out.
+    /// Returns the replica sets of the subscriber's shards in all live layout versions. Consecutive
+    /// duplicates are skipped, because neighbouring shards usually share their replicas.
     fn write_sets<'l>(&self, layout: &'l Layout) -> impl Iterator<Item = &'l ReplicaSet> {
         let mut previous = None;
         let sets = self.shards.indexes().flat_map(|it| layout.write_sets(it));
@@ -340,8 +371,8 @@ impl StampCore {
     }
 
     fn needs_reports(&self, layout: &Layout, scope: &Scope, answered: &LastChanges) -> bool {
-        // While a shard moves from a, b, c to d, e, f, reads ask only the old three. But the stamp
-        // must name the new ones too, because they may soon be all that is left.
+        // While a shard moves from a, b, c to d, e, f, reads go only to the old replicas. But the
+        // stamp must include the new replicas too, because they may soon be the only replicas left.
         if scope.is_moving {
             return true;
         }
@@ -353,8 +384,8 @@ impl StampCore {
 
         match self.state {
             StampState::Checked => false,
-            // The answers `D:5` and `E:9` contradict nothing in `{A:40, B:17}`. But they confirm
-            // nothing either: that stamp may be of another cluster.
+            // The responses `D:5` and `E:9` do not contradict the stamp `{A:40, B:17}`. But they do
+            // not confirm it either, because the stamp may be from another cluster.
             StampState::Unchecked => {
                 let is_heard = |set: &ReplicaSet| count_in(set, answered) >= set.read_quorum;
                 !self.stamps.name_only(&scope.nodes) || !self.write_sets(layout).all(is_heard)
@@ -368,7 +399,9 @@ impl StampCore {
         shards.all(|shard| has_quorum(shard, layout.read_set(shard), reports))
     }
 
-    /// The shards in which the store lacks what it had at a stamp's read, ordered by the stamp.
+    /// Returns each shard that no longer has the commits that one of the subscriber's stamps
+    /// recorded at its last read, together with that stamp and the decision. The entries are
+    /// grouped by stamp.
     fn losses(
         &self,
         layout: &Layout,
@@ -386,7 +419,11 @@ impl StampCore {
         losses
     }
 
-    /// What the next stamp names for a replica that was asked, if it has answered.
+    /// Returns the commit that the next stamp records for the queried replica `node`, or `None` if
+    /// the replica has not responded.
+    ///
+    /// This is normally the replica's latest commit. A replica that has changed its timeline and is
+    /// still recovering keeps the commit from the old stamps.
     fn next_change(
         &self,
         layout: &Layout,
@@ -399,8 +436,9 @@ impl StampCore {
             return Some(last);
         }
 
-        // Say that a has lost its disk after `A:40`, and is at `D:3` while it is filled. `D:3` would
-        // survive a rollback of b and c, and so vouch for items that a does not have yet.
+        // Suppose that replica a lost its disk after `A:40`, and is at `D:3` while it resyncs.
+        // `D:3` would survive a rollback of b and c, and so would wrongly confirm items that a does
+        // not have yet.
         let incomplete = self.shards.without(&reports.get(&node)?.complete);
         let is_read = |shard| layout.read_set(shard).nodes.contains(&node);
         if incomplete.indexes().any(is_read) {
@@ -409,13 +447,14 @@ impl StampCore {
         Some(last)
     }
 
-    /// What the next stamp names for a replica that has not answered.
+    /// Returns the commit that the next stamp records for a replica that has not responded: the
+    /// commit from the old stamps, or `None` to omit the replica.
     ///
-    /// Say that the stamp names `C:25`, and reads now go to a and b. An item that the subscriber saw
-    /// earlier may be only on a and c, so `C:25` should stay. But c may have got a new disk since.
-    /// `C:25` would then count as gone for ever, and the next new disk, of a, as a loss. So the
-    /// change stays only if c had it when it last answered this node, or if the replicas that were
-    /// read may be no majority.
+    /// Suppose that the stamp contains commit `C:25` of replica c, and reads now go to a and b. An
+    /// item that the subscriber saw earlier may be only on a and c, so `C:25` should stay. But if c
+    /// has had its disk replaced since, `C:25` would count as gone forever, and the next disk
+    /// replacement, on a, would be reported as a loss. So the commit is kept only if c still had it
+    /// when c last responded, or if c is unreachable and a read quorum is less than a majority.
     fn kept_change(&self, layout: &Layout, node: NodeId, contact: &Contact) -> Option<StoreChange> {
         let named = self.stamps.newest_named(node)?;
         let has_it = contact.shown.is_some_and(|shown| shown.continues(named));
@@ -425,8 +464,9 @@ impl StampCore {
         (has_it || is_needed).then_some(named)
     }
 
-    /// [`Frontier::needed`] for a stamp with these `changes`. It is derived again only if their
-    /// number has changed, or the subscriber starts over.
+    /// Returns [`Frontier::needed`] (how many of its commits must survive) for a stamp with these
+    /// `changes`. The value is cached in `scope`, and is recomputed only if the number of commits
+    /// has changed or the subscriber starts over.
     fn needed_of(&self, layout: &Layout, scope: &mut Scope, changes: &LastChanges) -> u8 {
         let needed = match scope.needed {
             Some((nodes, needed)) if nodes == changes.len() && !self.stamps.is_empty() => needed,
@@ -442,15 +482,16 @@ impl StampCore {
 }
 
 impl Scope {
-    /// The replicas in all live layout versions, ordered by id.
+    /// Returns the replicas of the subscriber's shards in all live layout versions, sorted by id.
     pub(super) fn replicas(&self) -> &[NodeId] {
         &self.nodes
     }
 }
 
 impl Gaps {
-    /// A loss outranks an expiry, because a subscriber that is told of an expiry deletes what the
-    /// store lacks.
+    /// Returns the error to report to the subscriber, or `None` if there are no gaps. `MarkerLost`
+    /// takes precedence over `MarkerExpired`, because after an expiry a subscriber deletes the
+    /// items that the cluster lacks.
     pub(crate) fn error(&self) -> Option<PollError> {
         if !self.lost.is_empty() {
             return Some(PollError::MarkerLost);
@@ -460,7 +501,7 @@ impl Gaps {
 }
 
 impl StampState {
-    /// Goes from `Checked` to `Unchecked`. Any other state stays.
+    /// Changes the state from `Checked` to `Unchecked`, and leaves any other state as it is.
     fn uncheck(&mut self) {
         if *self == StampState::Checked {
             *self = StampState::Unchecked;
@@ -468,19 +509,22 @@ impl StampState {
     }
 }
 
-/// Whether the stamps must be checked before the subscriber is told of this `error` of a read.
+/// Returns whether the subscriber's history stamps must be checked before the read's `error` is
+/// reported, because the error may mask a data loss. This is the case for an expired marker.
 ///
-/// Say that a device has received a note at `A:40`, the store went back to `A:30`, and the device's
-/// marker has expired. If it were told only of the expiry, it would delete what the store lacks,
-/// and so the last copy of the note.
+/// Suppose that a device has received an item, the cluster was rolled back to before that item, and
+/// the device's marker has expired. If the device were told only of the expiry, it would delete
+/// everything that the cluster lacks, including the last copy of the item.
 pub(super) fn may_hide_a_loss(error: &ReadError) -> bool {
     matches!(error, ReadError::Poll(PollError::MarkerExpired))
 }
 
-/// Makes a stamp name the `last` change of `node`, if it names that node at all.
+/// Sets the commit that `stamp` records for `node` to `last`. Does nothing if the stamp has no
+/// entry for `node`.
 ///
-/// Say that a stamp was renewed at `A:40`, and the page is then read from a snapshot at `A:42`. If
-/// the stamp stayed at `A:40`, a rollback to `A:41` would lose an item of the page unnoticed.
+/// Suppose that a stamp was renewed at commit 40, and the page is then read from a snapshot at
+/// commit 42. If the stamp stayed at 40, a rollback to 41 could lose an item of the page without
+/// being detected.
 pub(super) fn with_progress(
     mut stamp: HistoryStamp,
     node: NodeId,
@@ -504,7 +548,7 @@ fn live_versions(layout: &Layout) -> (u64, u64) {
     (layout.oldest_live(), layout.version().number)
 }
 
-/// How many replicas of `set` are among `nodes`.
+/// Returns how many replicas of `set` are among `nodes`.
 fn count_in<T>(set: &ReplicaSet, nodes: &BTreeMap<NodeId, T>) -> usize {
     let replicas = set.nodes.iter();
     replicas.filter(|node| nodes.contains_key(node)).count()

@@ -1,31 +1,31 @@
-//! Decides whether the replicas of a shard still have all that a stamp covers.
+//! Decides whether the replicas of a shard still have everything that a history stamp covers.
 //!
-//! Whatever a subscriber has received was stored at a majority of the replicas, within the changes
-//! that its stamp names for them. So nothing is lost while fewer than a majority of those changes
-//! are.
+//! Everything that a subscriber has received was stored on a majority of the replicas, at or before
+//! the commits that its stamp records for them. So nothing is lost unless the commits of a majority
+//! of the replicas are gone.
 
 use std::collections::BTreeMap;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_causality::{Frontier, StoreChange};
 use troupe_control::layout::{ReplicaSet, ShardSet};
 
-/// What the nodes that have answered say of their histories.
+/// The commit history reports of the nodes that have responded to a query.
 pub(super) type ReplicaReports = BTreeMap<NodeId, ReplicaReport>;
 
 pub(super) struct ReplicaReport {
-    /// The shards in which the node counts towards a read.
+    /// The shards in which the node is in sync, and so counts towards a read quorum.
     pub(super) complete: ShardSet,
-    /// The shards for which it vouches for each change.
+    /// For each queried commit, the shards for which the node has that commit's data.
     pub(super) covered: BTreeMap<StoreChange, ShardSet>,
 }
 
-/// Whether the store has what it had at the subscriber's last read.
+/// Whether a shard's replicas still have the data that they had at the subscriber's last read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Decision {
     Contained,
     Gone,
-    /// Gone, and a majority of the replicas have gone back. Unlike `Gone`, a client cannot bring
-    /// this about by showing the stamp of other shards.
+    /// The data is gone, and a majority of the replicas were provably rolled back. Unlike `Gone`, a
+    /// client cannot cause this result by sending a stamp that was issued for other shards.
     RolledBack,
 }
 
@@ -35,29 +35,35 @@ impl ReplicaReport {
         self.complete.contains(shard) && shards.is_some_and(|shards| shards.contains(shard))
     }
 
-    /// A change that the query had no room for proves nothing.
+    /// Returns whether the node has `change` for at least one shard. A commit that did not fit into
+    /// the query also counts as known, because nothing proves that it is gone.
     fn knows(&self, change: StoreChange) -> bool {
         let shards = self.covered.get(&change);
         shards.is_none_or(|shards| !shards.is_empty())
     }
 }
 
-/// [`Frontier::needed`] for a stamp that names `named` replicas of `set`.
+/// Returns [`Frontier::needed`], the number of a stamp's commits that must survive, for a stamp
+/// that has commits for `named` replicas of `set`.
 ///
-/// Of three replicas, one may lose its change, because each item is on two. So a stamp that names
-/// three needs two of its changes, and one that names two needs one.
+/// With three replicas, each item is on two, so one commit may be lost. A stamp with three commits
+/// therefore needs two, and a stamp with two commits needs one.
 pub(super) fn needed(set: &ReplicaSet, named: usize) -> usize {
     (named + 1).saturating_sub(set.majority()).max(1)
 }
 
-/// Whether enough complete replicas have answered for [`judge`].
+/// Returns whether a read quorum of in-sync replicas of `shard` has reported, which [`judge`]
+/// requires.
 pub(super) fn has_quorum(shard: ShardIndex, set: &ReplicaSet, reports: &ReplicaReports) -> bool {
     let answers = set.nodes.iter().filter_map(|node| reports.get(node));
     answers.filter(|it| it.complete.contains(shard)).count() >= set.read_quorum
 }
 
-/// Whether a replica of the read set `set` vouches for `change`. A future replica does not count: it
-/// has its rows a moment before it has the history that goes with them, and no read asks it.
+/// Returns whether any replica of the read set `set` has reported that it has the commit `change`
+/// for `shard`.
+///
+/// A replica that is still joining the shard does not count. It serves no reads, and it receives
+/// its rows shortly before it receives the matching commit history.
 pub(super) fn is_covered(
     change: StoreChange,
     shard: ShardIndex,
@@ -68,7 +74,8 @@ pub(super) fn is_covered(
     readers.any(|it| it.covers(change, shard))
 }
 
-/// The verdict on one shard, whose read set is `set`.
+/// Decides whether the replicas of `shard` still have the data that the commits in `read` cover.
+/// `set` is the shard's read set.
 pub(super) fn judge(
     read: &Frontier,
     shard: ShardIndex,
@@ -81,7 +88,8 @@ pub(super) fn judge(
         return Decision::Contained;
     }
 
-    // Each replica whose change nobody vouches for has either not answered, or lacks it.
+    // If no replica has confirmed a commit, the replica that made the commit has either not
+    // responded or lost it.
     let mut silent = 0;
     let mut lacking = Vec::new();
     for node in set.nodes.iter() {
@@ -94,15 +102,17 @@ pub(super) fn judge(
         }
     }
 
-    // With two copies, a read asks one. If the stamp is `{A:40}` and its replica is switched off,
-    // nobody vouches for `A:40`, but nothing shows that it is gone. With three copies, two have
-    // answered, and one of any two was named or has adopted the history of one that was.
+    // With two replicas, a read queries only one. If the stamp is `{A:40}` and replica a is down,
+    // nobody confirms `A:40`, but nothing shows that it is gone either. With three replicas, two
+    // have responded, and one of any two is in the stamp or has adopted the history of a replica
+    // that is.
     let reads_minority = set.read_quorum < set.majority();
     if reads_minority && lacking.is_empty() && silent >= missing {
         return Decision::Contained;
     }
 
-    // A stamp of other shards can name `A:40`, for which a vouches only there. That is no rollback.
+    // A stamp for other shards can contain `A:40`, which replica a confirms only for those shards.
+    // That does not prove a rollback.
     lacking.retain(|change| !reports.values().any(|it| it.knows(*change)));
     if lacking.len() >= set.majority() {
         Decision::RolledBack
@@ -118,8 +128,9 @@ mod tests {
     use troupe_causality::{NodeTag, Timeline};
     use troupe_control::layout::Consistency;
 
-    /// Nodes are letters, and so are their changes. `named` are those of the stamp, and `answers`
-    /// is like `a:ab c:`, in which `a` vouches for two changes and `c` for none.
+    /// Judges a stamp in which each letter stands for a node and its commit. `named` lists the
+    /// commits in the stamp. `answers` has the form `a:ab c:`, in which `a` confirms two commits
+    /// and `c` confirms none.
     fn decision(replicas: &str, named: &str, answers: &str) -> Decision {
         decision_in(Consistency::Consistent, replicas, named, answers)
     }

@@ -1,23 +1,25 @@
-//! The stamps that a subscriber holds. It may bring several, each for some of its shards. After a
-//! renewal it has one for all.
+//! The history stamps that a subscriber has. A subscriber may send several stamps, each for some of
+//! its shards. After a renewal, it has one stamp for all shards.
 
 use troupe_base::ids::NodeId;
 use troupe_causality::{Frontier, HistoryStamp, NodeTag, StoreChange};
 use troupe_control::layout::ShardSet;
 
-/// No two of them are equal.
+/// A subscriber's history stamps, without duplicates.
 #[derive(Default)]
 pub(super) struct HeldStamps(Vec<HeldStamp>);
 
 pub(super) struct HeldStamp {
     pub(super) stamp: HistoryStamp,
     pub(super) shards: ShardSet,
-    /// Those of them in which the subscriber resumes from the cursor that came with this stamp.
+    /// The subset of `shards` in which the subscriber resumes from the cursor that was issued with
+    /// this stamp.
     pub(super) cursors: ShardSet,
 }
 
 impl HeldStamps {
-    /// The first of `stamps` came with the cursor.
+    /// Adds `stamps` for `shards`, merging duplicates. The first of `stamps` must be the stamp that
+    /// was issued with the subscriber's cursor.
     pub(super) fn add(&mut self, shards: ShardSet, stamps: &[HistoryStamp]) {
         let mut cursors = shards;
         for stamp in stamps {
@@ -48,7 +50,8 @@ impl HeldStamps {
         self.0.iter()
     }
 
-    /// A frontier that covers all that the subscriber has received of `shards`, if there is one.
+    /// Returns a frontier (one commit per replica) that covers everything the subscriber has
+    /// received from `shards`, or `None` if no single stamp provides such a frontier.
     pub(super) fn last_received(&self, shards: &ShardSet) -> Option<&Frontier> {
         let is_last = |frontier: &&Frontier| {
             let mut others = self.iter().map(|held| held.stamp.received());
@@ -64,12 +67,14 @@ impl HeldStamps {
         self.named(node).max_by_key(|it| it.commit_number)
     }
 
-    /// Whether `last` continues each change that the stamps name for `node`.
+    /// Returns whether the commit `last` is on the same timeline as, and not older than, every
+    /// commit that the stamps record for `node`.
     pub(super) fn are_continued(&self, node: NodeId, last: StoreChange) -> bool {
         self.named(node).all(|named| last.continues(named))
     }
 
-    /// Whether each stamp is of a read from some of `replicas`, and from no other node.
+    /// Returns whether every stamp refers only to nodes in `replicas`. A stamp with
+    /// `Frontier::GONE`, which was converted from a backup, never qualifies.
     pub(super) fn name_only(&self, replicas: &[NodeId]) -> bool {
         let is_replica = |tag: NodeTag| replicas.iter().any(|node| NodeTag::of(*node) == tag);
         self.iter().all(|held| {

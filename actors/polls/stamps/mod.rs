@@ -1,10 +1,12 @@
-//! Checks a subscriber's stamps, and gives it new ones. See `docs/design/history.md`.
+//! Checks and renews subscribers' history stamps. A history stamp records the last commit of each
+//! replica at the time of a subscriber's read, so that a later rollback can be detected. See
+//! `docs/design/history.md`.
 //!
 //! ```text
-//! mod.rs      the shell: collects what this node has heard, and asks the replicas
-//! core.rs     when to ask, what the subscriber is told, and what the next stamp names
-//! verdict.rs  whether the replicas of one shard still have all that one stamp covers
-//! held.rs     the stamps that a subscriber has brought
+//! mod.rs       the I/O shell: collects the progress that peers have reported, and queries the replicas
+//! core.rs      when to query, what the subscriber is told, and what the next stamp contains
+//! decision.rs  whether the replicas of one shard still have everything that a stamp covers
+//! held.rs      the stamps that a subscriber has sent
 //! ```
 
 mod core;
@@ -27,15 +29,18 @@ use troupe_quorum::history::HeardMark;
 use troupe_quorum::message::HistoryQuery;
 use troupe_quorum::router::Router;
 
-/// Keeps the stamp of one subscriber up to date.
+/// Checks and renews one subscriber's history stamp, which detects whether the cluster has lost
+/// data that the subscriber has received.
 pub struct StampKeeper {
     router: Arc<Router>,
     core: StampCore,
-    /// Earlier answers of peers may be from before a rollback.
+    /// A mark taken when this keeper was created. Peer responses from before the mark are ignored,
+    /// because they may predate a rollback.
     since: HeardMark,
 }
 
-/// A stamp that covers all that was read from or written to `shards` before this call.
+/// Queries the replicas, and returns a history stamp that covers everything read from or written to
+/// `shards` before this call.
 ///
 /// # Errors
 /// [`ReadError::Unavailable`].
@@ -49,7 +54,8 @@ pub async fn fresh_stamp(
 }
 
 impl StampKeeper {
-    /// For a subscriber of `shards`. Create it before the first read.
+    /// Creates a keeper for a subscriber of `shards`. Create it before the subscriber's first read,
+    /// because it uses only replica responses that arrive later.
     pub(crate) fn new(router: &Arc<Router>, shards: ShardSet) -> StampKeeper {
         StampKeeper {
             router: Arc::clone(router),
@@ -58,36 +64,40 @@ impl StampKeeper {
         }
     }
 
-    /// See [`StampCore::add`].
+    /// Adds the history stamps that the subscriber has sent for `shards`. See [`StampCore::add`].
     pub(crate) fn add(&mut self, shards: ShardSet, stamps: &[HistoryStamp]) {
         self.core.add(shards, stamps);
     }
 
-    /// See [`StampCore::ask_next_time`].
+    /// Forces the next renewal to query the replicas. See [`StampCore::ask_next_time`].
     pub(crate) fn ask_next_time(&mut self) {
         self.core.ask_next_time();
     }
 
-    /// See [`StampCore::advance_next_time`].
+    /// Makes the next stamp record that the subscriber has received data, even if the page has no
+    /// items. See [`StampCore::advance_next_time`].
     pub(crate) fn advance_next_time(&mut self) {
         self.core.advance_next_time();
     }
 
-    /// See [`StampCore::advance`].
+    /// Updates a just-renewed `stamp` to record that items are sent with it. See
+    /// [`StampCore::advance`].
     pub(crate) fn advance(&mut self, stamp: &mut HistoryStamp) {
         self.core.advance(stamp);
     }
 
-    /// See [`StampCore::take_gaps`].
+    /// Returns and clears the shards whose stamps have failed their check. See
+    /// [`StampCore::take_gaps`].
     pub(crate) fn take_gaps(&mut self) -> Gaps {
         self.core.take_gaps()
     }
 
-    /// Checks the subscriber's stamps, and returns the one for a read that has found nothing. Call
-    /// it after each read, before the subscriber gets anything of that read.
+    /// Checks the subscriber's history stamps, and returns a new stamp. Call this after each read,
+    /// before the subscriber receives any of its results. The new stamp assumes that the read found
+    /// nothing, so call [`StampKeeper::advance`] if items are sent with it.
     ///
     /// # Errors
-    /// That of the [`Gaps`]. [`ReadError::Unavailable`].
+    /// [`ReadError::Poll`] if the check has found [`Gaps`], or [`ReadError::Unavailable`].
     pub(crate) async fn renew(&mut self) -> Result<HistoryStamp, ReadError> {
         let layout = self.router.layout();
         let mut scope = self.core.begin(&layout)?;
@@ -95,7 +105,7 @@ impl StampKeeper {
 
         let mut reports = None;
         if let Some(query) = self.core.query(&layout, &mut scope, &contacts) {
-            // Boxed, so that a waiting subscriber does not carry the memory for it.
+            // Boxed to keep the future of a waiting subscriber small.
             let answers = Box::pin(self.ask(&layout, scope.replicas(), query)).await;
             for proof in self.core.check(&layout, &answers)? {
                 self.router.history().report_rollback(&proof);
@@ -111,7 +121,8 @@ impl StampKeeper {
         Ok(finished?)
     }
 
-    /// Passes on the outcome of a read, but checks the stamps first if it [`may_hide_a_loss`].
+    /// Returns `read` unchanged, unless it failed with an expired marker and the subscriber's
+    /// stamps show a data loss. The loss is then returned instead. See [`may_hide_a_loss`].
     pub(crate) async fn loss_before_expiry<T>(
         &mut self,
         read: Result<T, ReadError>,
@@ -122,13 +133,14 @@ impl StampKeeper {
         read
     }
 
-    /// Extends a stamp that was just renewed over a snapshot that this node has taken since.
+    /// Updates this node's entry in a just-renewed `stamp` to the node's latest commit, so that the
+    /// stamp also covers a local snapshot taken after the renewal.
     pub(crate) fn with_own_progress(&self, stamp: HistoryStamp) -> HistoryStamp {
         let last = self.router.shards().store().timelines().last_change();
         with_progress(stamp, self.router.node(), last)
     }
 
-    /// What this node knows of each of `replicas` now.
+    /// Returns what this node currently knows about each of `replicas`, without sending a request.
     fn contacts(&self, replicas: &[NodeId]) -> Contacts {
         let history = self.router.history();
         let contact = |node: &NodeId| Contact {
@@ -139,7 +151,8 @@ impl StampKeeper {
         replicas.iter().map(|node| (*node, contact(node))).collect()
     }
 
-    /// Asks all replicas. It gives up on a slow one only if the others show that nothing is lost.
+    /// Sends `query` to all reachable `replicas` and collects their reports. Stops waiting for slow
+    /// replicas after the hedge delay, but only if the reports so far show that nothing is lost.
     async fn ask(
         &self,
         layout: &Layout,

@@ -1,5 +1,6 @@
-//! This node's history: the changes of any store that it vouches for. Subscribers' stamps are
-//! checked against the histories of a shard's replicas. See `docs/design/history.md`.
+//! This node's commit history: the commits, made on this node or on others, whose data this node
+//! has. Subscribers' history stamps are checked against the commit histories of a shard's replicas.
+//! See `docs/design/history.md`.
 
 mod record;
 
@@ -23,23 +24,25 @@ use troupe_store::Write;
 use troupe_store::committer::{Owner, PersistError};
 use troupe_store::timelines::{StoreProgress, Timelines};
 
-/// How long a proven rollback is a finding: long enough for a daily check to see it.
+/// How long the alarm for a proven rollback stays active. It is long enough for a daily check to
+/// see the alarm.
 const ROLLBACK_ALARM: Duration = Duration::from_secs(24 * 3600);
 
-/// Orders what a node hears from its peers.
+/// A logical timestamp that orders the responses which this node receives from its peers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct HeardMark(u64);
 
-/// This node's history, and how far it has heard that its peers have come.
+/// This node's commit history, and the latest commit that each peer has reported.
 pub struct CommitHistory {
     node: NodeId,
     shards: Shards,
-    /// As it is stored.
+    /// The history adopted from other nodes. This in-memory copy always matches the stored record.
     adopted: Mutex<AdoptedHistory>,
-    /// Held while a change of `adopted` is on its way to the disk.
+    /// Locked while an update of `adopted` is being written to disk, so that updates run one at a
+    /// time.
     storing: tokio::sync::Mutex<()>,
     heard: Mutex<BTreeMap<NodeId, (HeardMark, StoreProgress)>>,
-    /// When each peer last answered over a link that has been replaced since.
+    /// For each peer, the mark of its last response over a link that has since been replaced.
     forgotten: Mutex<BTreeMap<NodeId, HeardMark>>,
     next_mark: AtomicU64,
     is_unconfirmed_copy: AtomicBool,
@@ -47,10 +50,10 @@ pub struct CommitHistory {
     received_for: AtomicU64,
     /// The shards that [`CommitHistory::received`] has recorded in this process, by layout version.
     received_shards: Mutex<BTreeMap<u64, ShardSet>>,
-    /// The newest stamp that proves a rollback, until it is handled.
+    /// The newest history stamp that proves a rollback and has not been handled yet.
     rollback_proof: Mutex<Option<HistoryStamp>>,
     rollback_proved: Notify,
-    /// When the last proof was reported to the operator.
+    /// The time at which this process last raised the rollback alarm.
     rollback_alarm: Mutex<Option<Instant>>,
 }
 
@@ -74,7 +77,8 @@ impl CommitHistory {
         }
     }
 
-    /// The answer of a node that counts towards reads in the shards `complete`.
+    /// Builds this node's response to a history `query`. `complete` is the set of shards in which
+    /// this node is in sync. For a hand-over, this also commits an empty change.
     pub(crate) async fn answer(&self, query: &HistoryQuery, complete: ShardSet) -> HistoryAnswer {
         let entries = match query.purpose {
             HistoryPurpose::Check => Vec::new(),
@@ -94,7 +98,8 @@ impl CommitHistory {
         }
     }
 
-    /// Notes the progress in an answer of `node`.
+    /// Records the `progress` (latest commit) that `node` has reported in a response. Keeps the
+    /// known progress if the response is older, because responses can be reordered.
     pub fn hear(&self, node: NodeId, progress: StoreProgress) {
         let mut heard = lock(&self.heard);
         let mark = self.mark();
@@ -108,7 +113,8 @@ impl CommitHistory {
         }
     }
 
-    /// Forgets what was heard of `node`, because it may have restarted.
+    /// Discards the recorded progress of `node` when its link is re-established, because the node
+    /// may have restarted.
     pub fn link_changed(&self, node: NodeId) {
         let mut heard = lock(&self.heard);
         if let Some((mark, _)) = heard.remove(&node) {
@@ -116,25 +122,26 @@ impl CommitHistory {
         }
     }
 
-    /// Whether `node` has answered since `mark`, and may have restarted afterwards. A new stamp
-    /// then does not cover that answer.
+    /// Returns whether `node` responded after `mark` and has reconnected since. The node may then
+    /// have restarted, so a newly issued history stamp may not cover that response.
     pub fn has_forgotten(&self, node: NodeId, mark: HeardMark) -> bool {
         let last = lock(&self.forgotten).get(&node).copied();
         last.is_some_and(|last| last > mark)
     }
 
-    /// The last change that `node` has shown over its present link.
+    /// Returns the latest commit that `node` has reported over its current link.
     pub fn last_shown(&self, node: NodeId) -> Option<StoreChange> {
         let (_, progress) = *lock(&self.heard).get(&node)?;
         Some(progress.last)
     }
 
-    /// Lies before all that is heard from now on.
+    /// Returns a mark that is earlier than every peer response recorded after this call.
     pub fn mark(&self) -> HeardMark {
         HeardMark(self.next_mark.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// The last change of `node`, if it is this node or has answered since `mark`.
+    /// Returns the latest commit of `node`. Returns `None` if the node has no commits, or if it is
+    /// a peer that has not responded since `mark`.
     pub fn last_change(&self, node: NodeId, mark: HeardMark) -> Option<StoreChange> {
         let last = if node == self.node {
             self.timelines().last_change()
@@ -145,7 +152,8 @@ impl CommitHistory {
         (last.commit_number > 0).then_some(last)
     }
 
-    /// The shards for which this node vouches for `change`.
+    /// Returns the shards for which this node has the data of the commit `change`, from either its
+    /// own or its adopted history.
     pub fn shards_with(&self, change: StoreChange) -> ShardSet {
         let adopted = lock(&self.adopted);
         let mut shards = adopted.shards_with(change);
@@ -155,18 +163,20 @@ impl CommitHistory {
         shards
     }
 
-    /// Takes over what other nodes vouch for. This node must have been compared with each of them
-    /// in the shards of its entries.
+    /// Adds other nodes' commit histories to this node's history, and stores the result. This node
+    /// must already have synced the shards in each history's entries from that history's node.
     ///
     /// # Errors
-    /// [`PersistError`]. Nothing was adopted.
+    /// [`PersistError`], in which case nothing was adopted.
     pub async fn adopt(&self, histories: Vec<Vec<HistoryEntry>>) -> Result<(), PersistError> {
-        // It is no change, or two idle replicas would adopt from each other for ever.
+        // This must not count as a new commit, or two idle replicas would adopt from each other
+        // forever.
         self.update(None, |adopted| adopted.adopt(histories)).await
     }
 
-    /// Records that this node has only now received `shards`, for a layout version. What it knew of
-    /// them in an earlier one went with their rows, and may have been lost since.
+    /// Records that this node has newly received `shards` for the layout `version`, and discards
+    /// its earlier commit history for them. That history belongs to rows that the node has since
+    /// removed, and which may have been lost.
     ///
     /// A repeated call keeps what the node has adopted since the first call, because the node may
     /// already have reported the shards, and reads may move to it at any moment.
@@ -187,8 +197,8 @@ impl CommitHistory {
         Ok(())
     }
 
-    /// Vouches for nothing that has happened to `shards` so far, because rows are gone while the
-    /// history has stayed.
+    /// Discards this node's commit history for `shards`, and begins a new timeline. Call this if
+    /// rows of these shards were lost while the history survived.
     ///
     /// # Errors
     /// [`PersistError`].
@@ -197,14 +207,15 @@ impl CommitHistory {
         self.disown(shards).await
     }
 
-    /// Sets whether this node runs on a copy of its store that may be a restore. Such a node cannot
-    /// confirm the copy of another.
+    /// Sets whether this node runs on a copied store that may have been restored from an older
+    /// state. Such a node cannot confirm that another node's copied store is up to date.
     pub fn set_unconfirmed_copy(&self, is_unconfirmed: bool) {
         self.is_unconfirmed_copy
             .store(is_unconfirmed, Ordering::Relaxed);
     }
 
-    /// Reports a stamp that proves a rollback.
+    /// Queues a history stamp that proves a rollback, for [`CommitHistory::next_rollback`]. Ignores
+    /// the stamp if its rollback was already handled or a newer stamp is queued.
     pub fn report_rollback(&self, stamp: &HistoryStamp) {
         let is_handled = lock(&self.adopted).signed_out.has(stamp);
         let mut proof = lock(&self.rollback_proof);
@@ -214,7 +225,8 @@ impl CommitHistory {
         }
     }
 
-    /// Waits for such a stamp, of other timelines than those that are handled.
+    /// Waits for a history stamp that proves a rollback which has not been handled yet, and returns
+    /// that stamp.
     pub async fn next_rollback(&self) -> HistoryStamp {
         loop {
             self.rollback_proved.notified().await;
@@ -225,7 +237,8 @@ impl CommitHistory {
         }
     }
 
-    /// Records that users were signed out because of `stamp`.
+    /// Durably records that temporary credentials were revoked because of the rollback that `stamp`
+    /// proves, so that the same rollback is not handled again.
     ///
     /// # Errors
     /// [`PersistError`].
@@ -234,29 +247,33 @@ impl CommitHistory {
             .await
     }
 
-    /// Raises the alarm, once for the timelines of `stamp`.
+    /// Raises the rollback alarm, unless it was already raised for the timelines in `stamp`.
     pub async fn raise_rollback_alarm(&self, stamp: &HistoryStamp) {
         if lock(&self.adopted).reported.has(stamp) {
             return;
         }
         *lock(&self.rollback_alarm) = Some(lease_now());
 
-        // If that is not stored, the next proof raises the alarm again.
+        // If this write fails, the next proof merely raises the alarm again.
         let _ = self
             .update(None, |adopted| adopted.reported.add(stamp))
             .await;
     }
 
-    /// Whether this process has raised that alarm within the last day.
+    /// Returns whether this process has raised the rollback alarm within the last day.
     pub fn has_rollback_alarm(&self) -> bool {
         lock(&self.rollback_alarm).is_some_and(|raised| lease_now() < raised + ROLLBACK_ALARM)
     }
 
-    /// Commits an empty change, because this node may have given up shards since its last change.
-    /// Later stamps still name this node, for its other shards. If they named the change that was
-    /// adopted, that would vouch for writes which this node has never had.
+    /// Commits an empty change, because this node may have handed over shards since its last
+    /// commit.
+    ///
+    /// Later history stamps still include this node, for its other shards. If they contained the
+    /// same commit that the new replica has adopted, the adopted history would wrongly confirm
+    /// later writes that this node never had.
     pub async fn move_past_hand_over(&self) {
-        // The shards must be able to leave a disk that has failed.
+        // Skip the commit if the disk has stalled, because shards must be able to move off a failed
+        // disk.
         let committer = self.shards.committer();
         if !committer.is_stalled() {
             let _ = committer
@@ -265,14 +282,16 @@ impl CommitHistory {
         }
     }
 
-    /// Also makes a change that counts for `shards`, so that the next stamp can name one.
+    /// Durably removes `shards` from the commit history so far. Also commits an empty change, so
+    /// that the next history stamp has a commit that is valid for `shards`.
     async fn disown(&self, shards: &ShardSet) -> Result<(), PersistError> {
         let upto = self.timelines().last_change().commit_number;
         let forget = |adopted: &mut AdoptedHistory| adopted.forget(shards, upto);
         self.update(Some(Write::EmptyChange), forget).await
     }
 
-    /// A stamp of the running timeline is not checked. So it must end before anything is forgotten.
+    /// Ends the current timeline and begins a new one. Call this before discarding any history,
+    /// because stamps on the current timeline are accepted without a check.
     fn end_timeline(&self) {
         let running = self.timelines().progress().running;
         self.timelines().begin(Timeline::new(running.number() + 1));

@@ -1,5 +1,6 @@
-//! What a node vouches for beyond its store's own timelines. It is stored as postcard, with the
-//! fields in this order.
+//! The stored part of a node's commit history that is not in its store's own timelines, mainly the
+//! histories adopted from other nodes. It is encoded with postcard, so the field order is the
+//! storage format.
 
 use crate::message::HistoryEntry;
 use serde::{Deserialize, Serialize};
@@ -11,18 +12,18 @@ use troupe_control::layout::ShardSet;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct AdoptedHistory {
-    /// About the newest first.
+    /// The entries adopted from other nodes, ordered approximately from newest to oldest.
     entries: Vec<HistoryEntry>,
-    /// Up to these commit numbers, the store's own changes say nothing about these shards: it did
-    /// not hold them yet, or has lost rows of them since.
+    /// For each shard, the commit number up to which this store's own commits are not valid for
+    /// that shard. The store either did not have the shard yet, or has since lost rows of it.
     disowned_upto: BTreeMap<ShardIndex, u64>,
     /// The rollbacks for which this node has raised an alarm.
     pub(super) reported: KnownRollbacks,
-    /// Those for which it has also signed users out.
+    /// The rollbacks for which this node has revoked temporary credentials.
     pub(super) signed_out: KnownRollbacks,
 }
 
-/// The timelines of stamps that have proved a rollback, the newest first.
+/// The timelines in the history stamps that have proved a rollback, newest first.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct KnownRollbacks(Vec<Timeline>);
 
@@ -48,12 +49,14 @@ impl AdoptedHistory {
         &self.entries
     }
 
-    /// The shards for which another store's change was adopted.
+    /// Returns the shards for which the adopted entries contain `change`, a commit of another
+    /// store.
     pub(super) fn shards_with(&self, change: StoreChange) -> ShardSet {
         covered_shards(&self.entries, change)
     }
 
-    /// The shards for which the store's own change at `commit_number` counts.
+    /// Returns the shards for which this store's own commit `commit_number` is valid, that is, has
+    /// not been disowned.
     pub(super) fn shards_owned_at(&self, commit_number: u64) -> ShardSet {
         let disowned = self.disowned_upto.iter();
         let disowned =
@@ -61,8 +64,8 @@ impl AdoptedHistory {
         ShardSet::ALL.without(&disowned.collect())
     }
 
-    /// Drops all that it says of `shards`, and the store's own changes up to the commit number
-    /// `upto`.
+    /// Removes `shards` from all adopted entries, and marks the store's own commits up to the
+    /// commit number `upto` as invalid for these shards.
     pub(super) fn forget(&mut self, shards: &ShardSet, upto: u64) {
         self.disowned_upto
             .extend(shards.indexes().map(|shard| (shard, upto)));
@@ -77,7 +80,7 @@ impl AdoptedHistory {
         );
     }
 
-    /// Adds the histories of other nodes.
+    /// Merges other nodes' commit histories into the adopted entries.
     pub(super) fn adopt(&mut self, mut histories: Vec<Vec<HistoryEntry>>) {
         histories.push(std::mem::take(&mut self.entries));
         self.entries = merge_entries(histories);
@@ -93,7 +96,7 @@ impl AdoptedHistory {
     }
 }
 
-/// The shards for which `entries` vouch for `change`.
+/// Returns the shards for which the history `entries` contain the commit `change`.
 pub fn covered_shards(entries: &[HistoryEntry], change: StoreChange) -> ShardSet {
     let mut shards = ShardSet::default();
     for (end, more) in entries {
@@ -104,8 +107,8 @@ pub fn covered_shards(entries: &[HistoryEntry], change: StoreChange) -> ShardSet
     shards
 }
 
-/// Joins histories, each with its newest entry first. Beyond [`HISTORY_ENTRIES_MAX`], the entries
-/// go that are furthest back in their lists.
+/// Merges several commit histories, each ordered from newest to oldest. If the result exceeds
+/// [`HISTORY_ENTRIES_MAX`] entries, drops the entries that are furthest back in their lists.
 pub fn merge_entries(histories: Vec<Vec<HistoryEntry>>) -> Vec<HistoryEntry> {
     let mut merged: BTreeMap<StoreChange, (usize, ShardSet)> = BTreeMap::new();
     for history in histories {
@@ -116,7 +119,8 @@ pub fn merge_entries(histories: Vec<Vec<HistoryEntry>>) -> Vec<HistoryEntry> {
         }
     }
 
-    // A later end of a timeline makes an earlier one needless, for the shards that it covers.
+    // A later commit on a timeline makes an earlier entry redundant, for the shards that the later
+    // entry covers.
     let mut ranked = Vec::new();
     let mut covered: BTreeMap<_, ShardSet> = BTreeMap::new();
     for (end, (rank, shards)) in merged.into_iter().rev() {

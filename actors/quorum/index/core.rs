@@ -1,9 +1,9 @@
 //! Lists a bucket's partitions from several nodes, so that a read quorum of every shard takes part.
 //!
-//! Replicas with the same digest for a partition hold the same live values, and so the same
-//! counters. Where digests differ, the partition is counted over merged keys
-//! (`page/outline.rs`). A replica omits a partition without values. If all replicas omit
-//! it, their join has no values either.
+//! Replicas with the same digest for a partition store the same live values, and so have the same
+//! counters. If the digests differ, the partition is recounted from the merged items
+//! (`page/outline.rs`). A replica omits a partition that has no values. If all replicas omit a
+//! partition, their merged state has no values either.
 
 use crate::page::ResultLimit;
 use crate::page::key_order::{accept_if_in_order, is_page_of_range};
@@ -14,10 +14,11 @@ use troupe_base::ids::{BucketId, NodeId, PartitionHash, PartitionKey, ShardIndex
 use troupe_store::partition::PartitionCounters;
 use troupe_store::range::KeyRange;
 
-/// The read sets of all shards. Shards with the same replicas share one.
+/// The read sets (the replicas that serve reads) of all shards. Shards with the same replicas share
+/// one set.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReadSets {
-    /// Each set with its read quorum.
+    /// The distinct sets of replicas, each with its read quorum.
     pub sets: Vec<(Vec<NodeId>, usize)>,
     pub by_shard: Vec<u16>,
 }
@@ -28,19 +29,21 @@ impl ReadSets {
     }
 }
 
-/// What the shell must do next.
+/// An action that [`IndexRead`] asks its caller to perform.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum IndexStep {
-    /// Ask each of these nodes for a page of its range, and report [`IndexRead::page`] or
-    /// [`IndexRead::failed`].
+    /// Request a page of partitions in the given range from each of these nodes. Then call
+    /// [`IndexRead::page`] or [`IndexRead::failed`] for each node.
     Ask(Vec<(NodeId, KeyRange)>),
-    /// Count a partition over the merged keys of these replicas, and report [`IndexRead::counted`].
+    /// Recount this partition from the merged items of these replicas, and then call
+    /// [`IndexRead::counted`].
     Count(String, Vec<NodeId>),
     /// Return a partition to the client, with its digest if the replicas agree on it.
     Emit(String, PartitionCounters, Option<u64>),
-    /// The end of the listing. If the limit ended it, this is the first key that was left out.
+    /// The end of the listing. If the limit ended the listing, contains the first key that was not
+    /// returned.
     End(Option<String>),
-    /// Too few replicas of some shard answered.
+    /// Fail the listing, because too few replicas of some shard responded.
     Unavailable,
 }
 
@@ -50,7 +53,7 @@ pub struct IndexRead {
     sets: ReadSets,
     /// The nodes that are read and have not failed.
     sources: BTreeMap<NodeId, Source>,
-    /// Nodes that can replace a failed one, the nearest first.
+    /// The unused nodes that can replace a failed node, nearest first.
     spare: VecDeque<NodeId>,
     /// The part of the range that has not been emitted.
     rest: KeyRange,
@@ -63,13 +66,14 @@ pub struct IndexRead {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Source {
     rows: VecDeque<CountedPartition>,
-    /// Not yet read; `None` once the node holds nothing more.
+    /// The range that has not been read from this node yet. `None` once the node has no more
+    /// partitions.
     rest: Option<KeyRange>,
     voteless: BTreeSet<ShardIndex>,
 }
 
 impl IndexRead {
-    /// A reader of at most `limit` partitions of `range`. `nodes` are the reachable nodes, the
+    /// Creates a listing of at most `limit` partitions in `range`. `nodes` are the reachable nodes,
     /// nearest first.
     pub fn new(
         bucket: BucketId,
@@ -91,15 +95,16 @@ impl IndexRead {
         }
     }
 
-    /// Continues at the replicas of another layout version.
+    /// Switches the listing to the replicas of another layout version, and discards the buffered
+    /// rows.
     pub fn move_to(&mut self, sets: ReadSets, nodes: Vec<NodeId>) {
         self.sets = sets;
         self.sources = BTreeMap::new();
         self.spare = nodes.into();
     }
 
-    /// The next step. A partition is emitted only when every source has returned its next partition
-    /// or its end.
+    /// Returns the next action for the caller. A partition is emitted only after every queried node
+    /// has returned its next partition or reached the end of the range.
     pub fn proceed(&mut self) -> IndexStep {
         // A loop, not recursion: any number of partitions may be skipped.
         loop {
@@ -109,7 +114,7 @@ impl IndexRead {
         }
     }
 
-    /// The step for the next partition; `None` if it is skipped.
+    /// Returns the action for the next partition, or `None` if that partition is skipped.
     fn step(&mut self) -> Option<IndexStep> {
         if let Some((key, counters)) = self.counted.take() {
             return self.emit(key, counters, None);
@@ -174,12 +179,13 @@ impl IndexRead {
         source.rest = source.rest.take().filter(|rest| !rest.is_empty());
     }
 
-    /// A node did not answer. Spare nodes replace it from the current key on.
+    /// Records that `node` has failed. A spare node replaces it from the current key on.
     pub fn failed(&mut self, node: NodeId) {
         self.sources.remove(&node);
     }
 
-    /// A partition was counted over merged keys.
+    /// Records the result of an [`IndexStep::Count`]: the `counters` of the partition `key`,
+    /// computed from the merged items.
     pub fn counted(&mut self, key: String, counters: PartitionCounters) {
         debug_assert!(
             self.counted.is_none(),
@@ -189,9 +195,10 @@ impl IndexRead {
         self.counted = Some((key, counters));
     }
 
-    /// Emits the partition if its replicas agree on it, and has it recounted otherwise.
+    /// Returns the action for the partition `key`: emit it if its replicas agree on it, and recount
+    /// it otherwise. Returns `None` if the partition is skipped.
     fn judge(&mut self, key: String) -> Option<IndexStep> {
-        // Otherwise a row that is not read yet would pass for a missing one.
+        // Otherwise a row that has not been read yet would be mistaken for a missing row.
         debug_assert!(
             self.sources
                 .values()
@@ -286,7 +293,8 @@ impl IndexRead {
             .collect();
 
         for at in 0..self.sets.sets.len() {
-            // A node without a vote in one shard of a set is not counted in any of them.
+            // A node that does not serve reads for one shard of a set is not counted for any shard
+            // of that set.
             let votes =
                 |node: &NodeId| u16::try_from(at).is_ok_and(|at| !voteless.contains(&(*node, at)));
             loop {

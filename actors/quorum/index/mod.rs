@@ -1,4 +1,4 @@
-//! Listing the partitions of a bucket with exact counters.
+//! Lists the partitions of a bucket with exact counters.
 
 pub mod core;
 
@@ -25,8 +25,8 @@ use troupe_control::layout::Layout;
 use troupe_store::partition::PartitionCounters;
 use troupe_store::range::KeyRange;
 
-/// A listing of a bucket's partitions. It holds no layout between two entries, and follows layout
-/// changes.
+/// An iterator over a bucket's partitions. It holds no `Layout` between entries, and adapts to
+/// layout changes.
 pub struct IndexPages {
     router: Arc<Router>,
     bucket: BucketId,
@@ -34,23 +34,24 @@ pub struct IndexPages {
 }
 
 enum State {
-    /// The shortcut while this node is the only replica of all shards. A quorum read continues with
-    /// `rest` and `limit`.
+    /// The fast path while this node is the only replica of all shards. Otherwise a quorum read
+    /// continues with the unread range `rest` and the remaining `limit`.
     Sole {
         reader: LocalIndexReader,
         rest: KeyRange,
         limit: Option<u64>,
     },
-    /// `reads_by` is the layout version whose replicas `read` asks.
+    /// A listing at read quorums. `reads_by` is the layout version whose replicas `read` queries.
     Quorum { read: Box<IndexRead>, reads_by: u64 },
 }
 
-/// The next entry of an index.
+/// One result of a listing of a bucket's partitions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum IndexEntry {
-    /// A partition, with its digest if the replicas agree on it.
+    /// A partition's key and counters, and its digest if the replicas agree on it.
     Partition(String, PartitionCounters, Option<u64>),
-    /// The end of the listing. If the limit ended it, this is the first key that was left out.
+    /// The end of the listing. If the limit ended the listing, contains the first key that was not
+    /// returned.
     End(Option<String>),
 }
 
@@ -73,7 +74,7 @@ impl IndexPages {
         }
     }
 
-    /// The next entry.
+    /// Returns the next partition, or the end of the listing.
     ///
     /// # Errors
     /// [`ReadError::Unavailable`], [`ReadError::DataLost`] or [`ReadError::Store`].
@@ -85,7 +86,8 @@ impl IndexPages {
         }
     }
 
-    /// `None` if the step has only fetched or counted something.
+    /// Performs one step of the listing. Returns `None` if the step produced no entry, for example
+    /// because it only fetched a page or recounted a partition.
     async fn step(&mut self) -> Result<Option<IndexEntry>, ReadError> {
         let router = &self.router;
         let bucket = self.bucket;
@@ -149,7 +151,7 @@ async fn read_own_page(
     let has_more = page.upto.is_some();
     reader.page(page);
 
-    // Any number of pages may hold only empty partitions.
+    // Yield, because any number of consecutive pages may contain only empty partitions.
     if has_more {
         tokio::task::yield_now().await;
     }
@@ -162,7 +164,7 @@ async fn step_at_quorum(
     read: &mut IndexRead,
     reads_by: &mut u64,
 ) -> Result<Option<IndexEntry>, ReadError> {
-    // Held for one step.
+    // Hold the layout for one step only.
     let layout = router.layout();
     if *reads_by != layout.reads_by() {
         *reads_by = layout.reads_by();
@@ -192,7 +194,7 @@ async fn step_at_quorum(
     }
 }
 
-/// The replica sets that are read, and their reachable nodes, the nearest first.
+/// Returns the read sets of all shards, and the reachable nodes in those sets, nearest first.
 pub fn read_sets(router: &Router, layout: &Layout) -> (ReadSets, Vec<NodeId>) {
     let mut sets = ReadSets {
         sets: Vec::new(),
@@ -274,7 +276,8 @@ async fn partitions_at(
     })
 }
 
-/// Counts a partition over the merged outlines of `nodes`, and starts read repair of the items that
+/// Computes the counters of the partition `key` by merging its items from `nodes`. Only outlines
+/// (value lengths and hashes) are transferred. Also starts a background read repair of items that
 /// differ.
 async fn recount(
     router: &Arc<Router>,
@@ -304,7 +307,7 @@ async fn recount(
 
         let now = router.shards().time().now();
         for (key, item) in &mut merged.items {
-            // Hashed first, because expiring changes the hash.
+            // Compute the hash first, because expiring values changes it.
             let state = (key.to_string(), item.state_hash());
             item.expire(now);
             counters = counters.and(counters_of_outline(item));
@@ -325,7 +328,8 @@ async fn recount(
     Ok(counters)
 }
 
-/// Reads each item, which repairs the replicas that lack it.
+/// Reads each of `sort_keys` at a quorum, to trigger read repair of stale replicas. Errors are
+/// ignored.
 async fn repair(router: Arc<Router>, partition: Partition, sort_keys: Vec<SortKey>) {
     for sort_key in sort_keys {
         let key = ItemKey {

@@ -1,4 +1,5 @@
-//! Reads one item at a quorum. One replica sends its state; the others send a hash of theirs.
+//! Reads one item at a quorum. One replica sends its state, and the other replicas send a hash of
+//! their state.
 //!
 //! ```text
 //! nearest ── state ──┐                 equal: answer
@@ -6,27 +7,28 @@
 //! third   ── hash, if one is late      differ: state of the other ─▶ merge ─▶ read repair ─▶ answer
 //! ```
 //!
-//! States are filled with their shard clocks before the merge. A replica without a row has the
-//! empty state, so dots that its clock covers count as deleted. A replica that may not vote is
-//! treated as if it had not answered.
+//! Before the merge, each state is *filled*: its replica's shard clock is added to its context. A
+//! replica without a row has the empty state, so the writes that its clock covers count as deleted.
+//! A replica that does not count towards read quorums is treated as if it had not responded.
 //!
-//! **How many replicas are asked.** A read quorum contains every acknowledged write. A read may
+//! **How many replicas are queried.** A read quorum contains every acknowledged write. A read may
 //! also find a write that was not acknowledged: its client may still be waiting, or may have
-//! received an error. Later reads must return that write too, so a *write* quorum must hold it. The
-//! read therefore asks that many replicas, and repairs the stale ones before it answers. For an odd
-//! number of replicas both quorums are equal. For an even number the read continues with a read
-//! quorum if no more can be reached. Acknowledged writes are then still in every read, but an
-//! unacknowledged one may be in one read and not in the next, until the replicas reach each other
-//! again.
+//! received an error. Later reads must return that write too, so a *write* quorum must store it.
+//! The read therefore queries that many replicas, and repairs the stale replicas before it returns.
+//! For an odd number of replicas, both quorums are equal. For an even number, the read continues
+//! with a read quorum if no more replicas can be reached. Every read then still includes all
+//! acknowledged writes, but an unacknowledged write may appear in one read and not in the next,
+//! until the replicas can reach each other again.
 //!
-//! A replica that fails or is slow to store a repair is replaced by another. If fewer than a read
-//! quorum hold the state after that, the read fails. If enough replicas hold it, the answer does
-//! not wait for the repair of the others.
+//! A replica that fails or is slow to store a repair is replaced by another replica. If fewer than
+//! a read quorum store the state after that, the read fails. If enough replicas store it, the read
+//! does not wait for the remaining repairs.
 //!
-//! During a layout change the same rule applies to every live version. A later read may use the
-//! next version's replicas, which may have synced before the value reached the current ones. An
-//! incomplete version is asked but not required ([`troupe_control::layout::Layout::other_sets`]),
-//! so the death of new nodes takes no data offline.
+//! During a layout change, the same rule applies to every live version. A later read may use the
+//! next version's replicas, which may have synced before the value reached the current replicas. A
+//! version that is still syncing is sent the repair but is not required
+//! ([`troupe_control::layout::Layout::other_sets`]), so a failure of the new nodes makes no data
+//! unavailable.
 
 use crate::page::merge::filled;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -34,7 +36,7 @@ use troupe_base::ids::NodeId;
 use troupe_causality::{Context, Item};
 use troupe_control::layout::ReplicaSet;
 
-/// What the shell must do.
+/// An action that [`ItemRead`] asks its caller to perform.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
     /// Ask a replica for its state, and report [`Event::State`] or [`Event::Failed`].
@@ -43,33 +45,35 @@ pub enum Effect {
     AskHash(NodeId),
     /// Report [`Event::Late`] after the hedge delay. At most one timer runs.
     Hedge,
-    /// Send the state to these replicas, and report [`Event::Repaired`] for each. The answer waits
-    /// for as many as it needs. More `Repair` effects may follow.
+    /// Send the merged state to these replicas as a read repair, and report [`Event::Repaired`] for
+    /// each. The read waits until enough repairs have succeeded. More `Repair` effects may follow.
     Repair(Vec<NodeId>, Item<'static>),
-    /// Send the state to these replicas without waiting.
+    /// Send the merged state to these replicas as a read repair, in the background.
     RepairLater(Vec<NodeId>, Item<'static>),
-    /// Answer with this item. An item without siblings does not exist. This is the last effect.
+    /// Return this item to the client. An item without siblings does not exist. This is the last
+    /// effect.
     Answer(Item<'static>),
-    /// Too few replicas answered. This is the last effect.
+    /// Fail the read, because too few replicas responded. This is the last effect.
     Unavailable,
 }
 
-/// What the shell reports.
+/// An input that the caller reports to [`ItemRead`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// A voting replica returned its state.
+    /// A replica that counts towards the quorum returned its state.
     State(NodeId, ReplicaItem),
-    /// A voting replica returned its state hash.
+    /// A replica that counts towards the quorum returned the hash of its state.
     Hash(NodeId, u64),
-    /// A replica cannot be asked, did not answer, or may not vote.
+    /// A replica is unreachable, did not respond, or does not count towards the quorum.
     Failed(NodeId),
     /// The hedge delay has passed.
     Late,
-    /// Whether a replica holds the state now, durably.
+    /// A read repair at this replica has ended. The flag tells whether the replica has durably
+    /// stored the state.
     Repaired(NodeId, bool),
 }
 
-/// What is known of one replica.
+/// What a queried replica has returned so far.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Known {
     Asked,
@@ -89,34 +93,35 @@ impl Known {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ItemRead {
-    /// How many replicas must answer.
+    /// The read quorum: how many replicas must respond.
     needed: usize,
-    /// How many replicas should hold the result, if they can be reached.
+    /// The repair quorum: how many replicas should store the result, if that many are reachable.
     wanted: usize,
     /// The replicas of the other live layout versions.
     others: Vec<ReplicaSet>,
     candidates: VecDeque<NodeId>,
     replicas: BTreeMap<NodeId, Known>,
     is_hedged: bool,
-    /// The state hash of the answer, once it is known.
+    /// The hash of the merged state that the read returns, once that state is known.
     answer_hash: Option<u64>,
     repairing: Option<Repairing>,
 }
 
-/// An answer that waits for a repair.
+/// The result of a read that is waiting for read repair before it is returned.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Repairing {
     merged: Item<'static>,
     replica_nodes: BTreeSet<NodeId>,
-    /// Replicas that were asked to merge it.
+    /// The replicas that were sent the repair.
     asked: BTreeSet<NodeId>,
-    /// Those of them that have not answered.
+    /// The replicas that were sent the repair and have not responded yet.
     awaited: BTreeSet<NodeId>,
 }
 
 impl ItemRead {
-    /// Begins a read at `candidates`: the replicas of `set` that can be reached, the nearest first.
-    /// `others` are the sets of the other live layout versions.
+    /// Starts a read, and returns it with its first effects. `candidates` are the reachable
+    /// replicas of `set`, nearest first. `others` are the replica sets of the other live layout
+    /// versions.
     pub fn start(
         candidates: Vec<NodeId>,
         set: &ReplicaSet,
@@ -141,7 +146,7 @@ impl ItemRead {
         (read, effects)
     }
 
-    /// Handles one event.
+    /// Handles one event, and returns the effects that the caller must perform.
     pub fn step(&mut self, event: Event) -> Vec<Effect> {
         let mut effects = Vec::new();
         if let Some(repairing) = self.repairing.take() {
@@ -169,7 +174,8 @@ impl ItemRead {
         effects
     }
 
-    /// After [`Effect::Answer`]: the replicas whose states the answer includes.
+    /// Returns the replicas whose states are included in the read's result. Call this after
+    /// [`Effect::Answer`].
     pub fn readers(&self) -> Vec<NodeId> {
         let is_included = |known: &Known| match known {
             Known::Asked => false,
@@ -183,13 +189,14 @@ impl ItemRead {
             .collect()
     }
 
-    /// After [`Effect::Answer`]: whether the replica returned the very state that is the answer.
+    /// Returns whether `node` returned exactly the state that is the read's result. Always `false`
+    /// until the result is known.
     pub(crate) fn is_answer_of(&self, node: NodeId) -> bool {
         self.answer_hash.is_some()
             && self.replicas.get(&node).and_then(Known::hash) == self.answer_hash
     }
 
-    /// Handles an event while the answer waits for its repair.
+    /// Handles an event while the result is waiting for read repair.
     fn repaired(&mut self, mut repairing: Repairing, event: &Event) -> Vec<Effect> {
         let needs_another = match event {
             Event::Repaired(node, is_durable) if repairing.awaited.contains(node) => {
@@ -220,8 +227,8 @@ impl ItemRead {
             None
         };
 
-        // No repair is outstanding and no replica can stand in, so a read quorum of holders has to
-        // do.
+        // No repair is in flight and no spare replica is left, so it must be enough that a read
+        // quorum stores the state.
         if repairing.awaited.is_empty() {
             let is_returned = self.is_readable(&repairing.replica_nodes);
             return vec![if is_returned {
@@ -237,8 +244,8 @@ impl ItemRead {
         effects.into_iter().collect()
     }
 
-    /// Picks a replica of the read set that has not been sent the repair yet, unless enough
-    /// replicas hold the state.
+    /// Picks a spare replica of the read set for the repair, and records it as awaited. Returns
+    /// `None` if enough replicas already store the state, or if no spare replica is left.
     fn stand_in(&mut self, repairing: &mut Repairing) -> Option<NodeId> {
         if self.holding(&repairing.replica_nodes) >= self.wanted {
             return None;
@@ -258,7 +265,8 @@ impl ItemRead {
         Some(node)
     }
 
-    /// Asks for what is still missing, or concludes the read once enough replicas agree.
+    /// Requests the states or hashes that are still missing, or concludes the read once enough
+    /// replicas agree.
     fn proceed(&mut self, effects: &mut Vec<Effect>) {
         self.fill_up(effects);
         if effects.last() == Some(&Effect::Unavailable) {
@@ -278,7 +286,8 @@ impl ItemRead {
             return self.ask_missing_state(None, effects);
         };
 
-        // The merge includes a replica's state if the replica has sent it, or has the merge's hash.
+        // The merged state includes a replica's state if the replica has sent that state, or if its
+        // hash equals the merged hash.
         let hash = merged.state_hash();
         let has_state = |known: &Known| matches!(known, Known::State(_));
         let agrees = |known: &Known| has_state(known) || *known == Known::Hash(hash);
@@ -291,8 +300,8 @@ impl ItemRead {
         self.conclude(merged, hash, effects);
     }
 
-    /// Answers with `merged`, whose state hash is `hash`, or first repairs until enough replicas
-    /// hold it.
+    /// Concludes the read with `merged`, whose state hash is `hash`. Returns the result immediately
+    /// if enough replicas store it, and starts a read repair first otherwise.
     fn conclude(&mut self, merged: Item<'static>, hash: u64, effects: &mut Vec<Effect>) {
         self.answer_hash = Some(hash);
         let behind: Vec<NodeId> = self
@@ -351,8 +360,8 @@ impl ItemRead {
         effects.push(Effect::Answer(merged));
     }
 
-    /// How many replicas must agree on the merged state: `wanted`, or all reachable ones if there
-    /// are fewer.
+    /// Returns how many replicas must agree on the merged state: `wanted`, or all reachable
+    /// replicas if there are fewer.
     fn expected(&self) -> usize {
         if self.candidates.is_empty() {
             self.wanted.min(self.replicas.len())
@@ -361,7 +370,7 @@ impl ItemRead {
         }
     }
 
-    /// How many of the replicas that were read are among these.
+    /// Returns how many of `replica_nodes` are read set members that take part in this read.
     fn holding(&self, replica_nodes: &BTreeSet<NodeId>) -> usize {
         self.replicas
             .keys()
@@ -369,20 +378,22 @@ impl ItemRead {
             .count()
     }
 
-    /// Whether these holders are enough for every later read to return the state, in any live
-    /// layout version.
+    /// Returns whether a state that is stored on `replica_nodes` will be returned by every later
+    /// read, in any live layout version.
     fn is_safe(&self, replica_nodes: &BTreeSet<NodeId>) -> bool {
         self.holding(replica_nodes) >= self.expected()
             && self.others.iter().all(|set| is_held(set, replica_nodes))
     }
 
-    /// Whether these holders are enough to answer when no further repair succeeds.
+    /// Returns whether `replica_nodes` include a read quorum of every live layout version. That is
+    /// enough to return the result when no further repair can succeed.
     fn is_readable(&self, replica_nodes: &BTreeSet<NodeId>) -> bool {
         let is_enough = |set: &ReplicaSet| set.count(replica_nodes) >= set.read_quorum;
         self.holding(replica_nodes) >= self.needed && self.others.iter().all(is_enough)
     }
 
-    /// Fetches the states whose hash differs from `merged`, or one state if there is none yet.
+    /// Requests the full state from each replica whose hash differs from `merged`. If `merged` is
+    /// `None` because no state has arrived yet, requests it from one replica only.
     fn ask_missing_state(&mut self, merged: Option<u64>, effects: &mut Vec<Effect>) {
         let missing = |known: &Known| matches!(known, Known::Hash(hash) if Some(*hash) != merged);
         let mut missing: Vec<NodeId> = self
@@ -400,7 +411,9 @@ impl ItemRead {
         }
     }
 
-    /// Asks replicas until `wanted` are in use or none is left. The first is asked for its state.
+    /// Queries more replicas until `wanted` replicas are in use or no candidate is left. The first
+    /// replica is asked for its state, and the rest for a hash. Fails the read if fewer than a read
+    /// quorum remain.
     fn fill_up(&mut self, effects: &mut Vec<Effect>) {
         while self.replicas.len() < self.wanted && self.ask_next(effects) {}
         if self.replicas.len() < self.needed {
@@ -448,18 +461,19 @@ fn is_held(set: &ReplicaSet, replica_nodes: &BTreeSet<NodeId>) -> bool {
     set.count(replica_nodes) >= set.repair_quorum
 }
 
-/// A replica's state of an item and the shard clock that the state was stripped by.
+/// One replica's stored state of an item, together with the shard clock that was stripped from the
+/// state's context.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaItem {
-    /// The state as it is stored; empty if the replica has no row of it.
+    /// The state as it is stored. It is empty if the replica has no row for the item.
     pub item: Item<'static>,
-    /// The replica's shard clock, read before its state.
+    /// The replica's shard clock, which was read before the item's state.
     pub clock: Context,
 }
 
 impl ReplicaItem {
-    /// The join of the states, each filled with its clock; `None` if there is none. No value is
-    /// copied.
+    /// Merges the replicas' states, after adding each replica's shard clock to its state's context.
+    /// Returns `None` if `states` is empty. No value is copied.
     pub fn merge_all<'r>(states: impl IntoIterator<Item = &'r ReplicaItem>) -> Option<Item<'r>> {
         let filled = states
             .into_iter()

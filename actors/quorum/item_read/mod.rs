@@ -1,4 +1,4 @@
-//! Reading one item at a quorum.
+//! Reads one item at a quorum.
 
 pub mod core;
 
@@ -14,18 +14,21 @@ use troupe_base::ids::{ItemKey, NodeId, Partition, ShardIndex};
 use troupe_causality::Item;
 use troupe_control::layout::{Layout, ReplicaSet};
 
-/// A reply as an event of the core; or the size of a state that exceeds the reader's limit.
+/// A replica's reply, as an event for the state machine. The error is the size in bytes of a state
+/// that exceeds the caller's limit.
 type Reply = Result<Event, usize>;
 
-/// Where the result of a read came from.
+/// The replicas that the result of an item read came from.
 #[derive(Default)]
 pub struct Sources {
     pub readers: Vec<NodeId>,
-    /// Whether this node is one of several replicas, and returned that very state.
+    /// Whether the local replica returned exactly the state that the read returned. Always `false`
+    /// if this node is the only replica.
     pub is_held_here: bool,
 }
 
-/// Passes the merged item to `render`.
+/// Reads the item `key` at a quorum, hides its expired values, and passes the merged item to
+/// `render`. Returns the result of `render` and the replicas that were read.
 pub async fn read<T>(
     router: &Router,
     partition: &Partition,
@@ -47,7 +50,7 @@ pub async fn read<T>(
         return Ok((render(&item), Sources::default()));
     }
 
-    // Boxed, so that a waiting poll does not carry the memory for it.
+    // Boxed to keep the future of a waiting poll small.
     let (mut item, sources) = Box::pin(read_quorum(
         router,
         &layout,
@@ -61,7 +64,8 @@ pub async fn read<T>(
     Ok((render(&item), sources))
 }
 
-/// Reads no clock for an item without an expiring value.
+/// Hides the item's expired values. Fails if the item has an expiring value and the cluster time is
+/// unknown. The clock is read only if the item has an expiring value.
 fn hide_expired(router: &Router, item: &mut Item<'_>) -> Result<(), ReadError> {
     if item.next_expiry().is_some() {
         let now = router.shards().time().now();
@@ -152,7 +156,7 @@ fn start(
     let set = layout.read_set(shard);
     match repair_time {
         RepairTime::BeforeAnswer => ItemRead::start(candidates, set, layout.other_sets(shard)),
-        // Such a read promises nothing about later ones, so a read quorum is enough.
+        // A non-monotonic read guarantees nothing about later reads, so a read quorum is enough.
         RepairTime::Background => {
             let set = ReplicaSet {
                 repair_quorum: set.read_quorum,
@@ -163,7 +167,8 @@ fn start(
     }
 }
 
-/// Passes an event to the core, and counts a hedged request.
+/// Passes `event` to the state machine and returns its effects. Increments the `hedges` counter if
+/// the hedge delay caused an extra request.
 fn step(router: &Router, read: &mut ItemRead, event: Event) -> Vec<Effect> {
     let is_late = matches!(event, Event::Late);
     let effects = read.step(event);
@@ -193,8 +198,8 @@ async fn local_hash(router: &Router, key: &ItemKey) -> Reply {
     Ok(hash_event(router.node(), local_replica::or_log(vote)))
 }
 
-/// Another replica's state of an item, or its size if it exceeds `bytes_max`. `None` if there is no
-/// valid answer.
+/// Requests an item's state from the replica `node`. The reply is the item's size instead if the
+/// item exceeds `bytes_max`. Resolves to `None` if there is no valid response.
 pub fn remote_state(
     router: &Router,
     node: NodeId,

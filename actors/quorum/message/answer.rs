@@ -21,40 +21,42 @@ use troupe_causality::{Context, Item};
 use troupe_store::partition::PartitionCounters;
 use troupe_store::timelines::StoreProgress;
 
-/// The answer to [`super::Message::ItemDigest`].
+/// The response to [`super::Message::ItemDigest`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DigestAnswer {
-    /// Whether the answer counts towards a quorum.
+    /// Whether the response counts towards a read quorum.
     pub may_vote: bool,
-    /// The item's state hash; `None` if the replica holds no row of it.
+    /// The hash of the item's state, or `None` if the replica has no row for the item.
     pub hash: Option<WireHash>,
 }
 
-/// The answer to [`super::Message::ItemState`].
+/// The response to [`super::Message::ItemState`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StateAnswer<'a> {
-    /// Whether the answer counts towards a quorum.
+    /// Whether the response counts towards a read quorum.
     pub may_vote: bool,
-    /// The shard clock that the item was stripped by.
+    /// The replica's shard clock. It was stripped from the item's context, and must be added back
+    /// before a merge.
     pub clock: WireClock,
-    /// The item.
+    /// The replica's state of the item.
     #[serde(borrow)]
     pub item: WireState<'a>,
 }
 
-/// What a replica holds of an item.
+/// The wire form of one replica's state of an item.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum WireState<'a> {
-    /// No row.
+    /// The replica has no row for the item.
     Missing,
-    /// The stripped state.
+    /// The stored state, with the shard clock stripped from its context.
     Item(#[serde(borrow)] WireItem<'a>),
-    /// The state has this many bytes of values, which exceeds the request's limit.
+    /// The item's values exceed the request's size limit. The field is their size in bytes.
     TooLarge(u64),
 }
 
 impl WireState<'_> {
-    /// Encodes an item, which is empty if it has no row, or the size of one that is too large.
+    /// Converts the result of a local item read to its wire form. An empty item becomes `Missing`,
+    /// and an `Err` with the item's size becomes `TooLarge`.
     pub fn of(item: &Result<Item<'_>, usize>) -> WireState<'static> {
         match item {
             Ok(item) if item.is_empty() => WireState::Missing,
@@ -63,7 +65,8 @@ impl WireState<'_> {
         }
     }
 
-    /// The inverse of [`WireState::of`].
+    /// Decodes the item, reversing [`WireState::of`]. The inner error is the size of an item that
+    /// was too large to send.
     ///
     /// # Errors
     /// [`MessageError::Malformed`].
@@ -76,7 +79,7 @@ impl WireState<'_> {
     }
 }
 
-/// The answer to [`super::Message::ChangedKeys`].
+/// The response to [`super::Message::ChangedKeys`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ChangedKeysAnswer<'a> {
     /// The last key that the replica scanned; `None` if it scanned the whole selection.
@@ -87,42 +90,44 @@ pub struct ChangedKeysAnswer<'a> {
     pub keys: Vec<&'a str>,
 }
 
-/// The answer to [`super::Message::ItemsPage`].
+/// The response to [`super::Message::ItemsPage`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PageAnswer<'a> {
-    /// Whether the answer counts towards a quorum.
+    /// Whether the response counts towards a read quorum.
     pub may_vote: bool,
-    /// The shard clock that the items were stripped by.
+    /// The replica's shard clock. It was stripped from the items' contexts, and must be added back
+    /// before a merge.
     pub clock: WireClock,
-    /// The sum of the state hashes of the tombstones that the replica read and left out. `None` if
-    /// the queries exceed the limits of a page.
+    /// The sum of the state hashes of the tombstones that the replica scanned but omitted, so that
+    /// replicas can compare them. `None` if the queries exceed the limits of a page.
     pub omitted: Option<WireHash>,
-    /// A page for each query, as far as the limits allow.
+    /// One page for each query, for as many queries as fit into the limits.
     #[serde(borrow)]
     pub rows: PageRows<'a>,
-    /// For the stamp of a subscriber that receives these items.
+    /// The replica's latest commit, for the history stamp of a subscriber that receives these
+    /// items.
     pub progress: StoreProgress,
 }
 
-/// The last key that a replica scanned, unless it scanned the whole selection; and the rows in the
-/// selection's order.
+/// One page in a response: the last key that the replica scanned (`None` if it scanned the whole
+/// selection), and the rows in the selection's order.
 type WirePage<'a, T> = (Option<&'a str>, Vec<(&'a str, T)>);
 
-/// The pages of an answer, in the form that was asked for.
+/// The pages in a response, in the requested form.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum PageRows<'a> {
-    /// Every form but [`super::PageForm::Hashes`].
+    /// Pages of item states or outlines, used for every form except [`super::PageForm::Hashes`].
     States(#[serde(borrow)] Vec<WirePage<'a, WireItem<'a>>>),
-    /// [`super::PageForm::Hashes`]
+    /// Pages of state hashes, used for [`super::PageForm::Hashes`].
     Hashes(#[serde(borrow)] Vec<WirePage<'a, WireHash>>),
-    /// The first item has this many bytes, which exceeds the request's limit.
+    /// The first item exceeds the request's size limit. The field is the item's size in bytes.
     TooLarge(u64),
 }
 
-/// The answer to [`super::Message::PartitionsPage`].
+/// The response to [`super::Message::PartitionsPage`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PartitionsAnswer<'a> {
-    /// Shards in which the replica may not vote.
+    /// The shards for which this response does not count towards a read quorum.
     pub voteless: Vec<u16>,
     /// The last key that the replica scanned; `None` if it scanned the whole range.
     #[serde(borrow)]
@@ -132,82 +137,85 @@ pub struct PartitionsAnswer<'a> {
     pub rows: Vec<PartitionRow<'a>>,
 }
 
-/// A partition as a replica counts it.
+/// One partition's counters and digest at one replica.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PartitionRow<'a> {
     /// The partition's key.
     pub key: Cow<'a, str>,
-    /// Its counters.
+    /// The partition's counters at this replica.
     pub counters: PartitionCounters,
-    /// The digest of its live dots.
+    /// The digest of the partition's live writes (dots), by which replicas are compared.
     pub digest: WireHash,
 }
 
-/// The answer to [`super::Message::Subscribe`].
+/// The response to [`super::Message::Subscribe`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SubscribeAnswer {
-    /// Every commit from now on is signalled.
+    /// The subscription is established, so every later commit will be signalled.
     Subscribed {
         /// Whether the replica counts towards a quorum.
         may_vote: bool,
     },
-    /// The shard has reached its limit of polls.
+    /// The subscription was rejected, because the shard has reached its limit of concurrent polls.
     TooMany,
-    /// The replica is stopping.
+    /// The subscription was rejected, because the replica is shutting down.
     Stopping,
 }
 
-/// The answer to [`super::Message::Changes`].
+/// The response to [`super::Message::Changes`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ChangesAnswer<'a> {
-    /// Whether the answer counts towards a quorum.
+    /// Whether the response counts towards a read quorum.
     pub may_vote: bool,
-    /// The replica's pair of the next marker. Snapshots taken from now on contain everything up to
-    /// it.
+    /// The replica's entry in the next seen marker: its writer id and current sequence number.
+    /// Every later snapshot of the replica contains all changes up to that number.
     pub reach: Option<(WriterId, u64)>,
-    /// Where the changes are.
+    /// Which rows have changed since the marker, or how to find them.
     #[serde(borrow)]
     pub since: WireSince<'a>,
-    /// The state hashes of the first keys of [`WireSince::Recent`], from a snapshot that contains
-    /// `reach`. Zero without a row.
+    /// The state hashes of the first keys in [`WireSince::Recent`], in the same order, from a
+    /// snapshot that includes all changes up to `reach`. The hash of an item without a row is zero.
     pub hashes: Vec<WireHash>,
-    /// For the stamp of a subscriber that receives these items.
+    /// The replica's latest commit, for the history stamp of a subscriber that receives these
+    /// items.
     pub progress: StoreProgress,
 }
 
-/// Where the changes since a marker are.
+/// What a replica knows about the rows that have changed since a seen marker.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum WireSince<'a> {
-    /// The replica does not recognise the marker.
+    /// The replica does not recognize the marker, so every row counts as changed.
     Everything,
-    /// In these items of the range, ascending, and no other.
+    /// Exactly these sort keys of the range have changed. They are in ascending order.
     Recent(#[serde(borrow)] Vec<Cow<'a, str>>),
-    /// In the rows of the range whose serial number is above the marker's.
+    /// The changed rows must be found by scanning the range for sequence numbers above the
+    /// marker's.
     Unseen,
-    /// A tombstone that the client has not seen was collected.
+    /// The marker has expired, because a tombstone that the client has not seen was
+    /// garbage-collected.
     Expired,
 }
 
-/// A shard clock.
+/// The wire form of a shard clock: a version vector of the writes that a replica has received.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct WireClock(Vec<(WriterId, u64)>);
 
 impl WireClock {
-    /// The clock, copied.
+    /// Copies `clock` into its wire form.
     pub fn of(clock: &Context) -> WireClock {
         WireClock(clock.pairs().to_vec())
     }
 
-    /// The clock that was sent.
+    /// Validates the received clock and converts it to a `Context`.
     ///
     /// # Errors
-    /// [`MessageError::Malformed`] if its writer ids do not ascend.
+    /// [`MessageError::Malformed`] if the writer ids are not in ascending order.
     pub fn open(self) -> Result<Context, MessageError> {
         Context::from_ascending(self.0).ok_or(MessageError::Malformed)
     }
 }
 
-/// An item's encoding, as it is or borrowed from a message.
+/// An encoded item. The bytes are either owned or borrowed from a received message.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct WireItem<'a>(#[serde(borrow, with = "serde_bytes")] Cow<'a, [u8]>);
 
@@ -217,7 +225,7 @@ impl<'a> WireItem<'a> {
         WireItem(Cow::Owned(item.encode()))
     }
 
-    /// The item that was sent, as it stands in the message.
+    /// Decodes the item. The result borrows from the encoded bytes.
     ///
     /// # Errors
     /// [`MessageError::Malformed`].
@@ -229,12 +237,12 @@ impl<'a> WireItem<'a> {
 macro_rules! answers {
     ($($name:ty),*) => {$(
         impl<'a> $name {
-            /// The bytes that are sent.
+            /// Encodes the response for sending.
             pub fn encode(&self) -> Vec<u8> {
                 encode(self)
             }
 
-            /// Reads what `encode` wrote.
+            /// Decodes a response that `encode` produced.
             ///
             /// # Errors
             /// [`MessageError::Malformed`].

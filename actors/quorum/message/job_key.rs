@@ -1,9 +1,9 @@
-//! The sort key of a job. It holds all that a queue knows about the job, so a queue is nothing but
-//! items.
+//! The sort key of a job. The key encodes all of the job's queue state, so a queue consists only of
+//! ordinary items.
 //!
 //! ```text
 //! ~job/1798761600123/663f6a2b1c478-7530/2L/mail-17
-//!      due (13 digits) / serial (13 hexadecimal digits) - delay (hexadecimal, unless it is 0)
+//!      due (13 digits) / sequence number (13 hexadecimal digits) - delay (hexadecimal, unless it is 0)
 //!      / attempts (and L if it is leased) / name
 //! ```
 
@@ -15,32 +15,32 @@ use troupe_store::range::KeyRange;
 
 const PREFIX: &str = "~job/";
 
-/// The last time that has 13 digits, in the year 2286. A longer number would sort before it.
+/// The largest due time that has 13 digits, in the year 2286. A longer number would sort before it.
 const DUE_MS_MAX: u64 = 9_999_999_999_999;
 
-/// The parts of a job's sort key. Keys sort by their due time, and then in the order in which they
-/// were made.
+/// The parts of a job's sort key. Keys sort by due time, and then by order of creation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct JobKey<'k> {
     /// When the job may be taken, in milliseconds since the Unix epoch.
     pub due_ms: u64,
-    /// A time of the shard's register, which makes the key unique.
+    /// A logical time from the shard's Paxos register, which makes the key unique.
     pub sequence_number: u64,
-    /// The length of the delay or lease that ends at `due_ms`.
+    /// The length in milliseconds of the delay or lease that ends at `due_ms`.
     pub delay_ms: u64,
-    /// How often the job was taken.
+    /// How many times a worker has leased the job.
     pub attempts: u32,
-    /// Whether a worker has it until it is due.
+    /// Whether a worker has leased the job until `due_ms`.
     pub is_leased: bool,
-    /// What its producer called it.
+    /// The name that the producer gave the job.
     pub name: &'k str,
 }
 
 impl<'k> JobKey<'k> {
-    /// The longest name. It leaves room for the other parts.
+    /// The maximum length of a job's name in bytes. It leaves room in the sort key for the other
+    /// parts.
     pub const NAME_BYTES_MAX: usize = SORT_KEY_BYTES_MAX - 64;
 
-    /// `None` if the key is not that of a job.
+    /// Parses a job's sort key. Returns `None` if `sort_key` is not a valid job key.
     pub fn parse(sort_key: &'k str) -> Option<JobKey<'k>> {
         let mut parts = sort_key.strip_prefix(PREFIX)?.splitn(4, '/');
         let due_ms = parts.next().filter(|due| due.len() == 13)?.parse().ok()?;
@@ -71,12 +71,13 @@ impl<'k> JobKey<'k> {
         })
     }
 
-    /// Whether its delay or lease starts so long after `now` that a wrong clock has dated it.
+    /// Returns whether the job's delay or lease starts more than `CLOCK_OFF_MS` after `now`, which
+    /// means that the key was created with a wrong clock.
     pub fn starts_ahead_of(&self, now: WallMs) -> bool {
         self.due_ms.saturating_sub(self.delay_ms) > now.0 + CLOCK_OFF_MS
     }
 
-    /// The keys of the jobs that become due at `now` or later.
+    /// Returns the key range of the jobs that become due at `now` or later.
     pub fn pending_range(now: WallMs) -> KeyRange {
         let start = format!("{PREFIX}{:013}", now.0.min(DUE_MS_MAX));
         KeyRange {
@@ -85,7 +86,7 @@ impl<'k> JobKey<'k> {
         }
     }
 
-    /// Whether the low end of a range lies among the keys of jobs.
+    /// Returns whether the lower bound of `range` starts with the prefix of job keys.
     pub(super) fn begins(range: &KeyRange) -> bool {
         match &range.low {
             Bound::Included(low) | Bound::Excluded(low) => low.starts_with(PREFIX.as_bytes()),
@@ -93,7 +94,7 @@ impl<'k> JobKey<'k> {
         }
     }
 
-    /// The keys of the jobs that are due at `now`.
+    /// Returns the key range of the jobs that are due at or before `now`.
     pub fn due_range(now: WallMs) -> KeyRange {
         // `0` sorts right after `/`, so this bound is above all keys of that millisecond.
         let end = format!("{PREFIX}{:013}0", now.0.min(DUE_MS_MAX));

@@ -1,16 +1,16 @@
-//! The requests that nodes send to the replicas of a shard, and their answers.
+//! The requests that nodes send to the replicas of a shard, and the responses.
 //!
 //! ```text
-//! body    = postcard(Message)               the subsystem's byte precedes it
-//! answer  = postcard(the answer's struct)   which one follows from the question
+//! body    = postcard(Message)               preceded by the subsystem's byte
+//! answer  = postcard(the answer's struct)   the request determines which struct
 //!
 //! writer   varint          partition  hash[16]         key    len ‖ UTF-8
 //! clock   [(writer id, time varint)], ascending by writer id, once for each message
-//! item    len ‖ Item::encode, stripped by that clock: fill it before it is merged
+//! item    len ‖ Item::encode, without what that clock covers: add the clock back before merging
 //! ```
 //!
-//! The order of variants is part of the wire format: only append. Decoded messages are checked
-//! against the same limits as client requests.
+//! The order of variants is part of the wire format, so only append variants. Decoded messages are
+//! checked against the same limits as client requests.
 
 mod answer;
 mod history;
@@ -45,29 +45,31 @@ use troupe_shard::{
     LogPosition, ProposalId, Quota, Register, RegisterReply, RegisterRequest, Watched, WriteError,
 };
 
-/// A request about replicated data.
+/// A message from one node to another about replicated data.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Message<'a> {
-    /// Coordinate these writes of one shard in one transaction: answered by a [`WriteAnswer`].
+    /// Asks the receiver to coordinate these writes to one shard, in one commit. The response is a
+    /// [`WriteAnswer`].
     Coordinate {
         /// The newest layout version that the sender knows.
         version: u64,
         /// The writes, in the client's order.
         #[serde(borrow)]
         writes: Vec<WireWrite<'a>>,
-        /// Whether the answer is to carry item versions.
+        /// Whether the response must include the new item versions.
         wants_item_versions: bool,
-        /// The quota of the client's key and prefix.
+        /// The quota of the client's access key and prefix, which the writes must fit.
         quota: Option<Quota>,
     },
-    /// Checks whether these writes would be refused now. Answered by a [`WriteAnswer`].
+    /// Asks whether these writes would currently be rejected, without storing them. The response is
+    /// a [`WriteAnswer`].
     Check {
         /// The newest layout version that the sender knows.
         version: u64,
         /// The writes, in the client's order.
         #[serde(borrow)]
         writes: Vec<WireWrite<'a>>,
-        /// The quota of the client's key and prefix.
+        /// The quota of the client's access key and prefix, which the writes must fit.
         quota: Option<Quota>,
     },
     /// Requests an item's state hash. Answered by a [`DigestAnswer`].
@@ -79,58 +81,62 @@ pub enum Message<'a> {
     ItemState {
         partition: [u8; 16],
         sort_key: &'a str,
-        /// The largest state that the sender accepts, in bytes of values.
+        /// The maximum total size of the item's values that the sender accepts, in bytes.
         bytes_max: u64,
     },
-    /// A page for each of several queries of a partition, from one snapshot: answered by a
-    /// [`PageAnswer`].
+    /// Requests one page for each of several queries on a partition, all from one snapshot. The
+    /// response is a [`PageAnswer`].
     ItemsPage {
         partition: [u8; 16],
-        /// At least one. They share the limits of one page, and are read in this order.
+        /// The queries, at least one. They share the limits of one page, and are read in order.
         #[serde(borrow)]
         queries: Vec<WireQuery<'a>>,
-        /// Bytes of keys and values at most. The item that exceeds it is the last one.
+        /// The limit on the bytes of keys and values. The item that reaches the limit is the last
+        /// item returned.
         bytes_max: u32,
-        /// The largest item that the sender accepts as a state. The answer ends before a larger
-        /// one.
+        /// The size in bytes of the largest item state that the sender accepts. The response ends
+        /// before a larger item.
         item_bytes_max: u64,
         form: PageForm,
     },
-    /// Partitions of a bucket with their counters, up to some key: answered by a
+    /// Requests a page of a bucket's partitions with their counters. The response is a
     /// [`PartitionsAnswer`].
     PartitionsPage {
         bucket: BucketId,
-        /// Which partition keys.
+        /// The range of partition keys to list.
         #[serde(borrow)]
         range: WireRange<'a>,
-        /// Partitions at most, at least one.
+        /// The maximum number of partitions to return. Must be at least 1.
         rows_max: u32,
     },
-    /// Signal every commit from now on, until [`Message::Unsubscribe`] or the end of the link:
-    /// answered by a [`SubscribeAnswer`].
+    /// Asks the receiver to signal every commit to `watched` from now on, until a
+    /// [`Message::Unsubscribe`] arrives or the link goes down. The response is a
+    /// [`SubscribeAnswer`].
     Subscribe {
-        /// Names the subscription: unique for the sender as long as it runs.
+        /// The subscription's id, which is unique among the sender's subscriptions until the sender
+        /// restarts.
         poll: u64,
-        /// The item or range.
+        /// The item, range or bucket to watch.
         #[serde(borrow)]
         watched: WireWatched<'a>,
     },
     /// One-way: ends a subscription.
     Unsubscribe {
-        /// Which subscription.
+        /// The id of the subscription to end.
         poll: u64,
     },
-    /// One-way: a commit touched what the receiver subscribed to.
+    /// One-way: notifies the receiver of a commit that affects one of its subscriptions.
     Signal {
-        /// Which subscription.
+        /// The id of the affected subscription.
         poll: u64,
-        /// The state hash of a watched item after the commit, if the sender may vote.
+        /// The hash of the watched item's state after the commit. `None` if the subscription is not
+        /// for a single item, or the sender does not count towards read quorums.
         hash: Option<WireHash>,
     },
-    /// What changed in a range since a seen marker: answered by a [`ChangesAnswer`].
+    /// Asks what has changed in a range since a seen marker. The response is a [`ChangesAnswer`].
     Changes {
         partition: [u8; 16],
-        /// Which sort keys.
+        /// The range of sort keys to check.
         #[serde(borrow)]
         range: WireRange<'a>,
         marker: Vec<(WriterId, u64)>,
@@ -143,28 +149,31 @@ pub enum Message<'a> {
         partition: [u8; 16],
         #[serde(borrow)]
         selection: WireSelection<'a>,
-        /// The marker's pairs. Without any, all keys count as changed.
+        /// The seen marker's pairs of writer id and sequence number. If there are none, all keys
+        /// count as changed.
         marker: Vec<(WriterId, u64)>,
     },
-    /// A leader's request to the register of a shard. Answered by a [`RegisterAnswer`].
+    /// A leader's Paxos request to the receiver's register (its Paxos state) for a shard. The
+    /// response is a [`RegisterAnswer`].
     Register {
         /// The newest layout version that the leader knows.
         version: u64,
         shard: ShardIndex,
         request: RegisterRequest,
     },
-    /// Decide a transaction as the leader of its shard. Answered by a
+    /// Asks the receiver to run a transaction as the leader of its shard. The response is a
     /// [`transaction::RequestResult`].
     Transact {
         /// The newest layout version that the sender knows.
         version: u64,
-        /// Names the request in [`Message::Cancel`] and [`Message::EarlyResults`].
+        /// The number that identifies this request in [`Message::Cancel`] and
+        /// [`Message::EarlyResults`].
         call: u64,
-        /// Whether a leader whose disk has stalled is to wait for it, because no other replica can
-        /// lead.
+        /// Whether the leader must wait for its disk if the disk has stalled, instead of rejecting
+        /// the request. This is set if no other replica can lead.
         waits_for_disk: bool,
-        /// The leader, if the sender has no link to it. The receiver then only passes the request
-        /// on.
+        /// The leader to relay the request to, if the sender has no link to that leader. The
+        /// receiver then only forwards the request.
         relay_to: Option<NodeId>,
         #[serde(borrow)]
         transaction: WireTransaction<'a>,
@@ -173,86 +182,94 @@ pub enum Message<'a> {
     ChangeLog {
         /// The bucket, whose log the sender has subscribed to.
         bucket: BucketId,
-        /// Where the page begins. Without a position, the answer names the end of the log.
+        /// The position at which the page begins. With `None`, the response only reports the end of
+        /// the log.
         from: Option<LogPosition>,
-        /// Only partitions whose keys begin with it.
+        /// Only changes in partitions whose keys start with this prefix are returned.
         prefix: &'a str,
-        /// Bytes of changes at most. The change that exceeds it is the last one.
+        /// The limit on the bytes of changes. The change that reaches the limit is the last change
+        /// returned.
         bytes_max: u32,
     },
-    /// Find out, as the shard's leader, what becomes of a proposal. Answered by a
+    /// Asks the receiver to resolve an in-doubt proposal as the shard's leader. The response is a
     /// [`transaction::Resolution`].
     Resolve {
         /// The newest layout version that the sender knows.
         version: u64,
         shard: ShardIndex,
-        /// A register in which the proposal is open.
+        /// A Paxos register that contains the unresolved proposal.
         register: Box<Register>,
     },
-    /// One-way: the client of a request has gone, so nothing more is to be begun for it.
+    /// One-way: cancels a request whose client has disconnected, so that the receiver starts no
+    /// further work for it.
     Cancel {
-        /// The number of the request, unique for the sender as long as it runs.
+        /// The number of the request to cancel, which is unique among the sender's requests until
+        /// the sender restarts.
         call: u64,
     },
     /// Requests the totals of buckets. Answered by a `CollectedTotals`.
     BucketTotals {
         buckets: Vec<BucketId>,
-        /// The shards to count. Each shard is counted at one node only.
+        /// The shards to count. The sender requests each shard from only one node, so that nothing
+        /// is counted twice.
         shards: Box<ShardSet>,
     },
-    /// Begins or ends a hold of a bucket's batches. Answered by whether that succeeded, a `bool`.
+    /// Pauses or resumes a bucket's batch writes for a backup. The response is a `bool` that tells
+    /// whether this succeeded.
     PauseBatches {
         bucket: BucketId,
-        /// Names the hold: a random number.
+        /// A random number that identifies the pause.
         batch_pause: u64,
-        /// Whether it begins.
+        /// `true` to begin the pause, and `false` to end it.
         is_held: bool,
-        /// The receiver, and the nodes that the sender cannot reach.
+        /// The nodes to pause or resume: the receiver itself, and the nodes that the sender cannot
+        /// reach.
         nodes: Vec<NodeId>,
     },
     /// Requests the totals of the first partitions of a range. Answered by a `RangeTotals`.
     RangeTotals {
         bucket: BucketId,
-        /// Which partition keys.
+        /// The range of partition keys to count.
         #[serde(borrow)]
         range: WireRange<'a>,
         /// The shards to count.
         shards: Box<ShardSet>,
-        /// Partitions to read at most, at least one.
+        /// The maximum number of partitions to read. Must be at least 1.
         rows_max: u32,
     },
-    /// Checks that the receiver can pass transactions on to a leader, or is that leader. The leader
-    /// answers with the padding, and a relay with the leader's `RecentHealth`.
+    /// Checks that the receiver is `leader`, or can relay transactions to `leader`. The leader
+    /// responds with `padding`, and a relay responds with the leader's `RecentHealth`.
     Probe { leader: NodeId, padding: &'a str },
-    /// Requests the bytes of the outcomes that the receiver has recorded as a leader. Answered by a
-    /// `u64`.
+    /// Requests the size in bytes of the idempotency records in `pool` that the receiver has
+    /// recorded as a leader. The response is a `u64`.
     IdempotencyBytes { pool: IdempotencyPool },
-    /// One-way: a revocation that a write quorum has stored.
+    /// One-way: announces a revocation of temporary credentials that a write quorum has stored.
     Revoked(Box<Revocation>),
-    /// One-way: the leader has stored a chosen proposal, which is finished once the receiver has
-    /// stored it too.
+    /// One-way: sends transaction results early, when the leader has stored a chosen proposal. The
+    /// results become final once the receiver has stored the proposal too.
     EarlyResults {
         proposal: ProposalId,
-        /// The receiver's calls of [`Message::Transact`] that it decides, and their answers.
+        /// The call number and result of each of the receiver's [`Message::Transact`] requests that
+        /// the proposal decides.
         results: Vec<(u64, RequestResult)>,
     },
-    /// Asks what the receiver vouches for. Answered by a [`HistoryAnswer`].
+    /// Asks which commits the receiver's data contains. The response is a [`HistoryAnswer`].
     CommitHistory(Box<HistoryQuery>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum PageForm {
-    /// Whole, stripped by the page's clock.
+    /// Each item's full state, with the page's shard clock stripped from its context.
     States,
-    /// Only the state hash.
+    /// Only the hash of each item's state.
     Hashes,
-    /// Stripped by the page's clock, with an outline of each value in its place.
+    /// Like `States`, but each value is replaced by its outline (its length and hash).
     Outlines,
-    /// As [`PageForm::States`], but no page at all if the queries exceed the limits.
+    /// Like [`PageForm::States`], but no pages are returned if the queries exceed the limits.
     StatesIfAllFit,
 }
 
-/// What a subscription is about.
+/// The wire form of what a subscription watches.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum WireWatched<'a> {
     Item {
@@ -261,7 +278,7 @@ pub enum WireWatched<'a> {
     },
     Range {
         partition: [u8; 16],
-        /// Which sort keys.
+        /// The range of sort keys to watch.
         #[serde(borrow)]
         range: WireRange<'a>,
     },
@@ -284,11 +301,11 @@ impl WireWatched<'_> {
         }
     }
 
-    /// Decodes it.
+    /// Validates the wire form and converts it to a `Watched`.
     ///
     /// # Errors
-    /// [`MessageError`] if a key or a bound is invalid, or if it names a bucket, which no single
-    /// shard serves.
+    /// [`MessageError`] if a key or a bound is invalid, or if this is a `Bucket` subscription,
+    /// which no single shard serves.
     pub fn open(self) -> Result<Watched, MessageError> {
         match self {
             WireWatched::Item {
@@ -309,24 +326,24 @@ impl WireWatched<'_> {
     }
 }
 
-/// A message cannot be decoded, or exceeds a limit.
+/// The reason why a received message is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
-    /// Not what any node of this wire version sends.
+    /// The message cannot be decoded, or has content that no node with this wire version sends.
     #[error("the message is malformed")]
     Malformed,
-    /// More than one message may ask for or hold.
+    /// The message exceeds a limit. The string names the limited quantity.
     #[error("the message exceeds the bound of {0}")]
     Bound(&'static str),
 }
 
 impl<'a> Message<'a> {
-    /// The bytes that are sent.
+    /// Encodes the message for sending.
     pub fn encode(&self) -> Vec<u8> {
         encode(self)
     }
 
-    /// Reads what [`Message::encode`] wrote, and checks its bounds.
+    /// Decodes a message that [`Message::encode`] produced, and checks it against the size limits.
     pub fn decode(body: &'a [u8]) -> Result<Message<'a>, MessageError> {
         let message: Message<'a> = decode(body)?;
         message.check()?;
@@ -415,7 +432,8 @@ pub fn encode(message: &impl Serialize) -> Vec<u8> {
     troupe_shard::message::to_bytes(message)
 }
 
-/// Reads one whole message.
+/// Decodes a postcard value that must take up all of `body`. Trailing bytes make the message
+/// malformed.
 pub fn decode<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, MessageError> {
     match postcard::take_from_bytes(body) {
         Ok((message, [])) => Ok(message),
@@ -423,20 +441,21 @@ pub fn decode<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, MessageError>
     }
 }
 
-/// A state that the asking node has committed, and that is probably on its way to the replica's
-/// disk. A replica at which the item has not changed waits for that commit before it reports.
+/// An item state that the requesting node has committed, and that the receiving replica will
+/// probably commit soon. If the item has not changed at the receiver yet, the receiver waits
+/// briefly for that commit before it reports its changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AwaitedState<'a> {
     pub sort_key: &'a str,
     pub hash: WireHash,
-    /// The longest wait, in milliseconds.
+    /// The maximum time to wait for the commit, in milliseconds.
     pub wait_ms: u16,
 }
 
-/// 64 bits of a hash: a varint would only be longer.
+/// A 64-bit hash. It is encoded with a fixed width, because a varint would usually be longer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct WireHash(#[serde(with = "postcard::fixint::le")] pub u64);
 
-/// A replica's answer to the leader of a conditional write.
+/// A replica's response to a leader's Paxos request ([`Message::Register`]).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RegisterAnswer(pub Result<RegisterReply, WriteError>);

@@ -1,4 +1,4 @@
-//! Ranges and lists of keys as they are sent.
+//! The wire forms of key ranges and key lists.
 //!
 //! ```text
 //! range      low bound ‖ high bound ‖ descending bool
@@ -17,7 +17,7 @@ use troupe_base::ids::SortKey;
 use troupe_base::limits::SORT_KEY_BYTES_MAX;
 use troupe_store::range::KeyRange;
 
-/// A [`KeyRange`].
+/// The wire form of a [`KeyRange`].
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct WireRange<'a> {
     #[serde(borrow)]
@@ -44,7 +44,8 @@ impl<'a> WireBound<'a> {
     }
 
     fn open(self) -> Result<Bound<Vec<u8>>, MessageError> {
-        // The end of a prefix is never longer than the prefix.
+        // The upper bound of a prefix range is never longer than the prefix, so the limit for keys
+        // applies to bounds too.
         let key = |key: Cow<'a, [u8]>| match key.len() {
             ..=SORT_KEY_BYTES_MAX => Ok(key.into_owned()),
             _ => Err(MessageError::Bound("bytes of a key")),
@@ -58,7 +59,7 @@ impl<'a> WireBound<'a> {
 }
 
 impl<'a> WireRange<'a> {
-    /// The range, borrowed.
+    /// Converts `range` to its wire form, borrowing the bounds.
     pub fn of(range: &'a KeyRange) -> WireRange<'a> {
         WireRange {
             low: WireBound::of(&range.low),
@@ -67,7 +68,7 @@ impl<'a> WireRange<'a> {
         }
     }
 
-    /// The range, copied.
+    /// Converts `range` to its wire form, copying the bounds.
     pub fn owned(range: &KeyRange) -> WireRange<'static> {
         let bound = |bound: &Bound<Vec<u8>>| match bound {
             Bound::Included(key) => WireBound::Included(Cow::Owned(key.clone())),
@@ -81,10 +82,10 @@ impl<'a> WireRange<'a> {
         }
     }
 
-    /// The range that was sent.
+    /// Validates the received range and converts it to a `KeyRange`.
     ///
     /// # Errors
-    /// [`MessageError::Bound`] if a bound is longer than any key.
+    /// [`MessageError::Bound`] if a bound exceeds the maximum key length.
     pub fn open(self) -> Result<KeyRange, MessageError> {
         Ok(KeyRange {
             low: self.low.open()?,
@@ -103,7 +104,7 @@ pub enum WireSelection<'a> {
 }
 
 impl<'a> WireSelection<'a> {
-    /// The selection, borrowed.
+    /// Converts `selection` to its wire form, borrowing the keys.
     pub fn of(selection: &'a Selection) -> WireSelection<'a> {
         match selection {
             Selection::Range(range) => WireSelection::Range(WireRange::of(range)),
@@ -113,7 +114,7 @@ impl<'a> WireSelection<'a> {
         }
     }
 
-    /// The selection that was sent.
+    /// Validates the received selection and converts it to a `Selection`.
     ///
     /// # Errors
     /// [`MessageError`] if a key or a bound is invalid, or the keys are not sorted.
@@ -136,19 +137,19 @@ impl<'a> WireSelection<'a> {
     }
 }
 
-/// A [`PageQuery`].
+/// The wire form of a [`PageQuery`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct WireQuery<'a> {
     #[serde(borrow)]
     pub selection: WireSelection<'a>,
-    /// Items at most, at least one.
+    /// The maximum number of items to return. Must be at least 1.
     pub items_max: u32,
-    /// Whether to include items without a value.
+    /// Whether to include deleted items (tombstones).
     pub with_tombstones: bool,
 }
 
 impl<'a> WireQuery<'a> {
-    /// The query, borrowed.
+    /// Converts `query` to its wire form, borrowing the keys.
     pub fn of(query: &PageQuery<'a>) -> WireQuery<'a> {
         WireQuery {
             selection: WireSelection::of(query.selection),

@@ -1,7 +1,8 @@
-//! A transaction and its answer. Transact, conditional writes and takes are all sent in this form.
+//! A transaction and its result. Transact requests, conditional writes and takes are all sent in
+//! this form. A *take* is a transaction that removes or leases the first items of a range.
 //!
-//! Both are encoded with postcard, so the order of fields and variants is the wire format. An
-//! answer is also stored, as the outcome of a request with an id.
+//! Both are encoded with postcard, so the order of fields and variants is the wire format. The
+//! result of a request with an idempotency key is also stored, as its idempotency record.
 
 pub use super::job_key::JobKey;
 
@@ -15,91 +16,98 @@ use troupe_shard::{Condition, ProposalStatus, Quota, WriteError, WrittenVersion}
 use troupe_store::idempotency::TransactionId;
 use troupe_store::range::KeyRange;
 
-/// One step in the order of a partition's conditional writes. All of it takes effect, or nothing.
+/// A transaction on the items of one partition. It takes effect atomically, and is ordered with the
+/// partition's other transactions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Transaction {
-    /// The partition of all its items.
+    /// The partition that contains all items of the transaction.
     pub partition: Partition,
-    /// With this, every copy of the request gets the outcome of the first one.
+    /// The request's idempotency key, if any. Every retry with the same key gets the result of the
+    /// first attempt.
     pub once: Option<Idempotency>,
-    /// What it does.
+    /// The operations to perform.
     pub body: TransactionBody,
-    /// Bytes of values that the answer may have, because the caller has reserved the memory for
-    /// them. A take returns fewer items to stay within it. If that does not help:
-    /// [`WriteError::AnswerTooLarge`].
+    /// The maximum bytes of values in the response, for which the caller has reserved memory. A
+    /// take returns fewer items to stay within the limit. If the response still does not fit, the
+    /// transaction fails with [`WriteError::AnswerTooLarge`].
     pub answer_bytes_max: usize,
-    /// The quota of the client's key and prefix. The leader adds the bucket's.
+    /// The quota of the client's access key and prefix. The leader also applies the bucket's quota.
     pub quota: Option<Quota>,
 }
 
-/// What identifies the copies of one request.
+/// The idempotency key and fingerprint by which the retries of a request are recognized.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Idempotency {
     pub id: TransactionId,
-    /// A hash of the request as the client sent it. The transaction itself differs between copies,
-    /// because each gateway turns a time to live into an expiry.
+    /// A hash of the request as the client sent it. The transaction itself can differ between
+    /// retries, because each gateway converts a time to live into an absolute expiry time.
     pub fingerprint: [u8; 8],
 }
 
-/// The operations of a transaction, or the rule by which the leader finds them.
+/// The content of a transaction: explicit operations, or a take, for which the leader selects the
+/// items.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TransactionBody {
     /// 1 to [`troupe_base::limits::CONDITIONAL_ITEMS_MAX`] operations. Conditions are checked
     /// against the state before the transaction, and then the actions are applied in order.
     Operations(Vec<ItemOperation>),
-    /// One operation on each of the first items of a range.
+    /// A take: deletes or leases the first items of a range, and returns them.
     Take(TakeQuery),
 }
 
-/// What a transaction does with one item.
+/// One operation of a transaction: an optional condition and an optional action on one item.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ItemOperation {
-    /// The item. For [`ItemAction::Enqueue`], the job's name, of at most [`JobKey::NAME_BYTES_MAX`]
-    /// bytes.
+    /// The item's sort key. For [`ItemAction::Enqueue`], this is the job's name instead, of at most
+    /// [`JobKey::NAME_BYTES_MAX`] bytes.
     pub sort_key: SortKey,
-    /// What the item must be.
+    /// The condition that the item must satisfy before the transaction.
     pub condition: Option<Condition>,
-    /// Whether the result has the values from before the action.
+    /// Whether the result must include the item's values from before the action.
     pub wants_values: bool,
-    /// `None` only reads or checks.
+    /// The change to apply. With `None`, the operation only reads the item or checks the condition.
     pub action: Option<ItemAction>,
 }
 
-/// A change of one item.
+/// A change that a transaction applies to one item.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ItemAction {
     /// Replaces all values. A tombstone deletes them, and writes nothing if there are none.
     Set(#[serde(deserialize_with = "owned_value")] Value<'static>),
-    /// Replaces the values that the context covers, as a plain write does.
+    /// Adds a value, and replaces only the values that the causal context covers, as a plain
+    /// (non-transactional) write does.
     Insert(
         Context,
         #[serde(deserialize_with = "owned_value")] Value<'static>,
     ),
-    /// Adds to a decimal integer of 64 bits. A missing one counts as 0.
+    /// Adds `amount` to the item's value, a 64-bit integer in decimal notation. A missing item
+    /// counts as 0.
     Add {
         amount: i64,
         /// The lowest sum that is allowed.
         min: Option<i64>,
         /// The highest sum that is allowed.
         max: Option<i64>,
-        /// The expiry if the item is created. An existing item keeps its own.
+        /// The expiry to set if the operation creates the item. An existing item keeps its expiry.
         expiry: Option<Expiry>,
     },
-    /// Writes each value again with this expiry. It does nothing to an item without values.
+    /// Rewrites each of the item's values with this expiry. Does nothing if the item has no values.
     Touch(Option<Expiry>),
     /// Creates a job, under a new [`JobKey`].
     Enqueue {
         /// The job's content.
         #[serde(deserialize_with = "owned_value")]
         value: Value<'static>,
-        /// Milliseconds until it is due, at most [`troupe_base::limits::JOB_DELAY_MS_MAX`].
+        /// The milliseconds until the job is due, at most
+        /// [`troupe_base::limits::JOB_DELAY_MS_MAX`].
         delay_ms: u64,
     },
     /// Moves a job, which must exist, to a new [`JobKey`].
     Requeue {
-        /// Milliseconds until it is due again, at most [`troupe_base::limits::JOB_DELAY_MS_MAX`].
+        /// The milliseconds until the job is due again, at most
+        /// [`troupe_base::limits::JOB_DELAY_MS_MAX`].
         delay_ms: u64,
-        /// Why it moves.
+        /// The reason why the job is moved.
         reason: RequeueReason,
     },
 }
@@ -107,76 +115,82 @@ pub enum ItemAction {
 /// Why a job moves to a new key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum RequeueReason {
-    /// Its worker gives it back.
+    /// The worker returns the job to the queue for a later retry.
     Retry,
-    /// A worker leases it, which counts as an attempt.
+    /// A worker leases the job, which counts as an attempt.
     Take,
-    /// Its worker keeps it.
+    /// The worker extends its lease of the job.
     Extension,
 }
 
-/// What a take asks for.
+/// The parameters of a take, a transaction that deletes or leases the first items of a range and
+/// returns them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TakeQuery {
-    /// Which items, and what happens to them.
+    /// Which items are taken, and whether they are deleted or leased.
     pub kind: TakeKind,
-    /// Items at most: 1 to [`troupe_base::limits::TAKE_ITEMS_MAX`].
+    /// The maximum number of items to take, from 1 to [`troupe_base::limits::TAKE_ITEMS_MAX`].
     pub items_max: usize,
-    /// Whether the caller waits and asks again if there is no item. An empty answer is then not
-    /// recorded as the outcome.
+    /// Whether the caller will wait and retry if no item is available. If so, an empty result is
+    /// not stored as the request's idempotency record.
     pub will_wait: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TakeKind {
-    /// Deletes the first items of the range. Jobs count only if the range begins among them.
+    /// Deletes the first items of the range. Jobs are skipped unless the range's lower bound starts
+    /// with the prefix of job keys.
     Delete(KeyRange),
-    /// Requeues the jobs that are due, so that they come back unless they are deleted in time.
+    /// Leases the jobs that are due, by moving their due time to the end of the lease. A job
+    /// becomes available again unless it is deleted before then.
     Lease {
-        /// The lease in milliseconds: 1 to [`troupe_base::limits::JOB_DELAY_MS_MAX`].
+        /// The duration of the lease in milliseconds, from 1 to
+        /// [`troupe_base::limits::JOB_DELAY_MS_MAX`].
         lease_ms: u64,
     },
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct OperationResult {
-    /// The item's key, if the request did not name it: that of a taken item, or a job's new one.
+    /// The item's sort key, if the request did not specify it: the key of a taken item, or a job's
+    /// new key.
     pub sort_key: Option<SortKey>,
     /// Whether the item had a value before the operation.
     pub existed: bool,
-    /// The item's tag and the context of its causality token, after the operation.
+    /// The item's version after the operation: its ETag and the context for its causality token.
     pub item_version: WrittenVersion,
     /// When the item's last value expires, after the operation.
     pub expiry: Option<Expiry>,
     /// The result of [`ItemAction::Add`].
     pub sum: Option<i64>,
-    /// The distinct values before the operation, without tombstones, if they were asked for. A take
-    /// always asks.
+    /// The item's distinct values before the operation, without tombstones. Empty unless the values
+    /// were requested, which a take always does.
     #[serde(deserialize_with = "owned_values")]
     pub values: Vec<Value<'static>>,
 }
 
-/// The answer to a transaction: a result for each operation or taken item, or why there is none.
+/// The result of a transaction: one result for each operation or taken item, or an error.
 pub type RequestResult = Result<Vec<OperationResult>, WriteError>;
 
-/// Whose outcomes count together. The order of the variants is the wire format.
+/// A group of idempotency records whose sizes are counted together. The order of the variants is
+/// the wire format.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum IdempotencyPool {
-    /// Those of all callers.
+    /// The records of all callers on a node.
     Node,
     Bucket(BucketId),
-    /// Those of an access key and its users.
+    /// The records of one access key, including its temporary credentials.
     Key(Tenant),
 }
 
 impl Transaction {
-    /// Whether it may change an item.
+    /// Returns whether the transaction may change an item.
     pub fn writes(&self) -> bool {
         matches!(self.body, TransactionBody::Take(_))
             || self.operations().iter().any(|one| one.action.is_some())
     }
 
-    /// The operations that it names. A take names none.
+    /// Returns the transaction's explicit operations. The result is empty for a take.
     pub fn operations(&self) -> &[ItemOperation] {
         if let TransactionBody::Operations(operations) = &self.body {
             operations
@@ -185,7 +199,7 @@ impl Transaction {
         }
     }
 
-    /// The most items that it takes; 0 unless it is a take.
+    /// Returns the maximum number of items that the transaction takes, or 0 if it is not a take.
     pub fn takes_max(&self) -> usize {
         if let TransactionBody::Take(query) = &self.body {
             query.items_max
@@ -194,7 +208,8 @@ impl Transaction {
         }
     }
 
-    /// The multiple of a quota that it may fill: more than one if it only moves or takes items.
+    /// Returns the factor by which quota limits are multiplied for this transaction:
+    /// `JOB_QUOTA_FACTOR` if it only moves jobs or takes items, and 1 otherwise.
     pub fn quota_factor(&self) -> u64 {
         let is_move = |one: &ItemOperation| matches!(one.action, Some(ItemAction::Requeue { .. }));
         if self.operations().iter().all(is_move) {
@@ -204,7 +219,7 @@ impl Transaction {
         }
     }
 
-    /// Whether it only reads and deletes.
+    /// Returns whether the transaction only reads and deletes items.
     pub fn adds_no_value(&self) -> bool {
         !matches!(
             self.body,
@@ -215,8 +230,9 @@ impl Transaction {
         ) && self.operations().iter().all(ItemOperation::adds_no_value)
     }
 
-    /// Whether `result` is final, and so is recorded if the transaction has an id. After any other
-    /// it may be evaluated again.
+    /// Returns whether `result` is final, and so is stored as the idempotency record if the
+    /// transaction has an idempotency key. After a result that is not final, a retry may run the
+    /// transaction again.
     pub fn ends_with(&self, result: &RequestResult) -> bool {
         match result {
             Ok(results) => {
@@ -236,12 +252,13 @@ impl Transaction {
 }
 
 impl ItemOperation {
-    /// The item that it reads. A new job has none.
+    /// Returns the sort key of the item that the operation reads, or `None` if the operation
+    /// enqueues a new job.
     pub fn item(&self) -> Option<&SortKey> {
         (!matches!(self.action, Some(ItemAction::Enqueue { .. }))).then_some(&self.sort_key)
     }
 
-    /// Whether it only reads or deletes.
+    /// Returns whether the operation only reads or deletes its item.
     pub fn adds_no_value(&self) -> bool {
         matches!(
             self.action,
@@ -251,7 +268,7 @@ impl ItemOperation {
         )
     }
 
-    /// The expiry that it asks for.
+    /// Returns the expiry that the operation's action specifies, if any.
     pub fn expiry(&self) -> Option<Expiry> {
         match self.action.as_ref()? {
             ItemAction::Set(value)
@@ -262,7 +279,7 @@ impl ItemOperation {
         }
     }
 
-    /// The size of the value that it brings.
+    /// Returns the size in bytes of the value that the operation carries, or 0 if it carries none.
     pub fn value_bytes(&self) -> usize {
         match &self.action {
             Some(
@@ -277,7 +294,7 @@ impl ItemOperation {
 }
 
 impl ItemAction {
-    /// Whether what it writes may include values that are stored already.
+    /// Returns whether the state that the action writes may include values that are already stored.
     pub fn keeps_values(&self) -> bool {
         match self {
             ItemAction::Insert(..) | ItemAction::Touch(_) | ItemAction::Requeue { .. } => true,
@@ -287,7 +304,7 @@ impl ItemAction {
 }
 
 impl TakeKind {
-    /// The keys among which a take chooses at `now`.
+    /// Returns the key range from which a take selects items at the time `now`.
     pub fn range_at(&self, now: WallMs) -> KeyRange {
         match self {
             TakeKind::Delete(range) => range.clone(),
@@ -295,7 +312,9 @@ impl TakeKind {
         }
     }
 
-    /// A lease takes only jobs. A deleting take leaves them alone, unless its range asks for them.
+    /// Returns whether a take of this kind may take the item with `sort_key`. A lease takes only
+    /// jobs. A deleting take skips jobs, unless its range's lower bound starts with the prefix of
+    /// job keys.
     pub fn offers(&self, sort_key: &str) -> bool {
         let is_job = JobKey::parse(sort_key).is_some();
         match self {
@@ -304,8 +323,9 @@ impl TakeKind {
         }
     }
 
-    /// Whether the item shares its take with no other. A job that was taken before may have crashed
-    /// its worker, and would use up the attempts of the jobs beside it.
+    /// Returns whether the item must be the only item that a take returns. This applies when
+    /// leasing a job that was leased before: the job may have crashed its worker, and would use up
+    /// the attempts of the jobs that are taken with it.
     pub fn takes_alone(&self, sort_key: &str) -> bool {
         matches!(self, TakeKind::Lease { .. })
             && JobKey::parse(sort_key).is_some_and(|job| job.attempts > 0)
@@ -329,7 +349,8 @@ impl TakeKind {
 }
 
 impl OperationResult {
-    /// What it counts towards [`Transaction::answer_bytes_max`]: its values and its key.
+    /// Returns the bytes that this result counts towards [`Transaction::answer_bytes_max`]: the
+    /// size of its values and its sort key.
     pub fn bytes(&self) -> usize {
         let values = self
             .values
@@ -354,15 +375,16 @@ fn owned_values<'de, D: Deserializer<'de>>(
         .collect())
 }
 
-/// The answer to [`Message::Resolve`](super::Message::Settle). The order of the variants is the wire
-/// format.
+/// The response to [`Message::Resolve`](super::Message::Resolve). The order of the variants is the
+/// wire format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Resolution {
-    /// The node could not lead. Another one may.
+    /// The node could not act as the leader, so it did not resolve the proposal. Another node may
+    /// succeed.
     Failed,
     Known(ProposalStatus),
-    /// The proposal is finished or void, and later ones have displaced the record of which. No
-    /// other node can tell either.
+    /// The proposal was either finished or aborted, but later proposals have displaced the record
+    /// that tells which. No other node can tell either.
     Forgotten,
 }
 

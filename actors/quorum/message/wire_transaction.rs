@@ -1,4 +1,4 @@
-//! A transaction on its way to the shard's leader.
+//! The wire form in which a transaction is sent to the shard's leader.
 //!
 //! ```text
 //! transaction  bucket[32] ‖ partition key ‖ (0 | 1 ‖ time ‖ hash[16] ‖ fingerprint[8] ‖ owner[4]) ‖ body ‖ answer_bytes_max ‖ quota
@@ -45,7 +45,7 @@ enum WireTakeKind<'a> {
 }
 
 impl<'a> WireTransaction<'a> {
-    /// Borrows a transaction for sending.
+    /// Converts `transaction` to its wire form, borrowing its contents.
     pub fn of(transaction: &'a Transaction) -> WireTransaction<'a> {
         let body = match &transaction.body {
             TransactionBody::Operations(operations) => {
@@ -78,7 +78,7 @@ impl<'a> WireTransaction<'a> {
         }
     }
 
-    /// Validates the transaction.
+    /// Validates the received transaction and converts it to a `Transaction`.
     pub fn open(self) -> Result<Transaction, MessageError> {
         let (items, body) = match self.body {
             WireBody::Operations(all) => (all.len(), TransactionBody::Operations(all.into_owned())),

@@ -1,4 +1,4 @@
-//! A client's write on its way to the replica that coordinates it.
+//! The wire form in which a client's write is sent to the replica that coordinates it.
 //!
 //! ```text
 //! write   bucket[32] ‖ partition key ‖ sort key ‖ context [(writer, time)] ‖ 0 | 1 len bytes
@@ -26,7 +26,7 @@ pub struct WireWrite<'a> {
 }
 
 impl<'a> WireWrite<'a> {
-    /// Borrows a write for sending.
+    /// Converts `write` to its wire form, borrowing its keys and value.
     pub fn of(write: &'a ItemWrite) -> WireWrite<'a> {
         WireWrite {
             bucket: write.partition.bucket,
@@ -75,16 +75,17 @@ impl<'a> WireWrite<'a> {
     }
 }
 
-/// The coordinator's answer. Success means that the writes are durable at a write quorum. For a dry
-/// run it means that they would be accepted.
+/// The coordinating replica's response to a write. Success means that the writes are durable at a
+/// write quorum or, for a dry run, that they would be accepted.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct WriteAnswer(pub Result<Written, WriteError>);
 
-/// What a coordinator reports about writes that it has not refused.
+/// The coordinating replica's report about writes that it has accepted.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Written {
-    /// How much of the bucket's quota they need. Zero unless it was a dry run.
+    /// How much of the bucket's quota the writes need. This is set only for a dry run, and is zero
+    /// otherwise.
     pub growth: Growth,
-    /// One for each write, in their order, if they were asked for.
+    /// The new item version for each write, in order. Empty unless item versions were requested.
     pub item_versions: Vec<WrittenVersion>,
 }

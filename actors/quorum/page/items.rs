@@ -7,21 +7,21 @@ use troupe_base::cluster_time::ClusterTime;
 use troupe_causality::Item;
 use troupe_shard::Unseen;
 
-/// The next page that a reader needs.
+/// A request for the next page of items in a selection of keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PageQuery<'c> {
     pub selection: &'c Selection,
-    /// How many items at most; at least one.
+    /// The maximum number of items to return. Must be at least 1.
     pub items_max: usize,
-    /// Skip rows that have not changed at this replica since a seen marker.
+    /// If set, rows that have not changed at this replica since a seen marker are skipped.
     pub unseen: Option<Unseen>,
-    /// Whether the page includes items without a value. If not, a key that it lacks may still have
-    /// a row.
+    /// Whether the page includes deleted items (tombstones). If not, a key that is missing from the
+    /// page may still have a row.
     pub with_tombstones: bool,
 }
 
 impl<'c> PageQuery<'c> {
-    /// A query that any replica can answer.
+    /// Creates a query without a seen marker filter. Such a query can be sent to any replica.
     pub fn new(selection: &'c Selection, items_max: usize, with_tombstones: bool) -> PageQuery<'c> {
         PageQuery {
             selection,
@@ -32,23 +32,24 @@ impl<'c> PageQuery<'c> {
     }
 }
 
-/// An item under its sort key.
+/// A sort key and its item.
 pub type ItemEntry<'a> = (Cow<'a, str>, Item<'a>);
 
-/// All items of a selection up to some key, from one replica or merged from several.
+/// One page of items before the reader's filters and limit are applied. It comes from one replica,
+/// or is merged from several, and covers the selection up to `upto`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SourcePage<'a> {
-    /// In the order of the selection.
+    /// The items, in the order of the selection.
     pub items: Vec<ItemEntry<'a>>,
-    /// The last key that was scanned; `None` if the whole selection was.
+    /// The last key that was scanned, or `None` if the whole selection was scanned.
     pub upto: Option<Cow<'a, str>>,
 }
 
 impl SourcePage<'_> {
-    /// Cuts the page before the first item that has more than `item_bytes_max` bytes.
+    /// Truncates the page before the first item that is larger than `item_bytes_max` bytes.
     ///
     /// # Errors
-    /// The item's size, if it is the first of the page.
+    /// Returns the size of that item if it is the first item of the page.
     pub(crate) fn within(mut self, item_bytes_max: usize) -> Result<Self, usize> {
         let weights = self.items.iter().map(|(key, item)| weight(key, item));
         let Some((at, bytes)) = weights
@@ -68,15 +69,16 @@ impl SourcePage<'_> {
     }
 }
 
-/// Which of the merged items are returned.
+/// The filter that selects which items a range read returns, after the replicas' pages have been
+/// merged.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ItemFilter {
-    /// Include items that hold only tombstones.
+    /// Whether to include items that contain only tombstones.
     pub with_tombstones: bool,
-    /// Only items with several distinct values, a tombstone counting as one.
+    /// Whether to return only items with several distinct values. A tombstone counts as a value.
     pub conflicts_only: bool,
-    /// Only items that changed since a seen marker. Serial numbers are local to a replica, so this
-    /// applies to one replica only.
+    /// If set, only items that have changed since a seen marker are returned. Sequence numbers are
+    /// local to a replica, so this filter works only when reading a single replica.
     pub unseen: Option<Unseen>,
 }
 
@@ -90,32 +92,33 @@ impl ItemFilter {
 /// The state of a reader after a page.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReadProgress {
-    /// There is more to ask for.
+    /// The selection may contain more items, so the caller should read another page.
     More,
-    /// Nothing is left of the selection.
+    /// The whole selection has been read.
     End,
-    /// The limit is reached. This is the first key that was left out.
+    /// The reader's item limit was reached. Contains the first key that was not returned.
     Limit(String),
 }
 
-/// A reader of items, between two pages.
+/// The state of a paged read of items: the keys still to be read, the filter, and the remaining
+/// limit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ItemsReader {
     rest: Selection,
     filter: ItemFilter,
     limit: ResultLimit,
-    /// How many items to request next. A reader with a limit starts with few, and doubles the
-    /// number with each page.
+    /// How many items to request in the next page. A reader with a limit starts with the limit plus
+    /// one, and doubles the number with each page.
     items_wanted: usize,
     emitted: u64,
-    /// Values that are due at this time are read as tombstones.
+    /// The cluster time of the read. Values that have expired by this time are read as tombstones.
     now: ClusterTime,
 }
 
 impl ItemsReader {
-    /// A reader of `selection` that emits at most `limit` items that pass `filter`.
+    /// Creates a reader of `selection` that emits at most `limit` items that pass `filter`.
     pub fn new(selection: Selection, filter: ItemFilter, limit: Option<u64>) -> ItemsReader {
-        // One item beyond the limit gives the start of the next listing.
+        // Request one item more than the limit, because its key is where the next listing starts.
         let items_wanted = limit.map_or(usize::MAX, |limit| {
             usize::try_from(limit)
                 .unwrap_or(usize::MAX)
@@ -131,17 +134,20 @@ impl ItemsReader {
         }
     }
 
-    /// From the next page on, values that are due at `now` are read as tombstones.
+    /// Sets the time by which later pages decide on expiry. Values that have expired by `now` are
+    /// read as tombstones.
     pub fn set_time(&mut self, now: ClusterTime) {
         self.now = now;
     }
 
-    /// The next query, within the page's budget; `None` if no key is left.
+    /// Returns the query for the next page, limited to the items left in `budget`. Returns `None`
+    /// if no keys are left to read.
     pub fn query(&self, budget: &PageBudget) -> Option<PageQuery<'_>> {
         (!self.rest.is_empty()).then(|| self.query_within(budget.items()))
     }
 
-    /// The next query, for at most `items_max` items, also if no key is left.
+    /// Returns the query for the next page, for at most `items_max` items. Unlike `query`, this
+    /// returns a query even if no keys are left.
     pub(crate) fn query_within(&self, items_max: usize) -> PageQuery<'_> {
         PageQuery {
             selection: &self.rest,
@@ -151,9 +157,9 @@ impl ItemsReader {
         }
     }
 
-    /// Asks for more items from now on, if `page` would not finish the reader and a longer one
-    /// might. Returns whether it does. The caller then reads the same keys again, so that all items
-    /// come from one snapshot.
+    /// Doubles the number of items to request if `page` would not finish the read but a longer page
+    /// might, and returns whether it did so. The caller must then discard `page` and read the same
+    /// keys again, so that all items come from one snapshot.
     pub(crate) fn widen(&mut self, page: &SourcePage<'_>, items_max: usize) -> bool {
         if page.upto.is_none() || self.items_wanted >= items_max {
             return false;
@@ -183,7 +189,7 @@ impl ItemsReader {
         budget: &mut PageBudget,
         emit: &mut dyn FnMut(&str, &Item<'_>),
     ) -> ReadProgress {
-        // Expired values, and items beyond the limit, were read all the same.
+        // Charge all items, because expired values and items beyond the limit were read too.
         page.items
             .iter()
             .for_each(|(key, item)| budget.take_item(key, item));
@@ -216,7 +222,7 @@ impl ItemsReader {
         }
     }
 
-    /// How many items were emitted so far.
+    /// Returns how many items the reader has emitted so far.
     pub fn emitted(&self) -> u64 {
         self.emitted
     }

@@ -1,8 +1,8 @@
 //! Checks that the keys of a replica's page are in order.
 //!
-//! A merge takes a key that a page lacks for a deleted item, and read repair then deletes the item
-//! on the other replicas. One misplaced key would make the merge overlook the keys after it. So a
-//! page that fails these checks is never used, and its replica counts as failed.
+//! The merge treats a key that is missing from a page as a deleted item, and read repair then
+//! deletes the item on the other replicas. One misplaced key would make the merge overlook the keys
+//! after it. So a page that fails these checks is never used, and its replica counts as failed.
 
 use super::Selection;
 use super::merge::order;

@@ -9,16 +9,16 @@ use std::iter::Peekable;
 use troupe_base::ids::SortKey;
 use troupe_causality::{Context, Item};
 
-/// One replica's page, and the shard clock that its items were stripped by.
+/// One replica's page, together with the shard clock that was stripped from its items' contexts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaPage<'a> {
-    /// Read before the snapshot that the items come from.
+    /// The replica's shard clock, which was read before the snapshot that the items come from.
     pub clock: Context,
     pub page: SourcePage<'a>,
 }
 
 impl ReplicaPage<'_> {
-    /// The keys, each with the hash of its state.
+    /// Returns each sort key of the page with the hash of its item's state.
     pub(crate) fn hashes(&self) -> BTreeSet<(String, u64)> {
         self.page
             .items
@@ -31,7 +31,7 @@ impl ReplicaPage<'_> {
 /// One replica's page, with a hash instead of each state.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct HashPage {
-    /// In the order of the selection.
+    /// The sort keys and their state hashes, in the order of the selection.
     pub rows: Vec<(String, u64)>,
     /// The last key that the replica scanned; `None` if it scanned the whole selection.
     pub upto: Option<String>,
@@ -49,8 +49,9 @@ impl HashPage {
         }
     }
 
-    /// The hash of each of the ascending `keys` that the page was read for, as far as it goes. Zero
-    /// for one that it lacks.
+    /// Returns the state hash for each of `keys`, the ascending keys that the page was requested
+    /// for. Stops at the end of the scanned range. The hash of a key that is missing from the page
+    /// is zero.
     pub fn hashes_of(&self, keys: &[SortKey]) -> Vec<u64> {
         let is_read = |key: &&SortKey| self.upto.as_deref().is_none_or(|upto| key.as_str() <= upto);
         let row = |key: &SortKey| {
@@ -64,16 +65,17 @@ impl HashPage {
     }
 }
 
-/// The keys on which replicas differ.
+/// The keys on which the replicas' pages differ.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PageDifferences {
-    /// In the order of the range.
+    /// The differing keys, in the order of the range.
     pub keys: Vec<SortKey>,
     /// The last key that every replica scanned; `None` if all scanned the whole selection.
     pub upto: Option<String>,
 }
 
-/// Compares one replica's page with the hashes of the others, as far as all of them scanned.
+/// Compares one replica's page of `states` with the other replicas' pages of hashes, and returns
+/// the keys that differ. Compares only up to the last key that all replicas scanned.
 pub fn differences(
     states: &SourcePage<'_>,
     others: &[HashPage],
@@ -97,7 +99,7 @@ pub fn differences(
         };
     }
 
-    // A key is equal if every replica lists it, and with the same hash.
+    // The replicas agree on a key if all of them list it with the same hash.
     let is_within = |key: &str| upto.is_none_or(|upto| order(key, upto, is_descending).is_le());
     let mut counted: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for (key, item) in states.items.iter().filter(|(key, _)| is_within(key)) {
@@ -129,19 +131,23 @@ pub fn differences(
     }
 }
 
-/// The merge of several replicas' pages.
+/// The result of merging several replicas' pages.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MergedPage<'a> {
-    /// The items that have siblings, as far as every replica scanned.
+    /// The merged items that have at least one value or tombstone, up to the last key that all
+    /// replicas scanned.
     pub page: SourcePage<'a>,
-    /// The filled states of the items on which the replicas differed, for read repair.
+    /// The merged states of the items on which the replicas differed. Their contexts include the
+    /// shard clocks, so they can be sent as read repairs.
     pub repairs: Vec<ItemEntry<'a>>,
-    /// The clock that the remaining items are stripped by.
+    /// The shard clock that was stripped from the contexts of the items on which the replicas
+    /// agreed. Add it back before sending such an item as a repair.
     pub clock: Context,
 }
 
 impl MergedPage<'_> {
-    /// Whether it ends early, and has fewer values than deletions that a replica has missed.
+    /// Returns whether the page ends before the end of the selection, and has more tombstones that
+    /// need repair than live items. This indicates a replica that has missed many deletions.
     pub(crate) fn is_mostly_deleted(&self) -> bool {
         let missed = self
             .repairs
@@ -157,8 +163,8 @@ impl MergedPage<'_> {
     }
 }
 
-/// Merges into one replica's page the other replicas' states of the keys that differ. All pages
-/// include tombstones.
+/// Merges `others`, the other replicas' states of the differing keys, into one replica's page
+/// `states`. All pages must include tombstones.
 pub(crate) fn merge_differences<'a>(
     states: ReplicaPage<'a>,
     differences: &PageDifferences,
@@ -169,7 +175,7 @@ pub(crate) fn merge_differences<'a>(
     merge_into(agreed, differing, others, is_descending)
 }
 
-/// Merges whole pages of several replicas, which include tombstones.
+/// Merges the full pages of several replicas. All pages must include tombstones.
 pub fn merge_whole<'a>(
     first: ReplicaPage<'a>,
     others: Vec<ReplicaPage<'a>>,
@@ -187,11 +193,13 @@ pub fn merge_whole<'a>(
     merge_differences(first, &differences, others, is_descending)
 }
 
-/// Like [`merge_differences`], for a page that omits tombstones. A key that it lacks may still have
-/// a row, so `fetched` must have the states of the keys that differ from every replica, this one
-/// included, with tombstones.
+/// Merges the states of the differing keys into a page that omits tombstones. Otherwise this is
+/// like [`merge_differences`].
 ///
-/// A key that all replicas omit has no value on any of them, and so none after a merge.
+/// A key that is missing from such a page may still have a row. `fetched` must therefore contain
+/// the states of the differing keys, including tombstones, from every replica, including the
+/// replica that sent `states`. A key that all replicas omit has no value on any of them, and so has
+/// none after a merge.
 pub(crate) fn merge_fetched<'a>(
     states: ReplicaPage<'a>,
     differences: &PageDifferences,
@@ -199,7 +207,8 @@ pub(crate) fn merge_fetched<'a>(
     is_descending: bool,
 ) -> MergedPage<'a> {
     let (agreed, ReplicaPage { clock, page }) = split(states, differences);
-    // The fetched states replace these, but the merged page still ends where the comparison did.
+    // The fetched states replace this page's differing items, but the merged page must still end
+    // where the comparison ended.
     let end = ReplicaPage {
         clock: Context::empty(),
         page: SourcePage {
@@ -213,8 +222,8 @@ pub(crate) fn merge_fetched<'a>(
     }
 }
 
-/// The items of a page on which no difference was found, and the others as a page that ends where
-/// the comparison did.
+/// Splits a page into the items on which the replicas agree, and a page of the differing items that
+/// ends where the comparison ended.
 fn split<'a>(
     states: ReplicaPage<'a>,
     differences: &PageDifferences,
@@ -236,7 +245,8 @@ fn split<'a>(
     (agreed, differing)
 }
 
-/// Adds the join of some pages to the `agreed` items.
+/// Merges the pages `first` and `others`, and combines the result with the `agreed` items. The
+/// merged items also become the result's `repairs`.
 fn merge_into<'a>(
     mut agreed: Vec<ItemEntry<'a>>,
     first: ReplicaPage<'a>,
@@ -263,7 +273,7 @@ fn merge_into<'a>(
     );
     agreed.sort_by(|(a, _), (b, _)| order(a, b, is_descending));
 
-    // Beyond that, a replica that has not scanned a key would count as having deleted it.
+    // Beyond that key, a replica that has not scanned an item would count as having deleted it.
     debug_assert!(
         agreed
             .last()
@@ -283,8 +293,9 @@ fn merge_into<'a>(
     }
 }
 
-/// The join of the pages, as far as all replicas scanned. A key that is missing from a page stands
-/// for the empty item with that page's clock. The result includes items without siblings.
+/// Merges the pages, up to the last key that all replicas scanned. A key that is missing from a
+/// page is treated as an empty item with that page's shard clock. The result includes items without
+/// siblings.
 pub(crate) fn merge_pages<'a>(
     pages: impl IntoIterator<Item = ReplicaPage<'a>>,
     is_descending: bool,
@@ -348,12 +359,13 @@ impl<'a> Merger<'a> {
     }
 }
 
-/// The order in which a range is read.
+/// Compares two keys in the order in which a range is read: reversed if `is_descending`.
 pub fn order(a: &str, b: &str, is_descending: bool) -> Ordering {
     if is_descending { b.cmp(a) } else { a.cmp(b) }
 }
 
-/// The state with the clock in its context: the form in which it may be merged.
+/// Returns `item` with the shard `clock` added to its context. A stored state must be filled in
+/// this way before it is merged with another replica's state.
 pub fn filled<'a>(mut item: Item<'a>, clock: &Context) -> Item<'a> {
     item.fill(clock);
     item

@@ -1,5 +1,5 @@
-//! Pages of items and of partitions: their limits, the position of a reader, and their merge.
-//! Nothing here sends a request.
+//! Pages of items and of partitions: page limits, readers that track their position, and the
+//! merging of pages from several replicas. This module sends no requests.
 
 pub mod items;
 pub mod key_order;
@@ -14,17 +14,18 @@ use troupe_base::limits::{INDEX_PAGE_ROWS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX, P
 use troupe_causality::Item;
 use troupe_store::range::KeyRange;
 
-/// The limits of a page. The simulator lowers them so that they are reached.
+/// The size limits of one page of a read. The simulator lowers them so that tests reach them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PageLimits {
-    /// Items that one page scans, emitted or not.
+    /// The maximum number of items that one page scans, including items that are not returned.
     pub items_max: usize,
-    /// Bytes of keys and values that it scans. The item that exceeds the limit is the last one.
+    /// The maximum bytes of keys and values that one page scans. The item that reaches the limit is
+    /// the page's last item.
     pub bytes_max: usize,
-    /// The largest item that the reader accepts from another node, in bytes. A page ends before a
-    /// larger one. At least `bytes_max`.
+    /// The size in bytes of the largest item that the reader accepts from another node. A page ends
+    /// before a larger item. Must be at least `bytes_max`.
     pub item_bytes_max: usize,
-    /// Partitions that one source contributes to a page of the index.
+    /// The maximum number of partitions that one node returns per page of a partition listing.
     pub index_rows_max: usize,
 }
 
@@ -39,7 +40,7 @@ impl Default for PageLimits {
     }
 }
 
-/// What is left of the page that is being written.
+/// The number of items, bytes and siblings that the current page may still scan.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PageBudget {
     items: usize,
@@ -56,19 +57,21 @@ impl PageBudget {
         }
     }
 
-    /// Charges one decoded item, whether or not it is returned.
+    /// Charges one scanned item to the budget, whether or not the item is returned.
     pub fn take_item(&mut self, sort_key: &str, item: &Item<'_>) {
         self.take(weight(sort_key, item));
         self.siblings = self.siblings.saturating_sub(item.sibling_count());
     }
 
-    /// Charges one query, or one row of the index.
+    /// Charges one entry of `bytes` bytes to the budget, such as a query or a row of the partition
+    /// index.
     pub fn take(&mut self, bytes: usize) {
         self.items = self.items.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(bytes);
     }
 
-    /// Charges what was taken from `part`, which began as the budget of a whole page of `limits`.
+    /// Charges this budget with everything that was used from `part`, a separate budget that was
+    /// created from `limits`.
     pub fn take_used(&mut self, part: &PageBudget, limits: PageLimits) {
         let whole = PageBudget::new(limits);
         self.items = self.items.saturating_sub(whole.items - part.items);
@@ -76,12 +79,14 @@ impl PageBudget {
         self.siblings = self.siblings.saturating_sub(whole.siblings - part.siblings);
     }
 
-    /// How many parts are left, if a whole page has `parts` equal ones.
+    /// Returns how many shares fit into the remaining budget, if a full page is divided into
+    /// `parts` equal shares.
     pub fn parts_left(&self, parts: usize) -> usize {
         (self.items * parts / PAGE_ITEMS_MAX).min(self.bytes * parts / PAGE_BYTES_MAX)
     }
 
-    /// The limits of one of `parts` equal parts of what is left.
+    /// Returns the limits for one share, if the remaining budget is divided into `parts` equal
+    /// shares.
     pub(crate) fn part(&self, parts: usize) -> PageLimits {
         let items_max = self.items / parts.max(1);
         let bytes_max = self.bytes / parts.max(1);
@@ -93,18 +98,19 @@ impl PageBudget {
         }
     }
 
-    /// Whether the page is full.
+    /// Returns whether the budget is used up, so that the page must end.
     pub fn is_spent(&self) -> bool {
         self.items == 0 || self.bytes == 0 || self.siblings == 0
     }
 
-    /// How many items the page may still scan.
+    /// Returns how many items the page may still scan.
     pub fn items(&self) -> usize {
         self.items
     }
 }
 
-/// What an item costs to read and to send, in bytes.
+/// Returns the size of an item as it counts towards page limits: the bytes of its sort key and of
+/// all its values.
 pub fn weight(sort_key: &str, item: &Item<'_>) -> usize {
     let values = item
         .siblings()
@@ -118,7 +124,8 @@ pub fn weight(sort_key: &str, item: &Item<'_>) -> usize {
 pub enum Selection {
     /// Every key of a range, in its direction.
     Range(KeyRange),
-    /// These keys, ascending.
+    /// A sorted list of keys. The list is ascending, except when a descending read fetches the keys
+    /// on which replicas differ.
     Keys(Vec<SortKey>),
 }
 
@@ -134,7 +141,8 @@ impl Selection {
         }
     }
 
-    /// The keys up to and including `last`, which is one of them; all keys without it.
+    /// Returns the part of the selection up to and including the selected key `last`, or the whole
+    /// selection if `last` is `None`.
     pub(crate) fn upto(&self, last: Option<&str>) -> Selection {
         let mut selection = self.clone();
         match (&mut selection, last) {
@@ -145,7 +153,7 @@ impl Selection {
         selection
     }
 
-    /// Whether no key at all is left.
+    /// Returns whether the selection contains no keys.
     pub(crate) fn is_empty(&self) -> bool {
         match self {
             Selection::Range(range) => range.is_empty(),
@@ -153,7 +161,7 @@ impl Selection {
         }
     }
 
-    /// Whether the keys are read from the high end down.
+    /// Returns whether the selection is a range that is read in descending key order.
     pub fn is_descending(&self) -> bool {
         match self {
             Selection::Range(range) => range.descending,
@@ -162,7 +170,7 @@ impl Selection {
     }
 }
 
-/// How many keys may still be returned, counted after every filter; `None` for no limit.
+/// The number of keys that a read may still return, counted after filtering. `None` means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ResultLimit(pub(crate) Option<u64>);
 
@@ -180,7 +188,7 @@ impl ResultLimit {
     }
 }
 
-/// Keys that changed at one replica, ascending, up to some key.
+/// One page of the keys that have changed at one replica since a seen marker.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ChangedKeys {
     pub keys: BTreeSet<String>,

@@ -1,7 +1,7 @@
-//! Counting a partition over the merged keys of several replicas, without their values.
+//! Counts a partition from the merged items of several replicas, without transferring their values.
 //!
 //! Each value is replaced by its *outline*, which is enough to tell equal values from different
-//! ones:
+//! values:
 //!
 //! ```text
 //! outline   length u64 LE ‖ first 16 bytes of SHA-256 of the value
@@ -15,7 +15,7 @@ use troupe_store::partition::PartitionCounters;
 const LENGTH_BYTES: usize = 8;
 const HASH_BYTES: usize = 16;
 
-/// The item with the outline of each value in its place.
+/// Returns a copy of `item` in which each value is replaced by its outline: its length and a hash.
 pub(crate) fn outline(item: &Item<'_>) -> Item<'static> {
     item.borrowed().map_values(|mut value| {
         if let Some(bytes) = value.bytes_mut() {
@@ -28,7 +28,8 @@ pub(crate) fn outline(item: &Item<'_>) -> Item<'static> {
     })
 }
 
-/// What an item whose values are outlines adds to its partition.
+/// Returns an item's contribution to its partition's counters. The item's values must be outlines,
+/// and the byte count uses the original lengths that they record.
 pub(crate) fn counters_of_outline(item: &Item<'_>) -> PartitionCounters {
     let counters = PartitionCounters::of(item);
     let values = item.values();

@@ -10,41 +10,44 @@ use troupe_store::range::KeyRange;
 use troupe_store::rows::RowView;
 use troupe_store::{StoreError, schedule};
 
-/// A store's partitions of a range, up to some key.
+/// One page of the partitions in the local store.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct IndexPage {
-    /// In the order of the range.
+    /// The partition keys and their states, in the order of the range.
     pub rows: Vec<(String, PartitionState)>,
-    /// The last key that was scanned; `None` if the whole range was.
+    /// The last key that was scanned, or `None` if the whole range was scanned.
     pub upto: Option<String>,
 }
 
-/// One node's entry for a partition.
+/// One partition's counters and digest on one node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CountedPartition {
     pub key: String,
-    /// Its counters on that node.
+    /// The partition's counters on this node.
     pub counters: PartitionCounters,
-    /// The digest of its live dots on that node.
+    /// The digest of the partition's live writes (dots) on this node, by which replicas are
+    /// compared.
     pub digest: u64,
 }
 
-/// One node's partitions of a range, up to some key.
+/// One page of partitions that one node has returned for a listing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PartitionsPage {
-    /// In the order of the range.
+    /// The partitions, in the order of the range.
     pub rows: Vec<CountedPartition>,
     /// The last key that the node scanned; `None` if it scanned the whole range.
     pub upto: Option<String>,
-    /// Shards in which the node may not vote.
+    /// The shards for which this page does not count towards a read quorum.
     pub voteless: BTreeSet<ShardIndex>,
 }
 
 impl IndexPage {
-    /// Takes the values that are due at `now` and not deleted yet out of the counters. `snapshot`
-    /// is the one that the page was read from. This reads no item, and no more due rows of other
-    /// partitions than the page has rows. Returns `None` if the page's partitions have more than
-    /// `due_rows_max`.
+    /// Subtracts the values that have expired by `now`, but are not deleted yet, from the
+    /// partitions' counters. `snapshot` must be the snapshot that the page was read from.
+    ///
+    /// Returns `None` if the page's partitions have more than `due_rows_max` due rows in the expiry
+    /// schedule. This reads no items, and reads at most as many schedule rows of other partitions
+    /// as the page has rows.
     pub fn expire(
         mut self,
         snapshot: &impl RowView,
@@ -52,8 +55,8 @@ impl IndexPage {
         now: WallMs,
         mut due_rows_max: usize,
     ) -> Result<Option<IndexPage>, StoreError> {
-        // For a long page, find the partitions with due values first. `None` means that each
-        // partition is looked up.
+        // For a long page, first find the partitions that have expired values. `None` means that
+        // each partition is looked up separately.
         let due = match self.rows.len() {
             ..=EXPIRY_INDEX_LOOKUPS_MAX => None,
             rows => schedule::due_partitions(snapshot, now, rows)?,
@@ -76,28 +79,29 @@ impl IndexPage {
     }
 }
 
-/// What the caller must do next.
+/// An action that [`LocalIndexReader`] asks its caller to perform.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LocalIndexStep {
     /// Read a page of this range, and give it to [`LocalIndexReader::page`].
     Ask(KeyRange),
-    /// Return a partition.
+    /// Return this partition to the client.
     Emit(String, PartitionState),
-    /// The end of the listing. If the limit ended it, this is the first key that was left out.
+    /// The end of the listing. If the limit ended the listing, contains the first key that was not
+    /// returned.
     End(Option<String>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LocalIndexReader {
-    /// Read and not yet emitted.
+    /// The partitions that have been read but not yet emitted.
     rows: VecDeque<(String, PartitionState)>,
-    /// Not yet read; `None` once the store holds nothing more.
+    /// The range that has not been read yet. `None` once the store has no more partitions.
     rest: Option<KeyRange>,
     limit: ResultLimit,
 }
 
 impl LocalIndexReader {
-    /// A reader of at most `limit` partitions of `range`.
+    /// Creates a reader that lists at most `limit` partitions in `range`.
     pub fn new(range: &KeyRange, limit: Option<u64>) -> LocalIndexReader {
         let rest = (!range.is_empty()).then(|| range.clone());
         LocalIndexReader {
@@ -107,7 +111,8 @@ impl LocalIndexReader {
         }
     }
 
-    /// The next step.
+    /// Returns the next action for the caller: emit a buffered partition, read another page, or end
+    /// the listing.
     pub fn proceed(&mut self) -> LocalIndexStep {
         let Some((key, state)) = self.rows.pop_front() else {
             return self

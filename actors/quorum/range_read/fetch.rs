@@ -18,31 +18,36 @@ use std::iter::{once, repeat};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::PAGE_ITEMS_MAX;
 
-/// Why replicas returned no merged page.
+/// The reason why the pages of several replicas could not be fetched and merged.
 pub enum PageFailure {
-    /// This replica did not answer, may not vote, or returned a page that is out of order.
+    /// This replica did not respond, does not count towards read quorums, or returned keys out of
+    /// order.
     Replica(NodeId),
-    /// See [`Pages::TooLarge`].
+    /// The first item exceeds the request's size limit. See [`Pages::TooLarge`].
     TooLarge(usize),
 }
 
 /// One replica's state hashes, by sort key.
 pub type Hashes = BTreeMap<String, u64>;
 
-/// The result of a [`PageRequest`] at several replicas.
+/// The merged result of sending a [`PageRequest`] to several replicas.
 pub struct MergedPages {
-    /// A page for each query, as far as the limits allow, and at least one.
+    /// One merged page for each query, for as many queries as fit into the limits. There is at
+    /// least one page.
     pub pages: Vec<MergedPage<'static>>,
-    /// What each replica holds of them. Empty if they agree, unless the caller wants the hashes.
+    /// Each replica's state hashes for the items in `pages`, which show what the replica is
+    /// missing. Empty if the replicas agree, unless the caller has requested the hashes.
     pub hashes: Vec<(NodeId, Hashes)>,
-    /// Whether the queries fit into the limits. The pages then come from one snapshot of each
+    /// Whether all queries fit into the limits. If so, the pages come from one snapshot of each
     /// replica.
     pub(crate) do_all_fit: bool,
 }
 
-/// Merges the pages of all `nodes`. The first one sends states, and the others send hashes. If they
-/// differ, all send their pages again as states, with tombstones. Only if those exceed the limits
-/// are the items that differ fetched alone, from a later snapshot than the rest.
+/// Fetches the pages for `request` from all `nodes` and merges them.
+///
+/// The first node sends item states, and the rest send hashes. If they differ, all nodes send their
+/// pages again as states, including tombstones. If those pages exceed the limits, only the
+/// differing items are fetched, and they then come from a later snapshot than the other items.
 pub async fn merged_pages(
     router: &Router,
     nodes: &[NodeId],
@@ -85,14 +90,16 @@ pub async fn merged_pages(
     })
 }
 
-/// The first replica's page for one query, beside the hashes of the others.
+/// The comparison for one query: the first replica's page of states, the other replicas' pages of
+/// hashes, and the keys that differ.
 struct ComparedPage {
     states: ReplicaPage<'static>,
     others: Vec<HashPage>,
     differences: PageDifferences,
 }
 
-/// Compares the pages of those queries that every replica has answered.
+/// Compares the first replica's states with the other replicas' hashes, for each query that all
+/// replicas returned a page for.
 fn compare(
     nodes: &[NodeId],
     queries: &[PageQuery<'_>],
@@ -132,8 +139,8 @@ fn compare(
     }
 }
 
-/// Reads the compared keys again, as states with tombstones. `None` if they exceed the limits at
-/// some replica.
+/// Rereads the compared key ranges from all `nodes` as full states, including tombstones, and
+/// merges them. Returns `None` if the states exceed the page limits at any replica.
 async fn read_again(
     router: &Router,
     nodes: &[NodeId],
@@ -172,7 +179,7 @@ async fn read_again(
             .collect::<Option<_>>()?;
         let first = pages.remove(0);
         let mut merged = merge_whole(first, pages, selection.is_descending());
-        // The selection was cut at `end`, so the query goes on from there.
+        // The selection was truncated at `end`, so the query must continue from there.
         merged.page.upto = merged
             .page
             .upto
@@ -188,9 +195,10 @@ async fn read_again(
     }))
 }
 
-/// Completes one page with the states of the keys that differ, and adds what each replica holds to
-/// `hashes`, unless that is empty. Without tombstones, the first replica too is asked for those
-/// states.
+/// Fetches the states of the keys on which the replicas differ, and merges them into the compared
+/// page. Also adds each replica's state hashes to `hashes`, unless that slice is empty.
+///
+/// If the query omits tombstones, the states are fetched from the first replica too.
 async fn fetch_differences(
     router: &Router,
     nodes: &[NodeId],
@@ -230,7 +238,8 @@ async fn fetch_differences(
     };
     let mut fetched = state_pages(router, asked, PageForm::States, fetch).await?;
 
-    // Each replica may have listed a whole page of keys that the others lack.
+    // There can be more differing keys than fit into a page, because each replica may have listed a
+    // whole page of keys that the other replicas lack.
     if differences.keys.len() > PAGE_ITEMS_MAX {
         let last = differences.keys[PAGE_ITEMS_MAX - 1].as_str();
         for ReplicaPage { page, .. } in &mut fetched {
@@ -243,7 +252,8 @@ async fn fetch_differences(
         return Ok(merged);
     }
 
-    // A replica that omitted a tombstone needs no repair with it.
+    // Use the fetched hashes, so that a replica which merely omitted a tombstone is not sent a
+    // repair for it.
     for (hashes, page) in hashes.iter_mut().zip(&fetched) {
         for key in &differences.keys {
             hashes.remove(key.as_str());
@@ -253,7 +263,8 @@ async fn fetch_differences(
     Ok(merge_fetched(states, &differences, fetched, is_descending))
 }
 
-/// The page of states or outlines that each of `nodes` has for the request's first query.
+/// Fetches the page for the request's first query from each of `nodes`, as states or outlines
+/// according to `form`.
 pub(crate) async fn state_pages(
     router: &Router,
     nodes: &[NodeId],
@@ -287,7 +298,8 @@ fn states_of(
     }
 }
 
-/// Asks all `nodes` concurrently, and returns their replies in their order.
+/// Sends `request` to all `nodes` concurrently, each with the matching entry of `forms`. Returns
+/// the replies in the order of `nodes`, or an error for the first node that failed.
 async fn ask_all(
     router: &Router,
     nodes: &[NodeId],
@@ -345,7 +357,8 @@ fn are_in_order(pages: &Pages<'_>, queries: &[PageQuery<'_>]) -> bool {
     }
 }
 
-/// Resolves to `None` if the replica fails or may not vote.
+/// Requests pages from the replica `node`. Resolves to `None` if the replica fails or does not
+/// count towards read quorums.
 fn remote_pages<'r>(
     router: &'r Router,
     node: NodeId,

@@ -1,17 +1,16 @@
-//! Reading the items of a partition at a quorum, page by page.
+//! Reads the items of a partition at a quorum, page by page.
 //!
 //! ```text
 //! nearest replica ── states ──┐
 //! other replicas  ── hashes ──┴─▶ read again if they differ ─▶ merge ─▶ repair ─▶ filter ─▶ limit ─▶ items, in key order
 //! ```
 //!
-//! Three laws, each with a test:
+//! There are three invariants, each with a test:
 //!
 //! * No filter, limit or count is applied to one replica's items before the merge. A replica may
-//!   leave out its tombstones, but they are fetched for every key under which another replica has a
-//!   value.
-//! * Pages of any size, put together, contain every item of the range exactly once.
-//! * Queries that fit into one page together are answered from one snapshot of each replica.
+//!   omit its tombstones, but they are fetched for every key for which another replica has a value.
+//! * Whatever the page size, the pages together contain every item of the range exactly once.
+//! * Queries that together fit into one page are served from one snapshot of each replica.
 
 pub mod fetch;
 mod page_repair;
@@ -34,7 +33,9 @@ use troupe_control::layout::Layout;
 use troupe_shard::ItemWrite;
 use troupe_store::range::KeyRange;
 
-/// Advances `readers` one after the other, until `budget` is spent.
+/// Reads the ranges of `readers` at a quorum, one after the other, until `budget` is spent. Passes
+/// each item to `emit` with the index of its reader, and returns the progress of each reader that
+/// was reached.
 pub async fn read(
     router: &Router,
     partition: &Partition,
@@ -44,8 +45,8 @@ pub async fn read(
     budget: &mut PageBudget,
     emit: &mut (dyn FnMut(usize, &str, &Item<'_>) + Send),
 ) -> Result<Vec<ReadProgress>, ReadError> {
-    // While the time is unknown, the first value that may have expired fails the read, and nothing
-    // is emitted from there on.
+    // While the cluster time is unknown, the first value that may have expired fails the read, and
+    // no later item is emitted.
     let now = router.shards().time().now();
     let mut checked = Ok(());
     let emit = &mut |at, key: &str, item: &Item<'_>| {
@@ -102,13 +103,13 @@ async fn read_pages(
         };
         let pages = quorum_pages(router, &layout, partition, request, repair_time, 0);
         let merged = match Box::pin(pages).await {
-            // The next call fails, and the readers that have ended are not lost.
+            // Return the readers that have finished. The next call reports the error.
             Err(ReadError::TooLarge(_)) if !results.is_empty() => break,
             merged => merged?.0,
         };
 
-        // The replicas, of which this node may be one, may each have spent a whole budget on
-        // tombstones that they omit.
+        // Yield, because each replica, possibly including this node, may have spent a whole budget
+        // on tombstones that it omits.
         tokio::task::yield_now().await;
 
         // If a longer page may finish a reader, read again before anything is emitted.
@@ -126,7 +127,7 @@ async fn read_pages(
             let at = results.len();
             let is_empty = merged.page.items.is_empty();
             match reader.step(merged.page, budget, &mut |key, item| emit(at, key, item)) {
-                // Only the first reader goes on to another page, and only while it finds items.
+                // Only the first reader continues with another page, and only while it finds items.
                 ReadProgress::More if budget.is_spent() || is_empty || at > 0 => {
                     results.push(ReadProgress::More);
                     return Ok(results);
@@ -142,7 +143,9 @@ async fn read_pages(
     Ok(results)
 }
 
-/// Reads the queries of several partitions at the same time.
+/// Runs numbered queries on several partitions concurrently, giving each partition an equal share
+/// of `budget`. Returns the rendered items and the progress of each query, by number. Omits a
+/// partition's queries if their read fails or does not finish within its share.
 pub async fn read_side_by_side<T: Send>(
     router: &Router,
     queries: Vec<(usize, &Partition, ItemsReader)>,
@@ -189,8 +192,8 @@ pub async fn read_side_by_side<T: Send>(
     answers
 }
 
-/// Advances `readers` over one snapshot of each replica. `None` if that fails, or would take a
-/// second snapshot.
+/// Advances `readers` using a single snapshot of each replica. Returns `None` if the read fails or
+/// would need a second snapshot.
 async fn read_once(
     router: &Router,
     partition: &Partition,
@@ -220,7 +223,8 @@ async fn read_once(
         .ok();
     }
 
-    // Only a page with room for a second item shows that a query has one.
+    // Request at least two items, because only a page with room for a second item can show that a
+    // query has exactly one.
     let items_max = (limits.items_max / readers.len()).max(2);
     let queries: Vec<_> = readers
         .iter()
@@ -234,7 +238,8 @@ async fn read_once(
     let pages = quorum_pages(router, &layout, partition, request, repair_time, 0);
     let (merged, _) = Box::pin(pages).await.ok()?;
 
-    // While the time is unknown, only `read` checks for values that may have expired.
+    // While the cluster time is unknown, leave the queries to `read`, which checks for values that
+    // may have expired.
     let now = router.shards().time().now();
     if now.latest.is_err() || !merged.do_all_fit {
         return None;
@@ -251,7 +256,8 @@ async fn read_once(
     Some(steps.collect())
 }
 
-/// Reads a page at every replica, and adds the silent ones to `unread`.
+/// Reads one page at every reachable replica instead of only a quorum, and passes its items to
+/// `emit`. Adds the replicas that were not read to `unread`.
 pub async fn read_logged(
     router: &Router,
     partition: &Partition,
@@ -282,7 +288,8 @@ pub async fn read_logged(
     Ok(reader.step(page, budget, emit))
 }
 
-/// The shortcut while this node is the only replica.
+/// Advances `readers` over one snapshot of the local store. This is the fast path while this node
+/// is the only replica.
 fn read_snapshot(
     router: &Router,
     partition: &Partition,
@@ -317,9 +324,12 @@ fn read_snapshot(
     Ok(results)
 }
 
-/// The pages of the nearest replicas: as many as must hold them or as are `wanted`, or at least a
-/// read quorum. A replica that fails is replaced by the next one, and so is one that lags by many
-/// deletions. Also returns the replicas that were read.
+/// Reads the pages for `request` from the nearest replicas, merges them, and starts read repair.
+/// Returns the merged pages and the replicas that were read.
+///
+/// Queries a repair quorum (a read quorum if repair runs in the background), or `wanted` replicas
+/// if that is more. If fewer replicas are reachable, a read quorum is enough. A replica that fails
+/// or has missed many deletions is replaced by the next nearest replica.
 async fn quorum_pages(
     router: &Router,
     layout: &Layout,
@@ -347,8 +357,9 @@ async fn quorum_pages(
         };
         let repair = PageRepair::start(router, partition, &merged.pages, asked, &merged.hashes);
 
-        // Replicas that have the deletions skip them at once, but one that lags lists them page by
-        // page. So it goes to the back, once.
+        // Replicas that have the deletions skip them quickly, but a lagging replica lists the
+        // deleted items page by page. So move lagging replicas to the end of the list and retry, at
+        // most once.
         let can_replace = may_replace && !spare.is_empty();
         if can_replace && merged.pages.iter().any(MergedPage::is_mostly_deleted) {
             may_replace = false;
@@ -374,7 +385,7 @@ async fn quorum_pages(
     Err(ReadError::Unavailable)
 }
 
-/// Like [`read`], for one reader.
+/// Reads the next items of a single `reader` at a quorum, as [`read`] does.
 pub async fn read_one(
     router: &Router,
     partition: &Partition,
@@ -399,17 +410,18 @@ pub async fn read_one(
     Ok(results.pop().unwrap_or(ReadProgress::More))
 }
 
-/// A reader of the items that a deletion of `range` has to overwrite: those that hold a value. The
-/// tombstones of a page are written in one transaction before the next page is read.
+/// Returns a reader of the items that a deletion of `range` must overwrite, which are the items
+/// with a value. The caller writes the tombstones for each page in one commit before it reads the
+/// next page.
 pub fn deletion(range: KeyRange) -> ItemsReader {
     ItemsReader::new(Selection::Range(range), ItemFilter::default(), None)
 }
 
-/// The write that deletes exactly what was read of an item, so that a value which is written at the
-/// same time survives.
+/// Returns the write that deletes exactly the values in `item`, so that a concurrently written
+/// value survives.
 ///
 /// # Errors
-/// [`KeyError`] if a source holds a key that no item can have.
+/// [`KeyError`] if `sort_key`, as returned by a replica, is not a valid sort key.
 pub fn tombstone(
     partition: &Partition,
     sort_key: &str,

@@ -1,5 +1,6 @@
-//! Stores a merged page at enough replicas before it is returned, by the rule of `item_read::core`.
-//! Each replica gets one merge, so a repair does not split what the page has of a batch.
+//! Read repair for range reads: stores a merged page on enough replicas before it is returned,
+//! following the rule in `item_read::core`. Each replica gets a single merge request, so that a
+//! repair does not split the items of a batch write that are in the page.
 
 use super::fetch::Hashes;
 use crate::page::items::ItemEntry;
@@ -12,7 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, Partition, SortKey};
 use troupe_control::layout::{Layout, ReplicaSet};
 
-/// The repair of the pages of one read. Merges that were sent continue when it is dropped.
+/// The read repair of the pages of one range read. Merge requests that were already sent continue
+/// if this value is dropped.
 pub(super) struct PageRepair<'r> {
     router: &'r Router,
     partition: &'r Partition,
@@ -21,15 +23,17 @@ pub(super) struct PageRepair<'r> {
     readers: &'r [NodeId],
     /// The replicas that were read, or were sent the page.
     asked: BTreeSet<NodeId>,
-    /// Those of them that hold all of it.
+    /// The replicas that are known to store all items of the pages.
     replica_nodes: BTreeSet<NodeId>,
-    /// Each resolves to its replica if that stored the merge.
+    /// The repairs in flight. Each resolves to its replica's id if the replica stored the repair,
+    /// and to `None` otherwise.
     pending: FuturesUnordered<BoxFuture<'static, Option<NodeId>>>,
 }
 
 impl<'r> PageRepair<'r> {
-    /// Sends each of `readers` the merged items that it lacks, tombstones included. `hashes` is
-    /// empty if all agree.
+    /// Starts the repair by sending each of `readers` the merged items that it lacks, including
+    /// tombstones. `hashes` contains each replica's state hashes, and is empty if all replicas
+    /// agree.
     pub(super) fn start(
         router: &'r Router,
         partition: &'r Partition,
@@ -67,13 +71,14 @@ impl<'r> PageRepair<'r> {
         repair
     }
 
-    /// Whether the replica is known to hold the whole page.
+    /// Returns whether `node` is known to store all items of the pages.
     pub(super) fn is_held_by(&self, node: NodeId) -> bool {
         self.replica_nodes.contains(&node)
     }
 
-    /// Waits until enough replicas of every live layout version hold the page. One of `spare`
-    /// stands in for a replica that fails or is slow. Returns whether the page may be returned.
+    /// Waits until enough replicas in every live layout version store the pages. If a repair fails
+    /// or is slow, also sends the pages to a replica from `spare`. Returns whether the pages may be
+    /// returned to the client.
     pub(super) async fn finish(mut self, layout: &Layout, spare: &[NodeId]) -> bool {
         let is_empty =
             |merged: &MergedPage<'_>| merged.page.items.is_empty() && merged.repairs.is_empty();
@@ -119,7 +124,8 @@ impl<'r> PageRepair<'r> {
                 (Some(None) | None, Some(node)) => self.send_page(node),
                 // A repair has failed, and others may still succeed.
                 (Some(None), None) => {}
-                // Nothing more can be tried, so a read quorum of holders has to do.
+                // Nothing more can be tried, so it must be enough that a read quorum stores the
+                // pages.
                 (None, None) => {
                     return others
                         .iter()

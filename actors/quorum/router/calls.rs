@@ -1,5 +1,6 @@
-//! Requests that one node serves for another node's client: they are withdrawn when the client has
-//! gone, and a node that stops finishes them first.
+//! Tracks *calls*: requests that one node serves for another node's client. A call is cancelled
+//! when its client disconnects, and a node that shuts down first finishes the calls that it is
+//! serving.
 
 use crate::message::Message;
 use std::collections::BTreeMap;
@@ -12,29 +13,34 @@ use troupe_base::limits::DRAIN_TIMEOUT_S;
 use troupe_base::lock;
 use troupe_transport::{Peers, Refusal, Subsystem};
 
-/// The calls of one node, in both directions.
+/// The state of the forwarded client requests (calls) that this node sends to other nodes and
+/// serves for them.
 pub struct Calls {
     next_number: AtomicU64,
-    /// The calls that are being served. Dropping a sender withdraws its call.
+    /// The calls that this node is serving, by calling node and call number. Dropping the channel's
+    /// sender cancels the call.
     served: Mutex<BTreeMap<(NodeId, u64), oneshot::Sender<()>>>,
-    /// Each served call holds it for reading. A node that stops takes it for writing, for good.
+    /// The lock that admits calls. Each call holds it for reading while it is served. A node that
+    /// shuts down takes it for writing and never releases it.
     admission: RwLock<()>,
 }
 
-/// A call that another node serves. It is withdrawn if this is dropped before
-/// [`OutgoingCall::answered`].
+/// A guard for a request that this node has forwarded to another node. Dropping the guard before
+/// [`OutgoingCall::answered`] cancels the request.
 pub struct OutgoingCall<'p> {
     peers: &'p Peers,
     to: Option<NodeId>,
     pub number: u64,
 }
 
-/// Removes a served call from the table, also if its future is dropped.
+/// A guard that removes a served call from `Calls::served` when the call ends or its future is
+/// dropped.
 struct ServedCall<'c>(&'c Calls, (NodeId, u64));
 
 impl Calls {
-    /// `first_number` must be random: a peer may still send the early outcome of a call that this
-    /// node made before its restart.
+    /// Creates an empty table of calls, whose numbers start at `first_number`. That number must be
+    /// random, because a peer may still send an early result for a call that this node made before
+    /// it restarted.
     pub(super) fn new(first_number: u64) -> Calls {
         Calls {
             next_number: AtomicU64::new(first_number),
@@ -43,7 +49,8 @@ impl Calls {
         }
     }
 
-    /// Numbers a call to the node `to`.
+    /// Assigns a number to a new call to the node `to`. Returns a guard that cancels the call if it
+    /// is dropped before the response arrives.
     pub fn begin<'p>(&self, peers: &'p Peers, to: NodeId) -> OutgoingCall<'p> {
         OutgoingCall {
             peers,
@@ -52,15 +59,18 @@ impl Calls {
         }
     }
 
-    /// Runs `work`, unless this node is stopping.
+    /// Runs `work` for another node, and makes a shutdown wait for it. Returns `Refusal::Stopping`
+    /// if this node is already shutting down.
     ///
-    /// Pass a large future as `pin!(work)`, or each function on its way holds room for a copy.
+    /// Pass a large future as `pin!(work)`. Otherwise each async function that it passes through
+    /// reserves space for a copy of it.
     pub async fn serve<T>(&self, work: impl Future<Output = T>) -> Result<T, Refusal> {
         let _admitted = self.admission.try_read().map_err(|_| Refusal::Stopping)?;
         Ok(work.await)
     }
 
-    /// Like [`Calls::serve`]. If `call` is withdrawn first, `work` is dropped and `None` returned.
+    /// Runs `work` like [`Calls::serve`]. If `call` is cancelled first, drops `work` and returns
+    /// `None`.
     pub async fn serve_unless_cancelled<T>(
         &self,
         call: (NodeId, u64),
@@ -80,13 +90,15 @@ impl Calls {
         lock(&self.served).remove(&(from, call));
     }
 
-    /// Withdraws all calls of a node that can no longer receive the answers.
+    /// Cancels all calls from `peer`, which can no longer receive the responses because its link is
+    /// down.
     pub fn link_lost(&self, peer: NodeId) {
         lock(&self.served).retain(|(from, _), _| *from != peer);
     }
 
-    /// Waits for `first`, refuses new calls from then on, and waits for those that are being
-    /// served. All of that takes at most [`DRAIN_TIMEOUT_S`].
+    /// Drains the node for shutdown: waits for `first`, then rejects new calls and waits for the
+    /// calls in flight. Gives up with a warning after [`DRAIN_TIMEOUT_S`] in total, in which case
+    /// new calls are not rejected.
     pub async fn drain_after(&self, first: impl Future<Output = ()>) {
         let drained = async {
             first.await;
@@ -110,7 +122,7 @@ impl OutgoingCall<'_> {
 impl Drop for OutgoingCall<'_> {
     fn drop(&mut self) {
         if let Some(to) = self.to {
-            // Without a link, the other node has withdrawn the call itself.
+            // If the link is down, the other node has already cancelled the call.
             let _ = self.peers.tell(
                 to,
                 Subsystem::Replication,

@@ -1,5 +1,4 @@
-//! How this node reaches the replicas of a shard: which ones, in which order, and with which
-//! deadline.
+//! Routes requests to the replicas of a shard: chooses the replicas, their order, and the timeout.
 
 mod calls;
 pub mod signals;
@@ -27,7 +26,8 @@ use troupe_transport::{DiskState, Link, LinkState, Peers, RequestError, Subsyste
 
 type PeerReply = BoxFuture<'static, Result<Bytes, RequestError>>;
 
-/// What the shells of all operations share.
+/// The shared context of all replicated operations on a node: the local shards, the links to peers,
+/// the current layout, and counters.
 pub struct Router {
     node: NodeId,
     shards: Shards,
@@ -41,7 +41,8 @@ pub struct Router {
 }
 
 impl Router {
-    /// Background tasks run on the current Tokio runtime.
+    /// Creates the router of the local node `node`. Background tasks run on the current Tokio
+    /// runtime.
     pub fn new(node: NodeId, shards: Shards, peers: Peers, layouts: CurrentLayout) -> Router {
         let runtime = Handle::current();
         let subscriptions = RemoteSubscriptions::new(Arc::clone(&peers), runtime.clone());
@@ -87,7 +88,7 @@ impl Router {
         &self.history
     }
 
-    /// What this node vouches for.
+    /// Answers `query` from this node's own commit history.
     pub async fn own_history(&self, query: &HistoryQuery) -> HistoryAnswer {
         let layout = self.layout();
         let is_in_sync = |shard: &_| {
@@ -101,7 +102,8 @@ impl Router {
         self.history().answer(query, complete).await
     }
 
-    /// What any node vouches for, also this one. `None` if it does not answer.
+    /// Queries the commit history of `node`, which may be this node. Returns `None` if there is no
+    /// valid response.
     pub async fn history_of(&self, node: NodeId, query: &HistoryQuery) -> Option<HistoryAnswer> {
         if node == self.node() {
             return Some(self.own_history(query).await);
@@ -125,7 +127,7 @@ impl Router {
         self.runtime.spawn(task)
     }
 
-    /// Whether this node is the only replica of the shard in every live layout version.
+    /// Returns whether this node is the only replica of the shard in every live layout version.
     pub fn is_sole(&self, layout: &Layout, shard: ShardIndex) -> bool {
         layout.is_sole_replica(self.node, shard)
     }
@@ -145,8 +147,8 @@ impl Router {
         Ok(is_sole)
     }
 
-    /// The reachable replicas that a read of the shard may ask, the nearest first, and the read
-    /// quorum.
+    /// Returns the reachable replicas that serve reads of the shard, nearest first, and the size of
+    /// the read quorum.
     pub fn readers(&self, layout: &Layout, shard: ShardIndex) -> (Vec<NodeId>, usize) {
         let set = layout.read_set(shard);
         (self.nearest(&set.nodes), set.read_quorum)
@@ -156,24 +158,25 @@ impl Router {
         nearest_first(self.node, nodes, &self.peers.links(), monotonic_now())
     }
 
-    /// Whether `node` is this one, or its link is up.
+    /// Returns whether `node` is the local node, or the link to it is up.
     pub fn is_reachable(&self, node: NodeId) -> bool {
         node == self.node || self.peers.links().get(&node).is_some_and(|link| link.is_up)
     }
 
-    /// How long a read waits before it asks one more replica: the 95th percentile of the two
-    /// nearest candidates.
+    /// Returns how long a read waits before it sends a hedged request to one more replica. This is
+    /// the higher 95th-percentile response time of the first two `candidates`, clamped to a fixed
+    /// range.
     pub fn hedge_delay(&self, candidates: &[NodeId]) -> Duration {
         hedge_delay(candidates, &self.peers.links())
     }
 
-    /// Sends a read request to another node. That node may work on it for
-    /// [`REPLICA_READ_TIMEOUT_S`].
+    /// Sends a read request to another node, with a timeout of [`REPLICA_READ_TIMEOUT_S`].
     pub fn ask(&self, node: NodeId, message: &Message<'_>) -> PeerReply {
         self.ask_within(node, message, Duration::from_secs(REPLICA_READ_TIMEOUT_S))
     }
 
-    /// Sends any request. It is on its way when this returns.
+    /// Sends `message` to another node with the timeout `deadline`. The request is sent
+    /// immediately, even if the returned future is not polled.
     pub fn ask_within(&self, node: NodeId, message: &Message<'_>, deadline: Duration) -> PeerReply {
         self.peers.request(
             node,
@@ -199,10 +202,13 @@ fn hedge_delay(candidates: &[NodeId], links: &BTreeMap<NodeId, LinkState>) -> Du
     Duration::from_millis(usual_ms.clamp(*HEDGE_MS.start(), round_trip_ms + HEDGE_MS.end()))
 }
 
-/// The replicas of `nodes` that can be asked at all, the nearest first. A replica whose link is
-/// down is left out. One that was never timed comes after the others, then those whose links
-/// are on probation, those whose disk is much slower than another peer's, those that fail every
-/// write because their store's files are missing, and those that have stopped answering pings.
+/// Returns the reachable replicas among `nodes`, in order of preference. Replicas whose link is
+/// down are omitted.
+///
+/// The local node `own` comes first, followed by the healthy peers by round-trip time, with
+/// unmeasured peers last. Then come, in this order: peers whose link is on probation after a recent
+/// failure, peers whose disk is much slower than another peer's, peers that fail every write
+/// because their store's files are missing, and peers that have stopped responding to pings.
 fn nearest_first(
     own: NodeId,
     nodes: &[NodeId],
@@ -241,35 +247,40 @@ fn nearest_first(
     reachable.into_iter().map(|(_, node)| node).collect()
 }
 
-/// Counts since the start.
+/// Counters of replication events since the node started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ReplicaCounts {
-    /// Item reads that asked one more replica after the hedge delay.
+    /// The number of item reads that queried an additional replica after the hedge delay.
     pub hedges: u64,
-    /// Read repairs that item reads sent, one for each stale replica.
+    /// The number of read repairs that item and range reads have sent, one per repaired replica.
     pub repairs: u64,
-    /// Reads and writes of items that too few replicas answered.
+    /// The number of item reads and writes that failed because too few replicas responded.
     pub quorum_failures: u64,
-    /// Requests with a condition that this node's clients sent. Takes are not included.
+    /// The number of requests with a condition that this node's clients have sent. Takes are not
+    /// included.
     pub conditional_writes: u64,
-    /// Those of them that were refused because a condition did not hold.
+    /// The number of conditional requests that were rejected because a condition was not met.
     pub conditions_failed: u64,
-    /// Ballots that this node began as a leader. An undisturbed leader needs one for each shard.
+    /// The number of Paxos ballots that this node has started as a leader. A leader without
+    /// competition needs one ballot per shard.
     pub ballots: u64,
-    /// Proposals that it sent with its Prepare, to save a round trip.
+    /// The number of proposals that this node has sent together with its Paxos Prepare, to save a
+    /// round trip.
     pub offers: u64,
-    /// Times that it waited before its next ballot, for a rival or for a majority.
+    /// The number of times that this node, as a leader, backed off before its next ballot because
+    /// of a competing leader or a missing majority.
     pub leader_backoffs: u64,
-    /// Proposals that it asked another leader to settle.
+    /// The number of in-doubt proposals that this node has asked another leader to resolve.
     pub handovers: u64,
-    /// Transactions that this node sent to their leader through a third node.
+    /// The number of transactions that this node has sent to their leader through a third node.
     pub relayed_transactions: u64,
-    /// Transactions of this node that had another leader than the one before in their shard.
+    /// The number of this node's transactions that had a different leader than the previous
+    /// transaction in the same shard.
     pub leader_changes: u64,
 }
 
 impl ReplicaCounts {
-    /// Counts a failed write if too few replicas have answered it.
+    /// Increments `quorum_failures` if `error` means that too few replicas responded to a write.
     pub fn write_failed(&mut self, error: &WriteError) {
         self.quorum_failures += u64::from(matches!(
             error,

@@ -1,4 +1,5 @@
-//! The shell around [`Subscriptions`]: subscribes at other nodes, and wakes this node's pollers.
+//! The I/O shell around [`Subscriptions`]: subscribes to commits at other nodes, and wakes this
+//! node's pollers.
 
 use crate::message::{Message, SubscribeAnswer, WireWatched};
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use troupe_base::limits::SUBSCRIBE_TIMEOUT_MS;
 use troupe_base::lock;
 use troupe_transport::{Link, Peers, Subsystem};
 
-/// One node's subscriptions at other nodes. Clones share their state.
+/// This node's subscriptions to commits at other nodes. Clones share their state.
 #[derive(Clone)]
 pub struct RemoteSubscriptions {
     table: Arc<Mutex<Table>>,
@@ -30,7 +31,7 @@ struct Table {
 #[derive(Debug, Default)]
 struct SubscriberState {
     flags: Mutex<Flags>,
-    /// Shared by all subscriptions of the poller.
+    /// Wakes the poller. All subscriptions of the same poller share this `Notify`.
     notify: Arc<Notify>,
 }
 
@@ -39,11 +40,12 @@ struct Flags {
     is_subscribed: bool,
     is_signalled: bool,
     is_lost: bool,
-    /// The state hash in the last signal.
+    /// The hash of the watched item's state from the replica's last signal.
     hash: Option<u64>,
 }
 
-/// One poller's part in a subscription at one replica. Dropping it unsubscribes.
+/// One poller's handle to a subscription at one replica, which other pollers may share. The
+/// subscription ends when its last handle is dropped.
 pub struct Subscriber {
     peer: NodeId,
     waiter: Waiter,
@@ -60,8 +62,9 @@ impl RemoteSubscriptions {
         }
     }
 
-    /// Subscribes at `peer`. `notify` fires when the replica confirms or refuses, and at each
-    /// commit.
+    /// Subscribes to commits of `watched` at `peer`, sharing an existing subscription if there is
+    /// one. `notify` fires when the replica confirms or rejects the subscription, on each commit,
+    /// and when the subscription is lost.
     pub fn join(
         &self,
         peer: NodeId,
@@ -90,20 +93,21 @@ impl RemoteSubscriptions {
         }
     }
 
-    /// A replica signalled a commit.
+    /// Handles a commit signal from `peer`, by waking all pollers of the subscription `poll`.
     pub fn signalled(&self, peer: NodeId, poll: u64, hash: Option<u64>) {
         let effects = self.lock().subscriptions.signalled(peer, poll, hash);
         self.run(effects);
     }
 
-    /// The link to a replica went down.
+    /// Handles the loss of the link to `peer`: ends all subscriptions at that peer and wakes their
+    /// pollers.
     pub fn link_lost(&self, peer: NodeId) {
         let effects = self.lock().subscriptions.link_lost(peer);
         self.run(effects);
     }
 
-    /// Runs as its own task, because other pollers may share the subscription after the first one
-    /// has gone.
+    /// Sends the subscribe request to `peer`. The response is handled in a separate task, because
+    /// other pollers may still share the subscription after the first poller has gone.
     fn subscribe(&self, peer: NodeId, poll: u64, watched: WireWatched<'static>) {
         let body = Bytes::from(Message::Subscribe { poll, watched }.encode());
         let deadline = Duration::from_millis(SUBSCRIBE_TIMEOUT_MS);
@@ -117,11 +121,12 @@ impl RemoteSubscriptions {
                 .await
                 .ok()
                 .and_then(|body| SubscribeAnswer::decode(&body).ok());
-            // A replica that may not vote may miss acknowledged writes.
+            // A replica that does not count towards read quorums may miss acknowledged writes.
             let is_subscribed = answer == Some(SubscribeAnswer::Subscribed { may_vote: true });
             let effects = owner.lock().subscriptions.answered(poll, is_subscribed);
 
-            // The replica may hold a subscription that no poller waits for, or that does not count.
+            // The replica may have a subscription that no poller waits for any more, or that does
+            // not count towards the quorum.
             if effects.is_empty() || !is_subscribed {
                 owner.unsubscribe(peer, poll);
             }
@@ -131,7 +136,7 @@ impl RemoteSubscriptions {
 
     fn unsubscribe(&self, peer: NodeId, poll: u64) {
         let body = Bytes::from(Message::Unsubscribe { poll }.encode());
-        // If this is lost, the replica sends useless signals until the link ends.
+        // If this message is lost, the replica sends useless signals until the link goes down.
         let _ = self.peers.tell(peer, Subsystem::Replication, body);
     }
 
@@ -173,24 +178,26 @@ impl Subscriber {
         self.peer
     }
 
-    /// Whether the replica signals each commit.
+    /// Returns whether the replica has confirmed the subscription and the subscription is still
+    /// active.
     pub fn is_subscribed(&self) -> bool {
         let flags = self.flags();
         flags.is_subscribed && !flags.is_lost
     }
 
-    /// Whether the subscription ended or was refused.
+    /// Returns whether the subscription has ended or was rejected.
     pub fn is_lost(&self) -> bool {
         self.flags().is_lost
     }
 
-    /// Whether a commit was signalled since the last call.
+    /// Returns whether a commit was signalled since the last call, and clears the signal.
     pub fn take_signal(&self) -> bool {
         let mut flags = lock(&self.state.flags);
         std::mem::take(&mut flags.is_signalled)
     }
 
-    /// The state hash that the replica has signalled last, unless the subscription has ended.
+    /// Returns the item's state hash from the replica's last signal. Returns `None` if there is no
+    /// such hash or the subscription has ended.
     pub(crate) fn hash(&self) -> Option<u64> {
         let flags = self.flags();
         flags.hash.filter(|_| !flags.is_lost)
@@ -215,34 +222,36 @@ impl Drop for Subscriber {
     }
 }
 
-/// One poller's part in a subscription.
+/// Identifies one poller that waits on a shared subscription.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Waiter(pub u64);
 
-/// What the shell must do.
+/// An action that [`Subscriptions`] asks its caller to perform.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Subscribe at a replica, then report [`Subscriptions::answered`], which notifies all waiters.
+    /// Send a subscribe request to `peer`. Then pass the result to [`Subscriptions::answered`],
+    /// which notifies all waiters.
     Subscribe {
         peer: NodeId,
         /// The subscription's number, which is never reused.
         poll: u64,
     },
-    /// The last waiter has left.
+    /// Send an unsubscribe message to `peer`, because the subscription's last waiter has left.
     Unsubscribe {
         peer: NodeId,
-        /// Which subscription.
+        /// The number of the subscription to end.
         poll: u64,
     },
-    /// The waiter is subscribed: every commit from now on wakes it.
+    /// Tell the waiter that it is subscribed, so that every later commit will wake it.
     Subscribed(Waiter),
-    /// There was a commit. The signal may name the state hash of the item after it.
+    /// Wake the waiter because of a commit. May include the hash of the watched item's state after
+    /// the commit.
     Wake(Waiter, Option<u64>),
-    /// The subscription ended or was refused.
+    /// Tell the waiter that its subscription has ended or was rejected.
     Lost(Waiter),
 }
 
-/// A replica, and the item or range that is watched there.
+/// A replica, and the item, range or bucket that is watched there.
 type Target = (NodeId, WireWatched<'static>);
 
 #[derive(Debug)]
@@ -252,7 +261,8 @@ struct Shared {
     waiters: BTreeSet<Waiter>,
 }
 
-/// The subscriptions of one node at others.
+/// The state machine that tracks this node's subscriptions at other nodes. Pollers that watch the
+/// same target at the same node share one subscription.
 #[derive(Debug, Default)]
 pub struct Subscriptions {
     next_poll: u64,
@@ -263,7 +273,9 @@ pub struct Subscriptions {
 }
 
 impl Subscriptions {
-    /// Adds a poller that waits for commits at `peer`.
+    /// Adds a poller that waits for commits of `watched` at `peer`. Returns the poller's id and the
+    /// effect to perform, which is `None` if a shared subscription is still waiting for its
+    /// confirmation.
     pub fn join(
         &mut self,
         peer: NodeId,
@@ -293,7 +305,8 @@ impl Subscriptions {
         (waiter, Some(Effect::Subscribe { peer, poll }))
     }
 
-    /// The outcome of [`Effect::Subscribe`].
+    /// Records the result of an [`Effect::Subscribe`], and returns the effects that notify the
+    /// subscription's waiters.
     pub fn answered(&mut self, poll: u64, is_subscribed: bool) -> Vec<Effect> {
         if !is_subscribed {
             return self.end(poll);
@@ -310,7 +323,8 @@ impl Subscriptions {
             .collect()
     }
 
-    /// A replica signalled a commit.
+    /// Handles a commit signal from `peer`, and returns the effects that wake the waiters of the
+    /// subscription `poll`.
     pub fn signalled(&self, peer: NodeId, poll: u64, hash: Option<u64>) -> Vec<Effect> {
         let shared = self
             .shared
@@ -323,7 +337,8 @@ impl Subscriptions {
             .collect()
     }
 
-    /// The link to a replica was lost, which ends all subscriptions there.
+    /// Ends all subscriptions at `peer` because its link was lost, and returns the effects that
+    /// notify their waiters.
     pub fn link_lost(&mut self, peer: NodeId) -> Vec<Effect> {
         let lost = self
             .shared
@@ -333,7 +348,8 @@ impl Subscriptions {
         lost.into_iter().flat_map(|poll| self.end(poll)).collect()
     }
 
-    /// Removes a poller.
+    /// Removes a poller. If it was the last waiter of its subscription, returns the effect that
+    /// unsubscribes.
     pub fn leave(&mut self, waiter: Waiter) -> Option<Effect> {
         let poll = self.of_waiter.remove(&waiter)?;
         let shared = self.shared.get_mut(&poll)?;

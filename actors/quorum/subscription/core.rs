@@ -1,4 +1,5 @@
-//! Where a poller subscribes, why it wakes, and what the signals prove.
+//! The subscription logic of a poller, without I/O: at which replicas it subscribes, when it wakes,
+//! and when commit signals make a quorum read unnecessary.
 //!
 //! In the examples, a shard has the replicas a, b and c. Reads and writes need two of them, and the
 //! poller runs on a.
@@ -24,53 +25,61 @@ pub enum WakeReason {
 #[derive(Default, Debug)]
 pub(super) struct WakeCore {
     extension: Extension,
-    /// A read has taken a signal that the poller has yet to be woken for.
+    /// Whether a read has consumed a commit signal for which the poller must still be woken.
     has_kept_signal: bool,
-    /// Whether this node's replica returned the result of the last read of an item.
+    /// Whether the local replica returned exactly the state that was the result of the poller's
+    /// last item read.
     is_result_held_here: bool,
 }
 
-/// The state of a poller's subscriptions at other nodes. Of several, the highest counts.
+/// The combined state of a poller's subscriptions at other nodes. If the subscriptions are in
+/// different states, the variant that is declared last applies.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum RemoteState {
-    /// Each replica signals its commits. This includes having no subscription at another node.
+    /// All remote replicas have confirmed their subscriptions, or there are no remote
+    /// subscriptions.
     Confirmed,
-    /// A replica has not answered the request to subscribe yet.
+    /// A replica has not responded to the subscribe request yet.
     Unconfirmed,
-    /// A replica has refused, or its link has gone down.
+    /// A replica has rejected the subscription, or its link has gone down.
     Lost,
 }
 
-/// What the shell does next for a poller that waits.
+/// The next action for a waiting poller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum WaitStep {
     /// Wake the poller now.
     Wake(WakeReason),
     /// Report [`WakeReason::Lost`], but not before this time.
     LoseAt(Instant),
-    /// Wake the poller if a commit was signalled. Otherwise wait for any news, and ask again.
+    /// Wake the poller if a commit was signalled. Otherwise wait for any notification, and request
+    /// the next step again.
     Listen,
 }
 
-/// The subscriptions that were added after a read.
+/// The state of the subscriptions that a poller has added after a read, to cover the replicas that
+/// served the read.
 ///
-/// Both kinds of failure are reported only at `retry_at`. Say that c answers reads, but refuses
-/// subscriptions. The poller would subscribe at a and b, read at a and c, fail to add c, and start
-/// again. The pause allows one such round a second, in place of one for each round trip.
+/// A local or remote failure to subscribe is reported only at `retry_at`. Suppose that replica c
+/// serves reads but rejects subscriptions. The poller would subscribe at a and b, read at a and c,
+/// fail to add c, and start again. The backoff limits this loop to one iteration per second,
+/// instead of one per round trip.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Extension {
-    /// There are none, or the poller was woken after their confirmation.
+    /// No subscriptions were added, or they were confirmed and the poller has been woken since.
     #[default]
     Idle,
-    /// Other nodes have been asked.
+    /// Additional subscriptions have been requested, and the poller has not been woken for their
+    /// confirmation yet.
     Requested { retry_at: Instant },
-    /// This node's own replica has refused.
+    /// The local replica has rejected the additional subscription.
     Refused { retry_at: Instant },
 }
 
 impl WakeCore {
-    /// Begins to add subscriptions. Returns `false` if that is useless, because after a loss the
-    /// poller subscribes and reads again anyway.
+    /// Records that the poller is adding subscriptions. Returns `false` if a subscription is
+    /// already lost. Adding more is then useless, because the poller will subscribe and read again
+    /// anyway.
     pub(super) fn begin_extension(&mut self, now: Instant, remote: RemoteState) -> bool {
         if self.is_lost(remote) {
             return false;
@@ -81,7 +90,7 @@ impl WakeCore {
         true
     }
 
-    /// This node's own replica has refused to be added.
+    /// Records that the local replica has rejected an additional subscription.
     pub(super) fn refuse_extension(&mut self) {
         debug_assert_ne!(self.extension, Extension::Idle, "one has begun");
         if let Extension::Requested { retry_at } = self.extension {
@@ -89,15 +98,15 @@ impl WakeCore {
         }
     }
 
-    /// The next step of a poller that waits.
+    /// Returns the next action for a waiting poller, given the state of its `remote` subscriptions.
     pub(super) fn next_step(&mut self, remote: RemoteState) -> WaitStep {
         match (self.extension, remote) {
             (Extension::Idle, RemoteState::Lost) => WaitStep::Wake(WakeReason::Lost),
             (Extension::Refused { retry_at }, _)
             | (Extension::Requested { retry_at }, RemoteState::Lost) => WaitStep::LoseAt(retry_at),
 
-            // If c was read at 0 ms and has confirmed at 20 ms, it has signalled no commit of
-            // 10 ms. Only another read can find that.
+            // If replica c was read at 0 ms and confirmed the subscription at 20 ms, it has not
+            // signalled a commit made at 10 ms. Only another read can find that commit.
             (Extension::Requested { .. }, RemoteState::Confirmed) => {
                 self.extension = Extension::Idle;
                 WaitStep::Wake(WakeReason::Signalled)
@@ -106,24 +115,32 @@ impl WakeCore {
         }
     }
 
-    /// A read has taken a signal, to see whether it [proves](is_proven) a state. If it does not, the
-    /// read may still miss that commit, so the poller has to be woken for it.
+    /// Records that a read has consumed a commit signal to check whether it [proves](is_proven) a
+    /// state. If it does not, the read may still miss that commit, so the poller must be woken for
+    /// the signal later.
     pub(super) fn keep_signal(&mut self) {
         self.has_kept_signal = true;
     }
 
-    /// Whether the poller wakes for a kept signal. A loss outranks that: it leads to a read too.
+    /// Returns whether the poller must wake for a signal that a read consumed earlier, and clears
+    /// that signal. Returns `false` if a subscription is lost, because the loss causes a read
+    /// anyway.
     pub(super) fn take_kept_signal(&mut self, remote: RemoteState) -> bool {
         std::mem::take(&mut self.has_kept_signal) && !self.is_lost(remote)
     }
 
-    /// Records the end of a read of an item.
+    /// Records that a read of the item has finished, and whether the local replica returned exactly
+    /// its result.
     pub(super) fn has_read(&mut self, is_result_held_here: bool) {
         self.is_result_held_here = is_result_held_here;
     }
 
-    /// Whether signals can [prove](is_proven) this node's state. If the last read returned a value
-    /// that only b and c had, a's next state could lack it, and the poller would go back in time.
+    /// Returns whether commit signals may be used to [prove](is_proven) the local replica's state
+    /// instead of a quorum read.
+    ///
+    /// This requires that the local replica had the result of the last read. If only other replicas
+    /// had that value, the next local state could lack it, and the poller would see an older state
+    /// than before.
     pub(super) fn may_prove(&self) -> bool {
         self.is_result_held_here
     }
@@ -133,13 +150,14 @@ impl WakeCore {
     }
 }
 
-/// The replicas at which a poll must also subscribe, after a read that found no change at
-/// `readers`. Once those subscriptions are confirmed, the poll reads again.
+/// Returns the replicas at which a poll must also subscribe after a read at `readers` has found no
+/// change. Once those subscriptions are confirmed, the poll reads again.
 ///
-/// A read quorum must be both read and subscribed: every write is committed at one of its replicas,
-/// either before the read or with a signal after it. Say that the poller is subscribed at a and b,
-/// but reads at a and c. A write commits at b, whose signal leads to a read that finds nothing. It
-/// then commits at c, and is acknowledged. Unless c signals too, the poller sleeps through it.
+/// The same read quorum must be both read and subscribed. Every write is then committed at one of
+/// its replicas, either before the read or with a signal after it. Suppose that the poller is
+/// subscribed at a and b, but reads at a and c. A write commits at b, whose signal causes a read
+/// that finds nothing. The write then commits at c and is acknowledged. Unless c also signals, the
+/// poller misses the write.
 ///
 /// `readers` is empty if this node is the only replica.
 pub fn missing_subscriptions(
@@ -160,14 +178,18 @@ pub fn missing_subscriptions(
         .collect()
 }
 
-/// Whether a poll of an item may answer with the state of the replica `own`, which has this `hash`,
-/// without another read.
+/// Returns whether a poll of an item may respond with the state of the local replica `own`, which
+/// has this `hash`, without another quorum read.
+///
+/// This is the case if `own` and the replicas that have `signalled` the same hash form a repair
+/// quorum (in `consistent` mode, a write quorum) in each of `sets`, the replica sets of all live
+/// layout versions. Every later read then includes the state. For example, if a has the hash 7 and
+/// b signals 7, two replicas store the state. If b signals 9, the state may exist only on a, and
+/// could be lost with its disk.
 ///
 /// `own` must have returned the result of the poll's last read, so that its state includes every
-/// write that was acknowledged or returned before the poll began. The hashes that other replicas
-/// have `signalled` since then must complete a write quorum in the `sets` of all live layout
-/// versions, so that every later read includes the state. If a has the hash 7 and b signals 7, two
-/// replicas hold the state. If b signals 9, a's state may be on a alone, and vanish with its disk.
+/// write that was acknowledged or returned before the poll began. The signals must have arrived
+/// after that read.
 pub fn is_proven(
     own: NodeId,
     hash: u64,
@@ -184,10 +206,11 @@ pub fn is_proven(
         .all(|set| set.count(&replica_nodes) >= set.repair_quorum)
 }
 
-/// The [proven](is_proven) state of an item, unless one of its values may have ended by `now`.
+/// Returns the [proven](is_proven) state `item`, or `None` if one of its values may have expired by
+/// `now`.
 ///
-/// A session that ends at 12:00 on a may have been extended at 11:59 on b and c. Only a quorum read
-/// can tell that it has really ended.
+/// For example, a session that expires at 12:00 on the local replica may have been extended at
+/// 11:59 on the other replicas. Only a quorum read can tell whether it has really expired.
 pub(super) fn if_unexpired(mut item: Item<'_>, now: ClusterTime) -> Option<Item<'_>> {
     item.check_unexpired(now).ok()?;
     let has_expired = item.expire(now);

@@ -1,4 +1,4 @@
-//! Waiting for commits: the part that polls and takes share.
+//! Subscriptions to commits at a read quorum. Polls and takes use them to wait for changes.
 
 pub mod core;
 #[cfg(test)]
@@ -23,12 +23,13 @@ use troupe_base::limits::SUBSCRIBE_TIMEOUT_MS;
 use troupe_causality::Item;
 use troupe_shard::{Subscription, Watched};
 
-/// A poller's subscriptions at the replicas of a read quorum. Dropping it ends them.
+/// One poller's subscriptions to commits at a read quorum of replicas. Dropping this value ends the
+/// subscriptions.
 #[derive(Default)]
 pub struct QuorumSubscription {
     local: Option<Subscription>,
     remote: Vec<Subscriber>,
-    /// Shared by all of `remote`.
+    /// Wakes the poller when any subscription in `remote` changes or is signalled.
     notify: Arc<Notify>,
     core: WakeCore,
 }
@@ -42,13 +43,14 @@ impl QuorumSubscription {
             subscription.local = Some(router.shards().subscribe(watched).await?);
         } else {
             let (candidates, quorum) = router.readers(&layout, shard);
-            // Boxed, so that a waiting poll does not carry the memory for it.
+            // Boxed to keep the future of a waiting poll small.
             Box::pin(subscription.join_quorum(router, &watched, candidates, quorum)).await?;
         }
         Ok(subscription)
     }
 
-    /// Adds subscriptions until a read quorum of `readers` is subscribed.
+    /// Adds subscriptions until they cover a read quorum of `readers`, the replicas that served the
+    /// poller's last read. Does not wait for remote replicas to confirm.
     pub async fn extend(&mut self, router: &Router, watched: &Watched, readers: &[NodeId]) {
         let is_subscribed_at = |node| {
             (node == router.node() && self.local.is_some())
@@ -65,15 +67,15 @@ impl QuorumSubscription {
         }
 
         for node in missing {
-            // Boxed, so that a waiting poll does not carry the memory for it.
+            // Boxed to keep the future of a waiting poll small.
             if !matches!(Box::pin(self.join(router, watched, node)).await, Ok(true)) {
                 self.core.refuse_extension();
             }
         }
     }
 
-    /// Waits for the next reason to read again. Returns at once if there has been one since the
-    /// last call. Cancelling it loses nothing.
+    /// Waits until the poller must read again, and returns the reason. Returns immediately if such
+    /// a reason has occurred since the last call. This method is cancel safe.
     pub async fn wait(&mut self) -> WakeReason {
         if self.core.take_kept_signal(self.remote_state()) {
             return WakeReason::Signalled;
@@ -81,8 +83,12 @@ impl QuorumSubscription {
         self.next_reason().await
     }
 
-    /// Resolves once the signals prove this node's state of the item, and `render` accepts that.
-    /// The signals are left to [`QuorumSubscription::wait`] too.
+    /// Waits until the hashes in commit signals prove that a write quorum stores the local
+    /// replica's state of the item, and `render` returns `Some` for that state. Returns the
+    /// rendered value.
+    ///
+    /// This may never complete, so race it against a quorum read. The signals that it consumes
+    /// still wake [`QuorumSubscription::wait`].
     pub async fn proven<T>(
         &mut self,
         router: &Router,
@@ -119,12 +125,13 @@ impl QuorumSubscription {
             self.core.keep_signal();
         }
 
-        // No signal can prove anything, so the caller's quorum read decides.
+        // No signal can prove a state any more, so leave the result to the caller's quorum read.
         std::future::pending().await
     }
 
-    /// Records the end of a read of an item. Earlier signals prove nothing from now on, so none is
-    /// older than one read.
+    /// Records that a quorum read of the item has finished. `is_result_held_here` tells whether the
+    /// local replica returned the read's result. Discards the hashes signalled so far, so that no
+    /// proof uses a signal from before the last read.
     pub fn has_read(&mut self, is_result_held_here: bool) {
         self.core.has_read(is_result_held_here);
         self.remote.iter().for_each(Subscriber::forget_hash);
@@ -141,7 +148,7 @@ impl QuorumSubscription {
                 WaitStep::Listen => {}
             }
 
-            // Every signal is consumed, because one read answers them all.
+            // Consume all signals, because one read covers all of them.
             let mut is_signalled = false;
             for subscriber in &self.remote {
                 is_signalled |= subscriber.take_signal();
@@ -175,8 +182,8 @@ impl QuorumSubscription {
         highest.unwrap_or(RemoteState::Confirmed)
     }
 
-    /// Asks one replica for a subscription, without waiting for another node. `false` if it is this
-    /// node's replica, and that may not vote.
+    /// Subscribes at the replica `node`, without waiting for a remote replica to confirm. Returns
+    /// `false` if `node` is the local replica and does not count towards read quorums.
     async fn join(
         &mut self,
         router: &Router,
@@ -197,7 +204,9 @@ impl QuorumSubscription {
         Ok(true)
     }
 
-    /// Subscribes at the first candidates, and replaces each one that fails by the next.
+    /// Subscribes at the first `quorum` candidates and waits for their confirmations. Replaces a
+    /// candidate that fails with the next candidate. Fails with `ReadError::Unavailable` on
+    /// timeout, or if no candidate is left.
     async fn join_quorum(
         &mut self,
         router: &Router,

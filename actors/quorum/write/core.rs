@@ -1,8 +1,10 @@
-//! Which replica coordinates a write, and what happens if it refuses or does not answer.
+//! Chooses the replica that coordinates a write, and decides what happens if that replica rejects
+//! the write or does not respond.
 //!
-//! If a replica has certainly not applied the write, the next one is tried. If it may have, no
-//! other one is: a second replica would mint a second dot for the same write, and the client would
-//! find the write in conflict with itself.
+//! If a replica has certainly not applied the write, the next replica is tried. If it may have
+//! applied the write, no other replica is tried. A second coordinator would assign a second dot
+//! (unique write id) to the same write, and the client would find the write in conflict with
+//! itself.
 
 use std::collections::{BTreeMap, VecDeque};
 use troupe_base::ids::{NodeId, ShardIndex};
@@ -13,37 +15,40 @@ use troupe_transport::{LinkState, RequestError};
 /// The result of asking one replica to coordinate a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WriteAttempt {
-    /// The answer of this node's own replica.
+    /// The result from the local replica.
     Local(Result<(), WriteError>),
-    /// The answer of another node's replica.
+    /// The result that a remote replica returned.
     Remote(Result<(), WriteError>),
-    /// The request to another node got no answer.
+    /// The request to a remote replica got no response.
     NoAnswer(RequestError),
 }
 
-/// What to do next.
+/// An action that [`Coordination`] asks its caller to perform.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Ask this replica to coordinate the write, and report the [`WriteAttempt`]. Only one is asked
-    /// at a time.
+    /// Ask this replica to coordinate the write, and report the [`WriteAttempt`]. Only one replica
+    /// is asked at a time.
     Ask(NodeId),
-    /// Answer the client. This is the last effect.
+    /// Return this result to the client. This is the last effect.
     Answer(Result<(), WriteError>),
 }
 
-/// The search for the coordinator of one write.
+/// The state machine that tries replicas in turn until one of them coordinates a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Coordination {
     candidates: VecDeque<NodeId>,
-    /// The answer if no candidate is left: the first specific reason that one gave. Without
-    /// one, [`WriteError::NotHere`] tells the caller to try again by its newest layout.
+    /// The error to return if no candidate is left: the first specific error that a candidate
+    /// returned. Without a specific error, it is [`WriteError::NotHere`] if a candidate returned
+    /// that, which makes the caller retry with its newest layout, and `NoCoordinator` otherwise.
     refusal: WriteError,
 }
 
 impl Coordination {
-    /// Starts with the first of the [`candidates`] that is in `readers`, the read set. The others
-    /// come last: they refuse ([`write_plan`]) unless they have learned before this node that reads
-    /// have moved to them.
+    /// Starts the search for a coordinator, and returns the first effect.
+    ///
+    /// The [`candidates`] that are in `readers`, the read set, are tried first. The remaining
+    /// candidates come last, because they reject the write ([`write_plan`]) unless they have
+    /// learned before this node that reads have moved to them.
     pub fn start(mut candidates: Vec<NodeId>, readers: &[NodeId]) -> (Coordination, Effect) {
         candidates.sort_by_key(|candidate| !readers.contains(candidate));
         let mut coordination = Coordination {
@@ -60,8 +65,8 @@ impl Coordination {
             WriteAttempt::Local(Ok(())) | WriteAttempt::Remote(Ok(())) => {
                 return Effect::Answer(Ok(()));
             }
-            // For the client, a node that is stopping or has yielded is one more replica that
-            // cannot be reached.
+            // To the client, a node that is shutting down or has yielded the request is just
+            // another unreachable replica.
             WriteAttempt::Remote(Err(WriteError::Stopping | WriteError::Yielded)) => {
                 WriteError::NoCoordinator
             }
@@ -73,7 +78,7 @@ impl Coordination {
         };
 
         match error.class() {
-            // One more leader would only add to the contention.
+            // Trying another leader would only add to the contention.
             WriteErrorClass::NotApplied if error.is_contention() => Effect::Answer(Err(error)),
             WriteErrorClass::CallerFault | WriteErrorClass::OutcomeUnknown => {
                 Effect::Answer(Err(error))
@@ -105,9 +110,9 @@ impl Coordination {
     }
 }
 
-/// The nodes that may coordinate a write to `shard`: the replicas of the newest layout version,
-/// followed by the members of the read set that lose the shard in that version. `nearest` drops
-/// unreachable nodes and sorts the rest.
+/// Returns the nodes that may coordinate a write to `shard`: the replicas in the newest layout
+/// version, followed by the members of the read set that lose the shard in that version. `nearest`
+/// must drop unreachable nodes and sort the rest.
 pub fn candidates(
     layout: &Layout,
     shard: ShardIndex,
@@ -129,11 +134,13 @@ pub fn candidates(
     candidates
 }
 
-/// The plan of a write that `node` coordinates.
+/// Returns the plan for a write to `shard` that `node` coordinates, after checking that `node` may
+/// do so.
 ///
-/// Only members of the read set mint dots, because every node has acknowledged the layout version
-/// that names them. A replica that did not know the minting node would find no owner for its writer
-/// id, close the writer id, and take its new values for dead.
+/// Only members of the read set may assign dots (write ids), because every node has acknowledged
+/// the layout version that lists them. A replica that did not know the coordinator would find no
+/// owner for its writer id. It would close that writer id, and treat the coordinator's new values
+/// as deleted.
 ///
 /// # Errors
 /// [`WriteError::NoLayout`], or [`WriteError::NotHere`] if `node` is not in the read set.
@@ -151,8 +158,10 @@ pub fn write_plan(
     Ok(WritePlan::new(layout.clone()))
 }
 
-/// Whether `node` has links to a write quorum of every live layout version. Without them the write
-/// would fail after it was stored here, and reads that need fewer replicas would still return it.
+/// Returns whether `node` has links to a write quorum of `shard` in every live layout version.
+///
+/// Check this before a write. Without those links, the write would fail only after it was stored
+/// locally, and reads that need fewer replicas would still return it.
 pub fn reaches_write_quorum(
     layout: &Layout,
     node: NodeId,

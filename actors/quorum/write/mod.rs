@@ -6,7 +6,8 @@
 //!                         └─────────────── not applied: try the next replica ◀──────────────────┘
 //! ```
 //!
-//! The coordinator's shard mints the dots, and sends the new states to the other replicas.
+//! The coordinator's shard assigns each write its dot (the write's unique id), and sends the new
+//! item states to the other replicas.
 
 pub mod core;
 
@@ -28,18 +29,18 @@ use troupe_shard::{
 use troupe_store::totals::Growth;
 use troupe_transport::RequestError;
 
-/// What a coordinator does with a write.
+/// Whether the coordinating replica commits a write or only checks it.
 #[derive(Clone, Copy, Debug)]
 pub enum WriteMode {
     Commit {
         wants_item_versions: bool,
     },
-    /// Store nothing, and report whether the write would be refused and how much of the quota it
+    /// Store nothing, and report whether the write would be rejected and how much of the quota it
     /// needs.
     DryRun,
 }
 
-/// Routes writes to their coordinators.
+/// Routes each write to a replica that coordinates it.
 #[derive(Clone, Copy)]
 pub struct Writer<'r> {
     pub router: &'r Router,
@@ -47,7 +48,8 @@ pub struct Writer<'r> {
 }
 
 impl Writer<'_> {
-    /// Writes items of one shard in one transaction, at whichever replica can coordinate them.
+    /// Writes items of one shard in one commit, through the first replica that can coordinate the
+    /// write. Returns the new item version for each write.
     pub async fn write(
         &self,
         layout: &Layout,
@@ -63,11 +65,11 @@ impl Writer<'_> {
             .item_versions)
     }
 
-    /// Writes each part of one client's batch as [`Writer::write`] does. Returns the outcomes in
-    /// the same order.
+    /// Writes each part of one client's batch as [`Writer::write`] does. Returns one result for
+    /// each part, in the same order.
     ///
-    /// The parts that this node coordinates go to their shards together and are answered together,
-    /// which keeps the cost per part low.
+    /// The parts that this node coordinates are submitted to their shards together and complete
+    /// together, which keeps the cost per part low.
     pub async fn write_all(
         &self,
         layout: &Layout,
@@ -102,7 +104,7 @@ impl Writer<'_> {
         )
         .await;
 
-        // A part that has failed here goes on to the next candidate, if its error allows that.
+        // Retry each part that failed locally at the next candidate, if its error allows a retry.
         let mut retries = Vec::new();
         for ((result, part), at) in written.into_iter().zip(here).zip(places) {
             match result {
@@ -116,12 +118,14 @@ impl Writer<'_> {
         results.into_iter().map(|(_, result)| result).collect()
     }
 
-    /// A dry run of a batch: fails if any part would be refused, or if all parts together exceed a
-    /// quota. A part that only creates one item under no quota is checked against a snapshot, which
-    /// saves a round trip to its shard.
+    /// Checks a batch without writing it. Fails if any part would be rejected, or if all parts
+    /// together exceed a quota.
+    ///
+    /// A part that only creates one item, and to which no quota applies, is checked against a
+    /// snapshot. This saves a round trip to its shard.
     ///
     /// # Errors
-    /// As [`Writer::write`].
+    /// The same as [`Writer::write`].
     pub async fn check_all(&self, layout: &Layout, parts: &[BatchPart]) -> Result<(), WriteError> {
         let shards = self.router.shards();
         let is_single = |part: &&BatchPart| {
@@ -157,8 +161,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Whether [`Coordination::start`] would ask this node first, and this node can coordinate
-    /// without waiting.
+    /// Returns whether this node is the replica that [`Coordination::start`] would try first for
+    /// `part`, and has links to a write quorum.
     fn is_first_coordinator(&self, layout: &Layout, part: &BatchPart) -> bool {
         let node = self.router.node();
         let shard = part.shard;
@@ -167,8 +171,9 @@ impl Writer<'_> {
             && has_write_quorum(self.router, layout, shard)
     }
 
-    /// Asks the candidates in turn. `local_refusal` is this node's answer if it was the first
-    /// candidate and has been asked already.
+    /// Tries the candidate replicas in turn until one of them coordinates the write, or an error
+    /// forbids another attempt. `local_refusal` is the error of an attempt that was already made on
+    /// this node, as the first candidate.
     async fn coordinate(
         &self,
         layout: &Layout,
@@ -189,8 +194,8 @@ impl Writer<'_> {
             effect = coordination.step(WriteAttempt::Local(Err(error)));
         }
 
-        // The core learns only whether an attempt succeeded. What the coordinator reported is kept
-        // here.
+        // The state machine learns only whether an attempt succeeded, so the coordinator's report
+        // is kept here.
         let mut written = Written::default();
         let mut layout = Cow::Borrowed(layout);
         let mut lag = LayoutLag::default();
@@ -254,7 +259,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Coordinates a write at this node's replica, for this node's gateway or for another node's.
+    /// Coordinates a write at the local replica. The write may come from this node's client, or may
+    /// have been forwarded by another node.
     pub async fn write_here(
         &self,
         layout: &Layout,
@@ -290,8 +296,8 @@ impl Writer<'_> {
     }
 }
 
-/// Whether this node has links to a write quorum of the shard. A sole replica does not need to
-/// consult the links.
+/// Returns whether this node has links to a write quorum of the shard in every live layout version.
+/// Always `true` if this node is the only replica.
 pub fn has_write_quorum(router: &Router, layout: &Layout, shard: ShardIndex) -> bool {
     router.is_sole(layout, shard)
         || reaches_write_quorum(layout, router.node(), shard, &router.peers().links())

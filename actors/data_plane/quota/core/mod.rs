@@ -1,5 +1,5 @@
-//! What a node knows of a caller's usage, when it has to count again, and which quota follows for a
-//! write.
+//! The quota logic, without I/O: a node's estimate of a caller's usage, when to recount that usage,
+//! and which quota applies to a write.
 
 use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_base::limits::{
@@ -15,66 +15,72 @@ use troupe_quorum::message::transaction::{
 use troupe_shard::{ItemWrite, Quota, QuotaLimit, QuotaOwner};
 use troupe_store::totals::Growth;
 
-/// The partitions that count towards a quota: a prefix in each of some buckets.
+/// The set of partitions that count towards a quota, as a list of buckets with a partition key
+/// prefix each.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct QuotaScope(pub(super) Vec<(BucketId, String)>);
 
 #[derive(Clone, Debug)]
 pub struct CallerQuotas {
-    /// The bucket that it writes to.
+    /// The bucket that the caller writes to.
     pub bucket: BucketId,
-    /// Where its key may write, and the key's limit of bytes, if that has one.
+    /// The partitions that the caller's access key may write to, and the key's limit in bytes.
+    /// `None` if the key has no limit.
     pub key: Option<(QuotaScope, u64)>,
-    /// For a user: the prefix, and the policy's limit of bytes.
+    /// For temporary credentials: the partitions under their prefix, and the limit in bytes from
+    /// their policy, if any.
     pub user: Option<(QuotaScope, Option<u64>)>,
-    /// Whether the user has to leave room for others in the quotas of the key and the bucket.
+    /// Whether the user shares the quotas of the access key and the bucket with other users, and so
+    /// may use only a part of them.
     pub has_neighbours: bool,
 }
 
-/// One value for each of the three scopes in which a write needs room.
+/// One value for each of the three quota scopes that a write must fit: access key, user and bucket.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PerScope<T> {
-    /// All that the caller's access key may write to.
+    /// The value for the scope of all partitions that the caller's access key may write to.
     pub(super) key: T,
-    /// The prefix of temporary credentials.
+    /// The value for the scope of the partitions under the prefix of the caller's temporary
+    /// credentials.
     pub(super) user: T,
     pub(super) bucket: T,
 }
 
-/// What a write asks of the quotas, judged without reading an item.
+/// An upper estimate of the quota that a write needs, computed without reading any item.
 #[derive(Clone, Copy, Debug)]
 pub struct WriteDemand {
-    /// Its growth if it overwrites nothing.
+    /// The growth in usage if the write overwrites nothing.
     pub(super) growth: Growth,
-    /// The multiple of each quota that it may fill.
+    /// The factor by which the quota limits are multiplied for this write. It is greater than 1 for
+    /// transactions that only move or take items.
     pub(super) factor: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ScopeCount {
     pub(super) stored: Growth,
-    /// Partitions that had to be read.
+    /// The number of partition rows that the count had to read.
     pub(super) scanned: u64,
-    /// Whether some shard had no replica that answered.
+    /// Whether the count is missing a shard because none of that shard's replicas responded.
     pub(super) is_partial: bool,
 }
 
-/// A node's upper estimate of one scope's usage: the last count, and what the node has admitted
-/// since it began.
+/// A node's upper estimate of the usage in one quota scope: the last count, plus the writes that
+/// the node has admitted since that count began.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ScopeUsage {
-    /// With the time at which it ended.
+    /// The result of the last count, and the time in milliseconds at which that count ended.
     last_count: Option<(ScopeCount, u64)>,
     counts_begun: u64,
     in_flight: Growth,
-    /// Writes that ended before the running count began, and those that a partial count may have
-    /// missed. A whole count includes them.
+    /// The growth from writes that ended before the running count began, or that a partial count
+    /// may have missed. The next count that reaches all shards includes this growth.
     being_counted: Growth,
-    /// Writes that ended later.
+    /// The growth from writes that ended after the latest count began.
     ended: Growth,
 }
 
-/// When a scope is to be counted.
+/// Whether and when the usage of a quota scope must be recounted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Recount {
     NotYet,
@@ -83,12 +89,12 @@ pub(super) enum Recount {
 }
 
 impl QuotaScope {
-    /// The partitions of a bucket that begin with `prefix`.
+    /// Returns the scope of the partitions in `bucket` whose keys start with `prefix`.
     pub fn of_prefix(bucket: BucketId, prefix: &str) -> QuotaScope {
         QuotaScope(vec![(bucket, prefix.to_owned())])
     }
 
-    /// The partitions that a key may write to.
+    /// Returns the scope of all partitions that the access key may write to.
     pub fn of_key(key: &AccessKey) -> QuotaScope {
         let prefix = |bucket| {
             key.prefixes(bucket)
@@ -107,7 +113,8 @@ impl QuotaScope {
 }
 
 impl<T> PerScope<T> {
-    /// Calls `change` for the key, the user and the bucket, in the order in which they are locked.
+    /// Applies `change` to the values for the access key, the user and the bucket, in that order,
+    /// which is also the lock order.
     pub(super) fn map<U>(self, mut change: impl FnMut(T) -> U) -> PerScope<U> {
         PerScope {
             key: change(self.key),
@@ -130,15 +137,17 @@ impl<T> PerScope<T> {
 }
 
 impl PerScope<Quota> {
-    /// The quota of a write that has to fit into all three.
+    /// Combines the quotas of the access key, the user and the bucket into one quota that enforces
+    /// all three.
     pub(super) fn combined(self) -> Quota {
         self.key.and(self.user).and(self.bucket)
     }
 }
 
 impl CallerQuotas {
-    /// The quotas of the key, the user and the bucket, given their usage. The shards count the
-    /// bucket, so only its writes in flight are added to `bucket`.
+    /// Computes the quotas of the access key, the user and the bucket for a write, given the
+    /// `usage` of each scope. The shards count the bucket's stored usage, so only the writes in
+    /// flight are added to `bucket`.
     pub(super) fn quotas(
         &self,
         bucket: Quota,
@@ -189,8 +198,11 @@ impl CallerQuotas {
     }
 }
 
-/// A user's part of the `common` quotas: half of what the others leave, and more for moves of jobs.
-/// It is at least the user's own limit of bytes.
+/// Returns the share of the `common` quotas (of the access key and the bucket) that one user may
+/// fill.
+///
+/// The share is half of what the other users leave free, or more if the write only moves jobs
+/// (`is_move`). In bytes, it is never less than the user's own limit `bytes_max`.
 fn share(mut common: Quota, user: ScopeUsage, bytes_max: Option<u64>, is_move: bool) -> Quota {
     let part = |common: QuotaLimit, counted: i64| {
         let available = common.room().saturating_add(counted).unsigned_abs();
@@ -206,9 +218,9 @@ fn share(mut common: Quota, user: ScopeUsage, bytes_max: Option<u64>, is_move: b
         }
     };
 
-    // A user's allowance for tombstones can be far above its limit of bytes. Such users share only
-    // half of the common allowance, so that a few of them cannot use up what the others are
-    // promised.
+    // A user's allowance for tombstones can be far above the user's byte limit. Users with a byte
+    // limit therefore share only half of the common allowance, so that a few of them cannot use up
+    // the room that is guaranteed to other users.
     if bytes_max.is_some()
         && let Some(tombstones) = &mut common.tombstone_bytes
     {
@@ -240,7 +252,8 @@ fn add_used(limit: QuotaLimit, more: i64) -> QuotaLimit {
 }
 
 impl WriteDemand {
-    /// The demand of plain writes.
+    /// Estimates the quota that plain (non-transactional) writes need, assuming that each creates a
+    /// new item.
     pub fn of_writes<'w>(writes: impl IntoIterator<Item = &'w ItemWrite>) -> WriteDemand {
         let growth = |write: &ItemWrite| {
             let key_bytes = write.sort_key.as_str().len();
@@ -261,7 +274,7 @@ impl WriteDemand {
         let item = |key_bytes, bytes, expires| {
             Growth::of_new_item(&transaction.partition, key_bytes, bytes, expires)
         };
-        // A job that moves adds only the tombstone under its old key.
+        // Moving a job adds only the tombstone under its old key.
         let moved = |key_bytes| Growth {
             items: 0,
             bytes: 0,
@@ -277,7 +290,7 @@ impl WriteDemand {
                     item(key_bytes, bytes, value.expiry().is_some())
                 }
                 Some(ItemAction::Add { expiry, .. } | ItemAction::Touch(expiry)) => {
-                    // The longest sum.
+                    // Assume the longest possible decimal sum.
                     item(key_bytes, "-9223372036854775808".len(), expiry.is_some())
                 }
                 Some(ItemAction::Enqueue { value, .. }) => item(
@@ -297,7 +310,7 @@ impl WriteDemand {
             }) => items_max,
             TransactionBody::Take(_) | TransactionBody::Operations(_) => 0,
         };
-        // Only the leader knows the keys of the jobs.
+        // Only the leader knows the keys of the leased jobs, so assume the maximum key length.
         let moves = std::iter::repeat_n(moved(SORT_KEY_BYTES_MAX), leased);
 
         let growth = transaction
@@ -312,7 +325,9 @@ impl WriteDemand {
         }
     }
 
-    /// What has to be reserved. The coordinator refuses more than `quota` has room for.
+    /// Returns the amount to reserve: the write's growth, capped at the room left in `quota`.
+    /// Reserving more is unnecessary, because the coordinator rejects a write that exceeds that
+    /// room.
     pub(super) fn within(self, quota: Quota) -> Growth {
         self.growth.combine(quota.room(), i64::min)
     }
@@ -329,8 +344,9 @@ impl ScopeUsage {
         self.counts_begun
     }
 
-    /// Whether this node may admit `growth` without a new count. The other `nodes` do not learn
-    /// what it admits, so it gets only a part of the room.
+    /// Returns whether this node may admit `growth` without recounting the scope. The cluster's
+    /// `nodes` do not see each other's admitted writes, so each node may use only a fraction of the
+    /// remaining room between counts.
     pub(super) fn has_credit(&self, quota: Quota, growth: Growth, nodes: usize) -> bool {
         let parts = (QUOTA_CREDIT_DIVISOR * nodes.max(1) as u64).cast_signed();
         let uncounted = self.admitted().and(growth);
@@ -338,7 +354,7 @@ impl ScopeUsage {
         quota.check(at_all_nodes).is_ok()
     }
 
-    /// Whether a write has ended that no count includes.
+    /// Returns whether a write has added to the usage since the latest count began.
     pub(super) fn has_changed(&self) -> bool {
         self.ended != Growth::default()
     }
@@ -360,8 +376,9 @@ impl ScopeUsage {
         }
     }
 
-    /// How long the next count has to wait, so that the writes of a full caller do not keep a
-    /// thread counting.
+    /// Returns how many milliseconds must pass before the next count may start. The delay grows
+    /// with the size of the last count, so that a caller who keeps writing to a full quota cannot
+    /// keep a thread busy with counting.
     pub(super) fn delay_left_ms(&self, now_ms: u64) -> u64 {
         let (count, ended_ms) = self.last_count.unwrap_or_default();
         (ended_ms + count.scanned * QUOTA_PAGE_DELAY_MS / QUOTA_PAGE_ROWS as u64)
@@ -374,8 +391,10 @@ impl ScopeUsage {
         self.assert_invariants();
     }
 
-    /// A partial count frees nothing, because all that it lacks may be in the shards that did not
-    /// answer. It raises the estimate only if it finds more than that.
+    /// Records the result of a count that ended at `now_ms`.
+    ///
+    /// A partial count never lowers the usage estimate, because the missing usage may be in the
+    /// shards that did not respond. It raises the estimate only if it finds more than was expected.
     pub(super) fn end_count(&mut self, now_ms: u64, mut count: ScopeCount) {
         let expected = self.counted().and(self.being_counted);
         self.being_counted = Growth::default();
