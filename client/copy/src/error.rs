@@ -1,4 +1,4 @@
-//! Why a copy stopped.
+//! The errors that stop a copy.
 
 use std::path::PathBuf;
 use std::{fmt, io};
@@ -6,15 +6,19 @@ use std::{fmt, io};
 use crate::decision::Side;
 use crate::report::Finding;
 
-/// A copy that stopped. What it has written is recorded, so the next one resumes.
+/// An error that stopped a copy. The items written so far are recorded on disk, so running the copy
+/// again resumes it.
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
-    /// A call failed for a reason that does not lie in one item.
+    /// A request to the source or target server failed, for a reason that is not specific to one
+    /// item.
     #[error("at the {0}: {1}")]
     Server(Side, k2v_client::Error),
     #[error("{0}. --dry-run lists such items, and --skip-errors copies all others")]
     Refused(Finding),
-    /// The target looks like a copy, but the records know nothing of it.
+    /// The target appears to hold an earlier copy of the source, but no state records exist for
+    /// that copy. Items that are missing from the target may have been deleted there on purpose, so
+    /// nothing was written.
     #[error(
         "the target has items, but lacks {absent} of the source's, and {} has no record of a copy between them. \
          The target may have deleted those items, so no item was written. Give the endpoints, bucket names and --state \
@@ -22,24 +26,26 @@ pub enum CopyError {
         folder.display()
     )]
     Unrecorded {
-        /// The items that the target lacks.
+        /// The number of source items that are missing from the target.
         absent: u64,
-        /// Where the records were expected.
+        /// The directory in which the state records were expected.
         folder: PathBuf,
     },
-    /// The records cannot be read or written.
+    /// The state records in the given directory cannot be read or written.
     #[error("cannot use the copy's records in {}: {}. --state names another folder", .0.display(), .1)]
     State(PathBuf, io::Error),
-    /// Another process holds the records.
+    /// Another copy between the same buckets has locked the state directory.
     #[error("another copy between these buckets is running: wait until it ends")]
     Busy,
-    /// There is no default folder.
+    /// `--state` was not given, and there is no default state directory because the user has no
+    /// home directory.
     #[error("this user has no home folder: name a folder for the copy's records with --state")]
     NoStateFolder,
 }
 
 impl Side {
-    /// For `map_err`.
+    /// Returns a closure for `map_err` that wraps a client error in a [`CopyError::Server`] for
+    /// this side.
     pub fn failed(self) -> impl Fn(k2v_client::Error) -> CopyError {
         move |error| CopyError::Server(self, error)
     }

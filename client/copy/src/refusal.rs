@@ -1,4 +1,5 @@
-//! The items that a server refuses: foreseen from its limits, or recognised in its answer.
+//! Detects items that a server rejects, either in advance from the server's limits or afterwards
+//! from its error response.
 
 use crate::decision::ValueSet;
 use crate::state::Key;
@@ -6,7 +7,9 @@ use k2v_client::{Error, ItemLimits};
 
 pub(crate) const EMPTY_KEY: &str = "the key is empty, which no setting admits";
 
-/// Every reason for which the target would refuse an item, with the settings that would admit it.
+/// Predicts whether the target would reject an item. Returns the reasons, including the settings
+/// that would make the target accept the item, or `None` if no rejection is expected.
+///
 /// `limits` is `None` for a server without Troupe's extensions.
 pub(crate) fn foresee(
     (pk, sk): &Key,
@@ -64,7 +67,8 @@ pub(crate) fn foresee(
     (!reasons.is_empty()).then(|| reasons.join("; "))
 }
 
-/// Whether an error concerns a single item of a request, so that the other items may be accepted.
+/// Returns whether `error` can be caused by a single item of a request, so that the other items may
+/// succeed if they are sent without that item.
 pub(crate) fn is_refusal(error: &Error) -> bool {
     match error {
         Error::TooLarge(_)

@@ -1,4 +1,4 @@
-//! What a copy tells its user.
+//! The progress events and the final report of a copy.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,16 +6,18 @@ use std::fmt;
 use crate::decision::{Difference, Side};
 use crate::limits::{EXAMPLES_MAX, KEY_CHARS_MAX};
 
-/// An event of a running copy.
+/// A progress event, passed to the caller's callback while a copy runs.
 #[derive(Clone, Copy, Debug)]
 pub enum Progress<'a> {
-    /// This many items were compared in the present walk.
+    /// The number of items compared so far in the current walk (pass over both buckets).
     Compared(u64),
-    /// An item stays different. Each walk finds it again.
+    /// The copy found an item that it leaves different between the source and the target. The same
+    /// item is reported again in every walk.
     Found(&'a Finding),
 }
 
-/// An item that stays different, or a partition that cannot be read.
+/// An item that the copy leaves different between the source and the target, or a partition that
+/// cannot be read.
 #[derive(Clone, Debug)]
 pub struct Finding {
     pub(crate) pk: String,
@@ -24,26 +26,29 @@ pub struct Finding {
     pub(crate) reason: Option<String>,
 }
 
-/// The result of a copy or of a plan. Except for `copied` and `deleted`, it describes the last
-/// walk.
+/// The result of a copy or of a dry run. `copied` and `deleted` are totals over all walks (passes
+/// over both buckets). The other fields describe only the last walk.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// Items that were written, or in a plan would be.
+    /// The number of items written to the target, including deletions. In a dry run, the number
+    /// that would be written.
     pub copied: u64,
-    /// Those of them that deleted an item of the target.
+    /// How many of the `copied` items were deletions of an item that had a value at the target.
     pub deleted: u64,
-    /// Items that the last walk still had to write. Unless it is 0, the source still changes.
+    /// The number of items that the last walk (pass over both buckets) still had to write. After a
+    /// copy, a value above 0 means that the source is still changing.
     pub rest: u64,
-    /// Items that were equal already.
+    /// The number of items that were already equal in both buckets.
     pub equal: u64,
-    /// The number of items that stay different, by kind.
+    /// The number of items that still differ between the buckets, for each kind of difference.
     pub differences: BTreeMap<Difference, u64>,
-    /// The first few of each kind.
+    /// The first few differing items of each kind of difference.
     pub examples: Vec<Finding>,
 }
 
 impl Report {
-    /// A line for each kind of difference, with its count and the next step.
+    /// Returns one line of text for each kind of difference found, with the number of items and
+    /// what the user can do about them.
     pub fn advice(&self) -> impl Iterator<Item = String> {
         self.differences.iter().map(|(kind, count)| {
             let (what, next_step) = kind.words();

@@ -1,8 +1,9 @@
-//! Lists two buckets and their records side by side, in key order.
+//! Lists the items of two buckets and their state records together, in key order.
 //!
-//! An index omits a partition whose items are all deleted, and Garage's may lag. So a partition is
-//! read on both sides if either index or a record names it, and no item counts as absent because of
-//! an index. Small partitions that follow each other are read in one request.
+//! A bucket's index omits a partition whose items are all deleted, and Garage's index may lag
+//! behind writes. So a partition is read from both buckets if either index or a record names it,
+//! and an item is never assumed to be absent just because an index omits its partition. Consecutive
+//! small partitions are read in one request.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ use crate::refusal::{EMPTY_KEY, is_refusal};
 use crate::report::Finding;
 use crate::state::{Key, Records, State};
 
-/// One key in all three places.
+/// The source item, the target item and the state record for one key.
 pub(crate) struct Triple {
     pub(crate) key: Key,
     pub(crate) source: Option<Item>,
@@ -27,7 +28,8 @@ pub(crate) struct Triple {
     pub(crate) record: Record,
 }
 
-/// The listing. It holds one page of each bucket.
+/// A merged listing of the source bucket, the target bucket and the state records, in key order. It
+/// keeps one page of each bucket in memory.
 pub(crate) struct SideBySide<'a> {
     source: Cursor<'a>,
     target: Cursor<'a>,
@@ -37,20 +39,20 @@ pub(crate) struct SideBySide<'a> {
     partition: Option<String>,
 }
 
-/// The position in one bucket.
+/// The position of the listing in one of the two buckets.
 struct Cursor<'a> {
     side: Side,
     bucket: Option<&'a Bucket>,
     partitions: Lookahead<Partitions, PartitionCounts>,
-    /// The next partitions of both indexes.
+    /// The partitions to visit next, taken from the indexes of both buckets.
     upcoming: BTreeMap<String, Upcoming>,
     items: Lookahead<BoxStream<'static, Result<Entry, Error>>, Entry>,
 }
 
 enum Upcoming {
-    /// It has these items.
+    /// The partition has already been read completely, and contains these items.
     Read(Vec<Entry>),
-    /// It is to be read in pages of so many items.
+    /// The partition has not been read yet. The value is the number of items to request per page.
     Paged(u64),
 }
 
@@ -60,7 +62,8 @@ struct Lookahead<S, T> {
 }
 
 impl<'a> SideBySide<'a> {
-    /// A target that does not exist is empty.
+    /// Starts a listing of the partitions whose keys begin with `prefix`. `target` is `None` if the
+    /// target bucket does not exist, and is then treated as empty.
     pub(crate) fn new(
         source: &'a Bucket,
         target: Option<&'a Bucket>,
@@ -84,8 +87,10 @@ impl<'a> SideBySide<'a> {
         })
     }
 
-    /// The next key. After [`CopyError::Refused`], the listing can continue with the next
-    /// partition.
+    /// Returns the items and the record for the next key, or `None` at the end of the listing.
+    ///
+    /// [`CopyError::Refused`] means that a partition cannot be read or copied. The next call then
+    /// continues with the following partition.
     pub(crate) async fn next(&mut self) -> Result<Option<Triple>, CopyError> {
         loop {
             if let Some(pk) = self.partition.take() {
@@ -95,7 +100,7 @@ impl<'a> SideBySide<'a> {
                     return triple;
                 }
 
-                // The partition has ended or failed: skip the records that it has left.
+                // The partition has ended or failed, so skip its remaining records.
                 while self
                     .records
                     .next_if(|key| key.0 == pk)
@@ -105,8 +110,8 @@ impl<'a> SideBySide<'a> {
                 triple?;
             }
 
-            // The next partition is the first that the source has, or that an earlier copy
-            // recorded.
+            // The next partition is the one with the lowest key that is in either index or in the
+            // records of an earlier copy.
             if self.source.upcoming.is_empty() {
                 self.read_ahead().await?;
             }
@@ -136,8 +141,11 @@ impl<'a> SideBySide<'a> {
         }
     }
 
-    /// Takes partitions from the indexes up to the first large one, so that the small ones do not
-    /// grow stale behind it.
+    /// Fetches the next partition keys from both indexes, and reads the small partitions in one
+    /// request per bucket.
+    ///
+    /// Stops at the first large partition, because partitions read beyond it would become stale
+    /// while the large partition is processed.
     async fn read_ahead(&mut self) -> Result<(), CopyError> {
         let mut small = Vec::new();
         while small.len() < REQUEST_PARTITIONS_MAX {
@@ -214,21 +222,28 @@ impl<'a> Cursor<'a> {
             .map(|next| &next.partition_key))
     }
 
-    /// Makes a partition upcoming, and returns whether it is small on this side.
+    /// Adds partition `pk` to `upcoming`, with a page size based on its index counts. Returns
+    /// whether the partition is small enough in this bucket to share a request with other
+    /// partitions.
     fn announce(&mut self, pk: &str) -> bool {
         let counts = self
             .partitions
             .next
             .take_if(|next| next.partition_key == pk);
         let (items, bytes) = counts.map_or((0, 0), |counts| (counts.entries, counts.bytes));
-        // Garage bounds a page only by its number of items, so that number follows their mean size.
+        // Garage limits a page only by its number of items, so derive that number from the mean
+        // item size.
         let page_size = REQUEST_BYTES_MAX as u64 / (bytes / items.max(1)).max(1);
         self.upcoming
             .insert(pk.into(), Upcoming::Paged(page_size.clamp(1, PAGE_SIZE)));
         items < SMALL_PARTITION_ITEMS && bytes < (REQUEST_BYTES_MAX / REQUEST_PARTITIONS_MAX) as u64
     }
 
-    /// Partitions that do not come whole, or beside a refused one, stay paged.
+    /// Reads several small partitions in one request, and stores their items in `upcoming`.
+    ///
+    /// A partition that does not fit in one page is left to be read page by page later. If the
+    /// server rejects the request because of one partition, the same applies to all partitions in
+    /// `queries`.
     async fn read_small(&mut self, queries: &[BatchRead]) -> Result<(), CopyError> {
         let Some(bucket) = self.bucket.filter(|_| queries.len() > 1) else {
             return Ok(());

@@ -1,5 +1,5 @@
-//! The records of one pair of buckets, on disk. They are only read and written in key order, so
-//! memory does not grow with their number.
+//! Stores the state records of one pair of buckets on disk. Records are only read and written in
+//! key order, so memory use does not grow with their number.
 //!
 //! ```text
 //! lock         locked by the running copy
@@ -7,9 +7,10 @@
 //! journal-v1   a line [number, [[[pk, sk], record], …]] for each batch of the last walk
 //! ```
 //!
-//! A batch is journaled with its intents before it is written, and again under the same number
-//! afterwards. Each line is synced, so a crash can tear only the last one. The next walk first
-//! folds the journal into the records, which is idempotent.
+//! Before a batch is written to the target, its records are appended to the journal with the
+//! intended writes. Afterwards the updated records are appended under the same batch number. Each
+//! line is synced, so a crash can leave only the last line incomplete. The next walk starts by
+//! merging the journal into the records file, which is idempotent.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Write};
@@ -28,13 +29,14 @@ pub(crate) type Row = (Key, Record);
 const RECORDS: &str = "records-v1";
 const JOURNAL: &str = "journal-v1";
 
-/// The locked folder.
+/// The state directory of one pair of buckets. The directory is locked against other copies while
+/// this value exists.
 pub(crate) struct State {
     folder: PathBuf,
     _lock: File,
 }
 
-/// A cursor over the records.
+/// A cursor that reads the records file in key order.
 #[derive(Default)]
 pub(crate) struct Records {
     file: Option<BufReader<File>>,
@@ -44,7 +46,7 @@ pub(crate) struct Records {
 impl State {
     pub(crate) fn open(folder: PathBuf) -> Result<Self, CopyError> {
         let mut builder = DirBuilder::new();
-        // The records hold the items' keys.
+        // Only the owner gets access, because the records contain the keys of the items.
         #[cfg(unix)]
         std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
         let lock = builder
@@ -65,12 +67,14 @@ impl State {
         &self.folder
     }
 
-    /// For `map_err`.
+    /// Returns a closure for `map_err` that wraps an I/O error in a [`CopyError::State`] for this
+    /// directory.
     pub(crate) fn failed(&self) -> impl Fn(io::Error) -> CopyError {
         |error| CopyError::State(self.folder.clone(), error)
     }
 
-    /// Begins a walk, and returns all that earlier walks have journaled.
+    /// Prepares the state for a new walk: merges the previous walk's journal into the records file,
+    /// and starts an empty journal. Returns a cursor over the records.
     pub(crate) fn begin(&self) -> io::Result<Records> {
         if let Some(mut journal) = open_if_present(&self.folder.join(JOURNAL))?
             && !journal.fill_buf()?.is_empty()
@@ -82,8 +86,10 @@ impl State {
         Records::open(&self.folder.join(RECORDS))
     }
 
-    /// Stores a batch durably. Its keys ascend, and follow those of lower numbers. An empty record
-    /// removes the row.
+    /// Appends the records of batch `number` to the journal, and syncs the file.
+    ///
+    /// The keys in `rows` must be in ascending order, and greater than the keys of all batches with
+    /// lower numbers. An empty record deletes the stored record for its key.
     pub(crate) fn journal(&self, number: u64, rows: &[Row]) -> io::Result<()> {
         let mut file = BufWriter::new(
             File::options()
@@ -103,7 +109,7 @@ impl State {
         let mut next = read_batch(&mut journal)?;
         while let Some((number, rows)) = next {
             next = read_batch(&mut journal)?;
-            // A later entry for the same batch replaces this one.
+            // If the next journal entry has the same batch number, it supersedes this entry.
             if next
                 .as_ref()
                 .is_some_and(|(following, _)| *following == number)
@@ -111,7 +117,8 @@ impl State {
                 continue;
             }
 
-            // Merge by key. A row replaces the old record, and an empty one removes it.
+            // Merge by key. A journal row replaces the old record, and a row with an empty record
+            // deletes it.
             for row in rows {
                 while let Some(earlier) = old.next_if(|key| *key < row.0)? {
                     write_line(&mut new, &earlier)?;
@@ -129,7 +136,8 @@ impl State {
         write_line(&mut new, &None::<Row>)?;
         new.into_inner()?.sync_all()?;
 
-        // Not every file system of Windows replaces a file that is open.
+        // Close the old file first, because some file systems on Windows cannot replace an open
+        // file.
         drop(old);
         fs::rename(draft, path)?;
         self.sync_folder()
@@ -184,7 +192,8 @@ fn open_if_present(path: &Path) -> io::Result<Option<BufReader<File>>> {
     }
 }
 
-/// `None` at the end of the journal, and for a torn last line.
+/// Reads the next batch number and its rows from the journal. Returns `None` at the end of the
+/// journal, or if a crash left the last line incomplete.
 fn read_batch(journal: &mut BufReader<File>) -> io::Result<Option<(u64, Vec<Row>)>> {
     match read_line(journal) {
         Err(error) if error.kind() == ErrorKind::InvalidData && journal.fill_buf()?.is_empty() => {

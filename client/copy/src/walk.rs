@@ -1,5 +1,6 @@
-//! One walk through both buckets. It carries out the decisions in batches: journal the intents,
-//! write, read back, and journal the result.
+//! A *walk* is one pass over both buckets that compares each item and carries out the decision.
+//! Writes are done in batches: journal the intended writes, write them, read the items back, and
+//! journal the results.
 
 use crate::decision::{
     Decision, Difference, Digest, Observation, Options, Record, Side, ValueSet, decide,
@@ -24,8 +25,8 @@ use std::time::UNIX_EPOCH;
 use tokio::time::{Instant, sleep_until};
 
 impl Copier<'_> {
-    /// Finds what [`run`](Self::run) would do, and writes to neither bucket. `target` is `None` if
-    /// it does not exist yet.
+    /// Performs a dry run: reports what [`run`](Self::run) would do, without writing to either
+    /// bucket. `target` is `None` if the target bucket does not exist yet.
     pub async fn plan(
         &self,
         target: Option<&Bucket>,
@@ -40,8 +41,11 @@ impl Copier<'_> {
         })
     }
 
-    /// Walks through both buckets until a walk writes nothing, which verifies the copy, or until it
-    /// is clear that the source keeps changing. The future may be dropped at any time.
+    /// Copies the source bucket to `target`.
+    ///
+    /// Makes passes over both buckets until a pass has nothing to write, which verifies the copy.
+    /// If the source keeps changing, stops after a fixed number of passes and returns a report
+    /// whose `rest` is above 0. The future can safely be dropped at any time.
     pub async fn run(
         &self,
         target: &Bucket,
@@ -70,7 +74,7 @@ impl Copier<'_> {
 struct Walk<'a> {
     copier: &'a Copier<'a>,
     state: &'a State,
-    /// The bucket to write to. `None` in a plan.
+    /// The bucket to write to. `None` in a dry run.
     target: Option<&'a Bucket>,
     progress: &'a mut dyn FnMut(Progress<'_>),
     report: Report,
@@ -80,17 +84,17 @@ struct Walk<'a> {
 #[derive(Default)]
 struct Batch {
     number: u64,
-    /// The records that change.
+    /// The state records that this batch changes, with their keys.
     rows: Vec<Row>,
     transfers: Vec<Transfer>,
     bytes: usize,
 }
 
-/// An item to write.
+/// The pending writes that copy one item to the target.
 struct Transfer {
-    /// Its index in the batch's rows.
+    /// The index of the item's record in the batch's `rows`.
     row: usize,
-    /// The target's item that the decision rests on.
+    /// The state of the target's item when the decision to write was made.
     replaces: Observation,
     writes: Vec<BatchInsert>,
 }
@@ -153,7 +157,9 @@ impl<'a> Walk<'a> {
                         .rows
                         .push((triple.key, record.intend(source, target, now_s)));
                 }
-                // Deleting a refused item at the source settles it.
+                // The target would reject the tombstone, but neither side has a value, so count the
+                // item as equal. A user can therefore resolve a rejected item by deleting it at the
+                // source.
                 Err(_) if !source.is_live() && !target.is_live() => self.report.equal += 1,
                 Err(reason) => {
                     self.found(finding(
@@ -170,7 +176,10 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Adds the writes for the next row to the batch, or returns why the target would refuse them.
+    /// Adds the writes that copy one item to the current batch. The caller must then push the
+    /// item's record to the batch's `rows`.
+    ///
+    /// Returns the reason as an error if the target's limits show that it would reject the item.
     fn stage(
         &mut self,
         Triple {
@@ -245,8 +254,12 @@ impl<'a> Walk<'a> {
             .map_err(self.state.failed())
     }
 
-    /// Writes the batch and reads it back. If a write fails, this returns its error, and leaves in
-    /// the batch only the items that are unchanged at the target. Those can be sent again.
+    /// Sends the batch's writes to the target, reads the items back, and updates their records in
+    /// the batch.
+    ///
+    /// Returns `Ok(Some(error))` if a write request failed. If the outcome of that request is
+    /// unknown, the unacknowledged items that are still unchanged at the target stay in the batch,
+    /// so that they can be sent again. Returns `Err` if reading back fails.
     async fn send(&mut self, target: &Bucket) -> Result<Option<Error>, CopyError> {
         let mut transfers = std::mem::take(&mut self.batch.transfers);
         let mut writer = Writer::new(target.clone(), OnRefusal::Continue);
@@ -259,7 +272,7 @@ impl<'a> Walk<'a> {
             tokio::time::sleep(RESEND_BACKOFF).await;
         }
 
-        // Refused items are reported, and not sent again.
+        // Report the rejected items, and do not send them again.
         for refusal in writer.refused {
             let Some(at) = transfers
                 .iter()
@@ -288,7 +301,7 @@ impl<'a> Walk<'a> {
             self.found(finding);
         }
 
-        // Read the others back, and record what the target holds now.
+        // Read the remaining items back, and record their current state at the target.
         let keys = transfers
             .iter()
             .map(|transfer| &self.batch.rows[transfer.row].0);
@@ -340,9 +353,11 @@ fn finding((pk, sk): &Key, difference: Difference, reason: Option<String>) -> Fi
     }
 }
 
-/// The policy that a copy's clients need. They wait out a restart or a rate limit, but never repeat
-/// a write that may have been applied: it would revive a value that a client has deleted in
-/// between.
+/// Returns the retry policy that the clients used for a copy must have.
+///
+/// The policy retries long enough to outlast a server restart or a rate limit. It never retries a
+/// write that may have been applied, because the retry could bring back a value that an application
+/// has deleted in the meantime.
 pub fn retry_policy() -> RetryPolicy {
     RetryPolicy::default()
         .retry_writes(RetryWrites::Never)
@@ -350,12 +365,13 @@ pub fn retry_policy() -> RetryPolicy {
         .deadline(k2v_client::limits::DEADLINE_MAX)
 }
 
-/// The name of a bucket in the records.
+/// Identifies a bucket in the state records, by a hash of its endpoint and name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Location(pub(crate) Digest);
 
 impl Location {
-    /// The bucket of this name at this endpoint.
+    /// Returns the identifier of `bucket` at `endpoint`. The endpoint's case and trailing slashes
+    /// are ignored, and `localhost` with a port is treated as `127.0.0.1`.
     pub fn new(endpoint: &str, bucket: &str) -> Self {
         let endpoint = endpoint.trim_end_matches('/').to_ascii_lowercase();
         Self(Digest::of([
@@ -364,7 +380,10 @@ impl Location {
         ]))
     }
 
-    /// The folder for the records of copies between two buckets, in either direction.
+    /// Returns the directory that stores the state records of copies between this bucket and
+    /// `other`. Both directions use the same directory.
+    ///
+    /// Returns `None` if `options` names no state directory and the user has no home directory.
     pub fn folder(self, other: Self, options: &Options) -> Option<PathBuf> {
         Some(
             options
@@ -374,30 +393,38 @@ impl Location {
     }
 }
 
-/// A copy from one bucket to another.
+/// Copies one bucket to another. The fields are the settings of the copy, and [`run`](Self::run)
+/// performs it.
 #[derive(Debug)]
 pub struct Copier<'a> {
     /// The bucket to read.
     pub source: &'a Bucket,
-    /// The name of the source.
+    /// Identifies the source bucket in the state records.
     pub from: Location,
-    /// The name of the target.
+    /// Identifies the target bucket in the state records.
     pub to: Location,
-    /// What the target [accepts](k2v_client::K2vClient::item_limits).
+    /// The target server's [limits on items](k2v_client::K2vClient::item_limits), or `None` for a
+    /// server without Troupe's extensions.
     pub limits: Option<ItemLimits>,
     /// Only partitions whose key begins with this are copied.
     pub prefix: &'a str,
-    /// Whether the target was made for this source. Its gaps may then be deletes even if the two
-    /// share no key.
+    /// Whether the target bucket was created specifically to receive this source.
+    ///
+    /// If so, a non-empty target without state records is treated as an earlier copy even if it
+    /// shares no key with the source. Items that are missing from the target may then have been
+    /// deleted there, so the copy fails with [`CopyError::Unrecorded`] instead of writing them.
     pub is_dedicated: bool,
-    /// What the user allows.
+    /// The user's command-line options, such as whether the copy may overwrite or delete items.
     pub options: &'a Options,
-    /// When the command began. The copy is to include all writes before that.
+    /// When the command started. The copy must include all writes made before this time, so a copy
+    /// from Garage waits until Garage's index has had time to list them.
     pub started: Instant,
 }
 
 impl Copier<'_> {
-    /// The arguments of a decision.
+    /// Returns the inputs of `decide` for one key: the state of the source item, the state of the
+    /// target item, and the record, updated if either item shows that an intended write was
+    /// applied.
     pub(crate) fn observe(&self, triple: &Triple) -> (Observation, Observation, Record) {
         let source = Observation::new(self.from.0, triple.source.as_ref());
         let target = Observation::new(self.to.0, triple.target.as_ref());
@@ -432,9 +459,13 @@ impl Copier<'_> {
         Ok(state)
     }
 
-    /// Refuses to fill the gaps of a target that shares keys with the source, if no record fits
-    /// these buckets. The records of an earlier copy are then lost, and the gaps may be deletes.
-    /// Usually the first item ends this check.
+    /// Checks that the copy will not bring back deleted items because the state records of an
+    /// earlier copy were lost.
+    ///
+    /// Fails with [`CopyError::Unrecorded`] if the target lacks some of the source's items and
+    /// looks like an earlier copy, but no record matches an item of either bucket. The target looks
+    /// like a copy if it shares an unrecorded key with the source, or if `is_dedicated` is set and
+    /// there are no records. Usually the first item matches its record, which ends the check.
     async fn check_records(&self, target: &Bucket, state: &State) -> Result<(), CopyError> {
         if target
             .read_index(&KeyRange::all().limit(1))
@@ -476,11 +507,16 @@ impl Copier<'_> {
     }
 }
 
-/// The result of reading one item: a page that may be empty, or the error for its key.
+/// The result of reading one item: a page that is empty if the item does not exist, or the error
+/// with which the server rejected the read.
 type ReadResult = Result<Page<Entry>, Error>;
 
-/// Reads items. The request is split in half if the response is too large or the server refuses a
-/// key.
+/// Reads one item for each of `queries`, and returns a separate result for each query, in the same
+/// order.
+///
+/// If the response is too large or the server rejects a key, the request is split in half
+/// repeatedly, so that only the offending query gets the error. Any other error fails the whole
+/// call.
 pub fn read_all<'a>(
     bucket: &'a Bucket,
     queries: &'a [BatchRead],
@@ -506,7 +542,8 @@ pub fn read_all<'a>(
     })
 }
 
-/// Reads a single item, whose value then comes as raw bytes instead of base64.
+/// Reads the item of `query` with `ReadItem`, for an item that is too large for a batch response.
+/// `ReadItem` returns a single value as raw bytes, which is smaller than base64.
 async fn read_alone(bucket: &Bucket, query: &BatchRead) -> Result<ReadResult, Error> {
     let sk = query.range.start.clone().unwrap_or_default();
     let items = match bucket.read_item(&query.partition_key, &sk).await {

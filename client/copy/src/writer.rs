@@ -1,4 +1,4 @@
-//! Batches many writes into few requests, and tracks the outcome of each item.
+//! Combines many writes into few requests, and tracks which items were acknowledged or rejected.
 
 use std::collections::VecDeque;
 
@@ -8,34 +8,36 @@ use k2v_client::{BatchInsert, Bucket, Error, Expiry, Value};
 use crate::limits::{REQUEST_BYTES_MAX, REQUEST_WRITES_MAX};
 use crate::refusal::is_refusal;
 
-/// The writes for one item. They are sent in one request.
+/// The writes for one item. They are sent in the same request, unless that request is too large for
+/// the server.
 #[derive(Debug)]
 pub struct Change {
-    /// The caller's number for it, such as a line of input.
+    /// A number that the caller chooses to identify this change, such as a line number of the
+    /// input.
     pub number: u64,
-    /// One write for each value.
+    /// One write for each value of the item.
     pub writes: Vec<BatchInsert>,
 }
 
-/// An item that the server refuses to write or to read.
+/// An item that the server refused to write or to read, with the server's error.
 #[derive(Debug)]
 pub struct Refusal {
-    /// The number of its [`Change`].
+    /// The `number` of the [`Change`] that was rejected.
     pub number: u64,
     /// The partition key.
     pub pk: String,
     /// The sort key.
     pub sk: String,
-    /// The server's reason.
+    /// The error with which the item was rejected.
     pub error: Error,
 }
 
-/// Why a writer stopped.
+/// The error that stopped a [`Writer`].
 #[derive(Debug)]
 pub enum WriteFailure {
-    /// An item was refused, with [`OnRefusal::Stop`].
+    /// The server rejected an item, and the writer was created with [`OnRefusal::Stop`].
     Refused(Box<Refusal>),
-    /// A request failed for a reason that does not lie in one item.
+    /// A request failed for a reason that is not specific to one item.
     Failed(Error),
 }
 
@@ -48,32 +50,34 @@ impl WriteFailure {
     }
 }
 
-/// What happens when the server refuses an item.
+/// What a [`Writer`] does when the server rejects an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnRefusal {
-    /// Stop with that error.
+    /// Stop, and return [`WriteFailure::Refused`].
     Stop,
-    /// Record it in [`Writer::refused`] and continue.
+    /// Add the rejected item to [`Writer::refused`], and continue with the next item.
     Continue,
 }
 
-/// Collects writes into requests.
+/// Buffers writes to one bucket, and sends them in batch requests.
 #[derive(Debug)]
 pub struct Writer {
     bucket: Bucket,
     on_refusal: OnRefusal,
-    /// The pending changes, in the order of pushing. After an error, the unacknowledged ones.
+    /// The changes that the server has neither acknowledged nor rejected yet, in the order in which
+    /// they were pushed.
     waiting: VecDeque<Change>,
     waiting_writes: usize,
     waiting_bytes: usize,
     /// How many items the server has acknowledged.
     pub acknowledged: u64,
-    /// The refused items, for the caller to take.
+    /// The items that the server has rejected, collected with [`OnRefusal::Continue`]. The caller
+    /// may drain this list.
     pub refused: Vec<Refusal>,
 }
 
 impl Writer {
-    /// A writer that sends changes in the order of pushing.
+    /// Creates a writer for `bucket`. Changes are sent in the order in which they are pushed.
     pub fn new(bucket: Bucket, on_refusal: OnRefusal) -> Self {
         Self {
             bucket,
@@ -86,7 +90,8 @@ impl Writer {
         }
     }
 
-    /// Adds a change, after sending the earlier ones if their request is full.
+    /// Adds a change to the buffer. If the change does not fit in one request with the buffered
+    /// changes, first sends the buffered changes.
     pub async fn push(&mut self, change: Change) -> Result<(), WriteFailure> {
         let bytes: usize = change
             .writes
@@ -105,7 +110,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Sends the pending changes. A refused request is split in half repeatedly until the offending
+    /// Sends all buffered changes.
+    ///
+    /// If the server rejects a request, the request is split in half repeatedly until the offending
     /// item is found. This is safe because servers validate a whole batch before they apply any of
     /// it.
     pub async fn flush(&mut self) -> Result<(), WriteFailure> {
@@ -135,9 +142,11 @@ impl Writer {
         Ok(())
     }
 
-    /// Sends writes in one request. A single value without a condition is sent raw: in a batch's
-    /// JSON it would be a third longer, and could exceed the server's request limit although it is
-    /// within the value limit.
+    /// Sends `writes` in one request.
+    ///
+    /// A single value without a condition is sent as raw bytes with `InsertItem`. In a batch,
+    /// base64 would make the value a third larger, so it could exceed the server's request size
+    /// limit although it is within the value size limit.
     async fn send(&self, writes: &[BatchInsert]) -> Result<(), Error> {
         let [
             BatchInsert {
@@ -172,8 +181,11 @@ impl Writer {
         }
     }
 
-    /// Retries the first pending item after a refusal, one value per request, because its values
-    /// together may have been too large.
+    /// Handles the first buffered change after the server has rejected it with `error`.
+    ///
+    /// If the item has several values and the error is `TooLarge`, retries with one request per
+    /// value, because only their total size may be the problem. Otherwise, or if a value is
+    /// rejected again, passes the item to [`Self::refuse`].
     async fn send_separately(&mut self, mut error: Error) -> Result<(), WriteFailure> {
         let Some(change) = self.waiting.front() else {
             return Ok(());
@@ -212,7 +224,8 @@ impl Writer {
         })
     }
 
-    /// Records a refusal, or fails with it.
+    /// Handles a rejected item: adds it to `refused` with [`OnRefusal::Continue`], or returns it as
+    /// an error with [`OnRefusal::Stop`].
     pub fn refuse(&mut self, refusal: Refusal) -> Result<(), WriteFailure> {
         match self.on_refusal {
             OnRefusal::Stop => Err(WriteFailure::Refused(Box::new(refusal))),
@@ -223,8 +236,8 @@ impl Writer {
         }
     }
 
-    /// The numbers that were pushed but neither acknowledged nor refused. Empty unless a flush has
-    /// failed.
+    /// Returns the `number` of each change that was pushed but has been neither acknowledged nor
+    /// rejected. The list is empty after a successful flush.
     pub fn unacknowledged(&self) -> Vec<u64> {
         self.waiting.iter().map(|change| change.number).collect()
     }

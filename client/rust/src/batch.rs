@@ -31,13 +31,15 @@ pub struct BatchInsert {
     /// The sort key.
     #[serde(rename = "sk")]
     pub sort_key: String,
-    /// The token of the last read of the item; `None` adds a concurrent value.
+    /// The causality token from the last read of the item. The write replaces the values that the
+    /// token covers. With `None`, the write adds a concurrent value.
     #[serde(rename = "ct")]
     pub token: Option<CausalityToken>,
-    /// The new value; a tombstone deletes.
+    /// The value to write, or a tombstone to delete the item.
     #[serde(rename = "v")]
     pub value: Value,
-    /// What the item must be. A write with both a condition and a token is refused.
+    /// A condition that the item must satisfy for the write to be applied. A write with both a
+    /// condition and a token is rejected.
     #[serde(rename = "if", skip_serializing_if = "Option::is_none")]
     pub condition: Option<Condition>,
     /// When the value expires; `None` means never.
@@ -46,7 +48,8 @@ pub struct BatchInsert {
 }
 
 impl BatchInsert {
-    /// Writes a value concurrently with the existing ones.
+    /// Creates a write without a causality token, which adds `value` as a concurrent value beside
+    /// any existing values.
     pub fn new(pk: impl Into<String>, sk: impl Into<String>, value: impl Into<Value>) -> Self {
         let partition_key = pk.into();
         let sort_key = sk.into();
@@ -60,12 +63,12 @@ impl BatchInsert {
         }
     }
 
-    /// Deletes what `token` covers.
+    /// Creates a write that deletes the values that `token` covers.
     pub fn delete(pk: impl Into<String>, sk: impl Into<String>, token: &CausalityToken) -> Self {
         Self::new(pk, sk, Value::Tombstone).token(token)
     }
 
-    /// Replaces what `token` covers.
+    /// Sets the causality token, so that the write replaces the values that `token` covers.
     pub fn token(mut self, token: &CausalityToken) -> Self {
         self.token = Some(token.clone());
         self
@@ -85,19 +88,19 @@ pub struct BatchRead {
     /// The range of sort keys.
     #[serde(flatten)]
     pub range: KeyRange,
-    /// Only the item whose sort key is the range's `start`.
+    /// Whether to read only the item whose sort key is the range's `start`.
     pub single_item: bool,
-    /// Only items with several concurrent values.
+    /// Whether to return only items that have several concurrent values.
     pub conflicts_only: bool,
-    /// Include items that hold only tombstones.
+    /// Whether to also return deleted items, which contain only tombstones.
     pub tombstones: bool,
-    /// Include the ETag of each item.
+    /// Whether to return the ETag of each item.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub etags: bool,
 }
 
 impl BatchRead {
-    /// The items of a range.
+    /// Creates a query for the items of partition `pk` whose sort keys are in `range`.
     pub fn range(pk: impl Into<String>, range: KeyRange) -> Self {
         Self {
             partition_key: pk.into(),
@@ -109,7 +112,8 @@ impl BatchRead {
         }
     }
 
-    /// One item. If there is none, or it is deleted, the page is empty.
+    /// Creates a query for one item. The resulting page is empty if the item does not exist or is
+    /// deleted.
     pub fn item(pk: impl Into<String>, sk: impl Into<String>) -> Self {
         Self {
             single_item: true,
@@ -117,21 +121,21 @@ impl BatchRead {
         }
     }
 
-    /// Leaves out items that hold a single value.
+    /// Restricts the query to items that have several concurrent values.
     #[must_use]
     pub fn conflicts_only(mut self) -> Self {
         self.conflicts_only = true;
         self
     }
 
-    /// Includes items that hold only tombstones.
+    /// Makes the query also return deleted items, which contain only tombstones.
     #[must_use]
     pub fn tombstones(mut self) -> Self {
         self.tombstones = true;
         self
     }
 
-    /// Includes the ETag of each item.
+    /// Makes the query return the ETag of each item.
     #[must_use]
     pub fn etags(mut self) -> Self {
         self.etags = true;
@@ -146,7 +150,7 @@ impl BatchRead {
 pub struct BatchDelete {
     /// The partition to delete from.
     pub partition_key: String,
-    /// Only sort keys that begin with this.
+    /// If set, only items whose sort key begins with this prefix are deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
     /// The first sort key to delete, included.
@@ -155,12 +159,12 @@ pub struct BatchDelete {
     /// The end of the range, excluded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub end: Option<String>,
-    /// Only the item whose sort key is `start`.
+    /// Whether to delete only the item whose sort key is `start`.
     pub single_item: bool,
 }
 
 impl BatchDelete {
-    /// Every item of a partition.
+    /// Creates a query that deletes every item of partition `pk`.
     pub fn all(pk: impl Into<String>) -> Self {
         Self {
             partition_key: pk.into(),
@@ -171,7 +175,7 @@ impl BatchDelete {
         }
     }
 
-    /// One item.
+    /// Creates a query that deletes one item.
     pub fn item(pk: impl Into<String>, sk: impl Into<String>) -> Self {
         Self {
             start: Some(sk.into()),
@@ -200,7 +204,8 @@ struct WireDeleted {
     deleted_items: u64,
 }
 
-/// One page for each of `sent` read queries.
+/// Parses a `ReadBatch` response into one page per query. Fails if the number of pages differs from
+/// `sent`, the number of queries in the request.
 pub(crate) fn parse_pages(body: &[u8], sent: usize) -> Result<Vec<Page<Entry>>, InvalidResponse> {
     let pages: Vec<WirePage<WireEntry>> = serde_json::from_slice(body)?;
     check_count(sent, pages.len())?;
@@ -219,7 +224,7 @@ pub(crate) fn parse_pages(body: &[u8], sent: usize) -> Result<Vec<Page<Entry>>, 
         .collect()
 }
 
-/// The page of one query for keys only.
+/// Parses the response to a `ReadBatch` with a single `keysOnly` query into a page of sort keys.
 pub(crate) fn parse_keys(body: &[u8]) -> Result<Page<String>, InvalidResponse> {
     #[derive(Deserialize)]
     struct WireKey {
@@ -233,7 +238,8 @@ pub(crate) fn parse_keys(body: &[u8]) -> Result<Page<String>, InvalidResponse> {
     })
 }
 
-/// One count of deleted items for each of `sent` delete queries.
+/// Parses a `DeleteBatch` response into the number of deleted items per query. Fails if the number
+/// of results differs from `sent`, the number of queries in the request.
 pub(crate) fn parse_deleted(body: &[u8], sent: usize) -> Result<Vec<u64>, InvalidResponse> {
     let results: Vec<WireDeleted> = serde_json::from_slice(body)?;
     check_count(sent, results.len())?;
@@ -262,20 +268,21 @@ pub(crate) fn check_count(sent: usize, received: usize) -> Result<(), InvalidRes
     }
 }
 
-/// A partition, as [`read_index`](crate::Bucket::read_index) lists it.
+/// The key and the item counts of one partition, as returned by
+/// [`read_index`](crate::Bucket::read_index).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PartitionCounts {
     /// The partition key.
     #[serde(rename = "pk")]
     pub partition_key: String,
-    /// Items that hold a value.
+    /// The number of items that have at least one value other than a tombstone.
     pub entries: u64,
-    /// Items that hold several concurrent values.
+    /// The number of items that have several concurrent values.
     pub conflicts: u64,
-    /// Values that are not tombstones.
+    /// The number of values in the partition, not counting tombstones.
     pub values: u64,
-    /// The total length of the values.
+    /// The total size of the partition's values, in bytes.
     pub bytes: u64,
 }
 

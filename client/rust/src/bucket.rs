@@ -1,4 +1,4 @@
-//! A handle on one bucket: the nine calls.
+//! [`Bucket`], the handle that provides the nine calls of the K2V protocol for one bucket.
 
 use crate::batch::{
     self, BatchDelete, BatchInsert, BatchRead, PartitionCounts, parse_deleted, parse_pages,
@@ -18,13 +18,14 @@ use futures_util::TryFutureExt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// One bucket of a server, with the calls of the protocol. Most applications use its
-/// [partitions](Self::partition). Clones are cheap.
+/// A handle to one bucket on a server, which provides the calls of the K2V protocol. Most
+/// applications use the higher-level calls of a [partition](Self::partition) instead. Cloning the
+/// handle is cheap.
 ///
-/// Besides the errors that each call names, every call can fail with an access error
+/// Besides the errors that each call documents, every call can fail with an access error
 /// ([`Error::AccessDenied`], [`Error::NoSuchBucket`], …) or a transport error ([`Error::Connect`],
-/// [`Error::Timeout`], [`Error::Unavailable`], …). A write that may have been applied despite its
-/// failure returns [`Error::OutcomeUnknown`].
+/// [`Error::Timeout`], [`Error::Unavailable`], …). A write that failed but may still have been
+/// applied returns [`Error::OutcomeUnknown`].
 #[derive(Clone, Debug)]
 pub struct Bucket {
     pub(crate) client: K2vClient,
@@ -32,8 +33,8 @@ pub struct Bucket {
 }
 
 impl K2vClient {
-    /// A handle on one bucket. Surrounding white space is removed from the name, as from the other
-    /// settings.
+    /// Returns a handle to the bucket `name`, without sending a request. Leading and trailing white
+    /// space is removed from the name, as it is from the client's other settings.
     #[must_use]
     pub fn bucket(&self, name: impl Into<String>) -> Bucket {
         Bucket {
@@ -42,7 +43,8 @@ impl K2vClient {
         }
     }
 
-    /// [`Bucket::read_item`] in one step, as Garage's guide calls it.
+    /// Reads an item of the named bucket. This is a shorthand for [`Bucket::read_item`], with the
+    /// arguments used in Garage's K2V guide.
     pub fn read_item(
         &self,
         bucket: impl AsRef<str>,
@@ -52,7 +54,8 @@ impl K2vClient {
         self.bucket(bucket.as_ref()).read_item(pk, sk)
     }
 
-    /// [`Bucket::insert_item`] in one step, as Garage's guide calls it.
+    /// Writes a value to an item of the named bucket. This is a shorthand for
+    /// [`Bucket::insert_item`], with the arguments used in Garage's K2V guide.
     pub fn insert_item(
         &self,
         bucket: impl AsRef<str>,
@@ -73,7 +76,7 @@ impl Bucket {
         &self.name
     }
 
-    /// The client behind this handle.
+    /// Returns the client that sends this bucket's requests.
     #[must_use]
     pub fn client(&self) -> &K2vClient {
         &self.client
@@ -102,9 +105,11 @@ impl Bucket {
         self.read(call, CallResponse::item)
     }
 
-    /// Waits until an item has a value that the token does not cover, and reads it. Returns at once
-    /// if it already has one. Returns `None` if nothing changed within the timeout (300 s if
-    /// `None`; servers hold a poll for 600 s at most).
+    /// Waits until an item has a value that `token` does not cover, and returns the item. Returns
+    /// immediately if the item already has such a value.
+    ///
+    /// Returns `None` if nothing changed within `timeout`. The default timeout is 300 s, and
+    /// servers wait for at most 600 s.
     ///
     /// ```no_run
     /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -163,11 +168,11 @@ impl Bucket {
         self.write(call, CallResponse::nothing)
     }
 
-    /// Deletes what the token covers. A value that the token does not cover stays, beside a
-    /// tombstone.
+    /// Deletes the values that `token` covers. A concurrent value that the token does not cover
+    /// remains in the item, beside a tombstone.
     ///
     /// # Errors
-    /// [`Error::InvalidToken`].
+    /// [`Error::InvalidToken`] if the server does not accept the token.
     ///
     /// ```no_run
     /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -204,11 +209,12 @@ impl Bucket {
         self.read(call, |answer| answer.json(batch::parse))
     }
 
-    /// Writes several values, of any partitions. All of them are checked before any is written.
+    /// Writes several values, in any partitions, in one request. The server validates all writes
+    /// before it applies any of them.
     ///
-    /// It is retried like [`insert_item`](Self::insert_item). A batch counts as a write with a
-    /// token if each of its operations has one. A batch with a condition or an expiry is a
-    /// [`write_batch`](Self::write_batch).
+    /// The batch is retried like [`insert_item`](Self::insert_item), and counts as a write with a
+    /// token if each of its operations has a token. If any operation has a condition or an expiry,
+    /// the batch is sent with [`write_batch`](Self::write_batch).
     ///
     /// # Errors
     /// As [`insert_item`](Self::insert_item).
@@ -257,16 +263,16 @@ impl Bucket {
         })
     }
 
-    /// Deletes several ranges or items, of any partitions, and returns the number of deleted items
+    /// Deletes several ranges or items, in any partitions, and returns the number of deleted items
     /// for each query.
     ///
-    /// It is not retried once the server may have received it, except with
-    /// [`RetryWrites::Always`](crate::RetryWrites). A retry would return other counts, and would
-    /// also delete items that were written in between.
+    /// The request is not retried once the server may have received it, except with
+    /// [`RetryWrites::Always`](crate::RetryWrites). A retry would return different counts, and
+    /// would also delete items that were written in between.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if a prefix, start or end is empty. [`BatchDelete::all`] alone is
-    /// a whole partition.
+    /// [`Error::InvalidArgument`] if a prefix, start or end is an empty string. To delete a whole
+    /// partition, use [`BatchDelete::all`] without bounds.
     ///
     /// ```no_run
     /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -287,7 +293,8 @@ impl Bucket {
         })
     }
 
-    /// Accepts empty bounds, as the protocol does.
+    /// Works like [`Self::delete_batch`], but accepts an empty string as a prefix, start or end, as
+    /// the K2V protocol does.
     pub(crate) fn delete_batch_unchecked(&self, queries: &[BatchDelete]) -> CallFuture<Vec<u64>> {
         let count = queries.len();
         let call = Call::delete_batch(&self.name, queries);
@@ -296,15 +303,16 @@ impl Bucket {
         })
     }
 
-    /// Waits for changes in a range of one partition. Without a marker, it returns the whole range
-    /// at once, tombstones included. With a marker, it returns the changes since that marker as
-    /// soon as there are any, or `None` if nothing changed within the timeout (300 s if `None`).
-    /// [`watch`](Self::watch) calls this in a loop.
+    /// Waits for changes in a range of one partition.
+    ///
+    /// Without the marker `seen`, returns the whole range immediately, including tombstones. With a
+    /// marker, returns the changes since that marker as soon as there are any, or `None` if nothing
+    /// changed within `timeout` (300 s by default). [`watch`](Self::watch) calls this in a loop.
     ///
     /// # Errors
-    /// [`Error::InvalidToken`] or [`Error::InvalidRequest`] if the server does not know the marker.
-    /// [`Error::MarkerExpired`] or [`Error::MarkerLost`]: poll without one, to get the complete
-    /// content of the range.
+    /// [`Error::InvalidToken`] or [`Error::InvalidRequest`] if the server does not recognize the
+    /// marker. After [`Error::MarkerExpired`] or [`Error::MarkerLost`], poll again without a marker
+    /// to get the complete content of the range.
     ///
     /// ```no_run
     /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -334,7 +342,8 @@ impl Bucket {
         })
     }
 
-    /// The future of a read. Invalid arguments are its error too.
+    /// Returns a future that sends the read `call` and parses the response with `parse`. If `call`
+    /// is an error, the future fails with that error without sending anything.
     fn read<T>(
         &self,
         call: Result<Call, InvalidArgument>,
@@ -344,7 +353,8 @@ impl Bucket {
         CallFuture::new(async move { parse(client.send(&call?).await?) })
     }
 
-    /// The future of a write.
+    /// Returns a future that sends the write `call` and parses the response with `parse`. If `call`
+    /// is an error, the future fails with that error without sending anything.
     pub(crate) fn write<T: Send + 'static>(
         &self,
         call: Result<Call, InvalidArgument>,

@@ -1,4 +1,4 @@
-//! The description of one K2V call: the whole request except its date and signature.
+//! [`Call`], which describes one K2V request completely, except for its date and signature.
 
 use crate::batch::{BatchDelete, BatchInsert, BatchRead};
 use crate::error::InvalidArgument;
@@ -23,10 +23,10 @@ use std::time::Duration;
 
 pub(crate) const CAUSALITY_TOKEN: HeaderName = HeaderName::from_static("x-garage-causality-token");
 
-/// A call that can be signed and sent any number of times.
+/// An unsigned K2V request, which can be signed and sent any number of times.
 ///
-/// [`K2vClient`](crate::K2vClient) builds, signs and sends calls itself. This type is for programs
-/// that send the signed request by other means, such as a test of a server.
+/// [`K2vClient`](crate::K2vClient) builds, signs and sends calls itself. Use this type to send the
+/// signed request by other means, for example in a test of a server.
 ///
 /// ```
 /// use k2v_client::{Call, K2vClient};
@@ -41,65 +41,78 @@ pub(crate) const CAUSALITY_TOKEN: HeaderName = HeaderName::from_static("x-garage
 /// ```
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// Its name in the protocol, such as `ReadItem`.
+    /// The name of the operation in the K2V protocol, such as `ReadItem`.
     pub(crate) operation: &'static str,
     pub(crate) method: Method,
-    /// Encoded: `/bucket` or `/bucket/partition-key`.
+    /// The percent-encoded request path: `/bucket` or `/bucket/partition-key`.
     pub(crate) path: String,
-    /// Encoded and sorted, with a `=` in every pair.
+    /// The percent-encoded query string. The parameters are sorted by name, and each has a `=` even
+    /// if its value is empty.
     pub(crate) query: String,
     pub(crate) accept: Option<HeaderValue>,
     pub(crate) content_type: Option<HeaderValue>,
     pub(crate) token: Option<HeaderValue>,
     pub(crate) body: Bytes,
     pub(crate) safety: Safety,
-    /// How long the server may hold the response back, for a poll or a take.
+    /// How long the server may wait before it responds, for a long poll or a take that waits for
+    /// items. `None` for other calls.
     pub(crate) held: Option<Duration>,
-    /// For how long a call with an id waits out 429s, if that is less than the retry policy allows.
+    /// How long a call with an idempotency key keeps retrying after 429 responses, if that should
+    /// be shorter than the retry policy allows.
     pub(crate) time_limit: Option<Duration>,
     pub(crate) line: CallQueue,
-    /// `None` unless it is one of the calls that a pipeline can carry.
+    /// The data needed to send this call as an entry of a pipeline request. `None` if this kind of
+    /// call cannot be pipelined.
     pub(crate) shareable: Option<Arc<Shareable>>,
-    /// Whether it only asks if a server responds.
+    /// Whether this call is a probe, which only checks that a server responds.
     pub(crate) is_probe: bool,
-    /// The id of the request that this call repeats, of which a copy may have been applied.
+    /// The idempotency key of an earlier request that this call retries. An attempt of that earlier
+    /// request may already have been applied.
     pub(crate) retried_id: Option<String>,
-    /// The request id that all copies of this write share. The first copy that leaves the line
-    /// creates the id, because an id contains its time and would otherwise expire in a long line.
+    /// The idempotency key that all attempts of this write share.
+    ///
+    /// The key is created when the first attempt leaves the client's call queue, because a key
+    /// contains its creation time and could otherwise expire during a long wait in the queue.
     pub(crate) id: Option<Arc<OnceLock<String>>>,
-    /// Whether the present attempt has been handed to a connection or to a pipeline.
+    /// Whether the current attempt has been handed to a connection or to a pipeline request, so
+    /// that the server may have received it.
     pub(crate) may_be_sent: Arc<AtomicBool>,
-    /// What signs the present attempt. Without one, the client's current credentials do.
+    /// The signer for the current attempt. If `None`, the client's current credentials are used.
     pub(crate) signer: Option<Arc<Signer>>,
-    /// The access key of a copy that may have been applied. A request id belongs to one key, so the
-    /// cluster would apply the write again under another.
+    /// The id of the access key that signed an earlier attempt which may have been applied.
+    ///
+    /// Retries must use the same access key. Idempotency keys are scoped to one access key, so
+    /// under another access key the cluster would apply the write a second time.
     pub(crate) bound_key_id: Option<String>,
 }
 
-/// A call that a pipeline can carry, with its keys as they were given.
+/// A call that can be sent as an entry of a pipeline request, with its keys not percent-encoded.
 #[derive(Debug)]
 pub(crate) enum Shareable {
     ReadItem {
         pk: String,
         sk: String,
     },
-    /// Its operations are the call's body.
+    /// A transaction on partition `pk`. The operations are in the body of the [`Call`].
     Transact {
         pk: String,
     },
 }
 
-/// The calls that share one [`limits::CALLS_MAX`].
+/// The client-side queue in which a call waits. Each queue has its own limit of
+/// [`limits::CALLS_MAX`] concurrent calls.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum CallQueue {
     Usual,
-    /// Those that renew or end a lease, which could run out behind a burst of other calls.
+    /// The queue for calls that renew or release a lease. They have their own queue because the
+    /// lease could expire while they wait behind a burst of other calls.
     Leases,
 }
 
 pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const OCTET_STREAM: HeaderValue = HeaderValue::from_static("application/octet-stream");
-/// A single value is returned as raw bytes, and several as a list.
+/// The `Accept` header of an item read. It lets the server return a single value as raw bytes, and
+/// several values as a JSON list.
 const ANY_VALUES: HeaderValue =
     HeaderValue::from_static("application/octet-stream, application/json");
 
@@ -107,7 +120,8 @@ const ANY_VALUES: HeaderValue =
 /// Troupe. The item need not exist.
 pub(crate) const PROBE_KEY: &str = "k2v-client-trial";
 
-/// The body of a watch. With neither partitions nor a prefix, it follows the whole bucket.
+/// The JSON body of a `Watch` request. If neither `partitions` nor `prefix` is set, the request
+/// watches the whole bucket.
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct WireWatch {
@@ -193,11 +207,11 @@ impl Call {
         Self::write(bucket, &BatchInsert::delete(pk, sk, token))
     }
 
-    /// Writes or deletes one item, with the token, condition and expiry of `op`.
+    /// Builds a call that writes or deletes one item, with the token, condition and expiry of `op`.
     ///
-    /// With a condition it is a batch of one write, which is a `POST`. A proxy may repeat a `PUT`
-    /// or `DELETE` whose answer was lost, and the repetition would be refused because of the first
-    /// attempt.
+    /// A write with a condition is sent as a batch of one write, which uses `POST`. A proxy may
+    /// retry a `PUT` or `DELETE` whose response was lost, and the retry would then fail its
+    /// condition because the first attempt was applied.
     pub fn write(bucket: &str, op: &BatchInsert) -> Result<Self, InvalidArgument> {
         if op.condition.is_some() {
             return Ok(Self::insert_batch(bucket, std::slice::from_ref(op))?.asking_for_tokens());
@@ -294,8 +308,9 @@ impl Call {
         .with_json(&queries)
     }
 
-    /// Reads a range with a marker, or waits until something in it changes that the marker does not
-    /// cover. Without a timeout the server waits for 300 seconds.
+    /// Builds a `PollRange` call. Without `seen`, it reads the range and returns a marker. With
+    /// `seen`, it waits until the range has a change that the marker does not cover. Without a
+    /// timeout, the server waits for 300 seconds.
     pub fn poll_range(
         bucket: &str,
         pk: &str,
@@ -317,25 +332,27 @@ impl Call {
         })
     }
 
-    /// How long the body may take to reach the server. Buffers on the way hide its progress from
-    /// the client.
+    /// Returns the time allowed for uploading the request body, assuming the rate
+    /// `limits::UPLOAD_BYTES_PER_S_MIN`. The time is estimated from the size because network
+    /// buffers hide the upload's real progress from the client.
     pub(crate) fn upload_time(&self) -> Duration {
         Duration::from_secs(self.body.len() as u64 / limits::UPLOAD_BYTES_PER_S_MIN)
     }
 
-    /// The path without the partition key: `/bucket`.
+    /// Returns the request path without the partition key: `/bucket`.
     pub(crate) fn bucket_path(&self) -> &str {
         let second_slash = self.path.match_indices('/').nth(1);
         second_slash.map_or(&self.path, |(at, _)| &self.path[..at])
     }
 
-    /// The bucket as it stands in the path.
+    /// Returns the bucket name as it appears in the request path, which is percent-encoded.
     pub(crate) fn bucket(&self) -> &str {
         self.bucket_path().trim_start_matches('/')
     }
 
-    /// Returns a ReadBatch without queries for the same bucket, which probes whether a server
-    /// responds. Troupe refuses it while the node's disk hangs, and Garage always answers it.
+    /// Returns a probe, which checks whether a server responds: a `ReadBatch` without queries for
+    /// this call's bucket. Troupe rejects the probe while the node's disk is stalled, and Garage
+    /// always answers it.
     pub(crate) fn probe(&self) -> Self {
         let path = self.bucket_path().to_owned();
         let mut call = Self::post("ReadBatch", path, "search", Safety::Read);
@@ -355,7 +372,7 @@ impl Call {
         )
     }
 
-    /// Reads and deletes items of one partition.
+    /// Builds a `Take` call, which atomically reads and deletes items of one partition.
     pub(crate) fn take(
         bucket: &str,
         pk: &str,
@@ -390,7 +407,8 @@ impl Call {
         call.with_json(&WireTransact { ops })
     }
 
-    /// Carries other calls. Each of them can be repeated as safely as a read.
+    /// Builds a `Pipeline` call, whose `body` contains several other calls. The pipeline is retried
+    /// like a read, because each call in it is safe to retry.
     pub(crate) fn pipeline(bucket_path: &str, signer: Arc<Signer>, body: Bytes) -> Self {
         Self {
             content_type: Some(JSON),
@@ -400,15 +418,17 @@ impl Call {
         }
     }
 
-    /// Lists the sort keys of a range.
+    /// Builds a `ReadBatch` call that returns only the sort keys of the items that match `search`.
     pub(crate) fn read_keys(bucket: &str, search: &BatchRead) -> Result<Self, InvalidArgument> {
         let mut keys_only = json!(search);
         keys_only["keysOnly"] = true.into();
         Self::read_batch(bucket, std::slice::from_ref(search))?.with_json(&[keys_only])
     }
 
-    /// A copy with a request id. It becomes the first field of a body that is an object. The body
-    /// of a batch is a list, so there it becomes the first query parameter.
+    /// Returns a clone of this call that carries the idempotency key `id`.
+    ///
+    /// If the body is a JSON object, `id` becomes its first field. The body of a batch is a JSON
+    /// list, so there `id` becomes the first query parameter.
     pub(crate) fn with_id(&self, id: &str) -> Self {
         let mut copy = self.clone();
         match self.body.strip_prefix(b"{") {
@@ -423,8 +443,8 @@ impl Call {
         copy
     }
 
-    /// Opens or resumes a stream of events. Keys and id are in the body, because together they may
-    /// not fit in a URL.
+    /// Builds a `Watch` call, which opens or resumes a stream of change events. The partition keys
+    /// and the last event id are sent in the body, because together they may not fit in a URL.
     pub(crate) fn watch(bucket: &str, watch: &WireWatch) -> Result<Self, InvalidArgument> {
         if watch.prefix.as_deref() == Some("") {
             return Err(InvalidArgument::EmptyPrefix);
@@ -432,8 +452,11 @@ impl Call {
         Self::post("Watch", bucket_path(bucket)?, "watch", Safety::Read).with_json(watch)
     }
 
-    /// Revokes the temporary credentials whose policy has `name` in this `field`. A repetition at
-    /// worst revokes those that were issued during the call.
+    /// Builds a `Revoke` call for the temporary credentials whose policy field `field` (`prefix` or
+    /// `subject`) equals `name`.
+    ///
+    /// The call is safe to retry: at worst a retry also revokes credentials that were issued while
+    /// the call was in flight.
     pub(crate) fn revoke(
         bucket: &str,
         field: &str,
@@ -449,7 +472,8 @@ impl Call {
         .with_json(&json!({ field: name, "now": now_ms }))
     }
 
-    /// Makes an InsertBatch answer with the token and ETag of each write.
+    /// Adds the query parameter `tokens` to an `InsertBatch` call, so that the response contains
+    /// the causality token and ETag of each write.
     pub(crate) fn asking_for_tokens(self) -> Self {
         Self {
             query: query([("tokens", "")]),
@@ -457,7 +481,7 @@ impl Call {
         }
     }
 
-    /// A `POST` whose query names the action.
+    /// Builds a `POST` call whose only query parameter is `action`, with an empty value.
     fn post(operation: &'static str, path: String, action: &'static str, safety: Safety) -> Self {
         Self {
             query: query([(action, "")]),
@@ -500,7 +524,8 @@ impl Call {
     }
 }
 
-/// The safety of a request, which is that of its least safe write.
+/// Returns how safe it is to retry a request that contains `ops`. The least safe write determines
+/// the result.
 fn write_safety<'a>(ops: impl IntoIterator<Item = &'a BatchInsert>) -> Safety {
     let safety = |op: &BatchInsert| match (&op.condition, &op.token) {
         (Some(_), _) => Safety::ConditionalWrite,
@@ -561,8 +586,10 @@ fn token_header(token: &CausalityToken) -> Result<HeaderValue, InvalidArgument> 
     HeaderValue::from_str(token_text(token)?).map_err(InvalidArgument::Token)
 }
 
-/// Refuses an empty token, which usually comes from a failed read. A server could treat it as
-/// absent, and the write would then replace nothing.
+/// Returns the text of `token`, or an error if it is empty.
+///
+/// An empty token usually comes from a failed read. A server could treat it as no token, and the
+/// write would then add a sibling instead of replacing the old value.
 fn token_text(token: &CausalityToken) -> Result<&str, InvalidArgument> {
     match token.as_str() {
         "" => Err(InvalidArgument::EmptyToken),

@@ -1,4 +1,5 @@
-//! A client's credentials: a fixed key, or a function that is asked again when they have ended.
+//! A client's credentials: either a fixed access key, or a provider function that is called again
+//! when the credentials expire or are rejected.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,20 +15,22 @@ use crate::error::{Error, Source};
 use crate::limits;
 use crate::sign::Signer;
 
-/// What the function of [`ClientBuilder::with_credentials`](crate::ClientBuilder::with_credentials)
-/// returns: an access key, or [temporary credentials](crate::TemporaryCredentials).
+/// The credentials that the provider function of
+/// [`ClientBuilder::with_credentials`](crate::ClientBuilder::with_credentials) returns: an access
+/// key, or [temporary credentials](crate::TemporaryCredentials).
 ///
-/// In JSON the fields are `accessKeyId`, `secretAccessKey` and optionally `sessionToken`, as the
-/// other clients and `troupe key delegate` name them.
+/// In JSON the fields are `accessKeyId`, `secretAccessKey` and optionally `sessionToken`. The other
+/// clients and `troupe key delegate` use the same names.
 #[derive(Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Credentials {
     /// The id of the access key.
     pub access_key_id: String,
-    /// The secret.
+    /// The secret with which requests are signed.
     pub secret_access_key: String,
-    /// The policy of temporary credentials.
+    /// The session token of temporary credentials, which encodes what they allow and when they
+    /// expire. `None` for an access key.
     pub session_token: Option<String>,
 }
 
@@ -43,7 +46,8 @@ impl Credentials {
         }
     }
 
-    /// When temporary credentials end, as their session token says. `None` for an access key.
+    /// Returns the expiry time stored in the session token of temporary credentials. Returns `None`
+    /// for an access key, or if the token is malformed.
     #[must_use]
     pub fn expires_at(&self) -> Option<SystemTime> {
         expiry_of(self.session_token.as_deref()?)
@@ -59,10 +63,11 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// Why a function has no [`Credentials`].
+/// The error that a credentials provider function returns if it cannot supply [`Credentials`].
 ///
-/// `?` makes one from any error. The call then counts that as an outage: it asks again after a
-/// pause, and in the end fails with [`Error::NoCredentials`].
+/// The `?` operator converts any error into this type. Such an error is treated as a temporary
+/// outage: the client calls the provider again after a backoff, and eventually fails the call with
+/// [`Error::NoCredentials`].
 #[derive(Clone, Debug)]
 pub struct CredentialsError {
     cause: Arc<dyn std::error::Error + Send + Sync>,
@@ -70,8 +75,8 @@ pub struct CredentialsError {
 }
 
 impl CredentialsError {
-    /// The user is to get none, for example after a logout. The call fails at once with
-    /// [`Error::CredentialsDenied`].
+    /// Creates an error which means that the user must not get credentials, for example after a
+    /// logout. The call is not retried, and fails immediately with [`Error::CredentialsDenied`].
     pub fn denied(cause: impl Into<Source>) -> Self {
         Self {
             is_denial: true,
@@ -97,7 +102,8 @@ impl<E: Into<Source>> From<E> for CredentialsError {
     }
 }
 
-/// The time at which the policy in a session token ends.
+/// Decodes the policy in a session token and returns its expiry time, or `None` if the token is
+/// malformed.
 pub(crate) fn expiry_of(session_token: &str) -> Option<SystemTime> {
     #[derive(Deserialize)]
     struct Policy {
@@ -108,7 +114,7 @@ pub(crate) fn expiry_of(session_token: &str) -> Option<SystemTime> {
     UNIX_EPOCH.checked_add(Duration::from_secs(expires))
 }
 
-/// The application's function.
+/// The application's function that fetches credentials.
 pub(crate) struct Provider(pub(crate) Box<dyn Fn() -> Provided + Send + Sync>);
 
 type Provided = BoxFuture<'static, Result<Credentials, CredentialsError>>;
@@ -119,12 +125,14 @@ impl fmt::Debug for Provider {
     }
 }
 
-/// Which credentials a request can use.
+/// Whether a request can use the cached credentials, or must wait until they have been renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Need {
-    /// The current credentials, even if another request got `AccessDenied` with them.
+    /// The request can use the current credentials, even if another request got `AccessDenied` with
+    /// them.
     Any,
-    /// The request was refused, so it waits for the renewal that the refusal has caused.
+    /// The server rejected this request's credentials, so the request must wait for the renewal
+    /// that the rejection triggered.
     Renewed,
 }
 
@@ -135,7 +143,10 @@ pub(crate) enum CredentialSource {
 }
 
 impl CredentialSource {
-    /// `keyless` has the region. The provider gets `time_limit` to answer.
+    /// Creates a source that gets its credentials from `provider`.
+    ///
+    /// `keyless` is a signer without a key, which supplies the region. Each call of the provider
+    /// times out after `time_limit`.
     pub(crate) fn renewable(keyless: Signer, provider: Provider, time_limit: Duration) -> Self {
         Self::Renewable(Arc::new(Renewable {
             keyless,
@@ -146,12 +157,14 @@ impl CredentialSource {
         }))
     }
 
-    /// The signer, unless the function must be asked first.
+    /// Returns a signer for the current credentials, or `None` if the provider function must be
+    /// called first.
     pub(crate) fn held(&self) -> Option<Arc<Signer>> {
         self.held_for(Need::Any)
     }
 
-    /// Returns the signer if [`Self::get`] would return it without asking the function.
+    /// Returns the signer if [`Self::get`] would return it without calling the provider function,
+    /// and `None` otherwise.
     pub(crate) fn held_for(&self, need: Need) -> Option<Arc<Signer>> {
         match self {
             Self::Fixed(signer) => Some(Arc::clone(signer)),
@@ -159,7 +172,12 @@ impl CredentialSource {
         }
     }
 
-    /// The signer. It waits for the function for at most `time_left`. `now` tells the server's time.
+    /// Returns a signer, after calling the provider function if no cached credentials satisfy
+    /// `need`.
+    ///
+    /// Waits for the provider for at most `time_left`, and then fails with
+    /// [`Error::NoCredentials`]. `now` returns the estimated time at the server, which is used to
+    /// schedule the next renewal.
     pub(crate) async fn get(
         &self,
         need: Need,
@@ -174,7 +192,8 @@ impl CredentialSource {
             return Ok(signer);
         }
 
-        // In a task, so that a call that is dropped or not polled holds up no other.
+        // Run the provider in its own task, so that a call that is dropped or no longer polled does
+        // not block other calls that wait for credentials.
         let asking = tokio::spawn(Arc::clone(renewable).ask(need, Instant::now(), now()));
         match timeout(time_left, asking).await {
             Ok(Ok(result)) => result.map_err(CredentialsError::into_error),
@@ -183,8 +202,10 @@ impl CredentialSource {
         }
     }
 
-    /// Has the function asked again if `error` may mean that the `refused` credentials have ended.
-    /// Returns whether the request should be repeated with [`Need::Renewed`].
+    /// Marks the credentials for renewal if `error` suggests that they have expired or were
+    /// revoked. `refused` is the signer of the request that failed.
+    ///
+    /// Returns whether the request should be retried with [`Need::Renewed`].
     pub(crate) fn renew_after(&self, error: &Error, refused: &Arc<Signer>) -> bool {
         let (Self::Renewable(renewable), Error::AccessDenied(remote)) = (self, error) else {
             return false;
@@ -198,8 +219,9 @@ impl CredentialSource {
         match remote.code.as_str() {
             "ExpiredToken" | "RevokedToken" | "AccessDenied" if !is_current => return true,
             "ExpiredToken" | "RevokedToken" => state.held = None,
-            // A node does not reveal whether a key is deleted or only lacks a permission. So other
-            // calls keep the credentials until the function has returned new ones.
+            // A node does not reveal whether a key was deleted or only lacks a permission. The
+            // credentials may therefore still be valid, so other calls keep using them until the
+            // provider has returned new credentials.
             "AccessDenied" if state.is_suspect => {}
             "AccessDenied" => {
                 let is_recent = |at: Instant| at.elapsed() < limits::DENIED_RENEWAL_INTERVAL;
@@ -221,23 +243,26 @@ pub(crate) struct Renewable {
     provider: Provider,
     time_limit: Duration,
     state: Mutex<State>,
-    /// Locked while the function runs. It has the last failure, and its time.
+    /// Locked while the provider function runs, so that only one call of it runs at a time.
+    /// Contains the time and the error of the provider's last call, if that call failed.
     asking: tokio::sync::Mutex<Option<(Instant, CredentialsError)>>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     held: Option<Held>,
-    /// When `AccessDenied` last had the credentials renewed.
+    /// When an `AccessDenied` error last triggered a renewal. Used to limit the rate of such
+    /// renewals.
     denied_at: Option<Instant>,
-    /// Whether the held credentials got `AccessDenied`, and their renewal has not succeeded yet.
+    /// Whether a request got `AccessDenied` with the cached credentials, and no renewal has
+    /// succeeded since.
     is_suspect: bool,
 }
 
 #[derive(Debug)]
 struct Held {
     signer: Arc<Signer>,
-    /// `None` if they are used until a node refuses them.
+    /// When to fetch new credentials. `None` if the credentials are used until a node rejects them.
     renew_at: Option<Instant>,
 }
 
@@ -252,8 +277,11 @@ impl Renewable {
         (!is_due).then(|| Arc::clone(&held.signer))
     }
 
-    /// Concurrent calls share one call of the function, and its failure too. `server_time` is the
-    /// server's time at `wanted_at`.
+    /// Calls the provider function, caches the new credentials, and returns their signer.
+    ///
+    /// Concurrent callers share one call of the provider: a caller that had to wait gets the
+    /// credentials or the error of the call it waited for. `wanted_at` is when the caller asked for
+    /// credentials, and `server_time` is the server's time at that instant.
     async fn ask(
         self: Arc<Self>,
         need: Need,
@@ -295,8 +323,9 @@ impl Renewable {
         ));
         signer.check()?;
 
-        // Credentials that seem to be due already have no time of renewal. Otherwise a wrong clock,
-        // or a function that caches them, would have it asked before every request.
+        // If the new credentials already seem to be due for renewal, schedule no renewal. Otherwise
+        // a wrong clock, or a provider that caches credentials, would cause a call of the provider
+        // before every request.
         let renew_at = credentials.expires_at().and_then(|end| {
             let life = end.duration_since(now).ok()?;
             Instant::now().checked_add(life.checked_sub(limits::CREDENTIALS_MARGIN)?)

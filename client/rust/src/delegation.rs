@@ -23,43 +23,46 @@ use crate::expiry::whole_seconds;
 use crate::future::CallFuture;
 use crate::limits::SUBJECT_BYTES_MAX;
 
-/// What temporary credentials allow. They never allow more than their key does at the time of a
+/// The permissions and limits of the temporary credentials that [`Bucket::delegate`] creates. The
+/// credentials never allow more than the access key they are derived from allows at the time of a
 /// request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Delegation {
-    /// How long they are valid from now, rounded up to whole seconds.
+    /// How long the credentials are valid after they are created, rounded up to whole seconds.
     pub expires_in: Duration,
-    /// The partitions that they open.
+    /// The partitions that the credentials give access to.
     pub scope: Scope,
-    /// Who gets them: see [`Delegation::subject()`].
+    /// The name of the user who gets the credentials. See [`Delegation::subject()`].
     pub subject: Option<String>,
-    /// Whether they allow reads.
+    /// Whether the credentials allow reads.
     pub read: bool,
-    /// Whether they allow writes.
+    /// Whether the credentials allow writes.
     pub write: bool,
-    /// The requests a second that they may make. Calls beyond it [wait](Error::SlowDown).
+    /// The maximum number of requests per second with these credentials. Calls that exceed the rate
+    /// [wait](Error::SlowDown).
     pub requests_per_second: Option<NonZeroU64>,
-    /// The bytes a second that they may send and receive. Calls beyond it wait too.
+    /// The maximum number of bytes per second that can be sent and received with these credentials.
+    /// Calls that exceed the rate wait.
     pub bytes_per_second: Option<NonZeroU64>,
-    /// How much may be stored within the scope. Writes beyond it fail with
-    /// [`Error::QuotaExceeded`].
+    /// The maximum number of bytes stored in the partitions of `scope`. If it is exceeded, writes
+    /// fail with [`Error::QuotaExceeded`].
     pub stored_bytes: Option<NonZeroU64>,
 }
 
-/// The partitions that temporary credentials open.
+/// The partitions that temporary credentials give access to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Scope {
-    /// Those whose keys begin with this, which must not be empty. End it with a separator: `u/ann`
-    /// opens `u/anna` too.
+    /// The partitions whose keys begin with this prefix, which must not be empty. End the prefix
+    /// with a separator, because `u/ann` also gives access to `u/anna`.
     Prefix(String),
     /// The whole bucket.
     AllPartitions,
 }
 
 impl Delegation {
-    /// Reads within `scope`.
+    /// Creates a delegation that allows only reads within `scope`, and is valid for `expires_in`.
     #[must_use]
     pub fn read(scope: Scope, expires_in: Duration) -> Self {
         Self {
@@ -74,7 +77,8 @@ impl Delegation {
         }
     }
 
-    /// Reads and writes within `scope`.
+    /// Creates a delegation that allows reads and writes within `scope`, and is valid for
+    /// `expires_in`.
     #[must_use]
     pub fn read_write(scope: Scope, expires_in: Duration) -> Self {
         Self {
@@ -83,10 +87,11 @@ impl Delegation {
         }
     }
 
-    /// Names who gets them, in 1 to 256 bytes without control characters. It grants nothing.
+    /// Sets the subject, which is the name of the user who gets the credentials. It must have 1 to
+    /// 256 bytes and no control characters, and it grants no permissions.
     ///
-    /// All credentials of a subject share its rates, whatever their scope, and
-    /// [`Bucket::revoke_subject`] ends them together. `stored_bytes` still counts the scope.
+    /// All credentials with the same subject share their rate limits, whatever their scope, and
+    /// [`Bucket::revoke_subject`] revokes them together. `stored_bytes` still applies per scope.
     #[must_use]
     pub fn subject(self, subject: impl Into<String>) -> Self {
         Self {
@@ -96,23 +101,26 @@ impl Delegation {
     }
 }
 
-/// Credentials for another program: see
-/// [`ClientBuilder::session_token`](crate::ClientBuilder::session_token), or
-/// [`ClientBuilder::with_credentials`](crate::ClientBuilder::with_credentials) to have them renewed.
+/// Temporary credentials created by [`Bucket::delegate`], to be handed to another application.
+///
+/// That application passes them to
+/// [`ClientBuilder::session_token`](crate::ClientBuilder::session_token), or uses
+/// [`ClientBuilder::with_credentials`](crate::ClientBuilder::with_credentials) to have them
+/// renewed.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct TemporaryCredentials {
-    /// The id of the key that they are derived from (`AWS_ACCESS_KEY_ID`).
+    /// The id of the access key from which the credentials are derived (`AWS_ACCESS_KEY_ID`).
     pub access_key_id: String,
-    /// Their own secret (`AWS_SECRET_ACCESS_KEY`).
+    /// The derived secret, which differs from the access key's secret (`AWS_SECRET_ACCESS_KEY`).
     pub secret_access_key: String,
-    /// Their policy (`AWS_SESSION_TOKEN`).
+    /// The session token, which encodes the permissions and the expiry time (`AWS_SESSION_TOKEN`).
     pub session_token: String,
 }
 
 impl TemporaryCredentials {
-    /// When they end, as their session token says. `None` if that is malformed.
+    /// Returns the expiry time stored in the session token, or `None` if the token is malformed.
     #[must_use]
     pub fn expires_at(&self) -> Option<SystemTime> {
         expiry_of(&self.session_token)
@@ -151,7 +159,7 @@ struct Policy<'a> {
     subject: Option<&'a str>,
     read: bool,
     write: bool,
-    /// Milliseconds since 1970.
+    /// When the credentials were issued, in milliseconds since the Unix epoch.
     issued: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     requests_per_second: Option<NonZeroU64>,
@@ -162,9 +170,12 @@ struct Policy<'a> {
 }
 
 impl Bucket {
-    /// Derives temporary credentials for this bucket from the client's key. Nothing is sent. They
-    /// end at their time, with the key's permission, or when they are [revoked](Self::revoke).
-    /// Their time is counted from [`K2vClient::now`](crate::K2vClient::now).
+    /// Derives temporary credentials for this bucket from the client's access key, without sending
+    /// a request.
+    ///
+    /// The credentials stop working when they expire, when the access key loses its permission, or
+    /// when they are [revoked](Self::revoke). Their lifetime starts at
+    /// [`K2vClient::now`](crate::K2vClient::now).
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if the prefix is empty, if the subject is invalid, or if the
@@ -221,8 +232,9 @@ impl Bucket {
         })
     }
 
-    /// Ends the temporary credentials that the client's key has issued so far for this bucket and
-    /// exactly this prefix, with or without a subject. Later ones work.
+    /// Revokes all temporary credentials issued so far from the client's access key for this bucket
+    /// and exactly this prefix, with or without a subject. Credentials issued later are not
+    /// affected.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if the prefix is empty. [`Error::AccessDenied`] if the client's
@@ -239,8 +251,9 @@ impl Bucket {
         })
     }
 
-    /// Ends the temporary credentials that the client's key has issued so far for this bucket and
-    /// this [subject](Delegation::subject()), whatever their scope. Later ones work.
+    /// Revokes all temporary credentials issued so far from the client's access key for this bucket
+    /// and this [subject](Delegation::subject()), whatever their scope. Credentials issued later
+    /// are not affected.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if the subject is invalid. [`Error::AccessDenied`] if the
@@ -257,7 +270,11 @@ impl Bucket {
     }
 }
 
-/// Delegating sends nothing, so without this check only the holder would learn of the mistake.
+/// Returns `subject` if it has 1 to `SUBJECT_BYTES_MAX` bytes and no control characters, and an
+/// error otherwise.
+///
+/// Delegating sends no request, so without this check an invalid subject would only be noticed when
+/// the recipient uses the credentials.
 fn checked(subject: &str) -> Result<&str, InvalidArgument> {
     if (1..=SUBJECT_BYTES_MAX).contains(&subject.len()) && !subject.contains(char::is_control) {
         Ok(subject)

@@ -1,4 +1,4 @@
-//! Deletes all partitions under a prefix, such as those of an account.
+//! Deletes all partitions under a prefix, for example the data of one user account.
 
 use crate::batch::{BatchDelete, parse_deleted};
 use crate::bucket::Bucket;
@@ -10,17 +10,22 @@ use crate::retry::Safety;
 use futures_util::TryStreamExt;
 
 impl Bucket {
-    /// Deletes all partitions whose keys begin with `prefix`, and returns how many items it found.
-    /// It needs permission to read and to write them. Credentials for a part of the prefix see and
-    /// delete only that part.
+    /// Deletes all partitions whose keys begin with `prefix`, and returns the number of deleted
+    /// items.
     ///
-    /// [Revoke](Self::revoke) their writers first. To catch the writes that are still under way, it
-    /// makes a further pass after [a pause](DELETION_DELAY), and ends only when such a pass finds
-    /// nothing. A write that is stalled for longer can still arrive.
+    /// The call needs permission to read and write the partitions. With credentials that cover only
+    /// a part of the prefix, it lists and deletes only that part.
+    ///
+    /// First [revoke](Self::revoke) the credentials that can write to the partitions. To catch
+    /// writes that are still in flight, the call makes another pass after
+    /// [a delay](DELETION_DELAY), and returns only when such a pass finds nothing. A write that is
+    /// stalled for longer than the delay can still be applied afterwards.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if the prefix is empty. [`Error::StillWritten`] if others keep
-    /// writing. After any error but the first, a part may be deleted: call it again then.
+    /// [`Error::InvalidArgument`] if the prefix is empty, in which case nothing is deleted.
+    /// [`Error::StillWritten`] if other clients keep writing under the prefix. After this or any
+    /// other error, some partitions may already be deleted. Call the method again to delete the
+    /// rest.
     ///
     /// ```no_run
     /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -49,7 +54,8 @@ impl Bucket {
         })
     }
 
-    /// One pass. Returns the number of items, or `None` if the index lists no partition.
+    /// Deletes every partition that the index currently lists under `prefix`. Returns the number of
+    /// deleted items, or `None` if the index lists no such partition.
     async fn delete_listed(&self, prefix: &str) -> Result<Option<u64>, Error> {
         let mut chunks = self
             .partitions()
@@ -60,7 +66,8 @@ impl Bucket {
         let mut deleted: Option<u64> = None;
         while let Some(queries) = chunks.try_next().await.map_err(|error| error.1)? {
             let mut call = Call::delete_batch(&self.name, &queries)?;
-            // Unlike in `delete_batch`, what a repetition finds besides is to be deleted too.
+            // Allow retries. Unlike in `delete_batch`, any items written between two attempts
+            // should be deleted too.
             call.safety = Safety::CoveredWrite;
             let counts = self
                 .client

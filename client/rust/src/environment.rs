@@ -13,9 +13,12 @@ use crate::url::ConnectionUrl;
 type Read<'a> = &'a dyn Fn(&str) -> Result<String, VarError>;
 
 impl K2vClient {
-    /// A client for the [URL](ConnectionUrl) in `K2V_URL`. Without that, it reads `K2V_ENDPOINT`
-    /// (URLs with commas between them), `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, and
-    /// optionally `AWS_REGION` and `AWS_SESSION_TOKEN`. `troupe dev` prints them.
+    /// Creates a client from the [connection URL](ConnectionUrl) in the environment variable
+    /// `K2V_URL`.
+    ///
+    /// If `K2V_URL` is not set, uses `K2V_ENDPOINT` (comma-separated URLs), `AWS_ACCESS_KEY_ID`,
+    /// `AWS_SECRET_ACCESS_KEY`, and optionally `AWS_REGION` and `AWS_SESSION_TOKEN`. `troupe dev`
+    /// prints these variables.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), k2v_client::Error> {
@@ -26,15 +29,16 @@ impl K2vClient {
     /// ```
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if a variable is not set, not UTF-8 or contradicts `K2V_URL`, or
-    /// as [`new`](Self::new).
+    /// [`Error::InvalidArgument`] if a required variable is not set, or if a variable is not UTF-8
+    /// or contradicts `K2V_URL`. Also the errors of [`new`](Self::new).
     pub fn from_env() -> Result<Self, Error> {
         ClientBuilder::from_env()?.build()
     }
 }
 
 impl ClientBuilder {
-    /// A builder for the server and access key in the environment: see [`K2vClient::from_env`].
+    /// Creates a builder with the endpoints and credentials from the environment variables. See
+    /// [`K2vClient::from_env`] for the variables.
     ///
     /// # Errors
     /// As [`K2vClient::from_env`].
@@ -42,8 +46,8 @@ impl ClientBuilder {
         Ok(Self::from_url(&settings(&|name| env::var(name))?))
     }
 
-    /// A builder for the servers and the access key of a URL. It [adopts the server's
-    /// region](Self::auto_region).
+    /// Creates a builder with the endpoints and credentials of a connection URL. The client
+    /// [switches to the server's region automatically](Self::auto_region).
     #[must_use]
     pub fn from_url(url: &ConnectionUrl) -> Self {
         let builder = Self::new(&url.region, &url.endpoint, &url.key_id, &url.secret).auto_region();
@@ -55,8 +59,8 @@ impl ClientBuilder {
 }
 
 impl Bucket {
-    /// The bucket that `K2V_URL` names, or else `K2V_BUCKET`, at the server of
-    /// [`K2vClient::from_env`].
+    /// Creates a client as [`K2vClient::from_env`] does, and returns the bucket named in `K2V_URL`,
+    /// or in `K2V_BUCKET` if the URL names none.
     ///
     /// # Errors
     /// As [`K2vClient::from_env`].
@@ -74,10 +78,11 @@ impl Bucket {
             .bucket(url.bucket.map_or_else(named, Ok)?))
     }
 
-    /// The bucket of a [connection URL](ConnectionUrl). Nothing is sent yet.
+    /// Creates a client from a [connection URL](ConnectionUrl), and returns the bucket that the URL
+    /// names. No request is sent.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if the URL is malformed or names no bucket, or as
+    /// [`Error::InvalidArgument`] if the URL is malformed or names no bucket. Also the errors of
     /// [`K2vClient::new`].
     pub fn from_url(url: &str) -> Result<Self, Error> {
         let url = url.parse()?;
@@ -134,7 +139,7 @@ fn required(
     optional(read, name)?.ok_or(InvalidArgument::MissingVariable { name, meaning })
 }
 
-/// An empty variable counts as unset.
+/// Reads the environment variable `name`. Returns `None` if it is unset or empty.
 fn optional(read: Read<'_>, name: &'static str) -> Result<Option<String>, InvalidArgument> {
     match read(name) {
         Ok(value) => Ok(Some(value).filter(|value| !cleaned(value).is_empty())),

@@ -10,49 +10,61 @@ use serde::Deserialize;
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-/// A call that failed.
+/// The error of a failed call.
 ///
 /// A write that fails with [`OutcomeUnknown`](Self::OutcomeUnknown) may have been applied. After
-/// any other error it was not. [`class`](Self::class) groups the errors by what a caller can do.
+/// any other error, the write was not applied. [`class`](Self::class) groups the errors by what the
+/// caller can do about them.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// There is no such item; it was never written.
     #[error("there is no such item ({0})")]
     NoSuchKey(Box<RemoteError>),
-    /// There is no such bucket. Troupe reveals this only to keys that may create buckets. Others
-    /// get [`Error::AccessDenied`].
+    /// The bucket does not exist. Troupe reports this only to access keys that may create buckets.
+    /// Other keys get [`Error::AccessDenied`].
     #[error("there is no such bucket ({0})")]
     NoSuchBucket(Box<RemoteError>),
-    /// The access key is unknown, the secret is wrong, the key lacks the permission, or temporary
-    /// credentials have expired or were revoked (the codes `ExpiredToken` and `RevokedToken`: get
-    /// new ones). A client with [a function for credentials](crate::ClientBuilder::with_credentials)
-    /// has already asked that.
+    /// The server denied access: the access key is unknown, the secret is wrong, or the key lacks
+    /// the permission.
+    ///
+    /// The codes `ExpiredToken` and `RevokedToken` mean that temporary credentials have expired or
+    /// were revoked, and must be replaced. A client with
+    /// [a credentials provider](crate::ClientBuilder::with_credentials) has already tried to renew
+    /// them.
     #[error("access denied ({0})")]
     AccessDenied(Box<RemoteError>),
-    /// The client's clock and the server's are too far apart. If the server names its time, as
-    /// Troupe does, the client first [adopts it](crate::K2vClient::now) and sends the request once
-    /// more.
+    /// The clocks of the client and the server are too far apart.
+    ///
+    /// If the server reports its time, as Troupe does, the client
+    /// [corrects its clock offset](crate::K2vClient::now) and retries once before it returns this
+    /// error.
     #[error("the clocks of client and server are too far apart ({0})")]
     ClockSkew(Box<RemoteError>),
-    /// The request was signed for another region or service than the server's.
+    /// The request was signed for a region or service that differs from the server's.
     #[error("the server does not accept this signature's region or service ({0})")]
     WrongRegion(Box<RemoteError>),
-    /// A condition does not hold, or an addition was refused. The error lists the
-    /// [`failed`](RemoteError::failed) items.
+    /// The condition of a write was not met, or an increment was rejected, so nothing was written.
+    /// [`failed`](RemoteError::failed) lists the affected items.
     #[error("the condition does not hold, and nothing was written ({0})")]
     PreconditionFailed(Box<RemoteError>),
-    /// The item holds too many concurrent values: read it, and write with its token.
+    /// The item already has the maximum number of concurrent values. Read the item, and write with
+    /// its causality token to replace them.
     #[error("the item holds too many concurrent values: read it and write with its token ({0})")]
     TooManyConcurrentValues(Box<RemoteError>),
     /// The causality token or seen marker was not issued by this server.
     #[error("the server does not know this causality token or seen marker ({0})")]
     InvalidToken(Box<RemoteError>),
-    /// The server has collected tombstones since this seen marker. Poll without one, and treat the
-    /// result as the complete content of the range.
+    /// The seen marker is too old, because the server has garbage-collected tombstones since it was
+    /// issued. Poll again without a marker, and treat the result as the complete content of the
+    /// range.
     #[error("the seen marker is too old: poll without one, and start again ({0})")]
     MarkerExpired(Box<RemoteError>),
-    /// Like [`Error::MarkerExpired`], but see [`ResetReason::Lost`](crate::ResetReason::Lost).
+    /// The server may have lost writes since the seen marker was issued, for example in a restore.
+    ///
+    /// Poll again without a marker, as for [`Error::MarkerExpired`]. Items that are missing from
+    /// the result may have been lost and not deleted: see
+    /// [`ResetReason::Lost`](crate::ResetReason::Lost).
     #[error("the store may have lost writes since the seen marker ({0})")]
     MarkerLost(Box<RemoteError>),
     /// A key, a value or a body is over the server's limit.
@@ -64,61 +76,68 @@ pub enum Error {
     /// The server is temporarily unavailable.
     #[error("the server is not available now ({0})")]
     Unavailable(Box<RemoteError>),
-    /// The credentials are beyond their rate, and the [pause](Self::retry_after) that the server
-    /// asks for does not fit into the call's [deadline](field@crate::RetryPolicy::deadline).
+    /// The credentials have exceeded their rate limit, and the [wait](Self::retry_after) that the
+    /// server asks for would end after the call's [deadline](field@crate::RetryPolicy::deadline).
     #[error("over the rate limit: try again in {} s ({})", .0.pause().as_secs(), .0)]
     SlowDown(Box<RemoteError>),
     /// The server has no space left. The write was not applied.
     #[error("there is no space left ({0})")]
     InsufficientStorage(Box<RemoteError>),
-    /// A quota of the bucket, the key or the user is reached. The write was not applied.
+    /// The write was not applied because it would exceed a quota of the bucket, the access key or
+    /// the user.
     #[error("a quota is reached ({0})")]
     QuotaExceeded(Box<RemoteError>),
-    /// The server failed, or answered with a status that has no meaning here.
+    /// The server had an internal error, or responded with an unexpected error status.
     #[error("the server failed ({0})")]
     Server(Box<RemoteError>),
 
-    /// The [function for credentials](crate::ClientBuilder::with_credentials) has failed, or has not
-    /// answered in time. Nothing was sent.
+    /// The [credentials provider function](crate::ClientBuilder::with_credentials) failed or timed
+    /// out. Nothing was sent.
     #[error("the function for credentials has failed")]
     NoCredentials(#[source] Source),
-    /// That function has [denied](crate::CredentialsError::denied) them, or has returned another key
-    /// than the one under which a write must be repeated.
+    /// The credentials provider function [refused](crate::CredentialsError::denied) to supply
+    /// credentials.
+    ///
+    /// This error also occurs if a write that may have been applied must be retried, but the
+    /// provider has switched to a different access key.
     #[error("the function for credentials has none for this call")]
     CredentialsDenied(#[source] Source),
     /// The call timed out.
     #[error("no answer within {after:?}")]
     Timeout {
-        /// The time allowed.
+        /// The timeout that was exceeded.
         after: Duration,
     },
-    /// The call's [deadline](field@crate::RetryPolicy::deadline), or the wait for a lock or a job,
-    /// ended before the request had its turn among the client's [calls](limits::CALLS_MAX).
+    /// The request was not sent, because it was still queued behind the client's other
+    /// [concurrent calls](limits::CALLS_MAX) when its time ran out.
+    ///
+    /// That time is the call's [deadline](field@crate::RetryPolicy::deadline), or the time to wait
+    /// for a lock or a job.
     #[error("the request was still in line behind other calls of this client")]
     Busy,
     /// No connection could be made: nothing was sent.
     #[error("cannot connect to {endpoint}")]
     Connect {
-        /// The endpoint.
+        /// The URL of the server that could not be reached.
         endpoint: String,
-        /// The cause.
+        /// The underlying connection error.
         #[source]
         source: Source,
     },
-    /// The server's certificate is not trusted, the TLS handshake failed, or only one side speaks
-    /// TLS. Nothing was sent that the server could read.
+    /// The server's certificate is not trusted, the TLS handshake failed, or only one side uses
+    /// TLS. The server cannot have received the request.
     #[error("nothing was sent to {endpoint}: {reason}")]
     Tls {
-        /// The endpoint.
+        /// The URL of the server with which TLS failed.
         endpoint: String,
-        /// The likely mistake.
+        /// The likely cause of the TLS failure.
         reason: TlsFailure,
-        /// The cause.
+        /// The underlying TLS or connection error.
         #[source]
         source: Source,
     },
-    /// The connection broke before the response was complete. Has the [request
-    /// id](Self::request_id), if that arrived.
+    /// The connection broke before the response was complete. The second field is the
+    /// [request id](Self::request_id), if the response headers arrived.
     #[error("the connection broke before the answer was complete{}", suffix(.1.as_deref()))]
     Disconnected(#[source] Source, Option<String>),
     /// The response exceeds the client's size limit.
@@ -130,38 +149,41 @@ pub enum Error {
         /// [`ClientBuilder::response_bytes_max`](crate::ClientBuilder::response_bytes_max).
         bytes_max: usize,
     },
-    /// The response is not a valid K2V response. Has its [request id](Self::request_id), if any.
+    /// The response is not a valid K2V response. The second field is the response's
+    /// [request id](Self::request_id), if it has one.
     #[error("this is not the answer of a K2V server{}", suffix(.1.as_deref()))]
     InvalidResponse(#[source] InvalidResponse, Option<String>),
     /// The arguments are invalid. Nothing was sent.
     #[error(transparent)]
     InvalidArgument(#[from] InvalidArgument),
-    /// The write may or may not have been applied, and may still be applied later. The cause is
-    /// inside.
+    /// The write may or may not have been applied, and may still be applied later. The field is the
+    /// error that ended the last attempt.
     #[error("the outcome of the write is unknown{}", suffix(.0.request_id()))]
     OutcomeUnknown(#[source] Box<Error>),
-    /// Other writers were faster in every round of an update, or kept adding values while siblings
-    /// were resolved.
+    /// An update gave up because another writer changed the item during every attempt, or a merge
+    /// of siblings gave up because other writers kept adding values.
     #[error("other writers changed the item in each of {rounds} rounds")]
     Contended {
-        /// How often the item was read and written.
+        /// The number of read-and-write attempts that were made.
         rounds: u32,
     },
-    /// Each pass of [`delete_partitions`](crate::Bucket::delete_partitions) found new items. Those
-    /// are deleted, but more may have arrived.
+    /// [`delete_partitions`](crate::Bucket::delete_partitions) gave up because each of its passes
+    /// found new items. The items it found are deleted, but more may have been written since.
     #[error(
         "items are still being written under {prefix:?}: stop or revoke their writers, and delete again"
     )]
     StillWritten {
-        /// The prefix of the partitions.
+        /// The partition key prefix that was being deleted.
         prefix: String,
     },
-    /// The lease of a lock ended while work ran under it, or the lock was deleted. Another client
-    /// may hold it. The source is the last error since the lease was renewed.
+    /// A lock's lease expired, or the lock was deleted, while work was running under it. Another
+    /// client may now hold the lock. The field is the last error since the lease was last renewed,
+    /// if there was one.
     #[error("the lock was lost before the work was done")]
     LockLost(#[source] Option<Box<Error>>),
-    /// A job's lease ended before the worker was done. It is never returned: the queue
-    /// [reports](crate::Queue::on_interruption) it, once for each delivery.
+    /// A job's lease expired before the worker finished the job, so the job may run again. Calls
+    /// never return this error. The queue [reports](crate::Queue::on_interruption) it instead, at
+    /// most once for each delivery of the job.
     #[error(
         "job {name:?} has lost its lease, and may run again: a blocked runtime stops the renewals \
          of `keep` and `jobs`, as does an outage. Move long work to `spawn_blocking`, or choose a \
@@ -171,72 +193,79 @@ pub enum Error {
         /// The job's name.
         name: String,
     },
-    /// The item has several live values, where one is needed.
+    /// The call needs a single value, but the item has several concurrent values that are not
+    /// tombstones.
     #[error("the item holds {count} concurrent values: resolve them first")]
     Conflict {
-        /// The number of live values.
+        /// The number of values that are not tombstones.
         count: usize,
     },
-    /// A stored value is not the JSON of the wanted type.
+    /// A stored value cannot be parsed as JSON of the requested type.
     #[error("the stored value is not JSON of the wanted type")]
     Json(#[source] serde_json::Error),
-    /// The server lacks Troupe's extensions of K2V: it sent no ETag, or no stream of events.
-    /// Nothing was written.
+    /// The call needs Troupe's extensions of K2V, and the server does not have them: it sent no
+    /// ETag, or no event stream. Nothing was written.
     #[error("the server supports neither transactions, nor conditions, nor expiry, nor events")]
     Unsupported,
 }
 
-/// The errors, grouped by what a caller can do. Only after the last may a write have been applied.
+/// A group of errors that the caller can handle in the same way. A failed write may have been
+/// applied only if its class is `OutcomeUnknown`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(
     clippy::exhaustive_enums,
     reason = "each new error joins one of these classes"
 )]
 pub enum ErrorClass {
-    /// The call is wrong for this server or this data, and would fail again.
+    /// The call is not valid for this server or for the stored data, and would fail again if it
+    /// were retried.
     InvalidRequest,
-    /// The call was served, but the stored value does not parse. Its writer is at fault, or the type
-    /// has changed.
+    /// The server returned a value that cannot be parsed as the requested type. Either the value
+    /// was written incorrectly, or the type has changed.
     InvalidData,
     /// The credentials do not allow the call.
     Denied,
-    /// A condition did not hold: read again and decide.
+    /// A condition was not met, or another client interfered. Read the current state, and decide
+    /// whether to try again.
     PreconditionFailed,
-    /// The call could not be served now, and can be repeated.
+    /// The call could not be served at the moment, and can be retried.
     Unavailable,
     /// The write may or may not have been applied: read to find out.
     OutcomeUnknown,
 }
 
-/// Why client and server did not agree on TLS.
+/// The likely reason why a TLS connection to the server failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsFailure {
-    /// The endpoint is `http`, and its first answer is not HTTP.
+    /// The endpoint URL uses `http`, but the server's first response is not HTTP, so the port
+    /// probably expects TLS.
     #[error("the port seems to expect TLS, so use https:// or k2vs:// instead")]
     TlsExpected,
-    /// The endpoint is `https`, and its answer is not TLS.
+    /// The endpoint URL uses `https`, but the server does not respond with TLS.
     #[error("the port does not speak TLS, so use http:// or k2v:// instead")]
     NoTls,
-    /// See [`ClientBuilder::root_certificates_pem`](crate::ClientBuilder::root_certificates_pem).
+    /// The server's certificate is not signed by a trusted certificate authority. To trust another
+    /// authority, see
+    /// [`ClientBuilder::root_certificates_pem`](crate::ClientBuilder::root_certificates_pem).
     #[error("its certificate is not trusted, because no known authority has signed it")]
     UnknownAuthority,
     /// The certificate does not list the endpoint's host.
     #[error("its certificate does not list this host in `subjectAltName`")]
     WrongName,
-    /// The server presents the certificate of an authority, which `openssl req -x509` makes by
-    /// default.
+    /// The server presents a CA certificate instead of a server certificate. `openssl req -x509`
+    /// creates a CA certificate by default.
     #[error(
         "its certificate is that of an authority, which cannot identify a server. Make it again \
          with `-addext basicConstraints=critical,CA:FALSE`"
     )]
     AuthorityAsServer,
-    /// Any other, such as an expired certificate. The error's source names it.
+    /// Any other TLS failure, such as an expired certificate. The error's source has the details.
     #[error("the TLS handshake failed")]
     Other,
 }
 
-/// The underlying cause of a connection failure.
+/// A boxed error that is the underlying cause of a failure, such as a connection error.
 pub type Source = Box<dyn std::error::Error + Send + Sync>;
 
 impl From<InvalidResponse> for Error {
@@ -246,7 +275,8 @@ impl From<InvalidResponse> for Error {
 }
 
 impl Error {
-    /// The server's error, if the server refused the call.
+    /// Returns the error response that caused this error, or `None` if the call failed without an
+    /// error response.
     #[must_use]
     pub fn remote(&self) -> Option<&RemoteError> {
         match self {
@@ -288,8 +318,8 @@ impl Error {
         }
     }
 
-    /// The `x-amz-request-id` of the answer that caused the error. The servers' logs name the
-    /// request by it.
+    /// Returns the `x-amz-request-id` header of the response that caused the error. Use it to find
+    /// the request in the servers' logs.
     #[must_use]
     pub fn request_id(&self) -> Option<&str> {
         match self {
@@ -299,7 +329,8 @@ impl Error {
         }
     }
 
-    /// How long to wait after [`SlowDown`](Self::SlowDown). `None` for every other error.
+    /// Returns how long to wait before retrying after [`SlowDown`](Self::SlowDown), or `None` for
+    /// every other error.
     #[must_use]
     pub fn retry_after(&self) -> Option<Duration> {
         let Self::SlowDown(remote) = self else {
@@ -308,7 +339,7 @@ impl Error {
         Some(remote.pause())
     }
 
-    /// The class of the error.
+    /// Returns the class of this error, which tells the caller how to handle it.
     #[must_use]
     pub fn class(&self) -> ErrorClass {
         match self {
@@ -350,7 +381,8 @@ impl Error {
         }
     }
 
-    /// Names the answer whose body could not be read or parsed.
+    /// Attaches `request_id` to a `Disconnected` or `InvalidResponse` error that has no request id
+    /// yet. Returns other errors unchanged.
     pub(crate) fn in_answer(mut self, request_id: Option<String>) -> Self {
         if let Self::Disconnected(_, id @ None) | Self::InvalidResponse(_, id @ None) = &mut self {
             *id = request_id;
@@ -358,7 +390,7 @@ impl Error {
         self
     }
 
-    /// Whether the server may have executed an attempt that ended with this error.
+    /// Returns whether the server may have applied a write whose attempt ended with this error.
     pub(crate) fn leaves_outcome_open(&self) -> bool {
         match self {
             Self::Unavailable(remote) | Self::Server(remote) => !remote.is_unapplied,
@@ -382,19 +414,21 @@ impl Error {
         }
     }
 
-    /// Whether another node of the same cluster might have answered.
+    /// Returns whether the error is specific to the endpoint that was used, so that another node of
+    /// the same cluster might serve the call.
     pub(crate) fn is_endpoint_failure(&self) -> bool {
         self.failure() != Failure::Final
     }
 
-    /// Whether no node has served the attempt. A refusal is a service.
+    /// Returns whether the attempt failed because no node was available to process it. A deliberate
+    /// rejection by a node, such as `SlowDown` or `InsufficientStorage`, is not an outage.
     pub(crate) fn is_outage(&self) -> bool {
         self.class() == ErrorClass::Unavailable
             && !matches!(self, Self::SlowDown(_) | Self::InsufficientStorage(_))
     }
 
-    /// Whether the error is transient: caused by the server and not by the request, so that waiting
-    /// can help.
+    /// Returns whether the error is temporary and not caused by the request itself, so that a later
+    /// retry may succeed.
     pub(crate) fn is_transient(&self) -> bool {
         matches!(
             self,
@@ -421,28 +455,30 @@ pub struct RemoteError {
     pub message: String,
     /// The path of the request; empty if the response had none.
     pub path: String,
-    /// The token of a missing item.
+    /// The causality token from the response headers. Troupe sends one with `NoSuchKey`, for the
+    /// missing item.
     pub token: Option<CausalityToken>,
-    /// The ETag of a missing item.
+    /// The ETag from the response headers. Troupe sends one with `NoSuchKey`, for the missing item.
     pub etag: Option<ETag>,
-    /// The items whose conditions or additions failed.
+    /// The items whose condition was not met or whose increment was rejected.
     pub failed: Vec<FailedCondition>,
-    /// Whether nothing was stored, as `x-troupe-applied: no` or the status says.
+    /// Whether the request certainly had no effect, according to the HTTP status or the header
+    /// `x-troupe-applied: no`.
     pub is_unapplied: bool,
     /// The server's time in Unix seconds, if it refused the request because the clocks are too far
     /// apart.
     pub server_time: Option<u64>,
     /// The server's region; empty if the response had none.
     pub region: String,
-    /// The header `x-amz-request-id`, by which the servers' logs name the request.
+    /// The `x-amz-request-id` header, which identifies the request in the servers' logs.
     pub request_id: Option<String>,
-    /// The header `Retry-After`.
+    /// How long the server asks the client to wait before retrying, from the `Retry-After` header.
     pub retry_after: Option<Duration>,
 }
 
 impl RemoteError {
-    /// Whether the answer is not a K2V server's, but that of a proxy or a captive portal: it has no
-    /// code.
+    /// Returns whether the response seems to come from a proxy or a captive portal instead of a K2V
+    /// server, because it has no error code.
     #[must_use]
     pub fn is_from_proxy(&self) -> bool {
         self.code.is_empty()
@@ -455,7 +491,7 @@ impl RemoteError {
     }
 }
 
-/// An item whose condition or addition failed.
+/// An item that made a write fail, because its condition was not met or its increment was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct FailedCondition {
     /// The partition key.
@@ -464,10 +500,10 @@ pub struct FailedCondition {
     /// The sort key.
     #[serde(rename = "sk")]
     pub sort_key: String,
-    /// The item's present token.
+    /// The item's current causality token.
     #[serde(rename = "ct")]
     pub token: CausalityToken,
-    /// The item's present ETag.
+    /// The item's current ETag.
     pub etag: ETag,
     /// Why the operation failed.
     #[serde(default)]
@@ -483,22 +519,22 @@ impl FailedCondition {
     }
 }
 
-/// Why an operation failed.
+/// The reason why a conditional write or an operation of a transaction failed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub enum FailureReason {
-    /// The value to add to is not a decimal integer of 64 bits.
+    /// The value to increment is not a 64-bit decimal integer.
     NotInteger,
-    /// The item has siblings.
+    /// The item to increment has several concurrent values.
     SeveralValues,
-    /// The sum does not fit in 64 bits.
+    /// The result of the increment does not fit in 64 bits.
     Overflow,
-    /// The sum is less than the minimum.
+    /// The result of the increment would be less than the operation's `min`.
     BelowMin,
-    /// The sum is more than the maximum.
+    /// The result of the increment would be greater than the operation's `max`.
     AboveMax,
-    /// The condition does not hold, or the job is gone.
+    /// The item does not meet the condition, or the job to requeue no longer exists.
     #[default]
     #[serde(other)]
     Condition,
@@ -528,8 +564,10 @@ impl fmt::Display for RemoteError {
 
 impl std::error::Error for RemoteError {}
 
-/// Classifies an error response. A foreign one is an outage, unless it names the request's size or
-/// rate.
+/// Converts an error response into the matching `Error` variant.
+///
+/// A response without an error code comes from a proxy and becomes `Unavailable`, unless its status
+/// says that the request is too large or exceeds a rate limit.
 impl From<RemoteError> for Error {
     fn from(remote: RemoteError) -> Self {
         let kind = match (remote.status.as_u16(), remote.code.as_str()) {
@@ -559,14 +597,14 @@ impl From<RemoteError> for Error {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidResponse {
-    /// The status has no meaning for this call.
+    /// The HTTP status is not one that this call can return.
     #[error("the status {0} has no meaning for this call")]
     Status(StatusCode),
     /// The causality token is missing or not text.
     #[error("the answer carries no causality token")]
     NoToken,
-    /// The answer to a write has no ETag, so the server has ignored the write's condition and
-    /// expiry.
+    /// The response to a write has no ETag, which means that the server has ignored the write's
+    /// condition and expiry.
     #[error(
         "the answer carries no ETag: the server has stored a plain write, without condition or expiry"
     )]
@@ -574,13 +612,15 @@ pub enum InvalidResponse {
     /// The result of an operation lacks a field.
     #[error("the result of an operation has no `{0}`")]
     MissingField(&'static str),
-    /// The times of expiry are malformed, or are not one for each value.
+    /// The expiry times in the response are malformed, or their number differs from the number of
+    /// values.
     #[error("the times of expiry do not fit the values")]
     Expiry,
-    /// The content type is neither JSON nor a value.
+    /// The response has a content type that is not valid for the call. An item must be returned as
+    /// JSON or as raw bytes.
     #[error("the content type is neither `application/json` nor `application/octet-stream`")]
     ContentType,
-    /// The JSON does not have the shape that the call promises.
+    /// The response body is not JSON of the structure that the call expects.
     #[error("the JSON does not have the shape that the call promises")]
     Json(#[from] serde_json::Error),
     /// A batch response has a different number of results than the batch has queries.
@@ -602,7 +642,7 @@ pub enum InvalidResponse {
     NoNextStart,
 }
 
-/// Why arguments cannot be sent.
+/// An invalid argument or setting that the client detected before sending a request.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidArgument {
@@ -614,7 +654,8 @@ pub enum InvalidArgument {
     /// The endpoint has a path, a query or user information.
     #[error("the endpoint must be scheme, host and port only: a signature covers the path")]
     EndpointPath,
-    /// The connection URL is malformed. It is not shown, because it holds the secret.
+    /// The connection URL is malformed. The error does not include the URL, because the URL
+    /// contains the secret.
     #[error(
         "K2V_URL must look like k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET?region=REGION, with k2vs for TLS: \
          percent-encode @ / ? # and % within a part"
@@ -623,26 +664,26 @@ pub enum InvalidArgument {
     /// Two environment variables contradict each other.
     #[error("{url} and {other} name different {what}: unset one of them")]
     Contradiction {
-        /// The variable of the connection URL.
+        /// The name of the environment variable that contains the connection URL.
         url: &'static str,
-        /// The other variable.
+        /// The name of the environment variable that contradicts the connection URL.
         other: &'static str,
-        /// `servers` or `buckets`.
+        /// What the two variables disagree about: `servers` or `buckets`.
         what: &'static str,
     },
-    /// An environment variable that a client is made from is not set, or empty.
+    /// An environment variable that is required to create a client is not set, or is empty.
     #[error("the environment variable {name} is not set: give it {meaning}")]
     MissingVariable {
-        /// The variable.
+        /// The name of the missing environment variable.
         name: &'static str,
-        /// A description of its expected value.
+        /// A description of the value that the variable should have.
         meaning: &'static str,
     },
     /// An environment variable is not UTF-8. The source error is omitted, because it would reveal
     /// the secret.
     #[error("the environment variable {name} is not UTF-8")]
     VariableNotUnicode {
-        /// The variable.
+        /// The name of the environment variable.
         name: &'static str,
     },
     /// The region, the id or the secret of the access key, or a prefix to revoke or delete, is empty.
@@ -660,16 +701,18 @@ pub enum InvalidArgument {
         /// The name of the setting.
         what: &'static str,
     },
-    /// The region, key or secret holds characters that cannot be sent.
+    /// The region, the access key id or the session token contains characters that are not allowed
+    /// in an HTTP header.
     #[error("the region or the access key holds characters that cannot be sent in a header")]
     Credentials(#[source] http::header::InvalidHeaderValue),
-    /// The user agent holds characters that cannot be sent.
+    /// The user agent contains characters that are not allowed in an HTTP header.
     #[error("the user agent holds characters that cannot be sent in a header")]
     UserAgent(#[source] http::header::InvalidHeaderValue),
     /// A bucket name is empty.
     #[error("the bucket name is empty")]
     EmptyBucket,
-    /// A URL was given as a bucket name. Sending it would put its secret into logs.
+    /// A URL was given as a bucket name. The request is not sent, because a secret in the URL would
+    /// end up in the servers' logs.
     #[error("the bucket name is a URL: open that with `Bucket::from_url`")]
     UrlAsBucket,
     /// A partition key is empty.
@@ -678,14 +721,14 @@ pub enum InvalidArgument {
     /// A sort key is empty.
     #[error("the sort key is empty")]
     EmptySortKey,
-    /// A bound of a range to delete or to take from is empty, which usually comes from a variable
-    /// that was not set.
+    /// The prefix, start or end of a range to delete or to take from is an empty string. This
+    /// usually comes from a variable that was not set.
     #[error("the {name} of the range is empty: leave it out if the range has none")]
     EmptyBound {
-        /// `prefix`, `start` or `end`.
+        /// Which bound is empty: `prefix`, `start` or `end`.
         name: &'static str,
     },
-    /// The prefix of a delegation or of a watch of partitions is empty.
+    /// The partition key prefix for temporary credentials or for a watch is empty.
     #[error(
         "the prefix is empty: for the whole bucket, use `Scope::AllPartitions` or `watch_all_partitions`"
     )]
@@ -699,10 +742,11 @@ pub enum InvalidArgument {
     /// A causality token is empty.
     #[error("the causality token is empty: the read that it should come from may have failed")]
     EmptyToken,
-    /// A causality token holds characters that no server puts into one.
+    /// A causality token contains characters that are not allowed in an HTTP header, so no server
+    /// can have issued it.
     #[error("the causality token holds characters that cannot be sent")]
     Token(#[source] http::header::InvalidHeaderValue),
-    /// An ETag is empty, or holds characters that no server puts into one.
+    /// An ETag is empty, or contains characters that no server uses in ETags.
     #[error("the ETag is empty or malformed: the read that it should come from may have failed")]
     ETag,
     /// A write has both a causality token and a condition.
@@ -710,51 +754,54 @@ pub enum InvalidArgument {
         "a write takes a causality token or a condition, not both: a condition replaces all values"
     )]
     TokenAndCondition,
-    /// A value has no JSON form.
+    /// The value to write cannot be serialized as JSON.
     #[error("the value has no JSON form")]
     Value(#[source] serde_json::Error),
-    /// The function of [`update_json`](crate::Partition::update_json) has returned `None`, or
-    /// something else that is `null` in JSON.
+    /// The closure passed to [`update_json`](crate::Partition::update_json) returned `None`, or
+    /// another value that is serialized as JSON `null`.
     #[error(
         "the update would store `null`: with `try_update_json`, return `Edit::Delete`, `Edit::Keep` or `Edit::Set`"
     )]
     NullUpdate,
-    /// A deletion has an expiry.
+    /// An expiry was set on a write that deletes an item.
     #[error("a deletion takes no expiry: to delete later, write the value with one")]
     ExpiringDeletion,
-    /// A lease or a window is zero.
+    /// The lease of a lock or a queue, or the window of a rate limit, has a duration of zero.
     #[error("the {name} is zero: give it a duration")]
     ZeroDuration {
-        /// `lease` or `window`.
+        /// Which duration is zero: `lease` or `window`.
         name: &'static str,
     },
-    /// A hit costs nothing, or more than any window allows.
+    /// The cost passed to a rate limit is zero, or exceeds the limit for a whole window.
     #[error("the cost of a hit must be from 1 to the limit, which is {limit}")]
     Cost {
-        /// The limit of a window.
+        /// The number of hits that the rate limit allows per window.
         limit: u32,
     },
-    /// A queue would move jobs that were never tried, or would move them to itself.
+    /// A queue's dead-letter settings are invalid: `max_attempts` is zero, or the dead-letter
+    /// partition is the queue's own partition.
     #[error("dead letters need at least one attempt, and another partition than the queue's")]
     DeadLetter,
     /// A presigned URL would be valid for longer than servers accept.
     #[error("a presigned URL is valid for seven days at most")]
     PresignedValidity,
-    /// The client's credentials are temporary, and were asked to delegate.
+    /// `delegate` was called on a client whose own credentials are temporary. Only an access key
+    /// can issue temporary credentials.
     #[error(
         "temporary credentials cannot be delegated further: use the access key that they come from"
     )]
     AlreadyDelegated,
-    /// A method that makes no request needs credentials, and their function must be asked first.
+    /// A synchronous method, such as presigning, needs credentials, but the client has no current
+    /// credentials from its provider function. Await `load_credentials` first.
     #[error("the client has no current credentials: await `load_credentials` first")]
     CredentialsNotLoaded,
     /// No root certificate could be loaded from the system.
     #[error("the system has no usable root certificate: pass one with `root_certificates_pem`")]
     NoSystemRoots(#[source] Option<rustls_native_certs::Error>),
-    /// The PEM text cannot be read.
+    /// The root certificates passed to the builder are not valid PEM.
     #[error("the root certificates are not PEM")]
     Pem(#[source] rustls::pki_types::pem::Error),
-    /// The PEM text holds no usable certificate.
+    /// The PEM text passed to the builder contains no usable root certificate.
     #[error("the PEM text holds no usable certificate")]
     NoCertificate,
     /// The query cannot be written as JSON.
@@ -763,7 +810,7 @@ pub enum InvalidArgument {
     /// The TLS library and its cryptography provider have no protocol version in common.
     #[error("TLS offers no usable protocol version")]
     TlsVersions(#[source] rustls::Error),
-    /// The requested address is too long for a URL.
+    /// The request's bucket name and keys are too long to fit in a URL.
     #[error("the keys are too long for a URL")]
     Url(#[source] http::uri::InvalidUri),
 }

@@ -1,5 +1,5 @@
-//! Follows several partitions, or a whole bucket, on one connection of server-sent events, or a
-//! range by polls.
+//! Watches for changes. Several partitions or a whole bucket are watched through one connection of
+//! server-sent events, and a range of one partition by long polling.
 
 use crate::bucket::Bucket;
 use crate::call::{Call, PROBE_KEY, WireWatch};
@@ -24,48 +24,57 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// What [`Bucket::watch_partitions`] and its variants report.
+/// An event in the stream returned by [`Bucket::watch_partitions`] and the other watch methods.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
-    /// An item as it is now. It may be a tombstone, and may be reported twice.
+    /// The current state of an item that was listed or has changed. The item may be a tombstone,
+    /// and the same state may be reported twice.
     Item {
         /// The partition key.
         partition_key: String,
         /// The item with its sort key.
         entry: Entry,
     },
-    /// The present items of a partition follow. A watch without a cursor starts with this.
+    /// The watch starts a full listing: the following events contain all current items, not only
+    /// changes. A watch without a cursor begins with this event.
     Reset {
-        /// The partition key, or `None` for all watched partitions.
+        /// The partition that is listed again, or `None` for all watched partitions.
         partition_key: Option<String>,
-        /// What it means if they lack an item of your copy.
+        /// Why the watch lists all items. This determines whether an item that you have cached, but
+        /// that is missing from the listing, was deleted or may have been lost.
         reason: ResetReason,
     },
-    /// See [`Events::prune`].
+    /// Identifies the items of a key range that were deleted while the watch's cursor was expired.
+    /// Sent only if [`Events::prune`] was called.
     Prune(Prune),
-    /// The events so far add up to the present content.
+    /// The watch has caught up: the events so far describe the current content of everything that
+    /// is watched.
     Ready,
-    /// Covers the events so far, also within a listing. Store it for [`Events::since`].
+    /// A cursor that marks the position after all events so far, even in the middle of a listing.
+    /// Store it and pass it to [`Events::since`] to resume the watch.
     Cursor(SeenMarker),
 }
 
-/// Why a watch lists all items.
+/// The reason why a watch lists all items instead of only the changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum ResetReason {
-    /// It had no cursor.
+    /// The watch was started without a cursor.
     New,
-    /// Its cursor was too old. What the listing lacks was deleted.
+    /// The watch's cursor was too old to resume from. Items that are missing from the listing were
+    /// deleted.
     Expired,
-    /// The store may have lost writes, as by a restore. Your copy may be the last of what the
-    /// listing lacks.
+    /// The server may have lost writes, for example in a restore. An item that is missing from the
+    /// listing may have been lost and not deleted, so your local copy of it may be the only one
+    /// left.
     #[serde(other)]
     Lost,
 }
 
-/// Tells which items of one range of sort keys were deleted.
+/// Identifies the deleted items in one range of sort keys, for a watch that resumes from an expired
+/// cursor. Call [`is_deleted`](Self::is_deleted) for each item that you have cached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Prune {
     /// The partition key.
@@ -76,8 +85,8 @@ pub struct Prune {
 }
 
 impl Prune {
-    /// Whether the key is in the range, and its item does not exist. Ask for each item that you
-    /// hold.
+    /// Returns whether `sort_key` is in this event's key range and its item no longer exists. Call
+    /// this for each item of the partition that you have cached.
     pub fn is_deleted(&self, sort_key: &str) -> bool {
         let fnv1a = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
         self.after.as_deref().is_none_or(|after| after < sort_key)
@@ -88,8 +97,8 @@ impl Prune {
     }
 }
 
-/// The stream of [`Bucket::watch_partitions`] and its variants. Its options are fixed when it is
-/// first polled.
+/// The stream of events returned by [`Bucket::watch_partitions`] and the other watch methods.
+/// Options must be set before the stream is first polled, and have no effect afterwards.
 #[must_use = "a stream does nothing until it is polled"]
 pub struct Events {
     unstarted: Option<Subscriber>,
@@ -97,13 +106,16 @@ pub struct Events {
 }
 
 impl Events {
-    /// Resumes from an [`Event::Cursor`].
+    /// Makes the watch resume after `cursor`, which comes from an [`Event::Cursor`], instead of
+    /// starting with a full listing.
     pub fn since(self, cursor: SeenMarker) -> Self {
         self.with(|subscriber| subscriber.request.last_event_id = Some(cursor))
     }
 
-    /// For a list of partitions: an expired cursor brings only the changed items and
-    /// [`Event::Prune`]s, and no reset.
+    /// Avoids a full listing when the cursor has expired. The watch then sends only the changed
+    /// items, plus [`Event::Prune`] events that identify the deleted items.
+    ///
+    /// This option applies only to a watch of an explicit list of partitions.
     pub fn prune(self) -> Self {
         self.with(|subscriber| subscriber.request.prune = true)
     }
@@ -142,19 +154,21 @@ impl std::fmt::Debug for Events {
 }
 
 impl Bucket {
-    /// Like [`watch_partitions`](Self::watch_partitions), for a range of one partition, and with
-    /// any K2V server. It polls, so a listing includes tombstones, and begins again if it is
-    /// interrupted.
+    /// Watches a range of one partition, and returns the same events as
+    /// [`watch_partitions`](Self::watch_partitions).
+    ///
+    /// This method uses long polling, so it works with any K2V server. The initial listing includes
+    /// tombstones, and restarts from the beginning if it is interrupted.
     pub fn watch(&self, pk: impl Into<String>, range: PollRange) -> Events {
         self.events(WireWatch::default())
             .with(|subscriber| subscriber.polled = Some((pk.into(), range)))
     }
 
-    /// Watches these partitions on one connection: first their content, then every change. It needs
-    /// a Troupe server.
+    /// Watches the given partitions on one connection. The stream first returns their current
+    /// items, and then every change. Requires a Troupe server.
     ///
-    /// The stream resumes after lost connections, also through another node, and misses no change.
-    /// It ends only on a permanent error, or if the first connection cannot be made.
+    /// After a lost connection the stream resumes, on another node if necessary, without missing a
+    /// change. It ends only on a permanent error, or if the first connection cannot be made.
     ///
     /// ```no_run
     /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -180,8 +194,9 @@ impl Bucket {
         })
     }
 
-    /// Like [`watch_partitions`](Self::watch_partitions), for all partitions whose keys begin with
-    /// `prefix`. The stream fails with [`Error::InvalidArgument`] if that is empty.
+    /// Watches all partitions whose keys begin with `prefix`, in the same way as
+    /// [`watch_partitions`](Self::watch_partitions). The stream fails with
+    /// [`Error::InvalidArgument`] if `prefix` is empty.
     pub fn watch_prefix(&self, prefix: impl Into<String>) -> Events {
         self.events(WireWatch {
             prefix: Some(prefix.into()),
@@ -189,7 +204,8 @@ impl Bucket {
         })
     }
 
-    /// Like [`watch_partitions`](Self::watch_partitions), for the whole bucket.
+    /// Watches all partitions of the bucket, in the same way as
+    /// [`watch_partitions`](Self::watch_partitions).
     pub fn watch_all_partitions(&self) -> Events {
         self.events(WireWatch::default())
     }
@@ -213,20 +229,22 @@ impl Bucket {
     }
 }
 
-/// A stream of events across its connections.
+/// The state of a running watch. It produces the events, and reconnects and resumes after a
+/// connection is lost.
 struct Subscriber {
     bucket: Bucket,
     request: WireWatch,
     connection: Option<EventConnection>,
-    /// Whether any event has arrived. Before that, a failure may mean a wrong address, and attempts
-    /// are limited.
+    /// Whether the watch has received any event or poll response. Until then, a failure may mean a
+    /// wrong address, so the number of attempts is limited.
     is_established: bool,
     failures_in_a_row: u32,
-    /// What is polled, instead of a connection.
+    /// The partition key and range to watch by long polling. `None` if the watch uses server-sent
+    /// events.
     polled: Option<(String, PollRange)>,
-    /// Why a poll has no marker.
+    /// The reason to report in the [`Event::Reset`] that follows a poll without a seen marker.
     reason: ResetReason,
-    /// Events that were received and not yet returned.
+    /// Events that were received but not yet returned to the caller.
     owed: VecDeque<Event>,
     on_interruption: Box<dyn FnMut(&Error) + Send>,
 }
@@ -235,7 +253,7 @@ struct EventConnection {
     request_id: Option<String>,
     body: Incoming,
     parser: EventParser,
-    /// Keeps the stream counted in its pool.
+    /// A reference to the connection pool, kept so that this stream counts toward the pool's load.
     _pool: HttpClient,
 }
 
@@ -252,7 +270,8 @@ impl EventConnection {
                 parser: EventParser::default(),
                 _pool: pool,
             }),
-            // A server without events takes the request for a malformed InsertBatch.
+            // A server without event streams rejects the request as a malformed InsertBatch. Read
+            // an item to find out whether that is the cause.
             Err(refusal @ Error::InvalidRequest(_)) => match bucket.get(PROBE_KEY, PROBE_KEY).await
             {
                 Err(Error::Unsupported) => Err(Error::Unsupported),
@@ -287,11 +306,11 @@ impl Subscriber {
 
             self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
             let policy = self.bucket.client.retry_policy();
-            // A poll has made its attempts already.
+            // `poll_range` has already done its own retries.
             let is_exhausted =
                 self.polled.is_some() || self.failures_in_a_row >= policy.attempts_max;
-            // At an address that has worked, a failure of TLS or an answer without events may be a
-            // captive portal.
+            // If the address has worked before, a TLS failure or a response that is not an event
+            // stream may come from a captive portal, and is therefore temporary.
             let may_be_portal = self.is_established
                 && matches!(
                     error,
@@ -344,7 +363,7 @@ impl Subscriber {
             return Ok(());
         };
 
-        // The poll's answer becomes the events that a stream would have sent.
+        // Convert the poll's response into the events that an event stream would have sent.
         if is_whole {
             self.owed.push_back(Event::Reset {
                 partition_key: None,
@@ -363,7 +382,8 @@ impl Subscriber {
         Ok(())
     }
 
-    /// Does one step: connects, reads a chunk, or parses an event.
+    /// Advances the event stream by one step: opens the connection if there is none, or else
+    /// handles the next buffered event, or else reads the next chunk of the response.
     async fn receive(&mut self) -> Result<(), Error> {
         let client = &self.bucket.client;
         let Some(EventConnection { body, parser, .. }) = &mut self.connection else {
@@ -396,8 +416,8 @@ impl Subscriber {
 
     fn on_event(&mut self, raw: RawEvent) -> Result<(), Error> {
         self.is_established = true;
-        // The event has no status. If its cause is permanent, the next connection is refused with
-        // one.
+        // An `error` event has no HTTP status, so treat it as a lost connection. If the cause is
+        // permanent, the server rejects the next connection with a status.
         if raw.name == "error" {
             return Err(Error::Disconnected(
                 String::from_utf8_lossy(&raw.data).trim().into(),
@@ -441,7 +461,8 @@ struct WirePrune {
     keep: String,
 }
 
-/// `None` for an event that only carries an id, and for one that a later server adds.
+/// Converts a server-sent event into an [`Event`]. Returns `None` for an event that only carries an
+/// id, and for an unknown event type from a newer server.
 fn parse(raw: &RawEvent) -> Result<Option<Event>, InvalidResponse> {
     Ok(match raw.name.as_str() {
         "item" => {
@@ -486,7 +507,8 @@ fn parse(raw: &RawEvent) -> Result<Option<Event>, InvalidResponse> {
     })
 }
 
-/// One event. A server may send an id without any data.
+/// One server-sent event whose data has not been parsed yet. A server may send an id without any
+/// data.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct RawEvent {
     name: String,
@@ -494,11 +516,12 @@ struct RawEvent {
     id: Option<String>,
 }
 
-/// Takes chunks of any size, and returns complete events. Lines end in LF or CR LF.
+/// An incremental parser for server-sent events. It accepts chunks of any size, and returns
+/// complete events. Lines end in LF or CR LF.
 #[derive(Debug, Default)]
 struct EventParser {
     unparsed: BytesMut,
-    /// How many bytes of `unparsed` are known to hold no line feed.
+    /// How many bytes at the start of `unparsed` are already known to contain no line feed.
     searched: usize,
     event: RawEvent,
 }
@@ -508,12 +531,12 @@ impl EventParser {
         self.unparsed.extend_from_slice(chunk);
     }
 
-    /// The bytes held for events that were not returned yet.
+    /// Returns the number of bytes buffered for events that have not been returned yet.
     fn held_bytes(&self) -> usize {
         self.unparsed.len() + self.event.data.len()
     }
 
-    /// The next complete event, if there is one.
+    /// Removes and returns the next complete event, or returns `None` if more input is needed.
     fn pop(&mut self) -> Option<RawEvent> {
         while let Some(found) = self.unparsed[self.searched..]
             .iter()
@@ -544,7 +567,7 @@ impl EventParser {
                 self.event.data.extend_from_slice(value);
                 self.event.data.push(b'\n');
             }
-            // A comment, or a field without a meaning here.
+            // Ignore comments and unknown fields.
             _ => {}
         }
     }

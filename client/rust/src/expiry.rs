@@ -7,21 +7,24 @@ use serde::{Serialize, Serializer};
 use crate::error::InvalidResponse;
 use crate::seconds::Seconds;
 
-/// The end of a value. From then on it reads as a tombstone. Servers count milliseconds.
+/// When a value expires. An expired value reads as a tombstone. Servers store the time with
+/// millisecond precision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Expiry {
-    /// This long after the write, by the server's clock. Rounded up to milliseconds, at least one.
+    /// The value expires this long after the write, measured by the server's clock. The duration is
+    /// rounded up to whole milliseconds, and is at least 1 ms.
     In(Duration),
-    /// At this time, rounded up to a millisecond. A time in the past writes a value that has
-    /// already expired.
+    /// The value expires at this time, rounded up to a millisecond. A time in the past writes a
+    /// value that has already expired.
     At(SystemTime),
     /// The value stays until it is replaced or deleted.
     Never,
 }
 
 impl Expiry {
-    /// The name and the value of the query parameter, which are also those of the field in a batch.
+    /// Returns the name and value of the query parameter that sets this expiry, or `None` for
+    /// `Never`. A batch entry uses the same name and value as a JSON field.
     pub(crate) fn parameter(self) -> Option<(&'static str, Seconds)> {
         match self {
             Self::In(duration) => Some(("ttl", duration.max(Duration::from_millis(1)).into())),
@@ -31,29 +34,32 @@ impl Expiry {
     }
 }
 
-/// An object of at most one field, to be flattened into an entry of a batch.
+/// Serializes the expiry as an object with at most one field (`ttl` or `expires`), which is
+/// flattened into a batch entry.
 impl Serialize for Expiry {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_map(self.parameter())
     }
 }
 
-/// The methods that set an `Option<Expiry>` at the given path of fields.
+/// Generates the builder methods `expiry`, `expires_in` and `expires_at`. The argument is the path
+/// of the `Option<Expiry>` field that they set.
 macro_rules! expiry_methods {
     ($($field:tt)+) => {
-        /// When the value expires.
+        /// Sets when the written value expires.
         pub fn expiry(mut self, expiry: crate::Expiry) -> Self {
             self.$($field)+ = Some(expiry);
             self
         }
 
-        /// The value expires this long after the write: see [`Expiry::In`](crate::Expiry::In).
+        /// Makes the value expire `duration` after the write. See
+        /// [`Expiry::In`](crate::Expiry::In).
         pub fn expires_in(mut self, duration: std::time::Duration) -> Self {
             self.$($field)+ = Some(crate::Expiry::In(duration));
             self
         }
 
-        /// The value expires at this time: see [`Expiry::At`](crate::Expiry::At).
+        /// Makes the value expire at `time`. See [`Expiry::At`](crate::Expiry::At).
         pub fn expires_at(mut self, time: std::time::SystemTime) -> Self {
             self.$($field)+ = Some(crate::Expiry::At(time));
             self
@@ -62,13 +68,16 @@ macro_rules! expiry_methods {
 }
 pub(crate) use expiry_methods;
 
-/// Whole seconds since 1970; 0 for an earlier time.
+/// Returns `time` in whole seconds since the Unix epoch, or 0 for a time before the epoch.
 pub(crate) fn unix_seconds(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH)
         .map_or(0, |since| since.as_secs())
 }
 
-/// The times of expiry of `values` values. `seconds` is empty if none of them expires.
+/// Converts the expiry times in a response to `SystemTime`s.
+///
+/// `values` is the number of values of the item. `seconds` must have one entry per value, or be
+/// empty if no value expires. Otherwise this returns an error.
 pub(crate) fn times(
     seconds: &[Option<Seconds>],
     values: usize,
@@ -95,7 +104,8 @@ pub(crate) fn parse_header(header: &[u8]) -> Result<Vec<Option<Seconds>>, Invali
     text.split(',').map(parse).collect()
 }
 
-/// A duration in the whole seconds that polls and credentials count, rounded up, at least one.
+/// Rounds `timeout` up to whole seconds, with a minimum of 1. Poll timeouts and the lifetimes of
+/// credentials are sent in whole seconds.
 pub(crate) fn whole_seconds(timeout: Duration) -> u64 {
     let seconds = timeout
         .as_secs()

@@ -1,4 +1,5 @@
-//! The futures of calls. They own what they need, so they can be spawned, stored and joined.
+//! The future types that calls return. They own their data, so they can be spawned, stored and
+//! joined.
 
 use std::fmt;
 use std::pin::Pin;
@@ -8,9 +9,11 @@ use futures_util::future::BoxFuture;
 
 use crate::error::Error;
 
-/// A call with the result `T`. Like any future, it does nothing until it is awaited.
+/// The future of a K2V call, which resolves to `Result<T, Error>`. Like any future, it does nothing
+/// until it is awaited.
 ///
-/// It is `Send + 'static`: it borrows neither its handle nor its arguments.
+/// The future is `Send + 'static`, because it borrows neither the handle that created it nor the
+/// call's arguments.
 ///
 /// ```no_run
 /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -44,7 +47,8 @@ impl<T> fmt::Debug for CallFuture<T> {
     }
 }
 
-/// A call whose options `O` can be set until it is first polled.
+/// A call that starts only when it is first polled, so that its options `O` can be changed until
+/// then. `R` is the call's result.
 pub(crate) struct Deferred<'a, O, R> {
     options: Option<O>,
     running: Option<BoxFuture<'a, R>>,
@@ -58,14 +62,18 @@ impl<'a, O, R> Deferred<'a, O, R> {
         }
     }
 
+    /// Returns the call's options, so that they can be changed.
+    ///
     /// # Panics
-    /// If the call has begun. To ignore a condition or an expiry would be worse.
+    /// If the call has already been polled. Silently ignoring a condition or an expiry would be
+    /// worse than a panic.
     pub(crate) fn options(&mut self) -> &mut O {
         let options = self.options.as_mut();
         options.expect("the options of a call must be set before it is polled")
     }
 
-    /// Polls the call. The first time, `start` makes it from the options.
+    /// Polls the call. On the first poll, calls `start` with the options to create the underlying
+    /// future.
     pub(crate) fn poll<F: Future<Output = R> + Send + 'a>(
         &mut self,
         context: &mut Context<'_>,
@@ -79,7 +87,8 @@ impl<'a, O, R> Deferred<'a, O, R> {
     }
 }
 
-/// The options are never pinned, and the running call is on the heap.
+/// `Deferred` is always `Unpin`, because the options are never pinned and the running future is
+/// boxed.
 impl<O, R> Unpin for Deferred<'_, O, R> {}
 
 impl<O, R> fmt::Debug for Deferred<'_, O, R> {

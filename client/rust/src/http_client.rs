@@ -31,17 +31,21 @@ use crate::resolver::Resolver;
 #[derive(Clone)]
 pub struct HttpClient {
     transport: Arc<dyn Transport>,
-    /// `None` if the caller has provided the hyper client.
+    /// The separate connection pools for long polls and watches. `None` if the caller provided the
+    /// hyper client, and in a client that already represents one of these pools.
     waiting: Option<Arc<WaitingPools>>,
 }
 
-/// The pools for polls and watches. A hyper client opens one HTTP/2 connection to a server, and
-/// queues the calls that exceed the server's limit of streams. So calls that wait have other pools
-/// than the rest, and as many as they need.
+/// Separate connection pools for calls that wait at the server, such as long polls and watches.
+///
+/// A hyper client opens one HTTP/2 connection per server, and queues the calls that exceed the
+/// server's limit on concurrent streams. Waiting calls would therefore block ordinary calls, so
+/// they get their own pools, and more pools are added as needed.
 struct WaitingPools {
     builder: legacy::Builder,
     connector: TimeoutConnector,
-    /// Each call holds a reference to its pool, so the count of references is the pool's load.
+    /// The pools created so far. Each call holds a reference to its pool, so a pool's reference
+    /// count shows its load.
     pools: Mutex<Vec<Arc<dyn Transport>>>,
 }
 
@@ -79,9 +83,11 @@ where
 }
 
 impl HttpClient {
-    /// Uses a hyper client, over whichever connector it has. All calls then share its pool. With
-    /// HTTP/2, that is one connection to each server, and a hundred polls or watches make every
-    /// other call wait.
+    /// Wraps an existing hyper client, with any connector.
+    ///
+    /// All calls then share that client's connection pool. With HTTP/2 the pool has one connection
+    /// per server, so about a hundred open polls or watches use up its streams and make every other
+    /// call wait.
     pub fn from_hyper<C>(client: legacy::Client<C, Full<Bytes>>) -> Self
     where
         C: Connect + Clone + Send + Sync + 'static,
@@ -92,7 +98,9 @@ impl HttpClient {
         }
     }
 
-    /// A client for one poll or watch. Keep it until the response has ended.
+    /// Returns the HTTP client to use for one long poll or watch, from a separate pool that has
+    /// room for it. Keep the client until the response has ended, so that the call counts toward
+    /// the pool's load.
     pub(crate) fn for_waiting_call(&self) -> Self {
         let pool = self.waiting.as_deref().map(WaitingPools::one_with_room);
         pool.map_or_else(
@@ -104,10 +112,11 @@ impl HttpClient {
         )
     }
 
-    /// Sends a request as it is: no retry, no timeout, nothing signed.
+    /// Sends `request` unchanged, without signing it and without retries or a timeout.
     ///
     /// # Errors
-    /// No connection can be made, or it breaks before the head of the response arrives.
+    /// Fails if no connection can be made, or if the connection breaks before the response headers
+    /// arrive.
     pub fn send(
         &self,
         request: Request<Full<Bytes>>,
@@ -122,7 +131,7 @@ impl fmt::Debug for HttpClient {
     }
 }
 
-/// How connections are made.
+/// The connection settings from which the default HTTP client is built.
 #[derive(Debug)]
 pub(crate) struct Connecting {
     pub(crate) roots: Roots,
@@ -133,14 +142,15 @@ pub(crate) struct Connecting {
 /// Which certificate authorities are trusted.
 #[derive(Clone, Debug)]
 pub(crate) enum Roots {
-    /// Those of the system.
+    /// Trust the operating system's root certificates.
     System,
-    /// Those of this PEM text, and no others.
+    /// Trust only the certificates in this PEM text.
     Pem(Vec<u8>),
 }
 
 impl Connecting {
-    /// A client for `http` and, if `is_tls`, `https`: only then are root certificates loaded.
+    /// Builds an HTTP client with these settings. Root certificates are loaded only if `is_tls` is
+    /// set, so otherwise the client can reach only `http` endpoints.
     pub(crate) fn client(&self, is_tls: bool) -> Result<HttpClient, InvalidArgument> {
         let roots = if is_tls {
             self.roots.load()?
@@ -159,8 +169,8 @@ impl Connecting {
         let connector = self.connector(roots)?;
         let transport = Arc::new(builder.build::<_, Full<Bytes>>(connector.clone()));
 
-        // Each stream has its own share of the connection's window, so a watch that is not read
-        // stops no other.
+        // Make the connection window large enough for the windows of all streams, so that a watch
+        // that is not being read cannot stall the other streams.
         builder
             .http2_initial_stream_window_size(limits::WAITING_WINDOW_BYTES)
             .http2_initial_connection_window_size(
@@ -184,8 +194,8 @@ impl Connecting {
         tcp.set_connect_timeout(Some(self.connect_timeout));
         tcp.set_keepalive(Some(limits::TCP_KEEPALIVE));
 
-        // The first message has a key for the first group. rustls would begin with P-384, which a
-        // node does not accept, and a second attempt costs a round trip.
+        // The ClientHello contains a key share only for the first group. By default rustls would
+        // start with P-384, which a node does not accept, and the retry would cost a round trip.
         #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
         let provider = Arc::new(CryptoProvider {
             kx_groups: vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1],

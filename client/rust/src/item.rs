@@ -1,4 +1,5 @@
-//! An item as it was read: its values, and the token that covers them. Also the result of a write.
+//! The types for an item that was read (its values and causality token), and for the result of a
+//! write.
 
 use crate::error::{Error, InvalidResponse};
 use crate::expiry;
@@ -15,13 +16,16 @@ use std::time::SystemTime;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Item {
-    /// Covers exactly these values: a write that carries it replaces them.
+    /// The causality token that covers exactly these values. A write that carries the token
+    /// replaces them.
     pub token: CausalityToken,
-    /// The concurrent values. Empty only if a [`Partition`](crate::Partition) found no item.
+    /// The item's concurrent values. The list is empty only if a [`Partition`](crate::Partition)
+    /// method found no item.
     pub values: Vec<Value>,
-    /// `None` if the server has no conditions, or in a listing that did not ask for ETags.
+    /// The item's ETag, for conditional writes. `None` if the server does not support conditional
+    /// writes, or if the item comes from a listing that did not request ETags.
     pub etag: Option<ETag>,
-    /// When each of the values expires; empty if none does.
+    /// The expiry time of each entry of `values`. Empty if no value expires.
     pub expires: Vec<Option<SystemTime>>,
 }
 
@@ -38,11 +42,11 @@ impl Item {
         }
     }
 
-    /// The only live value, or `None` if there is none. Tombstones are skipped, so a value wins
-    /// over a concurrent deletion.
+    /// Returns the item's single value, or `None` if the item is deleted or missing. Tombstones are
+    /// ignored, so a value wins over a concurrent deletion.
     ///
     /// # Errors
-    /// [`Error::Conflict`] if there are several different ones.
+    /// [`Error::Conflict`] if the item has several different values.
     pub fn value(&self) -> Result<Option<&Bytes>, Error> {
         let live = || self.values.iter().filter_map(Value::data);
         let first = live().next();
@@ -55,25 +59,27 @@ impl Item {
         }
     }
 
-    /// The [value](Self::value), parsed as JSON.
+    /// Parses the item's [value](Self::value) as JSON. Returns `None` if the item is deleted or
+    /// missing.
     ///
     /// # Errors
-    /// As [`value`](Self::value), and [`Error::Json`] if it is not a `T`.
+    /// As [`value`](Self::value), and [`Error::Json`] if the value cannot be parsed as a `T`.
     pub fn json<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
         self.value()?
             .map(|data| serde_json::from_slice(data).map_err(Error::Json))
             .transpose()
     }
 
-    /// The ETag, for a write that requires the item to be unchanged.
+    /// Returns the item's ETag, for a conditional write that requires the item to be unchanged.
     ///
     /// # Errors
-    /// [`Error::Unsupported`] if the server sent none.
+    /// [`Error::Unsupported`] if the server sent no ETag.
     pub fn etag(&self) -> Result<&ETag, Error> {
         self.etag.as_ref().ok_or(Error::Unsupported)
     }
 
-    /// When the last live value expires. `None` if one of them never does, or if there is none.
+    /// Returns the latest expiry time of the item's values, ignoring tombstones. Returns `None` if
+    /// any value never expires, or if the item has no value.
     #[must_use]
     pub fn expires_at(&self) -> Option<SystemTime> {
         let live = self
@@ -91,7 +97,8 @@ impl Item {
         self.values.len() > 1
     }
 
-    /// Whether the item has no live value.
+    /// Returns whether the item is deleted or missing, which means that it has no values other than
+    /// tombstones.
     #[must_use]
     pub fn is_tombstone(&self) -> bool {
         self.values.iter().all(Value::is_tombstone)
@@ -108,20 +115,22 @@ pub struct Entry {
     pub item: Item,
 }
 
-/// The result of a write. It serves the next write of the item without a read.
+/// The causality token and ETag that a write returns. They allow the next write of the item without
+/// reading it first.
 ///
-/// After a `set` by an access key that may not read, both fields are empty, and calls refuse them.
+/// After a `set` with an access key that lacks read permission, both fields are empty strings,
+/// which later calls reject.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct Written {
-    /// Covers the new value and what it replaced.
+    /// The causality token that covers the new value and the values it replaced.
     #[serde(rename = "ct")]
     pub token: CausalityToken,
-    /// The ETag that the item has while this write is its only value.
+    /// The item's ETag for as long as the written value is its only value.
     pub etag: ETag,
 }
 
-/// A value in JSON: standard base64 with padding, or `null` for a tombstone.
+/// Serializes a value as standard base64 with padding, or as `null` for a tombstone.
 impl Serialize for Value {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
@@ -143,12 +152,12 @@ impl<'de> Deserialize<'de> for Value {
     }
 }
 
-/// The list of an item's values, as ReadItem gives it.
+/// Parses the JSON list of values in a `ReadItem` response.
 pub(crate) fn parse_values(body: &[u8]) -> Result<Vec<Value>, InvalidResponse> {
     Ok(serde_json::from_slice(body)?)
 }
 
-/// An entry of a list of items.
+/// The JSON format of one item in a listing, a poll response or a watch event.
 #[derive(Deserialize)]
 pub(crate) struct WireEntry {
     sk: String,
@@ -212,7 +221,7 @@ impl Value {
 /// assert_eq!(vec![1, 2].into_data(), [1, 2].as_slice().into_data());
 /// ```
 pub trait IntoData {
-    /// The bytes of the value; borrowed ones are copied.
+    /// Converts `self` into the bytes to store. Borrowed data is copied.
     fn into_data(self) -> Bytes;
 }
 

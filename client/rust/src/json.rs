@@ -1,4 +1,4 @@
-//! Values in JSON.
+//! Stores Rust values as JSON.
 
 use bytes::Bytes;
 use serde::ser::Error as _;
@@ -7,11 +7,11 @@ use serde::{Serialize, Serializer, ser};
 use crate::error::{Error, InvalidArgument};
 use crate::item::IntoData;
 
-/// Stores a value as JSON. [`Item::json`](crate::Item::json) and [`Job::json`](crate::Job::json) read
-/// it.
+/// A wrapper that makes a write store the wrapped value as JSON. [`Item::json`](crate::Item::json)
+/// and [`Job::json`](crate::Job::json) read the value back.
 ///
-/// The call fails with [`Error::InvalidArgument`] if the value has no JSON form: it holds a NaN, an
-/// infinity, or a map whose keys are not strings.
+/// The write fails with [`Error::InvalidArgument`] if the value cannot be represented in JSON,
+/// because it contains a NaN, an infinity, or a map whose keys are not strings.
 ///
 /// ```no_run
 /// # async fn example(users: k2v_client::Partition) -> Result<(), k2v_client::Error> {
@@ -25,12 +25,12 @@ use crate::item::IntoData;
 #[expect(clippy::exhaustive_structs, reason = "callers construct this wrapper")]
 pub struct AsJson<T>(pub T);
 
-/// What a write takes as its value: [bytes or text](IntoData), or [`AsJson`].
+/// The types that a write accepts as its value: [bytes or text](IntoData), or [`AsJson`].
 pub trait TryIntoData {
-    /// The bytes of the value.
+    /// Converts `self` into the bytes to store.
     ///
     /// # Errors
-    /// If the value cannot be serialised.
+    /// If the value cannot be serialized.
     fn try_into_data(self) -> Result<Bytes, serde_json::Error>;
 }
 
@@ -47,25 +47,25 @@ impl<T: Serialize> TryIntoData for AsJson<T> {
     }
 }
 
-/// The bytes that [`AsJson`] stores, for a [`BatchInsert`](crate::BatchInsert) or a
-/// [`Value`](crate::Value).
+/// Serializes `value` to the same bytes that [`AsJson`] would store, for use in a
+/// [`BatchInsert`](crate::BatchInsert) or a [`Value`](crate::Value).
 ///
 /// # Errors
-/// [`Error::InvalidArgument`] if `value` has no JSON form.
+/// [`Error::InvalidArgument`] if `value` cannot be represented in JSON.
 pub fn to_json(value: &(impl Serialize + ?Sized)) -> Result<Bytes, Error> {
     Ok(AsJson(value)
         .try_into_data()
         .map_err(InvalidArgument::Value)?)
 }
 
-/// Visits a value, and fails at a number that is not finite. `serde_json` writes those as `null`,
-/// and has no option against that.
+/// A serializer that produces no output, and fails if the value contains a NaN or an infinity.
+/// `serde_json` would silently write such numbers as `null`, and has no option to prevent that.
 #[derive(Clone, Copy)]
 struct FiniteCheck;
 
 type Checked<T = ()> = Result<T, serde_json::Error>;
 
-/// Methods that ignore their arguments.
+/// Generates `Serializer` methods that ignore their arguments and always succeed.
 macro_rules! accept {
     ($result:ty = $value:expr; $($method:ident($($argument:ty),*))*) => {$(
         fn $method(self, $(_: $argument),*) -> Checked<$result> {
@@ -74,7 +74,8 @@ macro_rules! accept {
     )*};
 }
 
-/// Methods that check their last argument.
+/// Generates `Serializer` methods that run [`FiniteCheck`] on the nested value, which is their last
+/// argument.
 macro_rules! descend {
     ($receiver:ty; $($method:ident($($argument:ty),*))*) => {$(
         fn $method<T: Serialize + ?Sized>(self: $receiver, $(_: $argument,)* value: &T) -> Checked {

@@ -1,8 +1,8 @@
 //! A client for K2V servers: Troupe, Garage and any other implementation of the protocol.
 //!
 //! A [`Partition`] has the calls that most applications need. Its writes, such as `set` and `incr`,
-//! are one request each, and are applied exactly once. They need Troupe as the server. [`Lock`],
-//! [`Queue`] and [`RateLimit`] are built on them.
+//! take one request each, and are applied exactly once. They require a Troupe server. [`Lock`],
+//! [`Queue`] and [`RateLimit`] are built on these writes.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), k2v_client::Error> {
@@ -20,8 +20,9 @@
 //!
 //! # Many calls at once
 //!
-//! A call is a `Send + 'static` future, which borrows neither its handle nor its arguments. So
-//! calls can be spawned and joined. Concurrent ones [share requests](ClientBuilder::pipelining).
+//! A call returns a `Send + 'static` future, which borrows neither the handle nor the arguments, so
+//! calls can be spawned and joined. Concurrent calls can
+//! [share one HTTP request](ClientBuilder::pipelining).
 //!
 //! ```no_run
 //! # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -33,13 +34,13 @@
 //! # }
 //! ```
 //!
-//! Some calls have options, such as [`Write::expires_in`]. Set them before the call is first
-//! polled: afterwards they panic. [`HeldLock::renew`], [`Queue::take_until`] and the calls of
-//! [`compat`] do borrow their handles.
+//! Some calls have options, such as [`Write::expires_in`]. Set the options before the future is
+//! first polled, because setting one afterwards panics. [`HeldLock::renew`], [`Queue::take_until`]
+//! and the calls of [`compat`] are exceptions that do borrow their handles.
 //!
 //! # The calls of K2V
 //!
-//! [`Bucket`] has the nine calls of the protocol, which work with every server. Two of them,
+//! [`Bucket`] has the nine calls of the K2V protocol, which work with every server. Two of them,
 //! `insert_item` and `read_item`, also exist on the client itself, where they take the bucket's
 //! name, as in Garage's guide to K2V:
 //!
@@ -77,10 +78,11 @@
 //!
 //! # Items, values and tokens
 //!
-//! A bucket holds items, each under a partition key and a sort key. An [`Item`] usually holds one
-//! [`Value`], and several after concurrent plain writes. Nothing is lost then: the next writer
+//! A bucket contains items, each identified by a partition key and a sort key. An [`Item`] usually
+//! has one [`Value`]. After concurrent plain writes (writes that are neither conditional nor part
+//! of a transaction) it has several values, called siblings. No write is lost: the next writer
 //! reads all values and decides how to merge them. Every read returns a [`CausalityToken`], and a
-//! write that carries it replaces exactly the values that were read.
+//! write that carries the token replaces exactly the values that were read.
 //!
 //! ```no_run
 //! # async fn example(client: k2v_client::K2vClient) -> Result<(), k2v_client::Error> {
@@ -92,10 +94,11 @@
 //! ```
 //!
 //! # Many items
-//! [`Bucket::items`] and [`Bucket::partitions`] are streams that fetch page by page;
-//! [`Bucket::watch`] is a stream of what changes, and [`Bucket::watch_partitions`] follows many
-//! partitions on one connection. [`Bucket::insert_batch`], [`Bucket::read_batch`] and
-//! [`Bucket::delete_batch`] do many things in one request.
+//! [`Bucket::items`] and [`Bucket::partitions`] return streams that fetch page by page.
+//! [`Bucket::watch`] returns a stream of the changes in one partition, and
+//! [`Bucket::watch_partitions`] watches many partitions on one connection.
+//! [`Bucket::insert_batch`], [`Bucket::read_batch`] and [`Bucket::delete_batch`] send many
+//! operations in one request.
 //!
 //! ```no_run
 //! # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -111,48 +114,53 @@
 //! # When things go wrong
 //!
 //! [`Error`] distinguishes a missing item ([`Error::NoSuchKey`]) from a missing bucket
-//! ([`Error::NoSuchBucket`]), and a refusal from an unavailable server; [`Error::class`] groups the
-//! errors. A failed write was not applied, unless the error is [`Error::OutcomeUnknown`].
+//! ([`Error::NoSuchBucket`]), and a rejected request from an unavailable server. [`Error::class`]
+//! groups the errors. A failed write was not applied, unless the error is
+//! [`Error::OutcomeUnknown`].
 //!
-//! Transactions, takes and conditional writes carry a request id, so the cluster applies them once.
-//! They are repeated until their [deadline](field@RetryPolicy::deadline).
+//! Transactions, takes (which atomically read and delete items) and conditional writes carry an
+//! idempotency key, so the cluster applies them at most once. They are retried until their
+//! [deadline](field@RetryPolicy::deadline).
 //!
-//! Reads are retried, after pauses with jitter, when the server returns 503 or the connection
-//! fails. So are writes with a token: at worst a retry stores the same value twice. That does no
-//! harm, because a read returns equal siblings as one value, and the next write replaces both.
-//! Other writes are retried only if they certainly had no effect. [`RetryPolicy`] and
-//! [`RetryWrites`] change this.
+//! Reads are retried, with backoff and jitter, when the server returns 503 or the connection fails.
+//! Writes with a causality token are retried too, because at worst a retry stores the same value
+//! twice. That is harmless, because a read returns equal siblings as one value, and the next write
+//! replaces both. Other writes are retried only if they certainly had no effect. [`RetryPolicy`]
+//! and [`RetryWrites`] change this behaviour.
 //!
-//! A call that exceeds the rate of its credentials waits as long as the server asks. If that would
-//! take it past its deadline, it fails with [`Error::SlowDown`]. [`Error::request_id`] and
-//! [`ClientBuilder::traceparent`] find a call in the servers' logs.
+//! A call that exceeds the rate limit of its credentials waits as long as the server asks. If the
+//! wait would last beyond the call's deadline, the call fails with [`Error::SlowDown`]. Use
+//! [`Error::request_id`] and [`ClientBuilder::traceparent`] to find a call in the servers' logs.
 //!
-//! A client can have several nodes of one cluster ([`ClientBuilder::add_endpoint`]). It uses the nearest
-//! healthy one, and calls that may be retried fail over to the next one at once.
+//! A client can be given several nodes of one cluster ([`ClientBuilder::add_endpoint`]). It uses
+//! the nearest healthy node, and calls that may be retried fail over to the next node without a
+//! backoff.
 //!
-//! Every call has a [deadline](field@RetryPolicy::deadline), every attempt a timeout, and every
-//! response a size limit ([`limits`]). [`ClientBuilder`] changes them.
+//! Every call has a [deadline](field@RetryPolicy::deadline), every attempt has a timeout, and every
+//! response has a size limit ([`limits`]). [`ClientBuilder`] changes them.
 //!
-//! Runtimes that share a client never share a request, but they do share connections, which end with
-//! the runtime that opened them. A call on such a connection is repeated as after any cut, and a plain
-//! write without a token fails with [`Error::OutcomeUnknown`]. A runtime that is kept but no longer
-//! driven blocks its connections, and its calls keep their [places](limits::CALLS_MAX). Other calls
-//! can then run into their deadline, so give a short-lived or idle runtime its own client.
+//! Tokio runtimes that share a client never share a request, but they do share connections, and a
+//! connection closes when the runtime that opened it shuts down. A call on that connection is then
+//! retried as after any other broken connection, and a plain write without a token fails with
+//! [`Error::OutcomeUnknown`]. A runtime that still exists but is no longer driven blocks its
+//! connections, and its calls keep counting against the
+//! [limit on concurrent calls](limits::CALLS_MAX). Other calls can then miss their deadlines, so
+//! give a short-lived or idle runtime its own client.
 //!
 //! # Tracing
 //!
-//! Each call of the protocol runs in a span of the crate `tracing`, named `k2v`, with the fields
-//! `operation`, `bucket` and, if it fails, `error`. Each repetition is an event with its `error` and
-//! its `pause`. Both have the level `DEBUG`, so the filter `k2v_client=debug` shows them. A program
-//! without a subscriber gets them through the crate `log`.
+//! Each K2V call runs in a `tracing` span named `k2v`, with the fields `operation`, `bucket` and,
+//! if the call fails, `error`. Each retry emits an event with the fields `error` and `pause`. Spans
+//! and events have the level `DEBUG`, so the filter `k2v_client=debug` shows them. An application
+//! without a subscriber gets them through the `log` crate.
 //!
 //! # Keys
-//! Keys are any non-empty text: `a//b`, `a/../b`, `%2F`, quotes, line feeds. They are encoded so
-//! that nothing on the way changes them.
+//! A key can be any non-empty text, including `a//b`, `a/../b`, `%2F`, quotes and line feeds. Keys
+//! are encoded so that proxies and URL normalization cannot change them.
 
 #![warn(missing_docs)]
-// A new field or variant must not break callers, so a public type is `#[non_exhaustive]` unless it
-// states why it cannot grow.
+// Adding a field or variant must not break callers, so every public type is `#[non_exhaustive]`,
+// unless it documents why it will never be extended.
 #![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
 
 mod batch;

@@ -2,162 +2,208 @@
 
 use std::time::Duration;
 
-/// How long a server may be silent during a call. The caller sees
-/// [`Error::Timeout`](crate::Error::Timeout).
+/// The default time for which a server may send nothing during a call. After that, the attempt
+/// fails with [`Error::Timeout`](crate::Error::Timeout).
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Timeout and deadline grow by the time that a request's body takes at this pace, the slowest that
-/// Troupe accepts.
+/// The slowest upload rate that Troupe accepts, in bytes per second. A call's timeout and deadline
+/// are extended by the time that its request body takes at this rate.
 pub const UPLOAD_BYTES_PER_S_MIN: u64 = 8 << 10;
 
-/// The initial and smallest upload window. An upload is a call whose body has at least
-/// [`UPLOAD_BYTES_PER_S_MIN`] bytes, and it waits in line while uploads in flight fill the window.
-/// The slowest link carries this many bytes within the default timeout of a first attempt.
+/// The initial and minimum size of the upload window, which limits the bytes that concurrent
+/// uploads have in flight.
+///
+/// An upload is a call whose body has at least [`UPLOAD_BYTES_PER_S_MIN`] bytes. Further uploads
+/// are queued while the window is full. The slowest supported link can transfer this many bytes
+/// within the default timeout of a first attempt.
 pub const UPLOAD_WINDOW_BYTES_MIN: usize = 128 << 10;
 
-/// An upload that is delivered within this time can grow the window by its size, and any other
-/// upload halves the window. The window can double in one round, so twice this time must be well
-/// below the timeout of a first attempt.
+/// The upload duration that decides whether the upload window (the limit on bytes in flight) grows
+/// or shrinks.
+///
+/// An upload that completes within this time can grow the window by its own size. A slower or
+/// failed upload halves the window. The window can double once per window of uploads, so twice this
+/// time must be well below the timeout of a first attempt.
 pub const UPLOAD_TIME_TARGET: Duration = Duration::from_secs(4);
 
 /// How long connecting (DNS, TCP and TLS) may take: long enough for one lost SYN on a slow link, which
 /// is sent again after a second.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// For how long after its start the lookup of a host name can serve a new connection. A lookup may
-/// outlast several connect timeouts. After this time, the client starts another lookup.
+/// How long after its start a DNS lookup can still be used for a new connection. A slow lookup may
+/// outlast several connect timeouts. After this time, the client starts a new lookup.
 pub const LOOKUP_AGE_MAX: Duration = Duration::from_secs(60);
 
-/// The time that a poll may take beyond its poll timeout, for the round trip.
+/// The extra time that the client waits for a long poll's response beyond the poll's own timeout,
+/// to allow for the round trip.
 pub const POLL_SLACK: Duration = Duration::from_secs(10);
 
-/// The time a K2V server holds a poll that names no timeout of its own.
+/// How long a K2V server waits for a change if a long poll specifies no timeout.
 pub const POLL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
 
 /// The timeout of each poll of a [watch](crate::Bucket::watch): short enough to notice a vanished
 /// server within a minute.
 pub const WATCH_POLL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a stream of events may be silent before the client connects again. Servers send
-/// comments more often.
+/// How long an event stream may be silent before the client reconnects. Servers send keep-alive
+/// comments at shorter intervals.
 pub const EVENTS_SILENCE_MAX: Duration = Duration::from_secs(45);
 
-/// Attempts per call, including the first. The pauses between them add up to at most 1.5 s, which
-/// spans the restart of a node.
+/// The default number of attempts per call, including the first. The backoffs between the attempts
+/// add up to at most 1.5 s, which is enough for a node to restart.
 pub const ATTEMPTS_MAX: u32 = 5;
 
-/// How many calls of a client are under way at once. Others wait in line. Calls on held leases and
-/// uploads each have a line of their own. Watches, polls and waiting takes do not count.
+/// The maximum number of calls that one client has in flight. Further calls are queued.
+///
+/// Calls that renew or release a lease have a separate queue with the same limit, and so do
+/// uploads. Watches, long polls and takes that wait for items are not limited.
 pub const CALLS_MAX: usize = 100;
 
-/// How many calls share a request: the most that a node accepts. Further ones go into another.
+/// The maximum number of calls in one pipeline request, which is the most that a node accepts.
+/// Further calls go into another request.
 pub const PIPELINE_ENTRIES_MAX: usize = 64;
 
-/// The size of those calls together: about half of what a node accepts, and far below the usual limit of
-/// a proxy. Further ones go into another request.
+/// The maximum total size of the calls in one pipeline request. It is about half of what a node
+/// accepts, and far below the usual limit of a proxy. Further calls go into another request.
 pub const PIPELINE_BYTES_MAX: usize = 60 << 10;
 
-/// A larger call travels alone, so that it holds up no small one.
+/// The maximum size of a call that can be pipelined. A larger call is sent in its own request, so
+/// that it does not delay small calls.
 pub const PIPELINE_ENTRY_BYTES_MAX: usize = 8 << 10;
 
-/// A longer line of a pipeline's answer counts as garbled, and the calls without a line are
-/// repeated. A node sends large answers only to lone calls.
+/// The maximum length of one line in a pipeline response. A node never sends large results in a
+/// pipeline, so a longer line is treated as corrupt, and the calls that have no result yet are
+/// retried.
 pub const PIPELINE_LINE_BYTES_MAX: usize = 1 << 20;
 
-/// How long a pipeline's answer may go on after its last line, before its connection is closed. No
-/// call waits for this.
+/// How long the client waits for a pipeline response to end after its last line, before it closes
+/// the connection. No call is delayed by this wait.
 pub const PIPELINE_END_MAX: Duration = Duration::from_secs(1);
 
-/// How long calls travel alone to an endpoint that has refused a pipeline. It may be upgraded.
+/// How long the client stops pipelining calls to an endpoint after that endpoint has rejected a
+/// pipeline request. The client then tries again, because the server may have been upgraded.
 pub const PIPELINE_BACKOFF: Duration = Duration::from_secs(10);
 
-/// How long a call may take while no node makes progress: enough for a cluster to restart. The
-/// caller then sees the last error, or [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown).
+/// The default deadline, which is how long a call may take while no node makes progress. It is long
+/// enough for a cluster to restart. The call then fails with its last error, or with
+/// [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown).
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
-/// How long servers promise to know the outcome of a request id. A later deadline is cut to this.
+/// The maximum deadline of a write with an idempotency key. Servers guarantee to remember the
+/// result of such a write only for this long, so a longer deadline is reduced to this value.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(600);
 
-/// How many copies of such a write fit before its deadline if each times out: one for each of three
-/// nodes, and one more.
+/// The minimum number of attempts that a write with an idempotency key can make before its deadline
+/// if every attempt times out: one for each of three nodes, and one more.
 pub const COPIES_MIN: u32 = 4;
 
-/// Request ids follow a node's `Date` if it is further than this from their clock. Nodes tolerate
-/// five minutes.
+/// The largest difference between the client's clock and a node's `Date` header that the client
+/// ignores.
+///
+/// If the difference is larger, the client uses the node's time for the timestamps in idempotency
+/// keys. Nodes tolerate a difference of five minutes.
 pub const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(30);
 
-/// The longest wait of one Take; a longer wait is several requests. A repeated request waits from
-/// the start again, and must still end before the deadline.
+/// The longest time that one `Take` request waits for items. A longer wait is split into several
+/// requests, because a retried request starts its wait again and must still end before the
+/// deadline.
 pub const TAKE_WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// How much silence may follow a lock's or a queue's `wait`: longer than one fault stops
-/// transactions. The caller then sees [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown), unless
-/// no request can have been applied.
+/// How long a request may stay unanswered after the `wait` for a lock or a job has ended.
+///
+/// This is longer than a single fault interrupts transactions. After this time the call fails with
+/// [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown), unless no request can have been
+/// applied.
 pub const WAIT_GRACE: Duration = Duration::from_secs(10);
 
-/// How much silence a [stopped](crate::Queue::jobs_until) worker accepts while it asks what its
-/// last take has leased: enough to leave a frozen node, and less than Docker's 10 s until SIGKILL.
+/// How long a [stopping](crate::Queue::jobs_until) worker waits for a response when it asks which
+/// jobs its last request has leased.
+///
+/// This is long enough to fail over from a frozen node, and shorter than the 10 s that Docker waits
+/// before SIGKILL.
 pub const STOP_GRACE: Duration = Duration::from_secs(5);
 
-/// A function is asked for new credentials this long before the old ones expire: enough for a
-/// request to reach a node. If that is too late, the node refuses it, and it is signed again.
+/// How long before temporary credentials expire the client asks its provider function for new
+/// credentials.
+///
+/// This is enough for a request to reach a node. If the credentials expire first anyway, the node
+/// rejects the request, and the client signs it again with new credentials.
 pub const CREDENTIALS_MARGIN: Duration = Duration::from_secs(2);
 
-/// `AccessDenied` has the function for credentials asked again at most once in this time. The cause
-/// may be a key that was replaced, but a caller who is rightly denied must not flood the backend.
+/// The minimum interval between credential renewals that are triggered by `AccessDenied`.
+///
+/// The error may mean that the access key was replaced, so renewing can help. But a client that
+/// really lacks the permission must not flood the backend that supplies its credentials.
 pub const DENIED_RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A poll or a take has waited if the refusal of its credentials takes this long. Otherwise they had
-/// ended before.
+/// The threshold that tells whether credentials expired during a long poll or a waiting take, or
+/// were already invalid when it was sent.
+///
+/// If the server rejects the credentials after at least this time, the client assumes that they
+/// were valid when the wait began.
 pub const WAITED_MIN: Duration = Duration::from_secs(2);
 
-/// The default lease of a lock or a job.
+/// The default lease duration of a lock or a job.
 pub const LEASE: Duration = Duration::from_secs(30);
 
-/// The pause after a failed renewal of a lock. Renewals go on until the lease ends.
+/// The backoff after a failed renewal of a lock's lease. Renewals are retried until the lease
+/// expires.
 pub const RENEWAL_BACKOFF: Duration = Duration::from_millis(250);
 
-/// The pause before the first retry is random, from zero up to this.
+/// The default upper bound of the random backoff before the first retry.
 pub const BACKOFF_BASE: Duration = Duration::from_millis(100);
 
-/// No pause between two attempts is longer than this.
+/// The default upper bound of the backoff between any two attempts.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
-/// The pause after a 429 whose `Retry-After` is missing, malformed or shorter.
+/// The minimum wait after a 429 response. It applies if the `Retry-After` header is missing,
+/// malformed or shorter.
 pub const RETRY_AFTER_MIN: Duration = Duration::from_secs(1);
 
-/// A longer `Retry-After` is cut to this, so that a waiting watch or worker notices a raised limit.
+/// The maximum wait after a 429 response. A longer `Retry-After` is reduced to this value, so that
+/// a waiting watch or worker notices if its rate limit is raised.
 pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 
-/// A random time up to this is added to `Retry-After`, so that refused calls return apart. The
-/// bound doubles with each refusal, up to [`BACKOFF_MAX`].
+/// The initial upper bound of the random jitter that is added to `Retry-After`, so that throttled
+/// calls do not all retry at once. The bound doubles with each 429 response, up to [`BACKOFF_MAX`].
 pub const THROTTLE_SPREAD_BASE: Duration = Duration::from_millis(500);
 
-/// How long one of several endpoints may be silent. After that, a waiting read fails over to an
-/// endpoint that responds, and a plain write is sent only after a successful probe. Clients that
-/// write less than once a second pay one extra round trip for this.
+/// How long an endpoint may send nothing before a client with several endpoints checks whether it
+/// is still alive.
+///
+/// After this time, a pending read fails over to an endpoint that responds, and a plain write is
+/// sent only after a successful probe. A client that writes less than once per second therefore
+/// needs one extra round trip per write.
 pub const SILENCE_MAX: Duration = Duration::from_secs(1);
 
-/// The same for a long poll, which is silent by design. It balances failover time against load on
-/// the server.
+/// How long a long poll may receive nothing before a client with several endpoints checks whether
+/// the endpoint is still alive.
+///
+/// Silence is normal for a long poll, so the value is a trade-off between failover time and the
+/// load that probes put on the server.
 pub const POLL_SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// When endpoints are probed in order, each gets this head start before the next one is probed too.
-/// The first call of a new client waits this long if the first endpoint is silent.
+/// How long the client waits for an endpoint to answer a probe before it also probes the next
+/// endpoint. The first call of a new client is delayed by this time if the first endpoint does not
+/// respond.
 pub const PROBE_HEAD_START: Duration = Duration::from_millis(250);
 
-/// The head start when the nearest endpoint is sought. A smaller difference between round trips is
-/// noise.
+/// How much faster an endpoint must respond than the endpoint before it in the list to be chosen as
+/// the nearest. Smaller differences in round-trip time are treated as noise.
 pub const NEARER_BY: Duration = Duration::from_millis(10);
 
-/// The timeout of a survey, which seeks the nearest endpoint.
+/// The timeout of a survey, which is a background round of probes that finds the nearest endpoint.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The first pause between surveys, also after a failure: about the restart time of a node. It
-/// doubles each time.
+/// The initial interval between surveys (background probes that find the nearest endpoint). It is
+/// about the time a node takes to restart.
+///
+/// The interval doubles after each survey, and is reset to this value when the nearest endpoint
+/// fails.
 pub const SURVEY_BACKOFF_BASE: Duration = Duration::from_secs(1);
 
-/// The longest pause between surveys, so a repaired node is used again within half a minute.
+/// The maximum interval between surveys (background probes that find the nearest endpoint), so that
+/// a recovered node is used again within half a minute.
 pub const SURVEY_BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// The largest response that is read into memory. A longer one fails with
@@ -165,58 +211,67 @@ pub const SURVEY_BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// smaller pages.
 pub const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// How much of an error response is read. A K2V error is a few hundred bytes, except the refusal of
-/// a conditional batch, which lists items and is read like a result.
+/// The maximum number of bytes read from an error response.
+///
+/// A K2V error has a few hundred bytes. The exception is the 412 response to a conditional batch,
+/// which lists the failed items and has the same limit as a successful response.
 pub const ERROR_BODY_BYTES_MAX: usize = 64 * 1024;
 
 /// How many items a page stream asks for at a time.
 pub const PAGE_SIZE: u64 = 1_000;
 
-/// How often an update reads and writes before it gives up against other writers, after about half
-/// a minute of pauses. The caller sees [`Error::Contended`](crate::Error::Contended).
+/// The maximum number of read-and-write attempts that an update makes while other writers keep
+/// changing the item. The backoffs add up to about half a minute. The update then fails with
+/// [`Error::Contended`](crate::Error::Contended).
 pub const UPDATE_ROUNDS_MAX: u32 = 64;
 
-/// The pause before the second round of an update is random, from zero up to this: about the time
-/// of a write. The bound doubles with each round.
+/// The upper bound of the random backoff before the second attempt of an update, which is about the
+/// duration of a write. The bound doubles with each further attempt.
 pub const UPDATE_BACKOFF_BASE: Duration = Duration::from_millis(10);
 
-/// No pause between two rounds of an update is longer than this.
+/// The upper bound of the backoff between any two attempts of an update.
 pub const UPDATE_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// The partitions in one request of [`delete_partitions`](crate::Bucket::delete_partitions): few
-/// enough to finish before the timeout.
+/// The maximum number of partitions that [`delete_partitions`](crate::Bucket::delete_partitions)
+/// deletes in one request. It is small enough for the request to finish before its timeout.
 pub const DELETION_PARTITIONS_MAX: usize = 20;
 
-/// The pause between the passes of that call. It outlasts the writes that are under way at other
-/// nodes, whose delay a client cannot measure.
+/// The delay between the passes of [`delete_partitions`](crate::Bucket::delete_partitions). It
+/// gives writes that are in flight at other nodes time to complete, which the client cannot observe
+/// directly.
 pub const DELETION_DELAY: Duration = Duration::from_secs(1);
 
-/// If the last of so many passes still finds items, somebody keeps writing. The caller sees
+/// The maximum number of passes of [`delete_partitions`](crate::Bucket::delete_partitions). If the
+/// last pass still finds items, another client is still writing, and the call fails with
 /// [`Error::StillWritten`](crate::Error::StillWritten).
 pub const DELETION_PASSES_MAX: u32 = 10;
 
-/// The longest life of a presigned URL that servers accept.
+/// The longest validity period of a presigned URL that servers accept.
 pub const PRESIGNED_VALIDITY_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// How long an idle connection is kept for the next call.
 pub const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How many polls and watches share one HTTP/2 connection; further ones get another. Servers and
-/// proxies commonly allow 100 streams.
+/// The maximum number of long polls and watches on one HTTP/2 connection. Further polls and watches
+/// use another connection. Servers and proxies commonly allow 100 streams per connection.
 pub const WAITING_CALLS_PER_POOL: u16 = 64;
 
-/// How much a server may send over HTTP/2 to a poll or watch that its caller does not read.
+/// The HTTP/2 stream window of a long poll or watch, which limits how many bytes the server can
+/// send that the caller has not read yet.
 pub const WAITING_WINDOW_BYTES: u32 = 512 * 1024;
 
-/// The longest subject of temporary credentials that a server accepts.
+/// The maximum length in bytes that a server accepts for the subject (user name) of temporary
+/// credentials.
 pub const SUBJECT_BYTES_MAX: usize = 256;
 
 /// The idle time after which TCP keepalive probes start, so that a vanished peer is noticed even
 /// during a poll.
 pub const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// The interval between pings on an HTTP/2 connection with calls in progress. All calls share the
-/// connection, so without pings none would reach a machine that vanished and came back.
+/// The interval between pings on an HTTP/2 connection that has calls in flight.
+///
+/// All calls share the connection. Without pings, the client would keep using a dead connection
+/// after the server's machine has vanished and come back.
 pub const HTTP2_PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An HTTP/2 connection is closed if a ping gets no reply for this long.

@@ -1,4 +1,4 @@
-//! A lock with a lease and a fencing number.
+//! A distributed lock with a lease and a fencing token.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -17,12 +17,13 @@ use crate::partition::Partition;
 use crate::token::ETag;
 use crate::transact::written;
 
-/// A lock that one client holds at a time. It passes on when its holder releases it or stops
-/// renewing its lease. It is neither fair nor reentrant.
+/// A distributed lock, which at most one client holds at a time. The lock becomes free when its
+/// holder releases it or stops renewing the lease. It is neither fair nor reentrant.
 ///
-/// A paused holder may act after its lease has ended, and a lease ends early if the cluster's
-/// clocks jump ahead. So pass the [fencing number](HeldLock::fence) to what the lock protects, and
-/// have that refuse lower ones.
+/// A holder whose process was paused may still act after its lease has expired, and a lease expires
+/// early if the cluster's clocks jump ahead. So pass the [fencing token](HeldLock::fencing_token)
+/// to the resource that the lock protects, and have the resource reject tokens lower than the
+/// highest it has seen.
 ///
 /// ```no_run
 /// # async fn back_up(_: u64) {}
@@ -42,7 +43,8 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// The lock under the sort key `name`, with a lease of 30 seconds. Nothing is sent yet.
+    /// Creates a handle to the lock that is stored in `partition` under the sort key `name`, with a
+    /// lease of 30 seconds. No request is sent.
     pub fn new(partition: &Partition, name: impl Into<String>) -> Self {
         Self {
             partition: partition.clone(),
@@ -52,13 +54,14 @@ impl Lock {
         }
     }
 
-    /// How long the lock is held without a renewal. Below 10 seconds, the fault of one node can
-    /// cost it.
+    /// Sets how long the lock stays held without a renewal. With a lease below 10 seconds, the
+    /// failure of a single node can make the holder lose the lock.
     pub fn lease(self, lease: Duration) -> Self {
         Self { lease, ..self }
     }
 
-    /// Calls `report` with each error that a wait outlasts, instead of logging a warning.
+    /// Sets a callback for the temporary errors that are retried while waiting for the lock. By
+    /// default, such errors are logged as warnings.
     pub fn on_interruption(self, report: impl Fn(&Error) + Send + Sync + 'static) -> Self {
         Self {
             reporter: Reporter(Arc::new(report)),
@@ -66,8 +69,8 @@ impl Lock {
         }
     }
 
-    /// Waits for the lock, also through an outage. If the future is dropped, the lock may stay
-    /// taken for one lease.
+    /// Waits until the lock is acquired, retrying through outages. If the future is dropped, the
+    /// lock may already have been acquired, and then stays held until its lease expires.
     pub fn acquire(&self) -> CallFuture<HeldLock> {
         let lock = self.clone();
 
@@ -80,7 +83,10 @@ impl Lock {
         })
     }
 
-    /// Tries at least once. `None` if another client still holds the lock after `wait`. See
+    /// Tries to acquire the lock for up to `wait`, with at least one attempt. Returns `None` if
+    /// another client still holds the lock after that time.
+    ///
+    /// If the server does not respond, the call can take longer than `wait`: see
     /// [`limits::WAIT_GRACE`].
     pub fn try_acquire(&self, wait: Duration) -> CallFuture<Option<HeldLock>> {
         let lock = self.clone();
@@ -105,14 +111,16 @@ impl Lock {
             match self.partition.transact(&[claim]).await {
                 Ok(results) => {
                     let mut held = self.held(&results[0], since)?;
-                    // A late answer may have used up the lease.
+                    // If the response was slow, much of the lease may be used up, so renew it
+                    // first.
                     if !held.until_renewal().is_zero() || held.renew().await? {
                         return Ok(Some(held));
                     }
                 }
                 Err(Error::PreconditionFailed(refusal)) if !refusal.failed.is_empty() => {
-                    // A release wakes the poll, and so does the end of the lease. If the poll
-                    // fails, the next claim waits for the cluster.
+                    // The poll returns when the lock is released or its lease expires. If the poll
+                    // fails temporarily, the next attempt to acquire the lock waits for the cluster
+                    // to recover.
                     let token = &refusal.failed[0].token;
                     let poll = self
                         .partition
@@ -150,19 +158,24 @@ impl Lock {
     }
 }
 
-/// A [`Lock`] that was acquired. If it is dropped, the lock passes on at the end of the lease.
+/// A [`Lock`] that this client has acquired. Dropping this value does not release the lock, which
+/// then becomes free when its lease expires.
 #[derive(Debug)]
 #[must_use = "only `run` and `renew` keep the lock"]
 pub struct HeldLock {
     lock: Lock,
     etag: ETag,
     fencing_token: u64,
-    /// From before the request that began the lease, so it ends here first. `None` after a refused
-    /// renewal. Only the wall clock counts a suspension.
+    /// The local clock readings from just before the request that started or last renewed the
+    /// lease, so that the lease expires for the client no later than for the cluster. `None` if a
+    /// renewal was rejected.
+    ///
+    /// The wall clock is included because the monotonic clock does not advance while the machine is
+    /// suspended.
     since: Option<Clocks>,
 }
 
-/// Both of this machine's clocks at one moment.
+/// Readings of the local monotonic clock and wall clock, taken at the same moment.
 type Clocks = (Instant, SystemTime);
 
 fn clocks() -> Clocks {
@@ -170,20 +183,21 @@ fn clocks() -> Clocks {
 }
 
 impl HeldLock {
-    /// A number that is higher than that of every earlier holder: the
-    /// [revision](OpResult::revision) of the claim.
+    /// Returns the fencing token, which is higher than the token of every earlier holder of the
+    /// lock. It is the [revision](OpResult::revision) of the write that acquired the lock.
     #[must_use]
     pub fn fencing_token(&self) -> u64 {
         self.fencing_token
     }
 
-    /// Whether the lease still runs, by both of this machine's clocks.
+    /// Returns whether the lease is still valid according to both the local monotonic clock and the
+    /// local wall clock. No request is sent.
     #[must_use]
     pub fn is_held(&self) -> bool {
         !self.time_left().is_zero()
     }
 
-    /// Begins the lease again. False if the lock is lost.
+    /// Renews the lease for its full duration. Returns `false` if the lock has been lost.
     pub async fn renew(&mut self) -> Result<bool, Error> {
         let Lock {
             partition,
@@ -194,8 +208,8 @@ impl HeldLock {
         let since = clocks();
         let touch = partition.write(Op::touch(name, Expiry::In(*lease)), written);
 
-        // A 429 that outlasts the lease is returned, so that the holder learns why it loses the
-        // lock.
+        // Stop retrying 429 responses before the lease expires, and return the error, so that the
+        // holder learns why it loses the lock.
         let time_limit = self.is_held().then(|| self.time_left() / 4 * 3);
         match touch
             .on_lease()
@@ -213,7 +227,8 @@ impl HeldLock {
         Ok(self.since.is_some())
     }
 
-    /// Lets the next client have the lock. False if it was lost before.
+    /// Releases the lock, so that another client can acquire it. Returns `false` if the lock had
+    /// already been lost.
     pub async fn release(self) -> Result<bool, Error> {
         let deletion = self
             .lock
@@ -224,12 +239,13 @@ impl HeldLock {
         Ok(deletion.unless_refused().await?.is_some())
     }
 
-    /// Runs `work`, which gets the fencing number, while a task renews the lease. The lock is
-    /// released afterwards, and also if this future is dropped. If the release fails, the lock
-    /// passes on at the end of the lease.
+    /// Runs `work` while a background task renews the lease. `work` receives the fencing token.
+    ///
+    /// The lock is released when the work ends or this future is dropped. If the release fails, the
+    /// lock becomes free when its lease expires.
     ///
     /// # Errors
-    /// [`Error::LockLost`] if the lease ended before the work, or the lock was deleted.
+    /// [`Error::LockLost`] if the lease expired before the work finished, or the lock was deleted.
     /// Unfinished work is dropped at that moment.
     pub async fn run<F: Future>(self, work: impl FnOnce(u64) -> F) -> Result<F::Output, Error> {
         if !self.is_held() {
@@ -243,7 +259,8 @@ impl HeldLock {
             kept = &mut keeper => return Err(kept.ok().and_then(Result::err).unwrap_or(Error::LockLost(None))),
             output = work(fencing_token) => output,
         };
-        // An error means that the keeper has ended, with its reason.
+        // Sending fails only if the renewal task has already ended, and awaiting the task returns
+        // the reason.
         let _ = working.send(clocks());
         keeper
             .await
@@ -251,10 +268,14 @@ impl HeldLock {
             .map(|()| output)
     }
 
-    /// Renews until `done`, then releases. Fails as soon as the lock is lost.
+    /// Keeps renewing the lease until `done` receives the time at which the work ended, or its
+    /// sender is dropped. Then releases the lock.
+    ///
+    /// Fails with [`Error::LockLost`] as soon as the lock is lost.
     async fn keep_until(mut self, mut done: oneshot::Receiver<Clocks>) -> Result<(), Error> {
         let mut cause = None;
-        // `done` does not interrupt a renewal, because the release needs its ETag.
+        // `done` must not cancel a renewal, because the release needs the ETag that the renewal
+        // returns.
         while self.is_held() && timeout(self.until_renewal(), &mut done).await.is_err() {
             match timeout(self.time_left(), self.renew()).await {
                 Ok(Ok(true)) => cause = None,
@@ -267,7 +288,8 @@ impl HeldLock {
             }
         }
 
-        // The last renewal may have outlasted both the work and the lease.
+        // The work may have finished in time, although the lease expired during the last renewal.
+        // So check the lease at the time when the work ended.
         let work_ended = done.try_recv().unwrap_or_else(|_| clocks());
         if self.time_left_at(work_ended).is_zero() {
             return Err(Error::LockLost(cause));
@@ -292,7 +314,8 @@ impl HeldLock {
         self.lock.lease.saturating_sub(passed)
     }
 
-    /// A renewal is due after a third of the lease, which leaves it time to fail over.
+    /// Returns the time until the lease should be renewed. A renewal is due after a third of the
+    /// lease, which leaves enough time to fail over to another node.
     fn until_renewal(&self) -> Duration {
         self.time_left().saturating_sub(self.lock.lease / 3 * 2)
     }

@@ -15,14 +15,16 @@ use std::time::{Duration, SystemTime};
 
 /// One operation of a [transaction](crate::Partition::transact).
 ///
-/// It is the protocol's JSON object, and converts from and to that. The server refuses an option
-/// that does not fit the action, such as a deletion with an expiry.
+/// An `Op` wraps the operation's JSON object in the protocol, and can be serialized to and
+/// deserialized from that object. The server rejects an option that does not apply to the action,
+/// such as an expiry on a deletion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 #[must_use]
 pub struct Op {
     fields: Map<String, Json>,
-    /// Why its value could not be serialised. The transaction fails with this before it is sent.
+    /// The error message if the operation's value could not be serialized. The transaction then
+    /// fails with this message before anything is sent.
     #[serde(skip)]
     flaw: Option<String>,
 }
@@ -38,7 +40,7 @@ impl Op {
         Self::on(sk).only_if(condition)
     }
 
-    /// Writes a value in place of all that the item has.
+    /// Writes a value that replaces all existing values of the item.
     pub fn set(sk: impl Into<String>, value: impl TryIntoData) -> Self {
         Self::on(sk).with_value("set", value)
     }
@@ -48,23 +50,27 @@ impl Op {
         Self::on(sk).with("delete", true)
     }
 
-    /// Adds to a decimal integer: see [`Partition::incr`](crate::Partition::incr).
+    /// Adds `by` to an item whose value is a decimal integer. See
+    /// [`Partition::incr`](crate::Partition::incr).
     pub fn incr(sk: impl Into<String>, by: i64) -> Self {
         Self::on(sk).with("add", by)
     }
 
-    /// Changes only the expiry. It does nothing to a missing item.
+    /// Changes the item's expiry without changing its value. Has no effect if the item does not
+    /// exist.
     pub fn touch(sk: impl Into<String>, expiry: Expiry) -> Self {
         Self::on(sk).with("touch", true).expiry(expiry)
     }
 
-    /// Adds a job to the partition's [queue](crate::Queue). The result has the job's key.
+    /// Adds a job to the partition's [queue](crate::Queue). The `sort_key` of the operation's
+    /// result is the job's key.
     pub fn enqueue(name: impl Into<String>, value: impl TryIntoData) -> Self {
         Self::on(name).with_value("enqueue", value)
     }
 
-    /// Makes the job with this [key](crate::Job::key) due again, and fails if it is gone. The
-    /// result has its new key.
+    /// Makes the job with this [key](crate::Job::key) available to workers again. Fails the
+    /// transaction if no job has this key. The `sort_key` of the operation's result is the job's
+    /// new key.
     pub fn requeue(key: impl Into<String>) -> Self {
         Self::on(key).with("requeue", true)
     }
@@ -74,12 +80,13 @@ impl Op {
         self.with("get", true)
     }
 
-    /// Fails the transaction if the item has a live value.
+    /// Fails the transaction if the item exists. A deleted or expired item counts as absent.
     pub fn if_absent(self) -> Self {
         self.only_if(&Condition::Absent)
     }
 
-    /// Fails the transaction if the item has no live value.
+    /// Fails the transaction if the item does not exist. A deleted or expired item counts as
+    /// absent.
     pub fn if_exists(self) -> Self {
         self.only_if(&Condition::Exists)
     }
@@ -89,27 +96,29 @@ impl Op {
         self.only_if(&Condition::Matches(etag.clone()))
     }
 
-    /// Fails the transaction if the sum of an addition would be less.
+    /// Fails the transaction if the result of this increment would be less than `min`.
     pub fn min(self, min: i64) -> Self {
         self.with("min", min)
     }
 
-    /// Fails the transaction if the sum of an addition would be more.
+    /// Fails the transaction if the result of this increment would be greater than `max`.
     pub fn max(self, max: i64) -> Self {
         self.with("max", max)
     }
 
-    /// The job is due this long after the transaction, instead of at once.
+    /// Makes an enqueued or requeued job available to workers only `delay` after the transaction,
+    /// instead of immediately.
     pub fn delay(self, delay: Duration) -> Self {
         self.with("delay", Seconds::from(delay))
     }
 
-    /// A requeued job stays leased for this long.
+    /// Keeps a requeued job leased for `lease`, instead of making it available to other workers.
     pub(crate) fn lease(self, lease: Duration) -> Self {
         self.with("lease", Seconds::from(lease))
     }
 
-    /// When the value expires. An addition applies it only if it creates the item.
+    /// Sets when the value expires. For an increment, the expiry applies only if the increment
+    /// creates the item.
     pub fn expiry(mut self, expiry: Expiry) -> Self {
         self.fields
             .retain(|field, _| field != "ttl" && field != "expires");
@@ -168,30 +177,33 @@ impl Op {
     }
 }
 
-/// The result of an [`Op`]. An access key that may not read learns only the sort key.
+/// The result of one [`Op`] of a transaction. If the access key lacks read permission, only
+/// `sort_key` is set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpResult {
     /// The item's sort key, or the new key of a job.
     #[serde(rename = "sk")]
     pub sort_key: String,
-    /// Whether the item had a live value before the operation.
+    /// Whether the item existed before the operation. A deleted or expired item counts as absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub existed: Option<bool>,
-    /// The item's ETag afterwards.
+    /// The item's ETag after the operation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etag: Option<ETag>,
-    /// The item's token afterwards.
+    /// The item's causality token after the operation.
     #[serde(rename = "ct", skip_serializing_if = "Option::is_none")]
     pub token: Option<CausalityToken>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires: Option<Seconds>,
-    /// For a `set`: higher than that of every earlier `set` in the partition.
+    /// For a `set`, a number that is higher than the revision of every earlier `set` in the same
+    /// partition.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
-    /// The sum of an addition.
+    /// For an increment, the item's new value.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sum: Option<i64>,
-    /// The live values before the operation, if it asked for them.
+    /// The item's values before the operation, without tombstones. Set only if the operation
+    /// requested them with `get` or `and_get`.
     #[serde(rename = "v", skip_serializing_if = "Option::is_none")]
     pub values: Option<Vec<Value>>,
     #[serde(rename = "vExpires", default, skip_serializing_if = "Vec::is_empty")]
@@ -206,24 +218,24 @@ impl OpResult {
     }
 }
 
-/// What an item must be for a write to happen. Otherwise the write fails with
+/// A condition that an item must meet for a write to be applied. Otherwise the write fails with
 /// [`Error::PreconditionFailed`](crate::Error::PreconditionFailed).
 ///
-/// A write with a condition replaces all values of the item. It needs the permissions to read and
-/// to write.
+/// A conditional write replaces all values of the item, and needs both read and write permission.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Condition {
-    /// The item has no live value: it was never written, is deleted, or has expired.
+    /// The item has no value, because it was never written, is deleted, or has expired.
     Absent,
-    /// The item has a live value.
+    /// The item has a value that is neither deleted nor expired.
     Exists,
     /// The item has this ETag.
     Matches(ETag),
 }
 
 impl Condition {
-    /// Refuses an ETag that no server has issued, which usually comes from a failed read.
+    /// Returns an error if the condition's ETag is empty or malformed, which usually comes from a
+    /// failed read.
     pub(crate) fn check(&self) -> Result<(), InvalidArgument> {
         let Self::Matches(etag) = self else {
             return Ok(());
@@ -236,8 +248,10 @@ impl Condition {
     }
 }
 
-/// The field `if` of an entry of a batch. An ETag gets back the quotes that a shell may have
-/// removed. They keep `exists` and `absent` from becoming other conditions.
+/// Serializes the condition as the `if` field of a batch entry or transaction operation.
+///
+/// An ETag is always written in quotes, even if a shell has removed them. The quotes keep an ETag
+/// with the text `exists` or `absent` from being read as a different condition.
 impl Serialize for Condition {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
@@ -250,22 +264,25 @@ impl Serialize for Condition {
     }
 }
 
-/// The methods that set an `Option<Condition>` at the given path of fields.
+/// Generates the builder methods `if_absent`, `if_exists` and `if_match`. The argument is the path
+/// of the `Option<Condition>` field that they set.
 macro_rules! condition_methods {
     ($($field:tt)+) => {
-        /// Only if the item has no live value.
+        /// Applies the write only if the item does not exist. A deleted or expired item counts as
+        /// absent.
         pub fn if_absent(mut self) -> Self {
             self.$($field)+ = Some(crate::Condition::Absent);
             self
         }
 
-        /// Only if the item has a live value.
+        /// Applies the write only if the item exists. A deleted or expired item counts as absent.
         pub fn if_exists(mut self) -> Self {
             self.$($field)+ = Some(crate::Condition::Exists);
             self
         }
 
-        /// Only if the item is unchanged since the read or write that returned `etag`.
+        /// Applies the write only if the item is unchanged since the read or write that returned
+        /// `etag`.
         pub fn if_match(mut self, etag: &crate::ETag) -> Self {
             self.$($field)+ = Some(crate::Condition::Matches(etag.clone()));
             self
@@ -281,9 +298,9 @@ pub(crate) use condition_methods;
 pub struct Taken {
     /// The sort key.
     pub sort_key: String,
-    /// The live values: one, or several after concurrent writes.
+    /// The values that the item had, without tombstones. There are several after concurrent writes.
     pub values: Vec<Bytes>,
-    /// When each of the values would have expired; empty if none would have.
+    /// The expiry time that each entry of `values` had. Empty if no value had an expiry.
     pub expires: Vec<Option<SystemTime>>,
 }
 
@@ -302,7 +319,7 @@ impl Taken {
     }
 }
 
-/// The body of a request.
+/// The JSON body of a `Take` request.
 #[derive(Serialize)]
 pub(crate) struct WireTake<'a> {
     #[serde(flatten)]

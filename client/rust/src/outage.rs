@@ -1,7 +1,8 @@
-//! How the wait for a job or a lock outlasts errors that may pass, and what is known when it ends.
+//! Retries temporary errors while a caller waits for a job or a lock, and tracks whether a write
+//! may have been applied when the wait ends.
 //!
-//! The calls that run within a [`Wait`] report their progress through this module's functions.
-//! For other calls, those do nothing.
+//! Calls that run inside a [`Wait`] report their progress through the functions of this module,
+//! which find the wait in a task-local variable. Outside a wait, these functions record nothing.
 
 use crate::error::{Error, ErrorClass};
 use crate::limits;
@@ -17,37 +18,42 @@ tokio::task_local! {
     static WAIT: Wait;
 }
 
-/// One wait for a job or a lock. Its calls run one after the other.
+/// The shared state of one wait for a job or a lock, which tracks the progress of the wait's calls.
+/// The calls run one after another.
 #[derive(Clone, Default)]
 pub(crate) struct Wait(Arc<Mutex<Progress>>);
 
 #[derive(Default)]
 struct Progress {
-    /// The end of the latest transfer. For an upload it is an estimate.
+    /// When the wait's latest data transfer ended. For an upload, this is the estimated end, which
+    /// can be in the future.
     active_until: Option<Instant>,
-    /// The last error of a call that goes on.
+    /// The last error of a call that is still being retried. It is returned if the wait times out.
     cause: Option<Error>,
     copy: CopyState,
-    /// The id of a write whose copy has ended without an outcome.
+    /// The idempotency key of a write whose attempt ended with an unknown outcome.
     in_doubt_id: Option<String>,
 }
 
-/// Where the present copy of a write is, with its request id.
+/// How far the current attempt of a write has got. The `String` is the write's idempotency key.
 #[derive(Default)]
 enum CopyState {
     #[default]
     Idle,
     InQueue,
-    /// The copy has left the line, but has no connection yet.
+    /// The attempt has left the client's call queue, but has no connection yet.
     Connecting(String),
     Sent(String),
-    /// The wait has ended, so no copy may leave.
+    /// The wait has ended, so no further attempt may be sent.
     Abandoned,
 }
 
 impl Wait {
-    /// Repeats `attempt`, which gets the time that is left of `length`, after each error that may
-    /// pass within it.
+    /// Runs `attempt`, and retries it with backoff after each temporary error, for up to `length`.
+    /// `attempt` receives the remaining time.
+    ///
+    /// Retried errors are passed to `reporter`. A permanent error is returned, and so is an error
+    /// whose backoff would last beyond `length`.
     pub(crate) async fn outlast<T, F: Future<Output = Result<T, Error>>>(
         &self,
         length: Duration,
@@ -78,7 +84,11 @@ impl Wait {
         self.bound(length, limits::WAIT_GRACE, attempts).await
     }
 
-    /// Runs `calls` for `length`, and then until they have transferred nothing for `grace`.
+    /// Runs `calls` with a timeout of `length` plus `grace`. The timeout is extended until the
+    /// calls have transferred no data for `grace`.
+    ///
+    /// On timeout, fails with [`Error::OutcomeUnknown`] if a write may have been applied, and
+    /// otherwise with the last error or a timeout error.
     pub(crate) async fn bound<T>(
         &self,
         length: Duration,
@@ -100,7 +110,8 @@ impl Wait {
         }
     }
 
-    /// Ends the wait. Returns the id of a write that may have been applied without an answer.
+    /// Ends the wait, so that no further attempt is sent. Returns the idempotency key of a write
+    /// that may have been applied although no response arrived, if there is one.
     pub(crate) fn abandon(&self) -> Option<String> {
         let mut progress = self.progress();
         match mem::replace(&mut progress.copy, CopyState::Abandoned) {
@@ -121,7 +132,8 @@ impl Wait {
         }
     }
 
-    /// When the grace after the latest transfer ends, unless that has passed.
+    /// Returns the time that lies `grace` after the latest data transfer, or `None` if that time
+    /// has passed or nothing was transferred.
     fn prolonged_end(&self, grace: Duration) -> Option<Instant> {
         let end = self.progress().active_until? + grace;
         (end > Instant::now()).then_some(end)
@@ -132,20 +144,23 @@ impl Wait {
     }
 }
 
-/// Whether the present task waits for a job or a lock.
+/// Returns whether the current task is running inside a [`Wait`] for a job or a lock.
 pub(crate) fn is_in_wait() -> bool {
     WAIT.try_with(|_| ()).is_ok()
 }
 
-/// A copy of a write joins the line.
+/// Records in the current task's [`Wait`] that an attempt of a write has entered the client's call
+/// queue.
 pub(crate) fn copy_waits() {
     record(|progress| progress.copy = CopyState::InQueue);
 }
 
-/// The copy has its turn. Fails if the wait has ended meanwhile: a cancelled task may run a little
-/// longer on another thread, and must not send what was reported as never sent.
+/// Records in the current task's [`Wait`] that an attempt has left the call queue and is about to
+/// be sent. `id` is the write's idempotency key, or `None` for a read.
 ///
-/// `id` is the request id of the write. A read has none.
+/// Fails with [`Error::Busy`] if the wait has already ended. A cancelled task may run a little
+/// longer on another thread, and must not send a write that was reported to the caller as never
+/// sent.
 pub(crate) fn copy_leaves(id: Option<&str>) -> Result<(), Error> {
     let mut decision = Ok(());
     record(|progress| match (&progress.copy, id) {
@@ -156,10 +171,11 @@ pub(crate) fn copy_leaves(id: Option<&str>) -> Result<(), Error> {
     decision
 }
 
-/// Polls a request, and records that the copy is sent once `is_connected` returns true.
+/// Polls an HTTP request, and marks the attempt as sent in the current task's [`Wait`] once
+/// `is_connected` returns true.
 ///
-/// The wait stays locked during `poll`, which may hand the request to a connection. So the wait
-/// either ends first and the request never leaves, or the wait sees the copy as sent.
+/// The wait's lock is held during `poll`, which may hand the request to a connection. So either the
+/// wait ends first and the request is never sent, or the wait sees the attempt as sent.
 pub(crate) fn poll_request<T>(
     poll: impl FnOnce() -> Poll<T>,
     is_connected: impl FnOnce() -> bool,
@@ -182,10 +198,12 @@ pub(crate) fn poll_request<T>(
     polled
 }
 
-/// The copy has succeeded, or failed with this error.
+/// Records in the current task's [`Wait`] that an attempt has ended. `error` is `None` if it
+/// succeeded. If the attempt's outcome is unknown, the wait remembers its idempotency key.
 pub(crate) fn copy_ended(error: Option<&Error>) {
     record(|progress| match (mem::take(&mut progress.copy), error) {
-        // These outcomes are recorded, so they hold for the earlier copies too.
+        // The cluster records these results under the idempotency key, so they also resolve any
+        // earlier attempts.
         (_, None | Some(Error::PreconditionFailed(_))) => {
             progress.in_doubt_id = None;
             progress.cause = None;
@@ -197,17 +215,20 @@ pub(crate) fn copy_ended(error: Option<&Error>) {
     });
 }
 
-/// Keeps the error of a call that goes on, in case its task's wait ends first.
+/// Stores the error of a call that will be retried, so that the current task's [`Wait`] can return
+/// that error if it times out first.
 pub(crate) fn blame(error: Error) {
     record(|progress| progress.cause = Some(error));
 }
 
-/// A transfer lets its task's wait go on for `time` and the grace.
+/// Records that a data transfer is expected to last for `time`. The current task's [`Wait`] then
+/// does not time out until that time plus its grace period has passed.
 pub(crate) fn prolong(time: Duration) {
     record(|progress| progress.active_until = Some(Instant::now() + time));
 }
 
-/// Lets `future` report to the present task's wait from another task.
+/// Wraps `future` so that it reports its progress to the current task's [`Wait`], even if it is
+/// spawned as another task.
 pub(crate) fn inherit<F: Future>(future: F) -> impl Future<Output = F::Output> {
     match WAIT.try_with(Clone::clone) {
         Ok(wait) => Either::Left(WAIT.scope(wait, future)),
@@ -219,12 +240,14 @@ fn record(change: impl FnOnce(&mut Progress)) {
     _ = WAIT.try_with(|wait| change(&mut wait.progress()));
 }
 
-/// Receives the errors that are not returned. By default it logs a warning.
+/// The callback for errors that a lock or a queue handles itself instead of returning them. The
+/// default callback logs a warning.
 #[derive(Clone)]
 pub(crate) struct Reporter(pub(crate) Arc<dyn Fn(&Error) + Send + Sync>);
 
 impl Reporter {
-    /// Reports an error that may pass, and returns any other.
+    /// Passes a temporary error (class `Unavailable` or `OutcomeUnknown`) to the callback and
+    /// returns `Ok`. Returns any other error to the caller.
     pub(crate) fn excuse(&self, error: Error) -> Result<(), Error> {
         match error.class() {
             ErrorClass::Unavailable | ErrorClass::OutcomeUnknown => self.0(&error),

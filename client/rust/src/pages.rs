@@ -1,4 +1,5 @@
-//! Listings as streams: page after page, one in memory at a time.
+//! Streams that list items or partitions by fetching one page at a time. Only one page is kept in
+//! memory.
 
 use crate::batch::{BatchRead, PartitionCounts, parse_keys};
 use crate::bucket::Bucket;
@@ -13,7 +14,8 @@ use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// A running listing.
+/// A stream that fetches the pages of a listing one after another, and yields their results
+/// individually.
 struct Pages<T>(BoxStream<'static, Result<T, Error>>);
 
 impl<T: Send + 'static> Pages<T> {
@@ -53,45 +55,46 @@ impl<T> fmt::Debug for Pages<T> {
 
 macro_rules! range_methods {
     ($range:ident $(. $field:ident)*) => {
-        /// Only keys that begin with `prefix`.
+        /// Restricts the listing to keys that begin with `prefix`.
         pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
             self.$range$(.$field)*.prefix = Some(prefix.into());
             self
         }
 
-        /// Starts at this key, included.
+        /// Starts the listing at the key `start`, inclusive.
         pub fn start(mut self, start: impl Into<String>) -> Self {
             self.$range$(.$field)*.start = Some(start.into());
             self
         }
 
-        /// Stops before this key.
+        /// Ends the listing at the key `end`, exclusive.
         pub fn end(mut self, end: impl Into<String>) -> Self {
             self.$range$(.$field)*.end = Some(end.into());
             self
         }
 
-        /// The maximum total number of results.
+        /// Sets the maximum total number of results, over all pages.
         pub fn limit(mut self, limit: u64) -> Self {
             self.$range$(.$field)*.limit = Some(limit);
             self
         }
 
-        /// From the highest key down.
+        /// Lists keys in descending order.
         pub fn reverse(mut self) -> Self {
             self.$range$(.$field)*.reverse = true;
             self
         }
 
-        /// Takes prefix, start, end, limit and direction from a range.
+        /// Replaces the listing's prefix, start, end, limit and direction with the settings of
+        /// `range`.
         pub fn range(mut self, range: KeyRange) -> Self {
             self.$range$(.$field)* = range;
             self
         }
 
-        /// The number of results per request (default 1,000). If a page exceeds
-        /// [`response_bytes_max`](crate::ClientBuilder::response_bytes_max), the size is halved
-        /// until it fits.
+        /// Sets the number of results per request (default 1,000). If a page exceeds
+        /// [`response_bytes_max`](crate::ClientBuilder::response_bytes_max), the page size is
+        /// halved until the page fits.
         pub fn page_size(mut self, page_size: u64) -> Self {
             self.page_size = page_size;
             self
@@ -115,13 +118,13 @@ pub struct Items {
 impl Items {
     range_methods!(query.range);
 
-    /// Only items with several concurrent values.
+    /// Restricts the listing to items that have several concurrent values.
     pub fn conflicts_only(mut self) -> Self {
         self.query.conflicts_only = true;
         self
     }
 
-    /// Includes items that hold only tombstones.
+    /// Makes the listing include deleted items, which contain only tombstones.
     pub fn tombstones(mut self) -> Self {
         self.query.tombstones = true;
         self
@@ -133,7 +136,8 @@ impl Items {
         self
     }
 
-    /// Only the sort keys, from the start of the range. Troupe then sends no values.
+    /// Converts the listing into a stream of sort keys only, for which Troupe sends no values. The
+    /// new stream begins at the start of the range, even if items were already read.
     pub fn keys(self) -> BoxStream<'static, Result<String, Error>> {
         let Self {
             bucket,
@@ -279,7 +283,7 @@ impl Cursor {
         }
     }
 
-    /// The range of the next page; `None` at the end.
+    /// Returns the key range to request for the next page, or `None` if the listing is complete.
     fn next_page(&self) -> Option<KeyRange> {
         if self.is_at_end {
             return None;
@@ -294,8 +298,8 @@ impl Cursor {
         })
     }
 
-    /// Advances past a page. Fails if the next page does not start beyond it, because the listing
-    /// would never end.
+    /// Advances the cursor past a page that had `received` results. Fails if `next_start` is not
+    /// beyond the start of that page, because the listing would then never end.
     fn advance(
         &mut self,
         received: usize,

@@ -1,4 +1,4 @@
-//! A handle on one partition: the calls of an application.
+//! [`Partition`], the handle that provides the high-level calls that most applications use.
 
 use crate::batch::{BatchDelete, BatchInsert};
 use crate::bucket::Bucket;
@@ -22,15 +22,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// One partition of a bucket, whose items are named by their sort keys.
+/// A handle to one partition of a bucket. Its methods identify items by their sort keys.
 ///
-/// The calls rely on Troupe's extensions of K2V: transactions, expiry, and tokens on writes and
-/// missing items. With another server they fail with [`Error::Unsupported`] before they write. The
-/// calls of [`Bucket`] work with every server, and so does [`resolve`](Self::resolve).
+/// The methods rely on Troupe's extensions of K2V: transactions, expiry, and causality tokens for
+/// writes and missing items. With another server they fail with [`Error::Unsupported`] before they
+/// write anything. The methods of [`Bucket`] work with every server, and so does
+/// [`resolve`](Self::resolve).
 ///
-/// The exception is an [`insert`](Self::insert) by a key that may not read, which cannot find out
-/// beforehand. Such a server stores the value without its expiry, and the error is
-/// [`Error::OutcomeUnknown`].
+/// The exception is an [`insert`](Self::insert) with an access key that lacks read permission,
+/// because the client cannot check the server beforehand. A server without the extensions then
+/// stores the value without its expiry, and the call fails with [`Error::OutcomeUnknown`].
 ///
 /// ```no_run
 /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
@@ -54,7 +55,7 @@ pub struct Partition {
 }
 
 impl Bucket {
-    /// A handle on one partition. Nothing is sent yet.
+    /// Returns a handle to the partition `pk`. No request is sent.
     #[must_use]
     pub fn partition(&self, pk: impl Into<String>) -> Partition {
         Partition {
@@ -63,7 +64,8 @@ impl Bucket {
         }
     }
 
-    /// Reads an item, also one that was never written.
+    /// Reads an item like `read_item`, but returns an item without values instead of an error if
+    /// the item was never written.
     pub(crate) fn get(&self, pk: &str, sk: &str) -> CallFuture<Item> {
         CallFuture::new(
             self.read_item(pk, sk)
@@ -79,14 +81,16 @@ impl Partition {
         &self.key
     }
 
-    /// Reads an item. One that was never written has no values, but a token and an ETag like any
-    /// other.
+    /// Reads an item. If the item was never written, the result has no values, but still has a
+    /// causality token and an ETag.
     pub fn get(&self, sk: impl AsRef<str>) -> CallFuture<Item> {
         self.bucket.get(&self.key, sk.as_ref())
     }
 
-    /// K2V's plain write. It replaces the values that its [token](Insert::token) covers, and all
-    /// others become its siblings. [`set`](Self::set) leaves none.
+    /// Writes a value with K2V's plain write, which is not a transaction.
+    ///
+    /// The write replaces the values that its [token](Insert::token) covers, and all other values
+    /// remain as siblings. Use [`set`](Self::set) to replace all values.
     pub fn insert(&self, sk: impl Into<String>, value: impl TryIntoData) -> Insert {
         let op = value
             .try_into_data()
@@ -106,21 +110,22 @@ impl Partition {
         CallFuture::new(deletion.map_ok(|deleted| deleted.into_iter().sum()))
     }
 
-    /// Reads and deletes the first items of a range in one step, so that each value goes to at most
-    /// one client.
+    /// Atomically reads and deletes the first items of a range, so that each value is returned to
+    /// at most one client.
     ///
-    /// It takes one item unless the range has a limit (at most 1,000). It may return fewer, but
-    /// none only if the range is empty.
+    /// Takes one item unless the range has a limit, which can be at most 1,000. The call may return
+    /// fewer items than the limit, but returns no items only if the range is empty.
     ///
     /// # Errors
-    /// After [`Error::OutcomeUnknown`], or if the future is dropped, items may be deleted that no
-    /// client has received. A [`Queue`](crate::Queue) loses none. [`Error::InvalidArgument`] if the
-    /// prefix, start or end of the range is empty.
+    /// After [`Error::OutcomeUnknown`], or if the future is dropped, items may have been deleted
+    /// without any client receiving them. Use a [`Queue`](crate::Queue) if no item may be lost.
+    /// [`Error::InvalidArgument`] if the prefix, start or end of the range is an empty string.
     pub fn take(&self, range: &KeyRange) -> CallFuture<Vec<Taken>> {
         self.take_waiting(range, Duration::ZERO)
     }
 
-    /// Like [`take`](Self::take), but waits up to `wait` for the range to have an item.
+    /// Atomically reads and deletes the first items of a range, like [`take`](Self::take). If the
+    /// range is empty, waits up to `wait` for an item to appear.
     pub fn take_waiting(&self, range: &KeyRange, wait: Duration) -> CallFuture<Vec<Taken>> {
         let partition = self.clone();
         let range = range.clone();
@@ -132,9 +137,12 @@ impl Partition {
         })
     }
 
-    /// Waits until the item differs from the read or write that returned `token`, and reads it.
-    /// `None` only if nothing changed within the timeout, which is rounded up to a second. If its
-    /// node stops, the poll goes on through another, and fails if none answers.
+    /// Waits until the item has changed since the read or write that returned `token`, and returns
+    /// the item.
+    ///
+    /// Returns `None` only if nothing changed within `timeout`, which is rounded up to whole
+    /// seconds. If the node that serves the poll stops, the poll continues on another node, and
+    /// fails if no node responds.
     pub fn poll(
         &self,
         sk: impl AsRef<str>,
@@ -158,14 +166,15 @@ impl Partition {
                     return Ok(item);
                 }
 
-                // A node that is stopping answers early.
+                // A node that is shutting down ends polls early, so wait briefly and poll again.
                 tokio::time::sleep(limits::BACKOFF_BASE).await;
             }
         })
     }
 
-    /// Waits until the item has a live value, and reads it. The item need not exist yet. To give
-    /// up, drop the future, as `tokio::time::timeout` does.
+    /// Waits until the item has a value that is not a tombstone, and returns the item. The item
+    /// need not exist yet. To stop waiting, drop the future, for example with
+    /// `tokio::time::timeout`.
     pub fn wait_for(&self, sk: impl AsRef<str>) -> CallFuture<Item> {
         let partition = self.clone();
         let sk = sk.as_ref().to_owned();
@@ -181,22 +190,25 @@ impl Partition {
         })
     }
 
-    /// The items with their ETags, as a stream: see [`Bucket::items`].
+    /// Returns a stream of the partition's items, including their ETags. See [`Bucket::items`].
     pub fn items(&self) -> Items {
         self.bucket.items(self.key()).etags()
     }
 
-    /// The sort keys of the live items of a range, as a stream. No values are transferred.
+    /// Returns a stream of the sort keys in `range`, without deleted items. No values are
+    /// transferred.
     pub fn keys(&self, range: KeyRange) -> BoxStream<'static, Result<String, Error>> {
         self.bucket.items(self.key()).range(range).keys()
     }
 
-    /// The content and then every change: see [`Bucket::watch_partitions`].
+    /// Returns a stream of the partition's current items, followed by every change. See
+    /// [`Bucket::watch_partitions`].
     pub fn watch(&self) -> Events {
         self.bucket.watch_partitions([self.key()])
     }
 
-    /// A URL at which any HTTP client can `GET` the item without credentials. Nothing is sent.
+    /// Returns a presigned URL with which any HTTP client can `GET` the item without credentials.
+    /// No request is sent.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if `valid_for` exceeds seven days.
@@ -204,8 +216,8 @@ impl Partition {
         self.presign(Method::GET, sk.as_ref(), valid_for)
     }
 
-    /// A URL at which any HTTP client can `PUT` any value without credentials. The client may add
-    /// the header of a token. Nothing is sent.
+    /// Returns a presigned URL with which any HTTP client can `PUT` any value into the item without
+    /// credentials. That client may add a causality token header. No request is sent.
     ///
     /// # Errors
     /// As [`presign_get`](Self::presign_get).
@@ -223,7 +235,8 @@ impl Partition {
         let started = Instant::now();
         let mut throttle = Throttle::within(wait);
         loop {
-            // One request waits only so long, so a longer wait takes several.
+            // One request waits for at most `TAKE_WAIT_MAX`, so a longer wait needs several
+            // requests.
             let part = wait
                 .saturating_sub(started.elapsed())
                 .min(limits::TAKE_WAIT_MAX);
@@ -257,7 +270,11 @@ impl Partition {
     }
 }
 
-/// Turns the error for an item that was never written into an item without values.
+/// Converts an [`Error::NoSuchKey`] into an item without values, and returns any other error
+/// unchanged.
+///
+/// Fails with [`Error::Unsupported`] if the response has no causality token, which means that the
+/// server is not Troupe.
 fn never_written(error: Error) -> Result<Item, Error> {
     let Error::NoSuchKey(remote) = error else {
         return Err(error);

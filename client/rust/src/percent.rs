@@ -1,7 +1,7 @@
-//! Percent-encoding of keys, so that every key survives every hop.
+//! Percent-encodes keys, so that they pass through proxies unchanged.
 //!
 //! Every byte outside RFC 3986's unreserved set is encoded, including `/`. A partition key is
-//! therefore always one path segment, and proxies find nothing in it to normalise.
+//! therefore always one path segment, and contains nothing that a proxy would normalize.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -12,13 +12,13 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~');
 const ESCAPED_AGAIN: &AsciiSet = &ESCAPED.remove(b'/');
 
-/// `text` with every byte but the unreserved ones as `%XX`.
+/// Percent-encodes every byte of `text` except RFC 3986's unreserved characters.
 pub(crate) fn encoded(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
-/// One path segment. A key of one or two dots would be a *dot segment*, which proxies remove
-/// from a path, so there the dots are encoded as well.
+/// Percent-encodes `segment` as one path segment. The segments `.` and `..` also get their dots
+/// encoded, because proxies remove such *dot segments* from a path.
 pub(crate) fn encoded_segment(segment: &str) -> String {
     let escaped = if segment == "." || segment == ".." {
         NON_ALPHANUMERIC
@@ -28,8 +28,8 @@ pub(crate) fn encoded_segment(segment: &str) -> String {
     utf8_percent_encode(segment, escaped).to_string()
 }
 
-/// Encodes a path that is already encoded once more, as SigV4's canonical URI asks: `/` stays, `%`
-/// becomes `%25`.
+/// Percent-encodes an already encoded path a second time, as required for the canonical URI of
+/// SigV4. `/` is kept, and `%` becomes `%25`.
 pub(crate) fn encode_path_again(path: &str) -> String {
     utf8_percent_encode(path, ESCAPED_AGAIN).to_string()
 }

@@ -1,4 +1,4 @@
-//! Waiting for changes of a range.
+//! The request and result types of `PollRange`, which waits for changes in a range of sort keys.
 
 use crate::range::bound_methods;
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,7 @@ use crate::token::SeenMarker;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct PollRange {
-    /// Only sort keys that begin with this.
+    /// If set, only sort keys that begin with this prefix are watched.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
     /// The first sort key, included.
@@ -20,13 +20,13 @@ pub struct PollRange {
     /// The end of the range, excluded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub end: Option<String>,
-    /// Include the ETag of each item.
+    /// Whether to return the ETag of each item.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub etags: bool,
 }
 
 impl PollRange {
-    /// Every sort key.
+    /// Returns a range that contains every sort key of the partition.
     #[must_use]
     pub fn all() -> Self {
         Self::default()
@@ -35,13 +35,13 @@ impl PollRange {
     bound_methods!();
 }
 
-/// Items that changed, and the marker that covers them.
+/// The result of polling a range: the items that changed, and the seen marker for the next poll.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Changes {
-    /// The items as they are now, tombstones included.
+    /// The current state of each changed item, including tombstones.
     pub items: Vec<Entry>,
-    /// Pass it to the next poll to get only later changes.
+    /// The seen marker to pass to the next poll, which then returns only later changes.
     pub marker: SeenMarker,
     /// Whether `items` is the complete content of the range instead of its changes, because the
     /// poll had no marker.
@@ -79,7 +79,8 @@ struct WireChanges {
     items: Vec<WireEntry>,
 }
 
-/// Parses the response to a poll. A poll without a marker returns the whole range.
+/// Parses a `PollRange` response. `is_whole` must be true if the request had no seen marker, in
+/// which case the response contains the whole range.
 pub(crate) fn parse(body: &[u8], is_whole: bool) -> Result<Changes, InvalidResponse> {
     let changes: WireChanges = serde_json::from_slice(body)?;
     let items = changes

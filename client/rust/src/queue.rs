@@ -1,4 +1,4 @@
-//! A queue whose jobs come back until they are acknowledged.
+//! A job queue that redelivers each job until a worker acknowledges it.
 
 use crate::call::{Call, CallQueue};
 use crate::error::{Error, InvalidArgument, InvalidResponse};
@@ -23,10 +23,10 @@ use std::time::Duration;
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::{Instant, timeout};
 
-/// The jobs of a partition, in the order in which they become due.
+/// A job queue stored in one partition. Jobs are delivered in the order in which they become due.
 ///
-/// A job that is taken comes back after its lease unless it is acknowledged. So no job is lost, and
-/// one may run twice.
+/// A worker that takes a job gets a lease on it. Unless the worker acknowledges the job, the job is
+/// delivered again when the lease expires. So no job is lost, but a job may run more than once.
 ///
 /// ```no_run
 /// # async fn example(mail: k2v_client::Partition) -> Result<(), k2v_client::Error> {
@@ -51,7 +51,8 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// The queue of a partition, with a lease of 30 seconds. Nothing is sent yet.
+    /// Creates a handle to the queue in `partition`, with a job lease of 30 seconds. No request is
+    /// sent.
     pub fn new(partition: &Partition) -> Self {
         Self {
             partition: partition.clone(),
@@ -61,13 +62,14 @@ impl Queue {
         }
     }
 
-    /// How long a worker has for a job, unless it [extends](Job::extend) that.
+    /// Sets how long a worker has to finish a job before the job is delivered again, unless the
+    /// worker [extends](Job::extend) the lease.
     pub fn lease(self, lease: Duration) -> Self {
         Self { lease, ..self }
     }
 
-    /// A job that has failed `max_attempts` times moves to the queue of another partition. A worker
-    /// that crashes during the move may leave it there twice.
+    /// Moves a job to the dead-letter queue in `partition` once it has failed `max_attempts` times.
+    /// If a worker crashes during the move, the job may end up in the dead-letter queue twice.
     pub fn dead_letter(self, max_attempts: u32, partition: &Partition) -> Self {
         Self {
             dead_letter: Some((max_attempts, partition.clone())),
@@ -75,8 +77,11 @@ impl Queue {
         }
     }
 
-    /// Calls `report` with each error that a wait or a [kept](Job::keep) job outlasts, and with
-    /// [`Error::LeaseLost`], instead of logging a warning.
+    /// Sets a callback for the errors that the queue handles itself. By default, such errors are
+    /// logged as warnings.
+    ///
+    /// The callback gets the temporary errors that occur while waiting for a job or while a job is
+    /// [renewed automatically](Job::keep), and [`Error::LeaseLost`].
     pub fn on_interruption(self, report: impl Fn(&Error) + Send + Sync + 'static) -> Self {
         Self {
             reporter: Reporter(Arc::new(report)),
@@ -98,18 +103,24 @@ impl Queue {
         CallFuture::new(enqueuing.map_ok(|_| name))
     }
 
-    /// Leases up to `limit` jobs (at most 1,000). Returns none if no job becomes due within `wait`,
-    /// which outlasts an outage. Each job spends an attempt, so one that was taken before, or has
-    /// only one attempt, comes alone. If the future is dropped, a job may still spend an attempt.
+    /// Leases up to `limit` jobs (at most 1,000), and returns them. Returns an empty list if no job
+    /// becomes due within `wait`. Temporary errors are retried during the wait.
+    ///
+    /// Leasing a job uses up one of its attempts. So a job that was taken before, or that is
+    /// allowed only one attempt, is returned alone. If the future is dropped, a job may still have
+    /// been leased and have used up an attempt.
     pub fn take(&self, wait: Duration, limit: u64) -> CallFuture<Vec<Job>> {
         let queue = self.clone();
 
         CallFuture::new(async move { queue.take_until(wait, limit, pending(), drop).await })
     }
 
-    /// Like [`take`](Self::take), but the wait also ends at `stop`. If the request that is under
-    /// way then has leased jobs, they are returned, and the caller should run them. `on_moved` gets
-    /// the name of each job that is moved to the dead letters.
+    /// Leases jobs like [`take`](Self::take), but also stops waiting when the future `stop`
+    /// completes.
+    ///
+    /// If the request that is in flight at that moment has leased jobs, they are returned, and the
+    /// caller should run them. `on_moved` is called with the name of each job that is moved to the
+    /// dead-letter queue.
     pub async fn take_until(
         &self,
         wait: Duration,
@@ -125,7 +136,8 @@ impl Queue {
         };
         let range = KeyRange::all().limit(limit);
 
-        // A move to the dead letters holds this, because an interrupted move doubles its job.
+        // This is locked while a job moves to the dead-letter queue. Stopping waits for the lock,
+        // because an interrupted move would duplicate the job.
         let moving = Mutex::new(());
         let stopped = async {
             stop.await;
@@ -152,16 +164,23 @@ impl Queue {
             .unwrap_or_default())
     }
 
-    /// The jobs, without end. Each is taken only when it is asked for, and is [kept](Job::keep). An
-    /// outage is no error. A worker that may be stopped needs [`jobs_until`](Self::jobs_until).
+    /// Returns an endless stream of jobs.
+    ///
+    /// Each job is leased only when the stream is polled for it, and its lease is
+    /// [renewed automatically](Job::keep). The stream waits through outages instead of returning an
+    /// error. A worker that needs to shut down cleanly should use [`jobs_until`](Self::jobs_until).
     pub fn jobs(&self) -> BoxStream<'static, Result<Job, Error>> {
         self.jobs_until(pending::<()>())
     }
 
-    /// The [jobs](Self::jobs) until `stop`, such as a signal. A job that was being taken at that
-    /// moment still comes, so the stop costs no job an attempt, as dropping the stream may.
+    /// Returns a stream of [jobs](Self::jobs) that ends when the future `stop` completes, for
+    /// example on a signal.
     ///
-    /// In an outage, the end can take [`limits::STOP_GRACE`] and cost an attempt.
+    /// A job that is being leased at that moment is still returned. So stopping does not waste one
+    /// of a job's attempts, which dropping the stream can do.
+    ///
+    /// During an outage, the stream can take [`limits::STOP_GRACE`] to end, and a job may lose an
+    /// attempt.
     pub fn jobs_until<'a>(
         &self,
         stop: impl Future + Send + 'a,
@@ -175,8 +194,8 @@ impl Queue {
         jobs.fuse().boxed()
     }
 
-    /// Counts the jobs, with one request for each thousand. A job that moves meanwhile may count
-    /// twice, or not at all.
+    /// Counts the jobs in each state, using one request per 1,000 jobs. A job that changes its
+    /// state during the count may be counted twice, or not at all.
     pub fn stats(&self) -> CallFuture<QueueStats> {
         let queue = self.clone();
 
@@ -198,11 +217,12 @@ impl Queue {
         on_moved: &impl Fn(String),
     ) -> Result<Vec<Job>, Error> {
         let started = Instant::now();
-        // The first dead letter that could not be moved. It stays leased, and must not hide the
-        // jobs behind it.
+        // The name and error of the first job that could not be moved to the dead-letter queue.
+        // That job stays leased, and must not block the jobs behind it.
         let mut stuck: Option<(String, Error)> = None;
         loop {
-            // A stop that has waited for a move comes before the next take.
+            // If a stop is waiting for the previous move to finish, let it proceed before the next
+            // take.
             drop(moving.lock().await);
 
             let wait = if stuck.is_some() {
@@ -222,7 +242,8 @@ impl Queue {
                 return stuck.map_or(Ok(jobs), |(_, error)| Err(error));
             };
 
-            // A job without attempts left goes to the dead letters, and the next one is taken.
+            // Move a job with no attempts left to the dead-letter queue, and then take the next
+            // job.
             let Some(target) = job.dead_letter_target() else {
                 return Ok(jobs);
             };
@@ -234,8 +255,12 @@ impl Queue {
         }
     }
 
-    /// Repeats a take under its id, without its wait. The answer has the jobs that an earlier copy
-    /// has leased, and after it no copy can lease any.
+    /// Finds out which jobs an interrupted take has leased, by retrying it with its idempotency key
+    /// `id` and without waiting for jobs.
+    ///
+    /// The response contains the jobs that an earlier attempt has leased. Afterwards, no delayed
+    /// attempt can lease more jobs. A job with no attempts left is moved to the dead-letter queue
+    /// instead of being returned.
     async fn close_take(
         &self,
         id: String,
@@ -318,19 +343,20 @@ impl Queue {
     }
 }
 
-/// The jobs of a [`Queue`], by their states.
+/// The number of jobs in each state in a [`Queue`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QueueStats {
-    /// Jobs that wait for a worker.
+    /// The number of jobs that are due and waiting for a worker.
     pub due: u64,
-    /// Jobs that were put or retried with a delay, and are not yet due.
+    /// The number of jobs that were added or retried with a delay, and are not due yet.
     pub delayed: u64,
-    /// Jobs that a worker has.
+    /// The number of jobs that are currently leased by a worker.
     pub leased: u64,
-    /// Jobs in the [dead letters](Queue::dead_letter); 0 if the queue has none.
+    /// The number of jobs in the [dead-letter queue](Queue::dead_letter), or 0 if none is
+    /// configured.
     pub dead: u64,
-    /// How long the oldest due job has been due; zero if none is.
+    /// How long the oldest due job has been waiting. Zero if no job is due.
     pub oldest_age: Duration,
 }
 
@@ -356,8 +382,8 @@ async fn count(partition: &Partition) -> Result<QueueStats, Error> {
     Ok(stats)
 }
 
-/// A job's due time, and whether it is leased. `None` for a key that a node does not take for a
-/// job.
+/// Parses a job's sort key, and returns the job's due time (since the Unix epoch) and whether it is
+/// leased. Returns `None` for a key that a node would not treat as a job.
 fn parse_job_key(key: &str) -> Option<(Duration, bool)> {
     const NAME_BYTES_MAX: usize = 960;
     let [_, due, serial, attempts, name] = key.splitn(5, '/').collect::<Vec<_>>()[..] else {
@@ -378,19 +404,23 @@ fn parse_job_key(key: &str) -> Option<(Duration, bool)> {
     ))
 }
 
-/// A leased job. Its calls return false if the lease has ended and another worker has taken the
-/// job. The queue also [reports](Queue::on_interruption) that.
+/// A job that this worker has leased from a [`Queue`].
+///
+/// `ack`, `retry` and `extend` return `false` if the lease has expired and another worker has taken
+/// the job. The queue also [reports](Queue::on_interruption) the lost lease.
 #[derive(Debug)]
 pub struct Job {
-    /// What was put.
+    /// The job's payload, as it was passed to [`Queue::put`].
     pub value: Bytes,
-    /// The same in every attempt, so it can serve to recognise work that was done already.
+    /// The job's name. It stays the same across attempts, so it can be used to recognize work that
+    /// was already done.
     pub name: String,
-    /// How often the job was taken: 1 at first.
+    /// How many times the job has been leased, including this time. It is 1 on the first delivery.
     pub attempts: u32,
-    /// Locked during a request, because each changes the key that the next one needs.
+    /// The job's lease. It is locked during each request, because every request changes the job's
+    /// sort key, which the next request needs.
     lease: Arc<Mutex<JobLease>>,
-    /// Dropping it ends the renewals.
+    /// Set while a background task renews the lease. Dropping this sender stops the task.
     keeper: Option<oneshot::Sender<()>>,
     queue: Queue,
 }
@@ -404,16 +434,21 @@ impl Job {
         serde_json::from_slice(&self.value).map_err(Error::Json)
     }
 
-    /// The present sort key. With `Op::delete(key).if_exists()`, a transaction on the queue's
-    /// partition acknowledges the job and stores its result, exactly once. A renewal changes the
-    /// key: [`extend`](Self::extend) a kept job first.
+    /// Returns the job's current sort key.
+    ///
+    /// A transaction on the queue's partition can use `Op::delete(key).if_exists()` to acknowledge
+    /// the job and store its result together, exactly once. Every lease renewal changes the key. If
+    /// the job is renewed automatically, call [`extend`](Self::extend) first, so that no renewal is
+    /// due during the transaction.
     pub async fn key(&self) -> String {
         self.lease.lock().await.key.clone()
     }
 
-    /// Renews the lease in a task, whenever a third of it has passed, until the job is dropped. In
-    /// an outage, `ack` and `retry` then [report](Queue::on_interruption) their error and return
-    /// false.
+    /// Starts a background task that renews the lease whenever a third of it has passed, until the
+    /// job is dropped.
+    ///
+    /// If `ack` or `retry` of such a job fails because of an outage, the call
+    /// [reports](Queue::on_interruption) the error and returns `false` instead of failing.
     #[must_use]
     pub fn keep(self) -> Self {
         let (keeper, done) = oneshot::channel();
@@ -428,7 +463,8 @@ impl Job {
         }
     }
 
-    /// Whether the job goes to the [dead letters](Queue::dead_letter) unless this attempt succeeds.
+    /// Returns whether this is the job's last attempt, so that the job moves to the
+    /// [dead-letter queue](Queue::dead_letter) if the attempt fails.
     #[must_use]
     pub fn is_last_attempt(&self) -> bool {
         self.queue
@@ -437,15 +473,17 @@ impl Job {
             .is_some_and(|(max_attempts, _)| self.attempts >= *max_attempts)
     }
 
-    /// Deletes the job, because it is done.
+    /// Acknowledges that the job is done, and deletes it from the queue. Returns `false` if the
+    /// lease was lost.
     pub async fn ack(self) -> Result<bool, Error> {
         let mut lease = self.lease.lock().await;
         let result = self.queue.partition.delete(&lease.key).on_lease().await;
         self.settled(&mut lease, result)
     }
 
-    /// Gives the job back. It is due again after `delay`. After its last attempt it moves to the
-    /// dead letters at once.
+    /// Returns the job to the queue, where it becomes due again after `delay`. If this was the
+    /// job's last attempt, moves it to the dead-letter queue immediately instead. Returns `false`
+    /// if the lease was lost.
     pub async fn retry(self, delay: Duration) -> Result<bool, Error> {
         let mut lease = self.lease.lock().await;
         let result = match self
@@ -454,12 +492,13 @@ impl Job {
             .as_ref()
             .filter(|_| self.is_last_attempt())
         {
-            // The new key is dropped, so that a late renewal does not lease the job again.
+            // Discard the job's new key, so that a late renewal cannot lease the job again.
             None => lease
                 .requeue(|op| op.delay(delay))
                 .await
                 .map(|key| key.is_some()),
-            // The extension shows that no other worker has moved the job, and keeps them from it.
+            // Extending the lease proves that no other worker has moved the job, and keeps other
+            // workers from taking it during the move.
             Some((_, target)) => match lease.extend(self.queue.lease).await {
                 Ok(true) => self.move_to(target, &lease.key).await.map(|()| true),
                 result => result,
@@ -468,7 +507,8 @@ impl Job {
         self.settled(&mut lease, result)
     }
 
-    /// Keeps the job for `lease` from now on.
+    /// Sets the job's lease to expire `lease` from now. Returns `false` if the lease was already
+    /// lost.
     pub fn extend(&self, lease: Duration) -> CallFuture<bool> {
         let current = Arc::clone(&self.lease);
         let reporter = self.queue.reporter.clone();
@@ -496,13 +536,17 @@ impl Job {
         }
     }
 
-    /// The dead letters, if the job was taken more often than it may run.
+    /// Returns the dead-letter partition if the job has been leased more than `max_attempts` times,
+    /// in which case it must be moved there instead of being run.
     fn dead_letter_target(&self) -> Option<&Partition> {
         let (max_attempts, target) = self.queue.dead_letter.as_ref()?;
         (self.attempts > *max_attempts).then_some(target)
     }
 
-    /// In this order, a crash doubles the job instead of losing it.
+    /// Moves the job with the sort key `key` to the dead-letter queue in `target`.
+    ///
+    /// The job is added to `target` before it is deleted from this queue, so a crash in between
+    /// duplicates the job instead of losing it.
     async fn move_to(&self, target: &Partition, key: &str) -> Result<(), Error> {
         target
             .transact(&[Op::enqueue(&self.name, &self.value)])
@@ -517,7 +561,8 @@ struct JobLease {
     key: String,
     length: Duration,
     since: Instant,
-    /// What to report if the job is gone. `None` once it is reported, or the job is settled.
+    /// The `LeaseLost` error to report if the job turns out to be gone. `None` once the error has
+    /// been reported, or after `ack` or `retry`.
     loss: Option<Error>,
 }
 
@@ -533,7 +578,8 @@ impl JobLease {
         Ok(true)
     }
 
-    /// The job's new key, unless the job is gone.
+    /// Requeues the job, with the delay or lease that `timed` adds to the operation. Returns the
+    /// job's new sort key, or `None` if no job has the current key any more.
     async fn requeue(&self, timed: impl FnOnce(Op) -> Op) -> Result<Option<String>, Error> {
         self.partition
             .write(timed(Op::requeue(&self.key)), |result| Ok(result.sort_key))
@@ -568,7 +614,8 @@ async fn renew_until(mut done: oneshot::Receiver<()>, lease: Arc<Mutex<JobLease>
         };
         pause = match result {
             Ok(true) => lease.until_renewal(),
-            // A job that is gone early in its lease was acknowledged by the worker's transaction.
+            // If the job is gone this early in its lease, the worker has acknowledged it in its own
+            // transaction, so report no loss.
             Ok(false) if lease.since.elapsed() < lease.length / 3 * 2 => return,
             Ok(false) => return lease.report_loss(&queue.reporter),
             Err(error) => {

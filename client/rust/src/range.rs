@@ -4,24 +4,25 @@ use serde::Serialize;
 
 use crate::error::InvalidArgument;
 
-/// The methods that set the bounds of a type with the fields `prefix`, `start` and `end`.
+/// Generates the builder methods `prefix`, `start` and `end` for a type that has fields with these
+/// names.
 macro_rules! bound_methods {
     () => {
-        /// Only keys that begin with `prefix`.
+        /// Restricts the range to keys that begin with `prefix`.
         #[must_use]
         pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
             self.prefix = Some(prefix.into());
             self
         }
 
-        /// Starts at this key, included.
+        /// Starts the range at the key `start`, inclusive.
         #[must_use]
         pub fn start(mut self, start: impl Into<String>) -> Self {
             self.start = Some(start.into());
             self
         }
 
-        /// Stops before this key.
+        /// Ends the range at the key `end`, exclusive.
         #[must_use]
         pub fn end(mut self, end: impl Into<String>) -> Self {
             self.end = Some(end.into());
@@ -31,11 +32,12 @@ macro_rules! bound_methods {
 }
 pub(crate) use bound_methods;
 
-/// Which keys to list: those with a prefix, from a start (inclusive) to an end (exclusive), up to a
+/// The range of keys to list, given by an optional prefix, start (inclusive), end (exclusive) and
 /// limit.
 ///
-/// In reverse, keys come from the highest down: `start` is then the highest key wanted, and `end`
-/// must lie below it. With a prefix, `start` must begin with it.
+/// With `reverse`, keys are listed in descending order, so `start` is the highest key and `end`
+/// must be lower than `start`. If both a prefix and `start` are set, `start` must begin with the
+/// prefix.
 ///
 /// ```
 /// use k2v_client::KeyRange;
@@ -45,10 +47,10 @@ pub(crate) use bound_methods;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct KeyRange {
-    /// Only keys that begin with this.
+    /// If set, only keys that begin with this prefix are listed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
-    /// The first key wanted, included.
+    /// The key at which the range starts, inclusive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start: Option<String>,
     /// The end of the range, excluded.
@@ -57,13 +59,13 @@ pub struct KeyRange {
     /// The maximum number of results; `None` means all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,
-    /// From the highest key down.
+    /// Whether to list keys in descending order.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub reverse: bool,
 }
 
 impl KeyRange {
-    /// Every key.
+    /// Returns a range that contains every key.
     #[must_use]
     pub fn all() -> Self {
         Self::default()
@@ -71,14 +73,14 @@ impl KeyRange {
 
     bound_methods!();
 
-    /// The maximum number of results.
+    /// Sets the maximum number of results.
     #[must_use]
     pub fn limit(mut self, limit: u64) -> Self {
         self.limit = Some(limit);
         self
     }
 
-    /// From the highest key down.
+    /// Lists keys in descending order.
     #[must_use]
     pub fn reverse(mut self) -> Self {
         self.reverse = true;
@@ -86,8 +88,8 @@ impl KeyRange {
     }
 }
 
-/// Refuses an empty prefix, start or end of a range whose items will be deleted. It could select
-/// more than was meant.
+/// Returns an error if the prefix, start or end of a range to delete is an empty string. An empty
+/// bound could select, and so delete, more items than the caller intended.
 pub(crate) fn check_bounds(bounds: [&Option<String>; 3]) -> Result<(), InvalidArgument> {
     let mut named = ["prefix", "start", "end"].into_iter().zip(bounds);
     match named.find(|(_, bound)| bound.as_deref() == Some("")) {

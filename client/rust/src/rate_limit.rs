@@ -9,8 +9,10 @@ use crate::seconds::Seconds;
 use serde::Deserialize;
 use std::time::Duration;
 
-/// Allows each key `limit` hits in a window, which begins with the key's first hit. Around the end
-/// of a window, up to twice the limit can pass in a short time.
+/// A fixed-window rate limiter that allows `limit` hits per key and window.
+///
+/// A key's window begins with its first hit. Around the boundary between two windows, up to twice
+/// the limit can be allowed within a short time.
 ///
 /// ```no_run
 /// # async fn example(logins: k2v_client::Partition) -> Result<(), k2v_client::Error> {
@@ -30,22 +32,22 @@ pub struct RateLimit {
     window: Duration,
 }
 
-/// The verdict of a [`RateLimit`].
+/// The result of [`RateLimit::hit`], which says whether the hit is allowed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[must_use]
 #[non_exhaustive]
 pub struct RateLimitResult {
-    /// Whether the hit is within the limit. A refused hit is not counted.
+    /// Whether the hit is within the limit. A rejected hit does not count toward the limit.
     pub allowed: bool,
-    /// What is left of the limit in this window; 0 after a refusal.
+    /// How many more hits the current window allows. Always 0 if the hit was rejected.
     pub remaining: u32,
-    /// After a refusal, the time until the window ends; otherwise zero.
+    /// The time until the current window ends if the hit was rejected, and zero otherwise.
     pub retry_after: Duration,
 }
 
 impl RateLimit {
-    /// A limit whose counters are the items `KEY/LIMIT/WINDOW_MS` of a partition. Nothing is sent
-    /// yet.
+    /// Creates a rate limiter that allows `limit` hits per key in each `window`. Its counters are
+    /// stored in `partition`, under the sort keys `KEY/LIMIT/WINDOW_MS`. No request is sent.
     pub fn new(partition: &Partition, limit: u32, window: Duration) -> Self {
         Self {
             partition: partition.clone(),
@@ -101,14 +103,15 @@ impl RateLimit {
         }
     }
 
-    /// Forgets the hits of a key. Its next hit begins a new window.
+    /// Deletes the hit counter of `key`, so that the key's next hit begins a new window.
     pub fn reset(&self, key: impl Into<String>) -> CallFuture<()> {
         let limit = self.clone();
         let key = key.into();
         CallFuture::new(async move { limit.partition.delete(limit.counter(&key)?).await.map(drop) })
     }
 
-    /// Different limits on one key must not share a counter.
+    /// Returns the sort key of the counter for `key`. The sort key includes the limit and the
+    /// window, so that different rate limits on the same key do not share a counter.
     fn counter(&self, key: &str) -> Result<String, InvalidArgument> {
         match Seconds::from(self.window).millis() {
             0 => Err(InvalidArgument::ZeroDuration { name: "window" }),
@@ -118,27 +121,28 @@ impl RateLimit {
     }
 }
 
-/// The largest item that a server accepts. The last three fields have the names of the server's
-/// settings.
+/// A server's size limits on items. The last three fields are named after the server settings that
+/// control them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct ItemLimits {
-    /// The longest partition key.
+    /// The maximum length of a partition key, in bytes.
     pub partition_key_bytes_max: usize,
-    /// The longest sort key.
+    /// The maximum length of a sort key, in bytes.
     pub sort_key_bytes_max: usize,
-    /// The longest value.
+    /// The maximum length of one value, in bytes.
     pub value_bytes_max: usize,
-    /// The most siblings.
+    /// The maximum number of concurrent values (siblings) in one item.
     pub concurrent_values_max: usize,
-    /// The most bytes of several siblings together.
+    /// The maximum total size, in bytes, of the values of an item that has several concurrent
+    /// values.
     pub item_bytes_max: usize,
 }
 
 impl K2vClient {
-    /// The limits of the node that answers. `None` if the server lacks Troupe's extensions of K2V.
-    /// It needs no permission.
+    /// Fetches the item size limits of the node that serves the request. Returns `None` if the
+    /// server lacks Troupe's extensions of K2V. The call needs no permission.
     pub fn item_limits(&self) -> CallFuture<Option<ItemLimits>> {
         let client = self.clone();
 

@@ -20,7 +20,8 @@ use tower_service::Service;
 use crate::error::Source;
 use crate::limits;
 
-/// Runs one lookup at a time for each host, in a thread of its own.
+/// A DNS resolver that runs each lookup in its own thread. Concurrent connections to the same host
+/// share one lookup.
 #[derive(Clone)]
 pub(crate) struct Resolver {
     look_up: Arc<LookUp>,
@@ -34,7 +35,7 @@ type CallResult = Result<Vec<SocketAddr>, Arc<io::Error>>;
 #[derive(Clone)]
 struct Lookup {
     began: Instant,
-    /// `None` while the lookup runs.
+    /// The result of the lookup, or `None` while the lookup is still running.
     result: watch::Receiver<Option<CallResult>>,
 }
 
@@ -51,7 +52,8 @@ impl Resolver {
         let mut lookup = self.join_or_start(&host)?;
         let result = lookup.result.wait_for(Option::is_some).await?.clone();
 
-        // The next connection looks the host up again, because its addresses may change.
+        // Forget the finished lookup, so that the next connection resolves the host again. The
+        // addresses may change.
         self.lookups()
             .retain(|_, other| !other.result.same_channel(&lookup.result));
         Ok(result.transpose()?.unwrap_or_default().into_iter())

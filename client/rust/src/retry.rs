@@ -1,68 +1,78 @@
-//! When a failed call is retried, and after which pause.
+//! Decides whether a failed call is retried, and after which backoff.
 //!
 //! The policy depends on what a retry can do to the data. A read is always safe to retry. A write
 //! with an unknown outcome (503, or a connection that broke after the request was sent) may have
 //! been applied, so a retry may add the *same* value again as a sibling. Readers see identical
-//! siblings once, and the next write with a token replaces both. A write *without* a token usually
-//! comes from a client that never reads. Nothing would remove its duplicates, which count against
-//! the server's limit of concurrent values, so by default it is not retried.
+//! siblings once, and the next write with a causality token replaces both. A write *without* a
+//! token usually comes from a client that never reads. Nothing would remove its duplicates, which
+//! count against the server's limit on concurrent values, so by default such a write is not
+//! retried.
 //!
-//! Every call is retried if it certainly had no effect: it was not sent, or the server's 503 has
-//! the header `x-troupe-applied: no`. Writes with a request id have their own rules, in
-//! `client/once.rs`, and so has a 429, in `throttle.rs`.
+//! Every call is retried if it certainly had no effect, because it was not sent or because the
+//! server's 503 has the header `x-troupe-applied: no`. Writes with an idempotency key have their
+//! own rules, in `client/once.rs`. 429 responses are handled in `throttle.rs`.
 //!
-//! A retry is visible in one case: if another client read the first copy and overwrote it in
-//! between, the late copy reappears beside the newer value. Nothing is lost, but there is a
-//! conflict to resolve. [`RetryWrites::Never`] avoids that too.
+//! A retry is visible in one case: if another client read the value of the first attempt and
+//! overwrote it before the retry, the retried value reappears beside the newer value. Nothing is
+//! lost, but there is a conflict to resolve. [`RetryWrites::Never`] avoids that too.
 
 use std::time::Duration;
 
 use crate::limits;
 
-/// Which plain writes are retried when their outcome is unknown.
+/// Which plain writes (writes without an idempotency key) are retried when their outcome is
+/// unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum RetryWrites {
-    /// None. The caller sees [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown).
+    /// Retry no plain write whose outcome is unknown. The call fails with
+    /// [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown).
     Never,
-    /// Writes with a causality token, and batches in which every operation has one.
+    /// Retry writes that carry a causality token, and batches in which every operation has a token.
     #[default]
     WithToken,
-    /// Every plain write. A write without a token may then leave a hidden duplicate of itself; a
-    /// repeated [`delete_batch`](crate::Bucket::delete_batch) counts only what the last attempt
-    /// found.
+    /// Retry every plain write.
+    ///
+    /// A write without a causality token may then be stored twice. Readers see the value once, but
+    /// the duplicate counts toward the limit on concurrent values. A retried
+    /// [`delete_batch`](crate::Bucket::delete_batch) counts only the items that its last attempt
+    /// deleted.
     Always,
 }
 
-/// How often, and after which pauses, a failed call is retried.
+/// How often, and with which backoff, a failed call is retried.
 ///
-/// The maximum pause starts at [`backoff_base`](field@Self::backoff_base) and doubles each time.
-/// Each pause is random between zero and that maximum ("full jitter"), so clients that failed
-/// together do not retry together.
+/// The maximum backoff starts at [`backoff_base`](field@Self::backoff_base) and doubles after each
+/// attempt. Each backoff is random between zero and that maximum ("full jitter"), so clients that
+/// failed together do not retry together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RetryPolicy {
     /// The total number of attempts; 1 means no retries of any call.
     pub attempts_max: u32,
-    /// How long a call may take while no node makes progress: by default a minute. It covers all
-    /// attempts, the pauses between them, and the pauses after being told to [slow
-    /// down](crate::Error::SlowDown). It grows [with the size of the
-    /// request](limits::UPLOAD_BYTES_PER_S_MIN), and does not cut off an answer that is arriving.
+    /// How long a call may take while no node makes progress. The default is one minute.
     ///
-    /// The wait [in line](limits::CALLS_MAX) counts only since a node last served one of the
-    /// client's calls, so a long line to a healthy store fails no call. Polls and watches are silent
-    /// by design, and have their own timeouts instead.
+    /// The deadline covers all attempts, the backoffs between them, and the waits after the server
+    /// has asked the client to [slow down](crate::Error::SlowDown). It is extended
+    /// [according to the size of the request](limits::UPLOAD_BYTES_PER_S_MIN), and does not
+    /// interrupt a response that is still arriving.
     ///
-    /// Transactions, takes and conditional writes carry a request id. They are repeated until this
-    /// deadline, beyond `attempts_max`, unless no copy can be sent and the client has never had an
-    /// answer. A take gets the time that it was asked to wait besides. Their deadline is at most ten
-    /// minutes.
+    /// Time spent in the client's [call queue](limits::CALLS_MAX) counts only from the moment when
+    /// a node last served one of the client's calls, so a long queue does not make calls fail while
+    /// the cluster is healthy. Long polls and watches are expected to be silent, and have their own
+    /// timeouts instead.
+    ///
+    /// Transactions, takes and conditional writes carry an idempotency key. They are retried until
+    /// this deadline, even beyond `attempts_max`, unless no attempt could be sent and the client
+    /// has never received a response. A take's deadline is extended by the time that it was asked
+    /// to wait for items. The deadline of these writes is at most ten minutes.
     pub deadline: Duration,
-    /// The longest pause before the first retry.
+    /// The upper bound of the random backoff before the first retry.
     pub backoff_base: Duration,
-    /// The longest pause before any retry.
+    /// The upper bound of the random backoff before any retry.
     pub backoff_max: Duration,
-    /// Which plain writes are retried when their outcome is unknown.
+    /// Which plain writes (writes without an idempotency key) are retried when their outcome is
+    /// unknown.
     pub retry_writes: RetryWrites,
 }
 
@@ -90,14 +100,14 @@ impl RetryPolicy {
         self
     }
 
-    /// Sets the longest pause before the first retry.
+    /// Sets the upper bound of the random backoff before the first retry.
     #[must_use]
     pub fn backoff_base(mut self, backoff_base: Duration) -> Self {
         self.backoff_base = backoff_base;
         self
     }
 
-    /// Sets the longest pause before any retry.
+    /// Sets the upper bound of the random backoff before any retry.
     #[must_use]
     pub fn backoff_max(mut self, backoff_max: Duration) -> Self {
         self.backoff_max = backoff_max;
@@ -111,7 +121,8 @@ impl RetryPolicy {
         self
     }
 
-    /// What to do after an attempt failed. `jitter` is drawn from 0…1.
+    /// Decides whether to retry after a failed attempt, and after which backoff. A retry at another
+    /// endpoint has no backoff. `jitter` is a random number between 0 and 1.
     pub(crate) fn decision(
         &self,
         attempts: Attempts,
@@ -135,7 +146,8 @@ impl RetryPolicy {
         }
     }
 
-    /// The pause after the given number of failures in a row.
+    /// Returns the backoff after `failures` consecutive failures. `jitter` is a random number
+    /// between 0 and 1.
     pub(crate) fn pause(&self, failures: u32, jitter: f64) -> Duration {
         jittered_backoff(self.backoff_base, self.backoff_max, failures, jitter)
     }
@@ -149,8 +161,10 @@ impl RetryPolicy {
     }
 }
 
-/// The fraction `jitter` of a bound that starts at `base` and doubles with each failure, up to
-/// `max`.
+/// Returns an exponential backoff with full jitter.
+///
+/// The upper bound is `base` after the first failure, and doubles with each further failure, up to
+/// `max`. The result is that bound multiplied by `jitter`, a random number between 0 and 1.
 pub(crate) fn jittered_backoff(
     base: Duration,
     max: Duration,
@@ -175,17 +189,20 @@ impl Default for RetryPolicy {
     }
 }
 
-/// What a retry of a call can do to the data. A batch has the last kind that one of its writes has.
+/// What retrying a call can do to the data. The variants are ordered, and a batch gets the greatest
+/// variant among its writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Safety {
-    /// It changes nothing.
+    /// The call changes nothing, so it is always safe to retry.
     Read,
-    /// It has a token, so a retry leaves at most a duplicate that the next such write removes.
+    /// A write with a causality token. A retry leaves at most a duplicate value, which the next
+    /// write with a token removes.
     CoveredWrite,
-    /// A retry may leave a concurrent value behind.
+    /// A write without a causality token. A retry may leave a duplicate concurrent value that
+    /// nothing removes.
     BlindWrite,
-    /// Its effect depends on the item's state, so it gets a request id, and a retry changes
-    /// nothing.
+    /// A write whose effect depends on the item's state. It carries an idempotency key, so the
+    /// cluster applies it at most once however often it is retried.
     ConditionalWrite,
 }
 
@@ -198,16 +215,16 @@ impl Safety {
 /// How often a call was tried, and whether the next attempt goes to another server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Attempts {
-    /// The failed attempts, including the last one.
+    /// The number of failed attempts, including the attempt that just failed.
     pub(crate) made: u32,
-    /// Whether another endpoint remains that is not known to be down.
+    /// Whether the next attempt would go to a different endpoint that is not known to be down.
     pub(crate) elsewhere: bool,
 }
 
 /// What is known about an attempt that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// The server cannot have received the request, or has answered that it applied nothing.
+    /// The server cannot have received the request, or has responded that it applied nothing.
     NotSent,
     /// The request was not sent because TLS failed, and a retry at this server would fail too.
     Untrusted,
@@ -220,7 +237,8 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// Converts the failure of a probe into that of a call that was not sent.
+    /// Adjusts the failure of a step that runs before the call is sent, such as a probe.
+    /// `OutcomeUnknown` becomes `NotSent`, because the call itself cannot have been applied.
     pub(crate) fn before_sending(self) -> Self {
         match self {
             Self::OutcomeUnknown => Self::NotSent,

@@ -1,12 +1,14 @@
-//! Times and durations as the protocol writes them.
+//! The representation of times and durations in the protocol.
 
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A duration, or a time since 1970, in seconds with up to three decimals. Finer fractions round
-/// up. In text and in JSON, whole seconds have no fraction.
+/// A duration, or a time since the Unix epoch, in seconds with millisecond precision.
+///
+/// Finer fractions are rounded up. In text and in JSON, a whole number of seconds is written
+/// without a fraction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Seconds {
     millis: u64,
@@ -29,19 +31,20 @@ impl Seconds {
         })
     }
 
-    /// In milliseconds.
+    /// Returns the value in milliseconds.
     #[must_use]
     pub fn millis(self) -> u64 {
         self.millis
     }
 
-    /// As a duration.
+    /// Returns the value as a `Duration`.
     #[must_use]
     pub fn duration(self) -> Duration {
         Duration::from_millis(self.millis)
     }
 
-    /// As a time; `None` beyond the range of the system's clock.
+    /// Interprets the value as a time since the Unix epoch. Returns `None` if the time is out of
+    /// range for `SystemTime`.
     #[must_use]
     pub fn time(self) -> Option<SystemTime> {
         UNIX_EPOCH.checked_add(self.duration())
@@ -76,7 +79,8 @@ impl fmt::Display for Seconds {
     }
 }
 
-/// A double holds 15 decimal digits exactly, which is every millisecond of 30,000 years.
+/// Serializes whole seconds as an integer, and other values as an `f64`. An `f64` preserves 15
+/// decimal digits, which is enough for millisecond precision over 30,000 years.
 impl Serialize for Seconds {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.millis % 1_000 {
@@ -86,8 +90,8 @@ impl Serialize for Seconds {
     }
 }
 
-/// Through the shortest decimal text of the number: multiplying by 1,000 would round some times up
-/// by a millisecond.
+/// Deserializes a number by parsing its shortest decimal representation. Multiplying the `f64` by
+/// 1,000 instead would round some times up by a millisecond.
 impl<'de> Deserialize<'de> for Seconds {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Self::parse(&f64::deserialize(deserializer)?.to_string())

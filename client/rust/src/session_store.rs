@@ -12,19 +12,20 @@ use tower_sessions_core::session_store::{self, Error as StoreError, SessionStore
 /// The sort key of a session's only item.
 const DATA: &str = "data";
 
-/// Keeps the sessions of `tower-sessions` in a bucket, where they expire by themselves. Needs the
-/// feature of that name.
+/// A session store for `tower-sessions` that keeps sessions in a bucket, where they expire
+/// automatically. Requires the feature `tower-sessions`.
 ///
-/// Each session has a partition, `sessions/` and the SHA-256 of its id. So sessions spread over the
-/// cluster, and neither logs nor backups hold a cookie. Saving a session that was deleted or has
-/// expired does nothing: a slow request cannot undo a logout.
+/// Each session has its own partition, whose key is `sessions/` followed by the SHA-256 hash of the
+/// session id. Sessions are therefore spread over the cluster, and neither logs nor backups contain
+/// a session cookie. Saving a session that was deleted or has expired does nothing, so a slow
+/// request cannot undo a logout.
 #[derive(Clone, Debug)]
 pub struct TroupeStore {
     bucket: Bucket,
 }
 
 impl TroupeStore {
-    /// A store in this bucket. Nothing is sent yet.
+    /// Creates a session store in `bucket`. No request is sent.
     #[must_use]
     pub fn new(bucket: Bucket) -> Self {
         Self { bucket }
@@ -37,7 +38,8 @@ impl TroupeStore {
         ))
     }
 
-    /// False if a new session exists already, or an old one no longer does.
+    /// Stores a session with its expiry time. Writes nothing and returns `false` if `is_new` is set
+    /// and the session already exists, or if `is_new` is not set and the session no longer exists.
     async fn write(&self, record: &Record, is_new: bool) -> session_store::Result<bool> {
         let value = to_json(&(&record.data, record.expiry_date));
         let value = value.map_err(|error| StoreError::Encode(error.to_string()))?;

@@ -1,8 +1,11 @@
-//! Cleans settings that come from variables, files and shells.
+//! Removes stray white space and quotes from settings that come from environment variables, files
+//! and shells.
 
-/// Removes surrounding white space and byte order marks, and the quotes that
-/// `docker run --env-file` keeps. Only one pair is removed, so a secret that is itself in quotes
-/// can be given in a second pair.
+/// Removes surrounding white space and byte order marks from `text`, and then one pair of quotes,
+/// which `docker run --env-file` leaves in values.
+///
+/// Only one pair is removed, so a secret that itself begins and ends with quotes can be given
+/// inside a second pair.
 pub(crate) fn cleaned(text: &str) -> &str {
     let text = text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
     let unquoted = ['"', '\'']

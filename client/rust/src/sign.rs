@@ -38,16 +38,18 @@ pub(crate) struct ToSign<'a> {
 /// An access key and the region it signs for.
 pub(crate) struct Signer {
     region: String,
-    /// The server's region, once that has refused `region`. `None` if the refusal is an error.
+    /// The region that the server named when it rejected `region`. Once set, it is used for all
+    /// signatures. `None` if `auto_region` is off, in which case a wrong region is an error.
     pub(crate) adopted_region: Option<Arc<OnceLock<String>>>,
     key_id: String,
     secret: String,
     pub(crate) session_token: Option<String>,
-    /// The last key that has signed. Deriving one takes four HMACs, and a signature only one.
+    /// The most recently used signing key. It is cached because deriving a key takes four HMACs,
+    /// while a signature takes only one.
     day_key: Mutex<Option<DayKey>>,
 }
 
-/// The signing key of one day and region.
+/// A SigV4 signing key, which is valid for one day and one region.
 struct DayKey {
     scope: String,
     key: [u8; 32],
@@ -65,7 +67,8 @@ impl Signer {
         }
     }
 
-    /// A signer with another key. It shares the adopted region.
+    /// Returns a signer for the same region with different credentials. The two signers share
+    /// `adopted_region`.
     pub(crate) fn with_key(&self, key_id: &str, secret: &str, session_token: Option<&str>) -> Self {
         Self {
             adopted_region: self.adopted_region.clone(),
@@ -74,8 +77,8 @@ impl Signer {
         }
     }
 
-    /// Rejects credentials that no server could accept, which a server would report only as a wrong
-    /// signature.
+    /// Returns an error if the region, key id or secret is empty or contains a control character. A
+    /// server would report such a mistake only as a wrong signature.
     pub(crate) fn check(&self) -> Result<(), InvalidArgument> {
         for (what, text) in [
             ("region", &self.region),
@@ -92,8 +95,8 @@ impl Signer {
         Ok(())
     }
 
-    /// Adds date, digest and authorization to `headers`, which must already hold `host` and
-    /// everything else that is to be signed.
+    /// Signs a request by adding the date, payload hash, session token (if any) and `Authorization`
+    /// headers. `headers` must already contain `host` and every other header that is to be signed.
     pub(crate) fn sign(
         &self,
         request: &ToSign<'_>,
@@ -117,8 +120,10 @@ impl Signer {
         Ok(())
     }
 
-    /// The query of a presigned URL, which allows any body. The names in `request.query` must be in
-    /// lower case, so that they sort after those of the signature.
+    /// Returns the query string of a presigned URL, whose signature allows any request body.
+    ///
+    /// The parameter names in `request.query` must be in lower case, so that they sort after the
+    /// `X-Amz-*` parameters of the signature.
     pub(crate) fn presign(
         &self,
         request: &ToSign<'_>,
@@ -162,7 +167,8 @@ impl Signer {
         &self.key_id
     }
 
-    /// The secret of temporary credentials: the HMAC of `message` under this key's secret.
+    /// Derives the secret of temporary credentials, which is the hex-encoded HMAC of `message`
+    /// under this signer's secret. Fails if this signer's own credentials are temporary.
     pub(crate) fn derive_secret(&self, message: &str) -> Result<String, InvalidArgument> {
         if self.session_token.is_some() {
             return Err(InvalidArgument::AlreadyDelegated);
@@ -173,7 +179,8 @@ impl Signer {
         )))
     }
 
-    /// The signature in hex, and the list of the headers that it covers.
+    /// Computes a request's SigV4 signature. Returns the signature in hex, and the
+    /// semicolon-separated names of the signed headers.
     fn signature(
         &self,
         request: &ToSign<'_>,
@@ -206,15 +213,17 @@ impl Signer {
         )
     }
 
-    /// The key of a scope, which changes at midnight, with a corrected clock or with an adopted
-    /// region.
+    /// Returns the SigV4 signing key for `scope` (date, region and service), from the cache if
+    /// possible. The scope changes at midnight UTC, and can change when the clock is corrected or
+    /// the server's region is adopted.
     fn signing_key(&self, scope: String) -> [u8; 32] {
         let mut kept = self.day_key.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(day_key) = kept.as_ref().filter(|day_key| day_key.scope == scope) {
             return day_key.key;
         }
 
-        // The parts come from the scope itself, because another thread may adopt a region now.
+        // Take the region from `scope` and not from `self`, because another thread may adopt a
+        // different region in the meantime.
         let mut key = [0; 32];
         let mut parent = format!("AWS4{}", self.secret).into_bytes();
         for part in scope.split('/') {
@@ -236,7 +245,8 @@ impl fmt::Debug for Signer {
     }
 }
 
-/// The block of canonical headers, each line ended, and the list of their names.
+/// Returns SigV4's canonical headers, with a line feed after each header, and the
+/// semicolon-separated list of their names.
 fn canonical_headers(headers: &HeaderMap) -> (String, String) {
     let mut names: Vec<_> = headers
         .keys()

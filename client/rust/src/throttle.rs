@@ -1,8 +1,8 @@
-//! How a call waits after a 429.
+//! Decides how long a call waits after a 429 response.
 //!
-//! The refused request had no effect, so every call is repeated. The limit belongs to the
-//! credentials, so the endpoint stays healthy and the call does not fail over. The refusal is not
-//! counted as a failed attempt.
+//! The rejected request had no effect, so every kind of call is retried. The rate limit applies to
+//! the credentials and not to the node, so the endpoint stays healthy and the call does not fail
+//! over. A 429 does not count as a failed attempt.
 
 use std::time::Duration;
 
@@ -13,16 +13,19 @@ use crate::error::Error;
 use crate::retry::{RetryPolicy, jittered_backoff};
 use crate::{limits, trace};
 
-/// The 429s of one call.
+/// Tracks the 429 (rate limit) responses of one call, and computes the wait before each retry.
 pub(crate) struct Throttle {
     refusals: u32,
-    /// For how long after its start the call may be sent again.
+    /// How long after its start the call may still be retried after a 429 response.
     time_limit: Duration,
 }
 
 impl Throttle {
-    /// Keeps the end of the deadline for the last attempt: a write that is cut short has an unknown
-    /// outcome.
+    /// Creates the throttle for one call. It retries 429 responses during the first three quarters
+    /// of the policy's deadline, or not at all if the policy allows no retries.
+    ///
+    /// The last quarter is reserved for the last attempt, because a write that the deadline
+    /// interrupts has an unknown outcome.
     pub(crate) fn of_call(policy: &RetryPolicy) -> Self {
         let share = policy.deadline.min(limits::DEADLINE_MAX) / limits::COPIES_MIN;
         Self::within(if policy.attempts_max > 1 {
@@ -32,7 +35,8 @@ impl Throttle {
         })
     }
 
-    /// For a loop of calls that was asked to wait for this long.
+    /// Creates a throttle that retries 429 responses until `time_limit` has elapsed. Loops of
+    /// calls, such as a waiting take, pass the time that they were asked to wait.
     pub(crate) fn within(time_limit: Duration) -> Self {
         Self {
             refusals: 0,
@@ -47,8 +51,12 @@ impl Throttle {
         }
     }
 
-    /// The pause before the next request. `None` if `error` is no 429, or asks for more time than
-    /// is left. `jitter` is drawn from 0…1.
+    /// Returns how long to wait before retrying after `error`: the server's `Retry-After` plus some
+    /// jitter.
+    ///
+    /// Returns `None` if `error` is not a 429, or if the wait would exceed the time limit.
+    /// `elapsed` is the time since the call started, and `jitter` is a random number between 0
+    /// and 1.
     pub(crate) fn pause(
         &mut self,
         error: &Error,
@@ -70,7 +78,9 @@ impl Throttle {
         )
     }
 
-    /// Makes that pause, or returns the error if there is none.
+    /// Sleeps for the time that a 429 `error` asks for, and returns `Ok` so that the caller
+    /// retries. Returns `error` immediately if it is not a 429, or if the wait would exceed the
+    /// time limit.
     pub(crate) async fn wait_out(&mut self, error: Error, elapsed: Duration) -> Result<(), Error> {
         let Some(pause) = self.pause(&error, elapsed, rand::random()) else {
             return Err(error);
@@ -81,7 +91,8 @@ impl Throttle {
     }
 }
 
-/// `Retry-After`, if it is in whole seconds.
+/// Parses the `Retry-After` header. Returns `None` if the header is missing or is not a whole
+/// number of seconds.
 pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     headers
         .get(RETRY_AFTER)?

@@ -13,7 +13,7 @@ macro_rules! opaque_string {
         pub struct $name(pub(crate) String);
 
         impl $name {
-            /// The token as the server wrote it.
+            /// Returns the string exactly as the server issued it.
             #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0
@@ -61,8 +61,9 @@ opaque_string! {
 }
 
 opaque_string! {
-    /// Identifies the live values of an item, for a [condition](crate::Condition). It includes its
-    /// quotes. All items without a live value have the same ETag.
+    /// Identifies the current values of an item, ignoring tombstones, for use in a
+    /// [condition](crate::Condition). The string includes the surrounding quotes. All deleted or
+    /// missing items have the same ETag.
     ETag
 }
 

@@ -1,5 +1,5 @@
-//! How a call is followed: its span and events for `tracing`, and the two headers by which its
-//! requests are found in the servers' logs.
+//! Tracing support: the `tracing` span and events of a call, and the `traceparent` and
+//! `x-amz-request-id` headers, which identify its requests in the servers' logs.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,12 +10,13 @@ use tracing::{Instrument, field};
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
 
 tokio::task_local! {
-    /// The `traceparent` of the task that this one makes a request for.
+    /// The `traceparent` of the calling task, set in a task that the client has spawned to send a
+    /// request on the caller's behalf.
     static INHERITED: Option<String>;
 }
 
-/// Runs a call with all its attempts in a span. Keys and values are left out, because they may be
-/// personal data.
+/// Runs a call, including all its attempts, in a `tracing` span, and records the error if the call
+/// fails. The span omits keys and values, because they may be personal data.
 pub(crate) async fn in_span<T, E: fmt::Display>(
     operation: &'static str,
     bucket: &str,
@@ -29,12 +30,14 @@ pub(crate) async fn in_span<T, E: fmt::Display>(
     result
 }
 
-/// The event for a request that is made again after `pause`.
+/// Emits a debug event which says that a request failed with `error` and will be retried after
+/// `pause`.
 pub(crate) fn retry(error: &dyn fmt::Display, pause: Duration) {
     tracing::debug!(%error, ?pause, "repeating the request");
 }
 
-/// Lets `future` send the present task's `traceparent` from another task.
+/// Wraps `future` so that its requests carry the current task's `traceparent`, even if it is
+/// spawned as another task.
 pub(crate) fn inherit<F: Future>(
     source: Option<&TraceSource>,
     future: F,
@@ -46,14 +49,16 @@ pub(crate) fn inherit<F: Future>(
 pub(crate) struct TraceSource(pub(crate) Box<dyn Fn() -> Option<String> + Send + Sync>);
 
 impl TraceSource {
-    /// Call it after signing, because proxies that take part in a trace rewrite the header.
+    /// Adds the `traceparent` header to `headers`, if the call has a trace context. Call this after
+    /// signing, because proxies that take part in a trace rewrite the header.
     pub(crate) fn add_to(&self, headers: &mut HeaderMap) {
         if let Some(value) = self.current() {
             headers.insert("traceparent", value);
         }
     }
 
-    /// The `traceparent` of the present call, unless it cannot be a header.
+    /// Returns the `traceparent` for the current call, or `None` if there is none or it is not a
+    /// valid header value.
     pub(crate) fn current(&self) -> Option<HeaderValue> {
         let parent = INHERITED
             .try_with(Clone::clone)
@@ -68,12 +73,14 @@ impl fmt::Debug for TraceSource {
     }
 }
 
-/// The id that the server gave to the request of an answer.
+/// Returns the `x-amz-request-id` header of a response, which is the id that the server gave to the
+/// request.
 pub(crate) fn request_id(headers: &HeaderMap) -> Option<String> {
     Some(headers.get(REQUEST_ID)?.to_str().ok()?.to_owned())
 }
 
-/// The end of an error's message.
+/// Formats the request id as a suffix for an error message. Returns an empty string if there is no
+/// request id.
 pub(crate) fn suffix(request_id: Option<&str>) -> String {
     request_id
         .map(|id| format!(" [request {id}]"))

@@ -1,4 +1,4 @@
-//! Transactions on one partition, and the calls that are one transaction each.
+//! Transactions on one partition, and the convenience methods that each run one transaction.
 
 use crate::batch::check_count;
 use crate::call::{Call, CallQueue};
@@ -19,18 +19,19 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 impl Partition {
-    /// Reads, checks and writes up to 1,000 items, of 16 MiB together, in one step: all operations
-    /// happen or none does. Each item may be named once. Returns one result for each operation, in
-    /// order.
+    /// Runs a transaction that atomically reads, checks and writes items of this partition. Either
+    /// all operations are applied or none is. Returns one result for each operation, in order.
     ///
-    /// The step is ordered with the partition's other transactions, takes and conditional writes. A
-    /// concurrent plain [`insert`](Self::insert) becomes a sibling. The request is repeated until
-    /// its [deadline](field@crate::RetryPolicy::deadline), and applied once.
+    /// A transaction can contain up to 1,000 items with a total size of 16 MiB, and can name each
+    /// item only once. It is serialized with the partition's other transactions, takes and
+    /// conditional writes. A concurrent plain [`insert`](Self::insert) becomes a sibling. The
+    /// request is retried until its [deadline](field@crate::RetryPolicy::deadline), and is applied
+    /// at most once.
     ///
     /// # Errors
-    /// [`Error::PreconditionFailed`], whose [`failed`](crate::RemoteError::failed) names the items
-    /// and the reasons. [`Error::OutcomeUnknown`] if the cluster stayed away until the deadline. A
-    /// transaction whose future is dropped may be applied too.
+    /// [`Error::PreconditionFailed`], whose [`failed`](crate::RemoteError::failed) lists the items
+    /// and the reasons. [`Error::OutcomeUnknown`] if the cluster was unavailable until the
+    /// deadline. A transaction whose future is dropped may also have been applied.
     ///
     /// ```no_run
     /// # async fn example(accounts: k2v_client::Partition) -> Result<(), k2v_client::Error> {
@@ -43,13 +44,14 @@ impl Partition {
         self.transact_owned(ops.to_vec(), Ok)
     }
 
-    /// Writes a value in place of all that the item has, and of its expiry. Concurrent calls leave
-    /// no siblings.
+    /// Writes a value that replaces all existing values of the item, and their expiry. Concurrent
+    /// `set` calls never create siblings.
     pub fn set(&self, sk: impl Into<String>, value: impl TryIntoData) -> Write<Written> {
         self.write(Op::set(sk, value), written)
     }
 
-    /// Writes a value only if the item has no live one. Of concurrent creators, one succeeds.
+    /// Writes a value only if the item does not exist, is deleted or has expired. If several
+    /// clients create the same item concurrently, only one of them succeeds.
     pub fn create(&self, sk: impl Into<String>, value: impl TryIntoData) -> Write<Written> {
         self.set(sk, value).if_absent()
     }
@@ -64,13 +66,17 @@ impl Partition {
         self.set(sk, value).if_match(etag)
     }
 
-    /// Deletes an item, and returns whether it existed: always false for an access key that may not
-    /// read. [`Bucket::delete_item`](crate::Bucket::delete_item) deletes only what a token covers.
+    /// Deletes all values of an item, and returns whether the item existed. The result is always
+    /// `false` if the access key lacks read permission.
+    ///
+    /// To delete only the values that a causality token covers, use
+    /// [`Bucket::delete_item`](crate::Bucket::delete_item).
     pub fn delete(&self, sk: impl Into<String>) -> Write<bool> {
         self.write(Op::delete(sk), |result| Ok(result.existed == Some(true)))
     }
 
-    /// Deletes an item, and returns what it was. `None` if it had no live value.
+    /// Atomically deletes an item and returns its previous values. Returns `None` if the item did
+    /// not exist or was already deleted.
     pub fn pop(&self, sk: impl Into<String>) -> Write<Option<Taken>> {
         self.write(Op::delete(sk).and_get(), |result| {
             let values = result.values.ok_or(InvalidResponse::MissingField("v"))?;
@@ -79,12 +85,12 @@ impl Partition {
         })
     }
 
-    /// Adds to a value that is a decimal integer, and returns the sum. A missing item counts as 0,
-    /// and only then does the write's expiry apply.
+    /// Adds `by` to an item whose value is a decimal integer, and returns the new value. A missing
+    /// item counts as 0. An expiry set on this write applies only if the write creates the item.
     ///
     /// # Errors
-    /// [`Error::PreconditionFailed`] if the item is not one integer, or if the sum would leave 64
-    /// bits or its bounds.
+    /// [`Error::PreconditionFailed`] if the item's value is not a single integer, or if the result
+    /// would overflow 64 bits or violate the write's `min` or `max`.
     pub fn incr(&self, sk: impl Into<String>, by: i64) -> Write<i64> {
         self.write(Op::incr(sk, by), |result| {
             result.sum.ok_or(InvalidResponse::MissingField("sum"))
@@ -99,8 +105,8 @@ impl Partition {
         })
     }
 
-    /// Sets several items, all or none. More than one [transaction](Self::transact) holds is an
-    /// error.
+    /// Atomically sets several items, all with the same expiry. Fails if the items exceed the size
+    /// limits of one [transaction](Self::transact).
     pub fn set_many(
         &self,
         items: impl IntoIterator<Item = (impl Into<String>, impl TryIntoData)>,
@@ -113,8 +119,9 @@ impl Partition {
         self.transact_owned(ops, written)
     }
 
-    /// Reads several items at one instant, and returns each under its sort key. A missing item has
-    /// no values. More than one [transaction](Self::transact) holds is an error.
+    /// Reads several items atomically, and returns them by sort key. A missing item is returned
+    /// without values. Fails if the items exceed the size limits of one
+    /// [transaction](Self::transact).
     pub fn get_many(
         &self,
         keys: impl IntoIterator<Item = impl Into<String>>,
@@ -197,7 +204,8 @@ impl Partition {
         let Err(Error::InvalidRequest(refusal)) = result else {
             return result;
         };
-        // A server without transactions refuses them like any malformed request.
+        // A server without transactions rejects them as malformed requests, so check whether that
+        // is the cause.
         match self.bucket.require_etags(&self.key, first.sort_key()).await {
             Err(Error::Unsupported) => Err(Error::Unsupported),
             Ok(()) | Err(_) => Err(Error::InvalidRequest(refusal)),
@@ -230,13 +238,13 @@ impl Write<Written> {
 impl Write<i64> {
     expiry_methods!(0.options().expiry);
 
-    /// Only if the sum is at least this.
+    /// Applies the increment only if the result is at least `min`.
     pub fn min(mut self, min: i64) -> Self {
         self.0.options().min = Some(min);
         self
     }
 
-    /// Only if the sum is at most this.
+    /// Applies the increment only if the result is at most `max`.
     pub fn max(mut self, max: i64) -> Self {
         self.0.options().max = Some(max);
         self
@@ -246,19 +254,21 @@ impl Write<i64> {
 impl<T: Send + 'static> Write<T> {
     condition_methods!(0.options().condition);
 
-    /// Returns a 429 instead of waiting for longer than this.
+    /// Limits how long the write keeps retrying after 429 responses. Once `time_limit` would be
+    /// exceeded, the write fails with `SlowDown`.
     pub(crate) fn time_limit(mut self, time_limit: Option<Duration>) -> Self {
         self.0.options().time_limit = time_limit;
         self
     }
 
-    /// For a write that renews or ends a lease.
+    /// Marks the write as one that renews or releases a lease. Such writes have their own call
+    /// queue, so that other calls cannot delay them.
     pub(crate) fn on_lease(mut self) -> Self {
         self.0.options().line = CallQueue::Leases;
         self
     }
 
-    /// Sends the write. `None` if its condition does not hold.
+    /// Sends the write. Returns `None` instead of an error if the write's condition is not met.
     pub(crate) async fn unless_refused(self) -> Result<Option<T>, Error> {
         match self.await {
             Err(Error::PreconditionFailed(_)) => Ok(None),
@@ -300,7 +310,8 @@ impl<T> WriteOptions<T> {
     }
 }
 
-/// Makes the result of a call from that of its operation.
+/// A function that converts the result of a transaction's operation into the return value of a
+/// call.
 type Convert<T> = fn(OpResult) -> Result<T, InvalidResponse>;
 
 #[derive(Deserialize)]

@@ -1,4 +1,5 @@
-//! Read-modify-write of an item: `update`, which is exact, and `resolve`, which merges siblings.
+//! Read-modify-write operations on an item: `update`, which applies a change exactly once, and
+//! `resolve`, which merges siblings.
 
 use crate::batch::BatchInsert;
 use crate::error::{Error, InvalidArgument};
@@ -19,7 +20,8 @@ use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// What the function of [`Partition::try_update`] or [`Partition::try_update_json`] decides.
+/// What to do with the item, as returned by the closure passed to [`Partition::try_update`] or
+/// [`Partition::try_update_json`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(clippy::exhaustive_enums, reason = "an update has no other outcome")]
 pub enum Edit<T> {
@@ -31,22 +33,24 @@ pub enum Edit<T> {
     Keep,
 }
 
-/// Computes what to write, and the result of the update if that write succeeds.
+/// The closure of an update. Given the current item, it returns what to write, and the value that
+/// the update returns if that write succeeds.
 type Change<'a, T, E> = Box<dyn FnMut(&Item) -> Result<(Edit<Bytes>, T), E> + Send + 'a>;
 
-/// The expiry of a value that is computed from an item: the given one, or else the item's.
+/// Returns the expiry for a value that replaces the item `replaced`: `given` if it is set, and
+/// otherwise the item's current expiry.
 fn new_expiry(given: Option<Expiry>, replaced: &Item) -> Expiry {
     given
         .or(replaced.expires_at().map(Expiry::At))
         .unwrap_or(Expiry::Never)
 }
 
-/// An update of one item, made by [`Partition::update`] or one of its variants. Set its
-/// options, then await it.
+/// The future of a read-modify-write update of one item, created by [`Partition::update`] or one of
+/// its variants. Set its options, then await it.
 ///
-/// The new value expires when the old one would have, unless an option says otherwise.
+/// The new value keeps the old value's expiry time, unless an expiry option is set.
 ///
-/// It is `'static` unless its function borrows something.
+/// The future is `'static` unless the update's closure borrows something.
 #[derive(Debug)]
 #[must_use = "an update does nothing until it is awaited"]
 pub struct Update<'a, T, E = Error>(Deferred<'a, UpdateOptions<'a, T, E>, Result<T, E>>);
@@ -84,8 +88,9 @@ impl<T, E: From<Error>> UpdateOptions<'_, T, E> {
             };
             match self.partition.transact(&[op.if_match(etag)]).await {
                 Ok(_) => return Ok(result),
-                // Only this error proves that another writer was faster. After an unknown outcome,
-                // another round could apply the change to its own result.
+                // Retry only after this error, which proves that another writer changed the item
+                // first. After an unknown outcome, another attempt could apply the change a second
+                // time.
                 Err(Error::PreconditionFailed(_)) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -151,17 +156,20 @@ impl ResolveOptions<'_> {
 }
 
 impl Partition {
-    /// Changes an item exactly once: reads it, calls `change` with its [value](Item::value), and
-    /// writes the result if the item is still unchanged. Otherwise it starts again after a random
-    /// pause. So `change` may be called several times, but only its last result is stored and
-    /// returned. Only a [`Value::Tombstone`] deletes. For a function that may decline or fail, see
-    /// [`try_update`](Self::try_update).
+    /// Updates an item with an optimistic read-modify-write, so that the change is applied exactly
+    /// once.
+    ///
+    /// Reads the item, calls `change` with its [value](Item::value), and writes the result if the
+    /// item is still unchanged. Otherwise the update starts again after a random backoff. `change`
+    /// may therefore be called several times, but only its last result is stored and returned. To
+    /// delete the item, return [`Value::Tombstone`]. For a closure that can skip the write or fail,
+    /// see [`try_update`](Self::try_update).
     ///
     /// # Errors
     /// After [`Error::OutcomeUnknown`], the change was applied once or not at all. After any other
-    /// error it was not applied: [`Error::Conflict`] if plain writes have left several values,
-    /// which [`resolve`](Self::resolve) merges; [`Error::Contended`] if other writers were
-    /// faster [64 times](limits::UPDATE_ROUNDS_MAX).
+    /// error it was not applied. [`Error::Conflict`] means that plain writes have left several
+    /// values, which [`resolve`](Self::resolve) can merge. [`Error::Contended`] means that other
+    /// writers changed the item first [64 times](limits::UPDATE_ROUNDS_MAX) in a row.
     ///
     /// ```no_run
     /// # async fn example(carts: k2v_client::Partition) -> Result<(), k2v_client::Error> {
@@ -181,12 +189,12 @@ impl Partition {
         self.update_with(sk.into(), change)
     }
 
-    /// Like [`update`](Self::update), for a value in JSON.
+    /// Updates an item like [`update`](Self::update), but parses and stores the value as JSON.
     ///
     /// # Errors
     /// As [`update`](Self::update), and [`Error::Json`] if the stored value is not a `T`.
-    /// [`Error::InvalidArgument`] if the result is `null` in JSON, as `None` is: to delete or to
-    /// decline, use [`try_update_json`](Self::try_update_json).
+    /// [`Error::InvalidArgument`] if the result is serialized as JSON `null`, as `None` is. To
+    /// delete the item or skip the write, use [`try_update_json`](Self::try_update_json).
     ///
     /// ```no_run
     /// # async fn example(scores: k2v_client::Partition) -> Result<(), k2v_client::Error> {
@@ -210,11 +218,12 @@ impl Partition {
         self.update_with(sk.into(), change)
     }
 
-    /// Like [`update`](Self::update), with a function that may also decline or fail. Returns the
-    /// function's last [`Edit`], which is the one that has taken effect.
+    /// Updates an item like [`update`](Self::update), with a closure that can also leave the item
+    /// unchanged or fail. Returns the closure's last [`Edit`], which is the edit that took effect.
     ///
     /// # Errors
-    /// The function's error, after which nothing was written, or that of [`update`](Self::update).
+    /// The closure's error, in which case nothing was written, or any error of
+    /// [`update`](Self::update).
     pub fn try_update<'a, E: From<Error>>(
         &self,
         sk: impl Into<String>,
@@ -301,7 +310,8 @@ impl Partition {
     }
 }
 
-/// Pauses before every round but the first, so that writers who collided do not collide again.
+/// Sleeps for a random backoff before every attempt except the first (`round` 0), so that writers
+/// that have collided do not collide again.
 async fn backoff_before(round: u32) {
     if round > 0 {
         let pause = jittered_backoff(
@@ -315,12 +325,12 @@ async fn backoff_before(round: u32) {
     }
 }
 
-/// Merges the concurrent values of an item into one.
+/// Merges the concurrent values of an item into one value.
 ///
-/// The result must not depend on the order of the siblings or on how often they are merged. Two
-/// clients may resolve the same conflict at once, and a third then resolves their results.
+/// The result must not depend on the order of the siblings or on how often they are merged, because
+/// two clients may resolve the same conflict at once, and a third client then merges their results.
 ///
-/// A plain function is a resolver:
+/// A closure can be used as a resolver:
 ///
 /// ```
 /// use k2v_client::{Resolver, Value};
@@ -330,7 +340,7 @@ async fn backoff_before(round: u32) {
 /// assert_eq!(longest.resolve(&["a".into(), "bb".into(), Value::Tombstone]), "bb".into());
 /// ```
 pub trait Resolver {
-    /// The value that replaces all the siblings.
+    /// Merges `siblings`, and returns the value that replaces them all.
     fn resolve(&self, siblings: &[Value]) -> Value;
 }
 
@@ -340,8 +350,10 @@ impl<F: Fn(&[Value]) -> Value> Resolver for F {
     }
 }
 
-/// Keeps the value with the greatest key, such as a timestamp within the value. Ties go to the
-/// greater bytes. Any value wins over a tombstone.
+/// A resolver that keeps the value for which the closure returns the greatest key, such as a
+/// timestamp stored in the value.
+///
+/// If keys are equal, the value whose bytes sort last wins. Any value wins over a tombstone.
 ///
 /// ```
 /// use k2v_client::{LastBy, Resolver};
@@ -371,11 +383,11 @@ impl<F> fmt::Debug for LastBy<F> {
     }
 }
 
-/// Reads each value as a set and keeps their union. Tombstones add nothing, and if all values are
-/// tombstones, so is the result.
+/// A resolver that decodes each value as a set, and keeps the union of the sets. Tombstones add no
+/// elements. If all values are tombstones, the result is a tombstone.
 ///
-/// An element that one side removed comes back if the other side still has it, because values do
-/// not record removals.
+/// An element that one writer removed comes back if a concurrent value still contains it, because
+/// values do not record removals.
 ///
 /// ```
 /// use k2v_client::{Resolver, Union};
@@ -389,7 +401,8 @@ pub struct Union<T> {
 }
 
 impl<T> Union<T> {
-    /// A union of the elements that `decode` reads from each value. `encode` writes the result.
+    /// Creates a union resolver for a custom format. `decode` parses a value into a set of
+    /// elements, and `encode` serializes the merged set.
     ///
     /// ```
     /// use k2v_client::{Resolver, Union};
@@ -402,7 +415,8 @@ impl<T> Union<T> {
 }
 
 impl Union<Vec<u8>> {
-    /// A union of lines, written in order, each with its line feed.
+    /// Creates a union resolver that treats each value as a set of lines. The merged lines are
+    /// sorted, and each ends with a line feed.
     #[must_use]
     pub fn lines() -> Self {
         Self {

@@ -1,6 +1,7 @@
-//! The connection URL. `tests/vectors/urls.json` has the examples that all clients share.
+//! Parses and formats connection URLs. `tests/vectors/urls.json` has the test cases that all
+//! clients share.
 //!
-//! It is split by hand, because `url` and `http::Uri` refuse a list of hosts with ports.
+//! The URL is parsed by hand, because `url` and `http::Uri` reject a list of hosts with ports.
 
 use crate::endpoint_pool::Endpoint;
 use crate::error::InvalidArgument;
@@ -10,24 +11,24 @@ use percent_encoding::percent_decode_str;
 use std::fmt;
 use std::str::FromStr;
 
-/// The parts of
-/// `k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET?region=REGION&session_token=TOKEN`, or of `k2vs://…`
+/// A parsed connection URL:
+/// `k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET?region=REGION&session_token=TOKEN`, or `k2vs://…`
 /// for TLS.
 ///
-/// The bucket and the query are optional. All parts but the hosts are percent-encoded. Neither
-/// `Debug` nor an error shows a secret.
+/// The bucket and the query are optional. All parts except the hosts are percent-encoded. Neither
+/// the `Debug` output nor any error shows the secret.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct ConnectionUrl {
-    /// `http` or `https` URLs, with commas between them.
+    /// The `http` or `https` URLs of the servers, separated by commas.
     pub endpoint: String,
-    /// `garage` unless the URL names another.
+    /// The region for request signatures. It is `garage` unless the URL has a `region` parameter.
     pub region: String,
     /// The id of the access key.
     pub key_id: String,
-    /// Its secret.
+    /// The secret of the access key.
     pub secret: String,
-    /// Only temporary credentials have one.
+    /// The session token of temporary credentials. `None` for an access key.
     pub session_token: Option<String>,
     /// The bucket's name.
     pub bucket: Option<String>,
@@ -53,7 +54,7 @@ impl ConnectionUrl {
         }
     }
 
-    /// The URL, with its secret.
+    /// Formats the connection URL as a string, including the secret.
     #[must_use]
     pub fn reveal(&self) -> String {
         let scheme = if self.endpoint.starts_with("https:") {
@@ -79,7 +80,7 @@ impl ConnectionUrl {
         url
     }
 
-    /// Whether one of these endpoints, with commas between them, is among the URL's.
+    /// Returns whether any of the comma-separated `endpoints` is also an endpoint of this URL.
     #[must_use]
     pub fn shares_a_node_with(&self, endpoints: &str) -> bool {
         let parsed = |list| {
@@ -91,8 +92,8 @@ impl ConnectionUrl {
             .any(|other| parsed(&self.endpoint).any(|own| own.as_str() == other.as_str()))
     }
 
-    /// Whether a text holds a URL of any scheme with a user and a secret, so that no message may
-    /// repeat it.
+    /// Returns whether `text` contains a URL, of any scheme, with a user name and a secret. Such a
+    /// text must not be quoted in messages.
     #[must_use]
     pub fn is_secret_in(text: &str) -> bool {
         let user = text
@@ -160,7 +161,8 @@ impl fmt::Debug for ConnectionUrl {
     }
 }
 
-/// `None` if the part is empty, or is not encoded as it must be.
+/// Percent-decodes one part of a connection URL. Returns `None` if the part is empty, contains an
+/// unescaped reserved character or an invalid escape, or is not UTF-8.
 fn decoded(part: &str) -> Option<String> {
     let is_escape = |rest: &str| {
         rest.get(..2)

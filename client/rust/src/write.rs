@@ -1,8 +1,10 @@
-//! K2V's own writes, when they return their token and ETag, and may have a condition or an expiry.
+//! `InsertItem` and `InsertBatch` with Troupe's extensions: the write returns its causality token
+//! and ETag, and can have a condition or an expiry.
 //!
 //! A server without these extensions, such as Garage, ignores them and stores a plain write. Such a
 //! server sends no ETags. So a client that has not yet seen an ETag reads the item before it
-//! writes, and refuses the write if the answer has none. The answer to the write is checked too.
+//! writes, and fails the write if the response has no ETag. The response to the write is checked
+//! too.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -17,12 +19,12 @@ use crate::future::{CallFuture, Deferred};
 use crate::item::Written;
 use crate::token::CausalityToken;
 
-/// A plain write, made by [`Partition::insert`](crate::Partition::insert). Set its options, then
-/// await it.
+/// The future of a plain (non-transactional) write, created by
+/// [`Partition::insert`](crate::Partition::insert). Set its options, then await it.
 ///
 /// # Errors
-/// [`Error::OutcomeUnknown`] if the answer was lost and the write is not one that may be
-/// [repeated](crate::RetryPolicy). A write whose future is dropped may be applied too.
+/// [`Error::OutcomeUnknown`] if the response was lost and the [retry policy](crate::RetryPolicy)
+/// does not allow retrying this write. A write whose future is dropped may also have been applied.
 #[derive(Debug)]
 #[must_use = "a write does nothing until it is awaited"]
 pub struct Insert(Deferred<'static, InsertOptions, Result<Written, Error>>);
@@ -44,7 +46,7 @@ impl Insert {
         }))
     }
 
-    /// Replaces what `token` covers.
+    /// Sets the causality token, so that the write replaces the values that `token` covers.
     pub fn token(mut self, token: &CausalityToken) -> Self {
         self.0.options().token = Some(token.clone());
         self
@@ -76,15 +78,16 @@ impl InsertOptions {
 }
 
 impl Bucket {
-    /// Writes several values like [`insert_batch`](Self::insert_batch), and returns the result of
-    /// each, in order.
+    /// Writes several values like [`insert_batch`](Self::insert_batch), and returns the causality
+    /// token and ETag of each write, in order.
     ///
-    /// If any write has a condition, the batch must name one partition, each item once, and at most
-    /// 1,000 items. It is then applied wholly or not at all, and exactly once.
+    /// If any write has a condition, all writes must be in the same partition, each item may appear
+    /// only once, and the batch may have at most 1,000 items. Such a batch is applied atomically
+    /// and exactly once.
     ///
     /// # Errors
-    /// [`Error::PreconditionFailed`], whose [`failed`](crate::RemoteError::failed) names the items.
-    /// [`Error::Unsupported`] if the server has no conditions. Otherwise as
+    /// [`Error::PreconditionFailed`], whose [`failed`](crate::RemoteError::failed) lists the items.
+    /// [`Error::Unsupported`] if the server does not support conditional writes. Otherwise as
     /// [`insert_item`](Self::insert_item).
     ///
     /// ```no_run
@@ -116,7 +119,9 @@ impl Bucket {
         })
     }
 
-    /// Fails if a read of the first item shows that the server lacks the extensions.
+    /// Checks that the server supports conditions and expiry before `ops` are sent. Reads the first
+    /// item to find out, unless the client has already seen an ETag. Fails with
+    /// [`Error::Unsupported`] if the server lacks support.
     async fn require_extensions(&self, ops: &[BatchInsert]) -> Result<(), Error> {
         let Some(first) = ops.first() else {
             return Ok(());
@@ -125,22 +130,24 @@ impl Bucket {
             .require_etags(&first.partition_key, &first.sort_key)
             .await
         {
-            // A key that may only write can set an expiry, but no condition. The answer to the
-            // write is checked anyway.
+            // A write-only key cannot do this read. It may still set an expiry, though no
+            // condition, and the response to the write is checked anyway.
             Err(Error::AccessDenied(_)) if ops.iter().all(|op| op.condition.is_none()) => Ok(()),
             checked => checked,
         }
     }
 
-    /// Fails with [`Error::Unsupported`] unless the server has sent an ETag before, or sends one
-    /// for this item.
+    /// Checks that the server sends ETags, which shows that it has Troupe's extensions. Reads the
+    /// given item unless the client has already seen an ETag, and fails with [`Error::Unsupported`]
+    /// if the response has none.
     pub(crate) async fn require_etags(&self, pk: &str, sk: &str) -> Result<(), Error> {
         if self.client.has_seen_etag() {
             return Ok(());
         }
         match self.get(pk, sk).await {
             Ok(item) => item.etag().map(drop),
-            // The head of the answer has arrived.
+            // The body was too large, but the response headers arrived and were checked for an
+            // ETag.
             Err(Error::ResponseTooLarge { .. }) if self.client.has_seen_etag() => Ok(()),
             Err(Error::ResponseTooLarge { .. }) => Err(Error::Unsupported),
             Err(error) => Err(error),

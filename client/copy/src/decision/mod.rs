@@ -1,5 +1,5 @@
-//! The three-way decision for one item: from the source, the target, and the record of their last
-//! common state.
+//! Decides what to do with one item, by a three-way comparison of the source item, the target item
+//! and the record of their last common state.
 
 #[cfg(test)]
 mod tests;
@@ -13,70 +13,80 @@ use sha2::{Digest as _, Sha256};
 use std::path::PathBuf;
 use std::time::SystemTime;
 
-/// Why an item stays different.
+/// The reason why a copy leaves an item different between the source and the target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Difference {
-    /// Only the target has added, changed or deleted it. Nothing of the source's is lacking.
+    /// Only the target has added, changed or deleted the item. The source has no change that still
+    /// needs to be copied.
     Newer,
-    /// Both sides have changed it, or no record tells which.
+    /// The item was changed in both buckets, or the items differ and no record shows which bucket
+    /// changed.
     Conflict,
-    /// It was copied, and the target has not even a tombstone. The target was emptied, or deleted
-    /// it long ago.
+    /// The item was copied earlier, but the target now has neither a value nor a tombstone for it.
+    /// Either the target was emptied, or the item was deleted there and its tombstone has been
+    /// garbage-collected.
     GoneFromTarget,
-    /// The same at the source.
+    /// The target has the item, but the source has neither a value nor a tombstone for it, for
+    /// example because the source was emptied, or the item was deleted there and its tombstone has
+    /// been garbage-collected.
     GoneFromSource,
-    /// This side has a version that it had replaced already. It was restored from an older state.
+    /// The given bucket has an old version of the item that an earlier copy saw being replaced,
+    /// which means that the bucket was restored to an older state.
     RolledBack(Side),
-    /// A server does not read or write it.
+    /// The given server refuses to read or write the item.
     Refused(Side),
 }
 
-/// What to do with an item.
+/// What a copy does with one item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
-    /// Record the common state.
+    /// Both buckets have the same content. Write nothing, and record that content as the last
+    /// common state.
     Equal,
-    /// Record the intent durably. Then write the source's values, or a tombstone, with the token
-    /// that was read.
+    /// Copy the item. First journal the intended write, and then write the source's values, or a
+    /// tombstone, with the causality token that was read from the target.
     Write,
-    /// Leave the item and its record alone.
+    /// Leave the target's item and the record unchanged, and report the difference.
     Keep(Difference),
 }
 
-/// The first half of a SHA-256.
+/// The first 128 bits of a SHA-256 hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Digest(pub(crate) u128);
 
-/// An item as one bucket returned it.
+/// The state of an item as it was read from one bucket, reduced to hashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Observation {
     bucket: Digest,
-    /// Of the values. `None` if the item is deleted or absent.
+    /// A hash of the item's values and their expiry times. `None` if the item is deleted or absent.
     content: Option<Digest>,
-    /// Of the values and the token, so it also changes when the same value is written again. `None`
-    /// if the item is absent.
+    /// A hash of the item's values and causality token, which also changes when the same value is
+    /// written again. `None` if the item is absent.
     version: Option<Digest>,
 }
 
-/// What earlier copies know of an item. It serves both directions.
+/// What earlier copies have recorded about one item: its last common state in both buckets, and any
+/// write that may still be unconfirmed. Copies in both directions use the same record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     base: Option<Base>,
     intent: Option<Intent>,
-    /// The versions of the common state before `base`.
+    /// The item's version hashes in the common state that preceded `base`. A bucket that shows one
+    /// of these versions again has been rolled back.
     replaced: [Option<Digest>; 2],
 }
 
-/// The last state that both buckets had.
+/// The state of an item when it was last equal in both buckets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Base {
     content: Option<Digest>,
-    /// Its versions in the two buckets, in any order. No third bucket has these tokens, so a
-    /// foreign record matches nothing.
+    /// The item's version hash in each of the two buckets, in either order. The hashes include
+    /// causality tokens, which no third bucket has, so a record from a copy between other buckets
+    /// never matches.
     versions: [Option<Digest>; 2],
 }
 
-/// A write that may have been applied.
+/// A write that the copy journaled before sending it, and that may or may not have been applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Intent {
     bucket: Digest,
@@ -85,7 +95,11 @@ struct Intent {
     at_s: u64,
 }
 
-/// Decides for one item. The record must have [observed](Record::observe) both sides.
+/// Decides whether an item is already equal in both buckets, must be written to the target, or is
+/// left different.
+///
+/// The caller must first pass both `source` and `target` to [`Record::observe`]. `now_s` is the
+/// current Unix time in seconds.
 pub(crate) fn decide(
     source: Observation,
     target: Observation,
@@ -93,7 +107,8 @@ pub(crate) fn decide(
     options: &Options,
     now_s: u64,
 ) -> Decision {
-    // Otherwise a write of this copy would pass for one of the target's clients.
+    // Otherwise a write made by the copy itself would be mistaken for a write by an application at
+    // the target.
     debug_assert_eq!(
         record.observe(source).observe(target),
         record,
@@ -101,7 +116,8 @@ pub(crate) fn decide(
     );
 
     if source.content == target.content {
-        // A tombstone is copied once, for clients that poll across the move.
+        // Copy a tombstone once, so that a client that moves its poll from the source to the target
+        // still sees the deletion.
         let lacks_tombstone =
             source.is_present() && !target.is_present() && record == Record::default();
         return if lacks_tombstone {
@@ -126,7 +142,8 @@ pub(crate) fn decide(
         );
     }
 
-    // A side that shows a version which was already replaced has been set back, as by a restore.
+    // A bucket that shows a version which was already replaced has been rolled back, for example by
+    // a restore.
     for (side, seen) in [(Side::Source, source), (Side::Target, target)] {
         if !options.overwrite
             && seen.is_present()
@@ -137,7 +154,7 @@ pub(crate) fn decide(
         }
     }
 
-    // A target that is unchanged since the last copy loses nothing by a write.
+    // If the target is unchanged since the last copy, overwriting it loses nothing.
     if options.overwrite || record.is_base(target) {
         return write_if(
             source.is_present() || options.delete,
@@ -145,7 +162,7 @@ pub(crate) fn decide(
         );
     }
 
-    // The target has a write of its own.
+    // The target has a write that did not come from a copy.
     let has_source_changed = record
         .base
         .map_or(source.is_present(), |base| base.content != source.content);
@@ -157,8 +174,11 @@ pub(crate) fn decide(
 }
 
 impl Record {
-    /// The record of two equal items. It is empty, and so removed, once both have collected their
-    /// tombstones.
+    /// Returns the record for an item that is equal in both buckets, with their current state as
+    /// the last common state.
+    ///
+    /// If the item is absent from both buckets, because both have garbage-collected their
+    /// tombstones, returns an empty record, which deletes the stored record.
     pub(crate) fn equal(self, source: Observation, target: Observation) -> Self {
         let base = Base {
             content: source.content,
@@ -171,7 +191,8 @@ impl Record {
         }
     }
 
-    /// The record before a write is sent.
+    /// Returns this record with the intent to write the content of `source` to `target`. The result
+    /// must be journaled before the write is sent. `at_s` is the current Unix time in seconds.
     pub(crate) fn intend(self, source: Observation, target: Observation, at_s: u64) -> Self {
         let intent = Intent {
             bucket: target.bucket,
@@ -185,7 +206,9 @@ impl Record {
         }
     }
 
-    /// Takes the intended write as applied if its bucket shows its content.
+    /// Returns this record with its intended write marked as applied, if `seen` comes from the
+    /// bucket that was written to and has the intended content. Otherwise returns the record
+    /// unchanged.
     pub(crate) fn observe(self, seen: Observation) -> Self {
         match self.intent {
             Some(intent)
@@ -198,8 +221,12 @@ impl Record {
         }
     }
 
-    /// The record after the write was acknowledged and read back. A client may have changed the
-    /// item in between.
+    /// Returns this record with its intended write marked as applied, after the target has
+    /// acknowledged the write.
+    ///
+    /// `read_back` is the target's item as read after the write. If an application has changed the
+    /// item in between, the target's version is not recorded, so later decisions treat the target
+    /// as changed.
     pub(crate) fn acknowledge(self, read_back: Observation) -> Self {
         let record = self.observe(read_back);
         record
@@ -207,7 +234,8 @@ impl Record {
             .map_or(record, |intent| record.with_base(intent.applied(None)))
     }
 
-    /// The record after the write was refused.
+    /// Returns this record without its intended write. Used when the write is known not to have
+    /// been applied.
     pub(crate) fn withdraw(self) -> Self {
         Self {
             intent: None,
@@ -215,7 +243,7 @@ impl Record {
         }
     }
 
-    /// Whether the item is unchanged since the common state.
+    /// Returns whether the item `seen` is unchanged since it was last equal in both buckets.
     pub(crate) fn is_base(self, seen: Observation) -> bool {
         seen.is_present()
             && self
@@ -235,7 +263,11 @@ impl Record {
         }
     }
 
-    /// Whether an absent item may have held a value, whose tombstone was collected since.
+    /// Returns whether an item that is now absent from the target may have been copied there and
+    /// then deleted, with its tombstone garbage-collected since.
+    ///
+    /// This is the case if the last common state had a value, or if an unconfirmed write is at
+    /// least `TOMBSTONE_LIFE_S` old.
     fn may_be_collected(self, now_s: u64) -> bool {
         self.base.is_some_and(|base| base.content.is_some())
             || self
@@ -279,7 +311,7 @@ impl Observation {
         }
     }
 
-    /// Whether the bucket holds a value or a tombstone.
+    /// Returns whether the bucket has a value or a tombstone for the item.
     pub(crate) fn is_present(self) -> bool {
         self.version.is_some()
     }
@@ -305,7 +337,7 @@ impl Digest {
     }
 }
 
-/// One of the two buckets.
+/// One of the two buckets of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Side {
     /// The bucket that is only read.
@@ -314,28 +346,31 @@ pub enum Side {
     Target,
 }
 
-/// A value, and when it expires in Unix seconds.
+/// A value, and its expiry time in Unix seconds if it has one.
 pub type TimedValue = (Value, Option<Seconds>);
 
-/// Distinct values, in order. It is empty for an absent item.
+/// The values of one item with their expiry times, sorted and without duplicates. The set is empty
+/// for an absent item.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ValueSet(Vec<TimedValue>);
 
 impl ValueSet {
-    /// The content of an item that was read.
+    /// Returns the values of `item`, or an empty set if `item` is `None`.
     pub fn of(item: Option<&Item>) -> Self {
         item.into_iter()
             .flat_map(|item| with_expiry(item.values.clone(), &item.expires))
             .collect()
     }
 
-    /// The values, tombstones included.
+    /// Returns the values with their expiry times, including tombstones.
     pub fn values(&self) -> &[TimedValue] {
         &self.0
     }
 
-    /// The writes that store this set. All carry the same token, so the first replaces what it
-    /// covers, and the others become its siblings.
+    /// Returns the writes that store these values under `pk` and `sk`, one write per value.
+    ///
+    /// All writes carry `token`, so the first write replaces the values that the token covers, and
+    /// the later writes add their values as siblings.
     pub fn writes(&self, pk: &str, sk: &str, token: Option<&CausalityToken>) -> Vec<BatchInsert> {
         let write = |(value, expiry): &TimedValue| {
             let mut write = BatchInsert::new(pk, sk, value.clone());
@@ -346,7 +381,7 @@ impl ValueSet {
         self.0.iter().map(write).collect()
     }
 
-    /// The length of each live value.
+    /// Returns the length in bytes of each value that is not a tombstone.
     pub(crate) fn lengths(&self) -> impl Iterator<Item = usize> {
         self.0
             .iter()
@@ -364,8 +399,8 @@ impl FromIterator<TimedValue> for ValueSet {
     }
 }
 
-/// Pairs values with their times of expiry, of which there are none or one each. A tombstone has
-/// none.
+/// Pairs each value with its expiry time. `expires` is either empty or has one entry per value. A
+/// tombstone never gets an expiry time.
 pub fn with_expiry(values: Vec<Value>, expires: &[Option<SystemTime>]) -> Vec<TimedValue> {
     let seconds = |index: usize| expires.get(index).copied().flatten().map(Seconds::from);
     let timed = |(index, value): (usize, Value)| {
@@ -375,24 +410,25 @@ pub fn with_expiry(values: Vec<Value>, expires: &[Option<SystemTime>]) -> Vec<Ti
     values.into_iter().enumerate().map(timed).collect()
 }
 
-/// What a copy may do beyond the safe default.
+/// The command-line options of a copy. Most of them allow something that a copy avoids by default
+/// because it could lose data.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Options {
-    /// Also delete copied items of which the source has no tombstone any more; an import after the
-    /// switch needs it for every deletion
+    /// Also delete previously copied items that are gone from the source without a tombstone; an
+    /// import that runs after the switch to Troupe needs this for all deletions
     #[arg(long)]
     pub delete: bool,
-    /// Write items that the target lacks, even if it may have deleted them
+    /// Write items that are missing from the target, even if they may have been deleted there
     #[arg(long)]
     pub add_missing: bool,
-    /// Undo the target's own writes and deletes; with --delete, also remove the items that it has
-    /// added
+    /// Overwrite writes and deletes that were made at the target; with --delete, also delete items
+    /// that exist only at the target
     #[arg(long)]
     pub overwrite: bool,
-    /// Continue after items that a server refuses; the exit code is still 1
+    /// Continue if a server rejects an item; the exit code is still 1
     #[arg(long)]
     pub skip_errors: bool,
-    /// The folder for the records of what was copied [default: k2v-copy in $XDG_STATE_HOME or
+    /// The directory for the records of what was copied [default: k2v-copy in $XDG_STATE_HOME or
     /// ~/.local/state, or on Windows in %LOCALAPPDATA%]
     #[arg(long, value_name = "FOLDER")]
     pub state: Option<PathBuf>,
@@ -402,7 +438,8 @@ impl Options {
     pub(crate) fn state_folder(&self) -> Option<PathBuf> {
         self.state.clone().or_else(|| {
             let folders = etcetera::choose_base_strategy().ok()?;
-            // Windows has no folder for state. The other one is the folder that does not roam.
+            // Windows has no state directory. Use its cache directory, which is not part of the
+            // roaming profile.
             let base = folders.state_dir().unwrap_or_else(|| folders.cache_dir());
             Some(base.join("k2v-copy"))
         })

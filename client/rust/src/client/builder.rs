@@ -36,7 +36,8 @@ use std::time::Duration;
 pub struct ClientBuilder {
     endpoint: String,
     signer: Signer,
-    /// If there is one, `signer` has no key.
+    /// The function that supplies credentials. If it is set, `signer` has no access key and only
+    /// supplies the region.
     provider: Option<Provider>,
     user_agent: String,
     trace: Option<TraceSource>,
@@ -49,13 +50,13 @@ pub struct ClientBuilder {
 }
 
 impl K2vClient {
-    /// A client for the server at `endpoint`, such as `http://localhost:3902`. For several nodes of
-    /// one cluster, separate their URLs with commas: see [`ClientBuilder::add_endpoint`]. Nothing is
-    /// sent yet.
+    /// Creates a client for the server at `endpoint`, such as `http://localhost:3902`. No request
+    /// is sent.
     ///
-    /// The region is part of every signature and must match the server's configuration (by default
-    /// `garage`). Surrounding white space is removed from the arguments, because files and
-    /// variables often contain it.
+    /// For several nodes of one cluster, separate their URLs with commas: see
+    /// [`ClientBuilder::add_endpoint`]. The region is part of every signature and must match the
+    /// server's configuration (by default `garage`). Surrounding white space is removed from the
+    /// arguments, because values from files and environment variables often contain it.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if the endpoint is not a URL, or if it is `https` and the system
@@ -69,8 +70,7 @@ impl K2vClient {
         Self::builder(region, endpoint, key, secret).build()
     }
 
-    /// A builder for a client with other timeouts, retries, certificates or HTTP client than the
-    /// defaults.
+    /// Returns a builder for a client with custom timeouts, retries, certificates or HTTP client.
     pub fn builder(
         region: impl AsRef<str>,
         endpoint: impl AsRef<str>,
@@ -107,19 +107,22 @@ impl ClientBuilder {
         }
     }
 
-    /// A builder for a client that gets its credentials from an async function, such as one that asks
-    /// the application's backend.
+    /// Creates a builder for a client that gets its credentials from an async provider function,
+    /// for example a function that asks the application's backend.
     ///
-    /// The function is asked before the first request, [shortly before](limits::CREDENTIALS_MARGIN)
-    /// temporary credentials expire, and after a node has refused them as expired or revoked. It is
-    /// also asked after `AccessDenied`, because the key may have been replaced, but only [once in ten
-    /// seconds](limits::DENIED_RENEWAL_INTERVAL). The refused call is then repeated, and watches and
-    /// waits go on. Concurrent calls share one call of the function, which has the
-    /// [timeout](Self::request_timeout) of a request. During a renewal after `AccessDenied`, and if
-    /// that renewal fails, the calls that were not refused keep using the old credentials.
+    /// The function is called before the first request,
+    /// [shortly before](limits::CREDENTIALS_MARGIN) temporary credentials expire, and after a node
+    /// has rejected the credentials as expired or revoked. It is also called after `AccessDenied`,
+    /// because the key may have been replaced, but at most
+    /// [once in ten seconds](limits::DENIED_RENEWAL_INTERVAL). The rejected call is then retried,
+    /// and watches and waiting calls continue.
     ///
-    /// A write that may have been applied is not repeated under another access key, and ends with
-    /// [`Error::OutcomeUnknown`].
+    /// Concurrent calls share one call of the function, which has the same
+    /// [timeout](Self::request_timeout) as a request. During a renewal after `AccessDenied`, and if
+    /// that renewal fails, the calls that were not rejected keep using the old credentials.
+    ///
+    /// A write that may have been applied is not retried with a different access key, and fails
+    /// with [`Error::OutcomeUnknown`].
     ///
     /// ```
     /// # async fn ask_the_backend() -> std::io::Result<String> { Ok(String::new()) }
@@ -147,8 +150,8 @@ impl ClientBuilder {
         }
     }
 
-    /// Adds another node of the same cluster, which is used when those before it are down. The
-    /// first endpoint may also be a comma-separated list of URLs.
+    /// Adds the endpoint of another node of the same cluster, which the client can fail over to.
+    /// The first endpoint may also be a comma-separated list of URLs.
     ///
     /// ```
     /// # use k2v_client::K2vClient;
@@ -162,72 +165,79 @@ impl ClientBuilder {
     /// # }
     /// ```
     ///
-    /// Calls go to the first endpoint, until background reads find a nearer one. Their pauses grow
-    /// from a second to half a minute. An endpoint that is unreachable, stops responding or returns
-    /// 503 is avoided until such a read finds it back. A failed call fails over to the next
-    /// endpoint without a pause, under the same [`RetryPolicy`]: this applies to reads, to requests
-    /// that were certainly not sent, and to the writes that the policy retries.
+    /// Calls go to the first endpoint until background probes find a nearer endpoint. The interval
+    /// between these probes grows from one second to half a minute. An endpoint that is
+    /// unreachable, stops responding or returns 503 is avoided until a probe shows that it has
+    /// recovered. A failed call fails over to the next endpoint without a backoff, under the same
+    /// [`RetryPolicy`]. This applies to reads, to requests that were certainly not sent, and to the
+    /// writes that the policy retries.
     ///
-    /// A read or a write with a request id fails over if its endpoint is silent for a second while
-    /// another one responds, and a poll does so after at most ten seconds.
+    /// A read, or a write with an idempotency key, also fails over if its endpoint sends nothing
+    /// for a second while another endpoint responds. A long poll does so after at most ten seconds.
     ///
-    /// A plain write that was sent must wait for its response or its timeout. So it goes only to an
-    /// endpoint that has responded within the last second. If necessary, the client first probes it
-    /// with a ReadBatch that has no queries.
+    /// A plain write cannot fail over in this way: once it is sent, it must wait for its response
+    /// or its timeout. So it is sent only to an endpoint that has responded within the last second.
+    /// If necessary, the client first probes the endpoint with a `ReadBatch` that has no queries.
     #[must_use]
     pub fn add_endpoint(mut self, endpoint: &str) -> Self {
         self.endpoint = format!("{},{endpoint}", self.endpoint);
         self
     }
 
-    /// The session token of [temporary credentials](crate::Bucket::delegate), which is sent with
-    /// every request.
+    /// Sets the session token of [temporary credentials](crate::Bucket::delegate), which is sent
+    /// with every request.
     #[must_use]
     pub fn session_token(mut self, token: &str) -> Self {
         self.signer.session_token = Some(cleaned(token).to_owned());
         self
     }
 
-    /// If a server refuses the region and names its own, the client signs for that one from then
-    /// on.
+    /// Makes the client switch regions automatically. If a server rejects the configured region and
+    /// names its own, the client signs all further requests for the server's region.
     #[must_use]
     pub fn auto_region(mut self) -> Self {
         self.signer.adopted_region = Some(Arc::default());
         self
     }
 
-    /// How long a server may be silent (default 30 s). Polls get their poll timeout plus ten
-    /// seconds for the round trip. Other calls get at most what is left of their
-    /// [deadline](field@RetryPolicy::deadline), and a write with a request id at most a quarter of
-    /// it.
+    /// Sets how long the client waits while a server sends nothing (default 30 s).
+    ///
+    /// Long polls instead use their poll timeout plus ten seconds for the round trip. For other
+    /// calls, the timeout is capped at the time left until their
+    /// [deadline](field@RetryPolicy::deadline). For a write with an idempotency key, it is also
+    /// capped at a quarter of the deadline.
     #[must_use]
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.request_timeout = timeout;
         self
     }
 
-    /// How long connecting may take, TLS included (default 3 s).
+    /// Sets the timeout for establishing a connection, including the TLS handshake (default 3 s).
     #[must_use]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connecting.connect_timeout = timeout;
         self
     }
 
-    /// Which failures are retried, how often, and after which pauses.
+    /// Sets the retry policy, which determines which failures are retried, how often, and with
+    /// which backoff.
     #[must_use]
     pub fn retry(mut self, policy: RetryPolicy) -> Self {
         self.retry = policy;
         self
     }
 
-    /// Whether concurrent calls on one bucket share requests (default true). That takes far less
-    /// processor time than a request for each. It applies to reads of an item and to transactions
-    /// of up to 8 KiB, such as `get`, `set` and `incr`. Each call keeps its own result and
-    /// deadline, and a lone call is an ordinary request.
+    /// Sets whether concurrent calls on one bucket are combined into one HTTP request (default
+    /// `true`), which uses far less CPU than one request per call.
     ///
-    /// Turn it off behind a proxy that holds answers back, where each call would wait for the
-    /// slowest of its request. A server without pipelines, such as Garage, needs no setting: it
-    /// refuses one, and calls then travel alone for [a while](limits::PIPELINE_BACKOFF).
+    /// Pipelining applies to reads of a single item and to transactions of up to 8 KiB, such as
+    /// `get`, `set` and `incr`. Each call keeps its own result and deadline. A call with no
+    /// concurrent calls is sent as an ordinary request.
+    ///
+    /// Turn pipelining off behind a proxy that buffers responses, because each call would then wait
+    /// for the slowest call in its request. A server without pipelining, such as Garage, needs no
+    /// setting: it rejects the pipeline request, and the client then sends calls individually for
+    /// [a while](limits::PIPELINE_BACKOFF).
     #[must_use]
     pub fn pipelining(mut self, is_on: bool) -> Self {
         self.pipelining = if is_on {
@@ -238,8 +248,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Sends even a lone call in a pipeline, so that tests can compare both ways. It is no part of
-    /// the stable interface.
+    /// Uses a pipeline request even for a single call, so that tests can compare pipelined and
+    /// ordinary requests. This method is not part of the stable API.
     #[doc(hidden)]
     #[must_use]
     pub fn pipeline_every_call(mut self) -> Self {
@@ -254,8 +264,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Uses only HTTP/2, even without TLS. By default the server chooses over TLS, and plain
-    /// connections use HTTP/1.1.
+    /// Uses only HTTP/2, even without TLS. By default, the server chooses the HTTP version of TLS
+    /// connections, and plaintext connections use HTTP/1.1.
     #[must_use]
     pub fn http2_only(mut self) -> Self {
         self.connecting.http2_only = true;
@@ -269,9 +279,11 @@ impl ClientBuilder {
         self
     }
 
-    /// Calls `current` for each request, in the task that makes it, and sends the result as the W3C
-    /// `traceparent`. The servers log it with the request. A text that cannot be a header is left
-    /// out.
+    /// Sets a function that supplies the W3C `traceparent` header, which the servers log with the
+    /// request.
+    ///
+    /// `current` is called for each request, in the task that makes the call. If it returns `None`
+    /// or an invalid header value, the header is omitted.
     #[must_use]
     pub fn traceparent(
         mut self,
@@ -288,8 +300,9 @@ impl ClientBuilder {
         self
     }
 
-    /// Uses this HTTP client and its connections instead of creating one. Its own connection
-    /// settings (timeout, certificates, HTTP version) then apply.
+    /// Uses the given HTTP client and its connections instead of creating a new client. The given
+    /// client's connection settings (timeout, certificates, HTTP version) then apply instead of the
+    /// builder's.
     ///
     /// ```
     /// # use k2v_client::K2vClient;

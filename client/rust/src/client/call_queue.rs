@@ -1,8 +1,9 @@
-//! Bounds the calls that are under way, because each may take a connection.
+//! Limits the number of calls in flight, because each call may need its own connection.
 //!
-//! An attempt waits in line and runs in a task of its own. If the caller's future held the place, a
-//! program could deadlock: the loop over a `buffered` stream does not poll that stream's calls
-//! while it awaits another one.
+//! Each attempt waits in the queue and runs in its own spawned task. If the caller's future held
+//! the queue slot, an application could deadlock: a loop over a `buffered` stream does not poll the
+//! stream's calls while its body awaits another call, so the stream's calls would never free their
+//! slots.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -33,7 +34,8 @@ pub(super) struct Lines {
     uploads: UploadQueue,
 }
 
-/// What an attempt holds while it is under way.
+/// An attempt's slot in one of the client's call queues. The attempt holds the slot while it is in
+/// flight, and dropping the slot lets the next attempt start.
 pub(super) enum Place<'a> {
     Call {
         _permit: Option<SemaphorePermit<'a>>,
@@ -59,10 +61,12 @@ impl Lines {
         }
     }
 
-    /// Waits for a place in the call's line.
+    /// Waits for a free slot in the queue that applies to `call`. Long polls and waiting takes need
+    /// no slot, and return immediately.
     async fn enter(&self, call: &Call) -> Place<'_> {
         let permit = match (call.held, call.line) {
-            // A call that waits for a change would keep the others out.
+            // A call that waits for a change takes no slot, because it would block other calls for
+            // a long time.
             (Some(_), _) => None,
             (None, CallQueue::Leases) => self.leases.acquire().await.ok(),
             (None, CallQueue::Usual) if !call.is_upload() => self.usual.acquire().await.ok(),
@@ -75,15 +79,20 @@ impl Lines {
 }
 
 impl K2vClient {
-    /// Waits in line and makes an [attempt](Self::attempt_signed), both within the deadline. After the
-    /// outer error, the attempt has had no effect.
+    /// Waits for a slot in the call queue, and then makes one [attempt](Self::attempt_signed) in a
+    /// spawned task. Both steps are limited by `deadline`, which is updated to exclude queueing
+    /// time that does not count.
+    ///
+    /// `Err` means that the attempt had no effect. The result of an attempt that reached an
+    /// endpoint is in the returned [`Attempted`].
     pub(super) async fn attempt_in_queue(
         &self,
         call: &Call,
         rules: AttemptRules,
         deadline: &mut Deadline,
     ) -> Result<Attempted<'_>, Error> {
-        // It counts from here, so that the first task of a burst already finds the others.
+        // Register as a pipeline candidate before spawning, so that the first task of a burst
+        // already sees that there are other calls.
         let candidate = self.inner.pipelines.candidate(call, rules.failures);
         let may_share = candidate.is_some();
 
@@ -102,7 +111,8 @@ impl K2vClient {
                 upload.leave_delivered();
             }
 
-            // The endpoint borrows from this task's client, so it leaves the task as an index.
+            // The endpoint borrows from this task's clone of the client, so return its index
+            // instead.
             let parts = attempted.map(
                 |Attempted {
                      chosen,
@@ -113,7 +123,7 @@ impl K2vClient {
             Ok::<_, Error>((admitted, parts))
         });
 
-        // Dropping the set cancels the attempt.
+        // Dropping the `JoinSet` cancels the attempt.
         let mut task = JoinSet::new();
         task.spawn(trace::inherit(
             self.inner.trace.as_ref(),
@@ -143,11 +153,12 @@ impl K2vClient {
         })
     }
 
-    /// Returns the signer for an attempt that holds `place`.
+    /// Returns the signer for an attempt that holds the queue slot `place`, after calling the
+    /// credentials provider if necessary.
     ///
-    /// An upload releases its place while it waits for the function for credentials, and then waits
-    /// for the place again. Otherwise the uploads in line would wait for the function one after
-    /// another, or time out with an error that does not name the function.
+    /// An upload releases its slot while it waits for the provider, and then queues for the slot
+    /// again. Otherwise the queued uploads would wait for the provider one after another, or time
+    /// out with an error that does not mention the provider.
     pub(super) async fn signer_in_queue(
         &self,
         mut need: Need,
@@ -167,7 +178,8 @@ impl K2vClient {
                 return Ok(signer);
             }
             upload.release();
-            // The wait counts as time in line, or else many renewals would use up the deadline.
+            // Treat this wait as queueing time. Otherwise repeated renewals would use up the
+            // deadline.
             let released_at = Instant::now();
             credentials
                 .get(need, deadline.time_left(), || self.now())
@@ -180,10 +192,12 @@ impl K2vClient {
         }
     }
 
-    /// Releases the place of an upload if other uploads are waiting, and its endpoint is silent while
-    /// another endpoint responds. Never returns.
+    /// Releases an upload's queue slot if other uploads are waiting and the upload's endpoint has
+    /// stopped responding while another endpoint responds. The future never completes, and is meant
+    /// to run alongside the attempt.
     ///
-    /// A plain write stays with a frozen node until its timeout, and would block the window meanwhile.
+    /// A plain write cannot fail over, so without this it would occupy the upload window until its
+    /// timeout if its node is frozen.
     pub(super) async fn release_if_silent(
         &self,
         place: &Place<'_>,
@@ -203,15 +217,18 @@ impl K2vClient {
         pending().await
     }
 
-    /// Waits for `turn`, the place of a call that has been in line since `queued_at`. Returns the
-    /// place with the deadline that holds afterwards.
+    /// Waits for `turn`, which resolves to the queue slot of a call that has been queued since
+    /// `queued_at`.
+    ///
+    /// Returns the slot, and the deadline adjusted for the queueing time that does not count. Fails
+    /// with [`Error::Busy`] if the deadline passes first.
     async fn await_turn<T>(
         &self,
         turn: impl Future<Output = T>,
         queued_at: Instant,
         deadline: Deadline,
     ) -> Result<(T, Deadline), Error> {
-        // One future for all rounds, so that the call keeps its position.
+        // Reuse one future in all iterations, so that the call keeps its position in the queue.
         let mut turn = pin!(turn);
         if let Some(place) = turn.as_mut().now_or_never() {
             return Ok((place, deadline));

@@ -1,8 +1,9 @@
-//! The time that a call may take.
+//! Tracks the deadline of a call.
 //!
-//! It counts from the start of the call, through all attempts and pauses. The wait in line counts
-//! only since the calls ahead last made progress. So a long line to a healthy store fails no call,
-//! and a line to a silent store is empty after one deadline.
+//! The deadline runs from the start of the call, through all attempts and backoffs. Time in the
+//! call queue counts only from the moment when the client's calls last made progress. So a long
+//! queue fails no call while the cluster is healthy, and if the cluster stops responding, all
+//! queued calls fail within one deadline.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -15,12 +16,15 @@ use crate::call::Call;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Deadline {
     began: Instant,
-    /// When the call began, or when it last received credentials that it had waited for as an upload.
+    /// When the call started. For an upload that had to wait for credentials, when it last received
+    /// them.
     pub(super) ready_at: Instant,
-    /// The time in line that does not count.
+    /// The time spent in the call queue while other calls were making progress. It does not count
+    /// against the deadline.
     excused: Duration,
     allowed: Duration,
-    /// The part of `allowed` that is set aside for sending the body, until the upload starts.
+    /// The part of `allowed` that is reserved for sending an upload's body. It is not available
+    /// until the upload has its credentials.
     reserved: Duration,
 }
 
@@ -35,8 +39,8 @@ impl Deadline {
         }
     }
 
-    /// Sets aside the time beyond `base` if `call` is an upload. That time is meant for sending the
-    /// body, so the upload must not spend it waiting for credentials.
+    /// If `call` is an upload, reserves the part of the allowed time that exceeds `base`. That time
+    /// is meant for sending the body, so the upload must not spend it waiting for credentials.
     pub(super) fn reserving_for(self, call: &Call, base: Duration) -> Self {
         if !call.is_upload() {
             return self;
@@ -47,7 +51,8 @@ impl Deadline {
         }
     }
 
-    /// Returns this deadline with the time that [`Self::reserving_for`] has set aside.
+    /// Returns this deadline with the time reserved by [`Self::reserving_for`] made available
+    /// again.
     pub(super) fn without_reserve(self) -> Self {
         Self {
             reserved: Duration::ZERO,
@@ -63,7 +68,9 @@ impl Deadline {
         self.allowed.saturating_sub(self.elapsed() + self.reserved)
     }
 
-    /// The deadline of a call that has stood in line since `queued_at`.
+    /// Returns the deadline adjusted for a call that has been in the call queue since `queued_at`.
+    /// The time from `queued_at` until the client's calls last made progress does not count against
+    /// the deadline.
     pub(super) fn in_queue(self, queued_at: Instant, progress: &LineProgress) -> Self {
         let excused = progress.latest().saturating_duration_since(queued_at);
         Self {
@@ -73,14 +80,16 @@ impl Deadline {
     }
 }
 
-/// When the calls of a client last made progress.
+/// Tracks when any call of a client last made progress. Queued calls use this time to tell a busy
+/// cluster from an unresponsive cluster.
 #[derive(Debug)]
 pub(super) struct LineProgress(Mutex<Times>);
 
 #[derive(Debug)]
 struct Times {
     served_at: Instant,
-    /// Buffers on the way hide the progress of an upload, so it is assumed until this time.
+    /// The time until which uploads are assumed to be making progress. Network buffers hide their
+    /// real progress from the client.
     uploads_until: Instant,
 }
 
@@ -93,14 +102,17 @@ impl LineProgress {
         }))
     }
 
-    /// A node has sent the outcome of a call, or a part of it. A 5xx or a probe's answer is none.
+    /// Records that a call has made progress, because a node has sent its response or a part of it.
+    /// Callers do not record outage errors, such as a 503, or responses to probes.
     pub(super) fn record_service(&self) {
         self.times().served_at = Instant::now();
     }
 
-    /// A call that began at `began` sends a body that may take `time`.
+    /// Records that a call which started at `began` is uploading a body that may take `time`. The
+    /// client's calls count as making progress until the upload's estimated end.
     pub(super) fn record_upload(&self, began: Instant, time: Duration) {
-        // Not from now, or else each upload to a silent store would excuse the next one.
+        // Do not count from the current time. Otherwise each upload to an unresponsive cluster
+        // would extend the deadline of the next upload.
         let mut times = self.times();
         let end = began.max(times.served_at) + time;
         times.uploads_until = times.uploads_until.max(end);

@@ -1,4 +1,4 @@
-//! The client: an access key and a server.
+//! [`K2vClient`], which holds the credentials and endpoints, and signs and sends requests.
 
 mod builder;
 mod call_queue;
@@ -33,9 +33,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, SystemTime};
 
-/// A client of one K2V server, with one access key. Clones are cheap and share their connections.
+/// A client for one K2V server or cluster, with one set of credentials. Clones are cheap and share
+/// their connections.
 ///
-/// The calls are those of a [bucket](Self::bucket).
+/// To make calls, get a [bucket](Self::bucket) from the client.
 #[derive(Clone, Debug)]
 pub struct K2vClient {
     inner: Arc<Inner>,
@@ -54,13 +55,17 @@ struct Inner {
     request_timeout: Duration,
     response_bytes_max: usize,
     retry: RetryPolicy,
-    /// Whether any request has had an answer.
+    /// Whether this client has ever received a response from a K2V node.
     was_answered: AtomicBool,
-    /// Whether an answer has shown that the server has conditions and expiry.
+    /// Whether any response has carried an ETag, which shows that the server supports conditions
+    /// and expiry.
     has_seen_etag: AtomicBool,
-    /// Follows a server that has refused a signature for its time.
+    /// The clock for signatures. It is adjusted to the server's time when a server rejects a
+    /// request because of clock skew.
     signing_clock: Clock,
-    /// Also follows the `Date` of answers. Signatures do not, because that header may be a proxy's.
+    /// The clock for idempotency keys. It is adjusted after clock skew errors like `signing_clock`,
+    /// and also from the `Date` header of responses. Signatures do not use that header, because a
+    /// proxy may have set it.
     node_clock: Clock,
 }
 
@@ -71,23 +76,28 @@ impl K2vClient {
         &self.inner.http
     }
 
-    /// The time that signatures, presigned URLs and temporary credentials start from. It is this
-    /// machine's until a server refuses a request because the clocks are too far apart. From then
-    /// on it follows that server's clock.
+    /// Returns the current time as used for signatures, presigned URLs and temporary credentials.
+    ///
+    /// This is the local time until a server rejects a request because of clock skew. From then on,
+    /// it includes the offset to that server's clock.
     #[must_use]
     pub fn now(&self) -> SystemTime {
         self.inner.signing_clock.now()
     }
 
-    /// Asks the [function for credentials](ClientBuilder::with_credentials), unless the client has
-    /// current ones. Calls do this by themselves. Presigning, delegating and
-    /// [`signed_request`](Self::signed_request) are not async, so they need it first.
+    /// Fetches credentials from the [provider function](ClientBuilder::with_credentials), unless
+    /// the client already has current credentials.
+    ///
+    /// Ordinary calls do this automatically. Presigning, delegating and
+    /// [`signed_request`](Self::signed_request) are not async, so await this method before using
+    /// them.
     pub fn load_credentials(&self) -> CallFuture<()> {
         let client = self.clone();
         CallFuture::new(async move { client.await_signer(Duration::MAX).await.map(drop) })
     }
 
-    /// The time for request ids, which servers check more strictly than that of signatures.
+    /// Returns the estimated current time at the nodes. It is used for the timestamp in idempotency
+    /// keys, which servers check more strictly than the time of a signature.
     pub(crate) fn node_time(&self) -> SystemTime {
         self.inner.node_clock.now()
     }
@@ -132,7 +142,8 @@ impl K2vClient {
         self.inner.has_seen_etag.load(Ordering::Relaxed)
     }
 
-    /// A URL for the method, path and query of a call, at the currently preferred endpoint.
+    /// Returns a presigned URL for the method, path and query of `call`, at the currently preferred
+    /// endpoint.
     pub(crate) fn presign(&self, call: &Call, valid_for: Duration) -> Result<String, Error> {
         let endpoint = self.inner.endpoints.preferred();
         let to_sign = ToSign {
@@ -178,7 +189,8 @@ impl K2vClient {
         let inner = &self.inner;
         let mut headers = HeaderMap::new();
         headers.insert(HOST, endpoint.host.clone());
-        // This copy lets a server name both hosts if a proxy replaces the `Host` header.
+        // Send the host in a second header too, so that the server can report both hosts in its
+        // error if a proxy replaces the `Host` header.
         headers.insert("x-signed-host", endpoint.host.clone());
         headers.insert(USER_AGENT, inner.user_agent.clone());
         for (name, value) in [
@@ -200,8 +212,8 @@ impl K2vClient {
         self.signer_of(call)?.sign(&to_sign, &mut headers, now)?;
 
         if endpoint.is_tls {
-            // The server may choose HTTP/2, where nginx refuses `Host` beside `:authority`. For
-            // HTTP/1.1, hyper takes the header from the URI.
+            // The server may choose HTTP/2, where nginx rejects a `Host` header in addition to
+            // `:authority`. For HTTP/1.1, hyper adds the header from the URI.
             headers.remove(HOST);
         }
         if let Some(trace) = &inner.trace {
@@ -216,12 +228,13 @@ impl K2vClient {
     }
 }
 
-/// The last day that the date of a signature can name, in Unix seconds: 9999-12-31.
+/// The latest date that a signature can contain (9999-12-31), in Unix seconds.
 const TIME_MAX: u64 = 253_402_214_400;
 
 #[derive(Debug, Default)]
 struct Clock {
-    /// How far the server's clock was ahead when it was adopted.
+    /// How many seconds the server's clock was ahead of the local clock at the last adjustment.
+    /// Negative if it was behind.
     offset_s: AtomicI64,
 }
 
@@ -238,7 +251,7 @@ impl Clock {
         .unwrap_or(now)
     }
 
-    /// Follows a server whose time is now `server_time`, in Unix seconds.
+    /// Adjusts this clock to match a server whose current time is `server_time`, in Unix seconds.
     fn adopt(&self, server_time: u64) {
         let offset_s = server_time
             .min(TIME_MAX)

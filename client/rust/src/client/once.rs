@@ -1,5 +1,5 @@
-//! Sends a write with a request id. The cluster applies it once, so copies are sent until one
-//! brings its outcome.
+//! Sends a write with an idempotency key. The cluster applies such a write at most once, so the
+//! client retries it until an attempt returns a definite result or the deadline passes.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -73,7 +73,7 @@ impl K2vClient {
                 bound_key_id = Some(signer.key_id().to_owned());
             }
 
-            // A 429 that is waited out does not count as a failed copy.
+            // A 429 that the throttle retries does not count as a failed attempt.
             let Err(error) = throttle.wait_out(error, deadline.elapsed()).await else {
                 continue;
             };
@@ -113,12 +113,13 @@ impl K2vClient {
     }
 }
 
-/// What is known about the failed copies of a request.
+/// What is known about the failed attempts of one write with an idempotency key. It determines
+/// whether to retry, and which error to return.
 #[derive(Default)]
 struct Copies {
     count: u32,
-    /// Whether the client has ever had an answer. Then a refused connection is an outage, and not a
-    /// wrong address.
+    /// Whether the client has ever received a response from a node. If so, a refused connection is
+    /// treated as an outage and not as a wrong address.
     knows_cluster: bool,
     was_any_sent: bool,
     may_be_applied: bool,
@@ -128,16 +129,21 @@ struct Copies {
 #[derive(Debug, PartialEq, Eq)]
 enum Next {
     RetryAfter(Duration),
-    /// The node refused the id's time, and its answer has corrected the clock. Only if no copy can
-    /// have been applied.
+    /// Retry with a new idempotency key, because the node rejected the old key's timestamp and its
+    /// response has corrected the client's clock. This is allowed only if no attempt can have been
+    /// applied.
     NewId,
-    /// The last error is the outcome.
+    /// Stop retrying and return the last error, which is the definite result of the write.
     Fail,
     Unknown,
 }
 
 impl Copies {
-    /// `elsewhere` is whether another endpoint is believed to be up. `jitter` is drawn from 0…1.
+    /// Records an attempt that failed with `error`, and decides whether to retry, to fail, or to
+    /// report an unknown outcome.
+    ///
+    /// `elsewhere` is whether another endpoint is believed to be up. `time_left` is the time until
+    /// the deadline, and `jitter` is a random number between 0 and 1.
     fn failed(
         &mut self,
         error: &Error,
@@ -149,8 +155,9 @@ impl Copies {
         self.count += 1;
         self.may_be_applied |= error.leaves_outcome_open();
         match error.remote().map(|remote| remote.code.as_str()) {
-            // The refusals that the cluster records. `EntityTooLarge` may also come from a rate or
-            // a node's own limit, which the first copy has not met.
+            // The cluster records these rejections under the idempotency key, so they apply to all
+            // attempts. `EntityTooLarge` is not included, because it can also come from a rate
+            // limit or from one node's own limit, which an earlier attempt may not have hit.
             Some("PreconditionFailed" | "QuotaExceeded" | "TooManyConcurrentValues") => {
                 return Next::Fail;
             }
@@ -164,17 +171,18 @@ impl Copies {
         }
 
         let is_safe_to_retry = match error {
-            // The deadline has passed in the line, so the call ends as after its last pause.
+            // The deadline passed while this attempt was queued, so end the call as if no time had
+            // been left for another retry.
             Error::Busy if self.was_any_sent => return Next::Unknown,
             Error::Server(remote) => remote.status.is_server_error(),
-            // At an address that has worked, this may be a captive portal.
+            // If the address has worked before, a TLS failure may come from a captive portal.
             Error::Tls { .. } => elsewhere || self.was_any_sent || self.knows_cluster,
-            // A proxy may have cut or replaced the body.
+            // A proxy may have truncated or replaced the body.
             Error::InvalidResponse(
                 InvalidResponse::Json(_) | InvalidResponse::ResultCount { .. },
                 _,
             ) => true,
-            // The throttle has given up.
+            // The throttle has already retried for as long as it may.
             Error::SlowDown(_) => false,
             error => error.is_transient(),
         };
@@ -186,7 +194,7 @@ impl Copies {
             };
         }
 
-        // The copy may have reached a node, unless the connection failed or a proxy refused it.
+        // The attempt may have reached a node, unless the connection failed or a proxy rejected it.
         self.was_any_sent |= match error {
             Error::Connect { .. } | Error::Tls { .. } | Error::NoCredentials(_) => false,
             Error::Unavailable(remote) if remote.is_from_proxy() => {

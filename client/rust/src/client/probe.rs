@@ -1,18 +1,19 @@
 //! Probes, which find out which of several endpoints responds.
 //!
 //! A server whose process is stopped, or whose machine hangs, still accepts connections. A call to
-//! it waits for its timeout, and a plain write that was sent cannot fail over. So an endpoint is
-//! judged by its last response. If that is too old, the client sends a *probe*, a small read whose
-//! result does not matter:
+//! such a server waits until its timeout, and a plain write cannot fail over once it is sent. So
+//! the client judges an endpoint by the time of its last response. If that is too long ago, the
+//! client sends a *probe*, which is a small read whose result does not matter. Probes are sent:
 //!
 //! * before a plain write, if its endpoint has not responded for a second;
-//! * when another call has waited for a second, or a poll for ten, and nothing else arrived from
-//!   its endpoint either;
-//! * in a *survey*, which finds the nearest endpoint, at growing intervals. No call waits for it.
+//! * when another call has waited for a second, or a long poll for ten seconds, and nothing else
+//!   has arrived from its endpoint either;
+//! * in a *survey*, which runs in the background at growing intervals and finds the nearest
+//!   endpoint. No call waits for a survey.
 //!
-//! A client runs one probe at a time, and concurrent calls share its result. Slow links and busy
-//! servers do no harm: an endpoint counts as silent only if another one that was probed later
-//! responds first.
+//! A client runs one round of probes at a time, and concurrent calls share its result. A slow link
+//! or a busy server does not cause a failover, because an endpoint counts as silent only if another
+//! endpoint that was probed later responds first.
 
 use std::time::Duration;
 
@@ -28,7 +29,12 @@ use crate::error::Error;
 use crate::limits;
 
 impl K2vClient {
-    /// Fails only for a plain write, if no endpoint responds in time. The write was not sent.
+    /// Chooses the endpoint for an attempt of `call`, and starts a background search for the
+    /// nearest endpoint if one is due.
+    ///
+    /// For a plain write, first makes sure that the endpoint responds, and fails if no endpoint
+    /// does within `time_left`. The write has then not been sent. For other calls, this never
+    /// fails.
     pub(crate) async fn endpoint_for(
         &self,
         call: &Call,
@@ -43,7 +49,9 @@ impl K2vClient {
         Ok(self.inner.endpoints.choose())
     }
 
-    /// The endpoint for an attempt that cannot fail over once it is sent.
+    /// Chooses the endpoint for an attempt that cannot fail over once it is sent. If there are
+    /// several endpoints and the preferred endpoint has not responded recently, first probes them
+    /// to find an endpoint that responds.
     pub(crate) async fn answering_endpoint(
         &self,
         call: &Call,
@@ -58,7 +66,9 @@ impl K2vClient {
         Ok(endpoints.choose())
     }
 
-    /// Returns when the endpoint of a waiting read or poll is silent while another one responds.
+    /// Waits until the endpoint `chosen` has stopped responding while another endpoint is healthy,
+    /// so that the pending `call` can fail over. Probes the endpoints whenever `chosen` has sent
+    /// nothing for too long.
     pub(crate) async fn until_silent(&self, chosen: ChosenEndpoint<'_>, call: &Call) {
         let endpoints = &self.inner.endpoints;
         let mut since = chosen.since;
@@ -71,7 +81,8 @@ impl K2vClient {
             };
             sleep(head_start.saturating_sub(since.elapsed())).await;
 
-            // Calls probe one at a time, so the endpoint may have answered another one meanwhile.
+            // Only one call probes at a time, so the endpoint may have responded to another call
+            // while this call waited for the lock.
             let _guard = endpoints.probe.lock().await;
             if let Some(answer) = endpoints
                 .last_answer(chosen.index)
@@ -92,7 +103,8 @@ impl K2vClient {
         }
     }
 
-    /// Ensures that the preferred endpoint responds.
+    /// Probes the endpoints until one of them responds, unless the preferred endpoint has responded
+    /// recently. Returns the last probe's error if all probes fail.
     async fn find_answering(&self, call: &Call) -> Result<(), Error> {
         let _guard = self.inner.endpoints.probe.lock().await;
         if self.inner.endpoints.is_answering() {
@@ -101,8 +113,9 @@ impl K2vClient {
         self.probe_in_order(None, call).await
     }
 
-    /// Probes the endpoints until one responds. Those that were probed earlier and are still silent
-    /// are marked as down.
+    /// Probes the endpoints in order of preference, starting with `first` if it is set, until one
+    /// of them responds. Endpoints that were probed before that endpoint and have still not
+    /// responded are marked as down.
     async fn probe_in_order(&self, first: Option<usize>, call: &Call) -> Result<(), Error> {
         let endpoints = &self.inner.endpoints;
         let (_, silent) = self
@@ -123,8 +136,11 @@ impl K2vClient {
         Ok(())
     }
 
-    /// Probes endpoints with staggered starts. Returns the first that responds, and those that are
-    /// still silent.
+    /// Sends the probe `request` to the endpoints in `order`, starting each probe `head_start`
+    /// after the previous probe, or as soon as a probe fails.
+    ///
+    /// Returns the index of the first endpoint that responds, and the endpoints whose probes are
+    /// still pending. Returns the last error if all probes fail.
     async fn race(
         &self,
         order: Vec<usize>,
@@ -157,7 +173,8 @@ impl K2vClient {
         }
     }
 
-    /// Seeks the nearest endpoint in the background, if that is due.
+    /// Starts a survey if one is due. A survey is a background task that probes the endpoints, and
+    /// records the first endpoint to respond as the nearest.
     fn survey(&self, call: &Call) {
         let Some(order) = self.inner.endpoints.due_survey() else {
             return;
@@ -182,7 +199,7 @@ impl K2vClient {
                 self.inner.endpoints.failed(&chosen, &error);
                 Err(error)
             }
-            // A refusal also proves that the endpoint is up.
+            // An error response also proves that the endpoint is up.
             Ok(_) | Err(_) => {
                 self.inner.endpoints.answered(&chosen);
                 Ok(())

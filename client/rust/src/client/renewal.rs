@@ -1,7 +1,8 @@
-//! Signs an attempt with current credentials, and makes it again if they have ended.
+//! Signs an attempt with the current credentials, and retries it with new credentials if the server
+//! rejects them as expired, revoked or denied.
 //!
-//! The refused request has had no effect. So this happens whatever the retry policy is, and does not
-//! count as a failed attempt.
+//! The rejected request had no effect. So this retry happens regardless of the retry policy, and
+//! does not count as a failed attempt.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,26 +21,30 @@ use crate::http_client::HttpClient;
 use crate::sign::Signer;
 use crate::{limits, outage, trace};
 
-/// How one attempt is made.
+/// The timeout and failover settings for one attempt of a call.
 #[derive(Clone, Copy)]
 pub(super) struct AttemptRules {
     pub(super) silence_max: Duration,
     pub(super) may_fail_over: bool,
-    /// The failed attempts of the call so far.
+    /// The number of earlier attempts of the call that have failed.
     pub(super) failures: u32,
 }
 
-/// An attempt that was handed to an endpoint.
+/// The result of an attempt, with the endpoint and the credentials that it used.
 pub(super) struct Attempted<'a> {
     pub(super) chosen: ChosenEndpoint<'a>,
-    /// `None` if it is unknown, because the attempt's task was ended.
+    /// The signer that the attempt used. `None` if it is unknown, because the attempt's task was
+    /// cancelled or panicked.
     pub(super) signer: Option<Arc<Signer>>,
     pub(super) answer: Result<CallResponse, Error>,
 }
 
 impl K2vClient {
-    /// Gets credentials, chooses an endpoint, and makes an [attempt](Self::attempt) there. After the
-    /// outer error, the attempt has had no effect.
+    /// Gets credentials, chooses an endpoint, and makes an [attempt](Self::attempt) there. If the
+    /// server rejects the credentials, renews them and tries again.
+    ///
+    /// `Err` means that the attempt had no effect. The result of an attempt that reached an
+    /// endpoint is in the returned [`Attempted`].
     pub(super) async fn attempt_signed(
         &self,
         mut call: Call,
@@ -70,8 +75,9 @@ impl K2vClient {
             outage::copy_leaves(id.as_deref())?;
             let chosen = self.endpoint_for(&call, deadline.time_left()).await?;
             if !call.safety.is_idempotent() {
-                // A plain write must not meet a connection that was closed while the program was
-                // busy. This lets the runtime look at its connections first.
+                // A plain write on a connection that the server closed while the application was
+                // busy would have an unknown outcome. Yielding lets the runtime notice closed
+                // connections first.
                 tokio::task::yield_now().await;
             }
 
@@ -94,12 +100,16 @@ impl K2vClient {
             if let Err(error) = &answer
                 && self.inner.credentials.renew_after(error, &signer)
             {
-                // Credentials that end during a wait were good when it began, so it may outlast many.
+                // Credentials that expire during a long wait were valid when the request began. One
+                // call may outlive many sets of credentials, so these renewals are not limited to
+                // one.
                 let has_waited =
                     call.held.is_some() && chosen.since.elapsed() >= limits::WAITED_MIN;
                 if has_waited && call.bound_key_id.is_none() {
-                    // A copy would wait anew. After this answer, the caller asks for the rest of its
-                    // time. Not so a take in doubt: only a copy tells what an earlier one has taken.
+                    // A retry would restart the full wait. Report an empty result instead, so that
+                    // the caller sends a new request for the remaining time. A take with an unknown
+                    // outcome must be retried, because only a retry reveals what an earlier attempt
+                    // has taken.
                     answer = Ok(CallResponse::of_empty_wait(&call));
                 } else if has_waited || !has_renewed {
                     trace::retry(error, Duration::ZERO);
@@ -116,7 +126,8 @@ impl K2vClient {
         }
     }
 
-    /// Makes one attempt to open a stream of events.
+    /// Makes one attempt to open an event stream. If the server rejects the credentials, renews
+    /// them and tries once more.
     pub(crate) async fn open_events(
         &self,
         http: &HttpClient,
@@ -144,7 +155,8 @@ impl K2vClient {
         credentials.get(Need::Any, time_left, || self.now()).await
     }
 
-    /// Returns the signer for the repetition of a request whose credentials were refused.
+    /// Waits for renewed credentials after the server has rejected a request's credentials, and
+    /// returns the signer for the retry.
     async fn await_new_signer(&self) -> Result<Arc<Signer>, Error> {
         let credentials = &self.inner.credentials;
         credentials

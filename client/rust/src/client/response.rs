@@ -1,4 +1,4 @@
-//! What a response says: an item, the result of a write, or an error.
+//! Parses HTTP responses into items, write results and errors.
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
@@ -14,7 +14,8 @@ use crate::throttle::retry_after;
 use crate::token::{CausalityToken, ETag};
 use crate::trace::request_id;
 
-/// A copy of `ETag`, which proxies change when they compress, and may add to any answer.
+/// The header in which Troupe repeats the item's ETag. The client ignores the standard `ETag`
+/// header, because proxies change it when they compress a response, and may add it to any response.
 pub(super) const ETAG: HeaderName = HeaderName::from_static("x-troupe-etag");
 const EXPIRES: HeaderName = HeaderName::from_static("x-troupe-expires");
 const APPLIED: HeaderName = HeaderName::from_static("x-troupe-applied");
@@ -33,7 +34,8 @@ pub(crate) struct CallResponse {
 }
 
 impl CallResponse {
-    /// The answer of a node at which a poll or a take has waited in vain.
+    /// Builds the response that a node would send if the long poll or waiting take `call` had timed
+    /// out without a result.
     pub(super) fn of_empty_wait(call: &Call) -> Self {
         let (status, body) = match call.safety {
             Safety::Read => (StatusCode::NOT_MODIFIED, ""),
@@ -46,7 +48,7 @@ impl CallResponse {
         }
     }
 
-    /// Expects the empty response of a write.
+    /// Checks that the response is `204 No Content`, as expected for a write that returns nothing.
     pub(crate) fn nothing(self) -> Result<(), Error> {
         match self.status {
             StatusCode::NO_CONTENT => Ok(()),
@@ -54,7 +56,8 @@ impl CallResponse {
         }
     }
 
-    /// Expects the token and the ETag of a write.
+    /// Returns the causality token and ETag from the response to a write. Fails if the status is
+    /// not 204, or if either header is missing.
     pub(crate) fn written(self) -> Result<Written, Error> {
         let etag = etag_of(&self.headers).ok_or_else(|| self.invalid(InvalidResponse::NoETag));
         let token = token_of(&self.headers).ok_or_else(|| self.invalid(InvalidResponse::NoToken));
@@ -76,12 +79,14 @@ impl CallResponse {
         }
     }
 
-    /// Parses an item in any of its three formats.
+    /// Parses a response that contains an item: a 204 for a tombstone, raw bytes for a single
+    /// value, or a JSON list of values.
     pub(crate) fn item(self) -> Result<Item, Error> {
         self.parse_item().map_err(|cause| self.invalid(cause))
     }
 
-    /// `None` if a poll timed out without changes.
+    /// Returns `None` if the response is `304 Not Modified`, which means that a poll timed out
+    /// without changes. Otherwise returns the response.
     pub(crate) fn unless_unchanged(self) -> Option<Self> {
         (self.status != StatusCode::NOT_MODIFIED).then_some(self)
     }
@@ -119,7 +124,8 @@ impl CallResponse {
     }
 }
 
-/// The content type without parameters, which a proxy may have added.
+/// Returns the response's content type without parameters such as `charset`, which a proxy may have
+/// added.
 pub(super) fn content_type(headers: &HeaderMap) -> Option<&str> {
     headers
         .get(CONTENT_TYPE)?
@@ -149,7 +155,8 @@ struct WireError {
     region: String,
 }
 
-/// Parses an error response. A [foreign](RemoteError::is_from_proxy) one yields only a status.
+/// Parses an error response. If the body is not a K2V error, as in a response
+/// [from a proxy](RemoteError::is_from_proxy), the code and message are left empty.
 pub(super) fn remote_error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> RemoteError {
     let WireError {
         code,

@@ -31,8 +31,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 impl K2vClient {
-    /// Sends a write and parses its answer. An answer that cannot be parsed leaves the outcome
-    /// unknown.
+    /// Sends a write, with retries, and parses the response with `parse`. If the response cannot be
+    /// parsed, the write's outcome is unknown.
     pub(crate) async fn write<T>(
         &self,
         call: &Call,
@@ -61,10 +61,12 @@ impl K2vClient {
             made: 0,
             elsewhere: false,
         };
-        // A later attempt that fails does not undo an earlier one.
+        // Once an attempt may have been applied, that stays true even if a later attempt fails
+        // cleanly.
         let mut may_be_applied = false;
         let mut deadline = Deadline::after(match call.held {
-            // A poll is silent by design, so its timeout and its attempts bound it.
+            // A long poll is expected to be silent, so only its timeout and its number of attempts
+            // limit it.
             Some(_) => Duration::MAX,
             None => policy.deadline.saturating_add(call.upload_time()),
         })
@@ -98,7 +100,7 @@ impl K2vClient {
                 }
             };
 
-            // A 429 that is waited out does not count as an attempt.
+            // A 429 that the throttle retries does not count as an attempt.
             let Err(error) = throttle.wait_out(error, deadline.elapsed()).await else {
                 continue;
             };
@@ -114,7 +116,8 @@ impl K2vClient {
         }
     }
 
-    /// Opens a stream of events, at an endpoint that responds.
+    /// Opens an event stream at an endpoint that is known to respond. Fails if the response is not
+    /// of type `text/event-stream`.
     pub(super) async fn open_signed_events(
         &self,
         http: &HttpClient,
@@ -134,9 +137,12 @@ impl K2vClient {
         }
     }
 
-    /// Sends a call once, and records the outcome in the endpoint's health. A call that may fail
-    /// over gives up on a silent endpoint. An upload on a slow link can look like that, so after a
-    /// failure it first gets its time.
+    /// Sends a call once to the endpoint `chosen`, in a pipeline if `may_share` allows it, and
+    /// updates the endpoint's health with the result.
+    ///
+    /// If the call may fail over, the attempt is abandoned when its endpoint stops responding while
+    /// another endpoint responds. An upload on a slow link can look like an unresponsive endpoint,
+    /// so on a retry the check starts only after the estimated upload time.
     pub(super) async fn attempt(
         &self,
         chosen: ChosenEndpoint<'_>,
@@ -152,7 +158,8 @@ impl K2vClient {
         let endpoints = &self.inner.endpoints;
         let exchange = async {
             if may_share {
-                // A pipeline goes on without this future, and may be sent later.
+                // A pipeline runs in its own task, so it may still send the call after this future
+                // is dropped.
                 call.may_be_sent.store(true, Ordering::Relaxed);
                 if let Some(answer) = self.exchange_in_pipeline(chosen, call, after).await {
                     return answer;
@@ -201,8 +208,10 @@ impl K2vClient {
         }
     }
 
-    /// Sends a call once, and waits for `after` for the answer's head and for each chunk of its
-    /// body. Each attempt is signed again, so that a late retry has a fresh date.
+    /// Sends a call once as its own HTTP request, and reads the whole response.
+    ///
+    /// `after` is the timeout for the response headers, and for each chunk of the body. The call is
+    /// signed again for every attempt, so that a late retry has a current date.
     pub(crate) async fn exchange(
         &self,
         chosen: ChosenEndpoint<'_>,
@@ -233,13 +242,15 @@ impl K2vClient {
         })
     }
 
-    /// Sends a call, and returns a successful response before its body is read. A call that is
-    /// refused for its time or region has had no effect, so it is signed with the server's and sent
-    /// again, once for each of the two, whatever the retry policy is.
+    /// Signs and sends a call, and returns a successful response without reading its body.
+    ///
+    /// A request that is rejected because of clock skew or a wrong region had no effect. So it is
+    /// signed again with the server's time or region and resent, at most once for each cause,
+    /// regardless of the retry policy. The region is corrected only with `auto_region`.
     ///
     /// Fails with [`Error::Connect`] if the request has no connection within `timeout`. That time
-    /// counts from this call and not from the first poll, so it ends before an equal timeout that
-    /// the caller puts around the future.
+    /// starts when this function is called and not at the first poll, so it ends before an equal
+    /// timeout that the caller puts around the future.
     pub(super) fn open(
         &self,
         http: &HttpClient,
@@ -315,17 +326,18 @@ impl K2vClient {
         let (mut head, body) = response.into_parts();
         let head_received = Instant::now();
         let body = match read_body(body, bytes_max, Duration::MAX, || {}).await {
-            // Callers act on the list of failed items, and a repetition gets the same list.
+            // Callers need the list of failed items in the body, so return the read error. A retry
+            // gets the same list.
             Err(error) if head.status == StatusCode::PRECONDITION_FAILED => {
                 return Err(error.in_answer(request_id(&head.headers)));
             }
-            // A proxy's error page may be of any length, or break off. The status is enough.
+            // A proxy's error page may be too long or truncated. The status is enough in that case.
             body => body.unwrap_or_default(),
         };
 
         let remote = remote_error(head.status, &head.headers, &body);
         if !remote.is_from_proxy() {
-            // After a slow download, the date no longer shows the node's present time.
+            // After a slow download, the `Date` header no longer shows the node's current time.
             if head_received.elapsed() > limits::CLOCK_DIFFERENCE_MAX / 2 {
                 head.headers.remove(DATE);
             }
@@ -334,8 +346,11 @@ impl K2vClient {
         Err(remote.into())
     }
 
-    /// Sends a request, and returns the head of its response. If the request has no connection at
-    /// `connect_by`, it is dropped, and so it is certain that nothing was sent.
+    /// Sends a signed request, and returns the response as soon as its headers arrive. Sets
+    /// `may_be_sent` once the request has a connection.
+    ///
+    /// If the request still has no connection at `connect_by`, it is dropped and the result is
+    /// [`Error::Connect`], which guarantees that nothing was sent.
     async fn transmit(
         &self,
         http: &HttpClient,
@@ -370,7 +385,8 @@ impl K2vClient {
     }
 
     fn transport_error(&self, endpoint: &Endpoint, error: legacy::Error) -> Error {
-        // Once a node has answered, bytes that are not HTTP may be a damaged answer.
+        // Once a node has responded, bytes that are not HTTP more likely mean a corrupt response
+        // than a TLS port.
         let may_expect_tls = !endpoint.is_tls && !self.inner.was_answered.load(Ordering::Relaxed);
         let reason = if error.is_connect() {
             cause_of(&error).map(tls_failure)
@@ -392,7 +408,8 @@ impl K2vClient {
         }
     }
 
-    /// Learns from the head of an answer that is known to be a node's.
+    /// Updates the client's state from the headers of a response that is known to come from a K2V
+    /// node: the endpoint's last activity, whether the server sends ETags, and the node's time.
     fn observe_node(&self, chosen: ChosenEndpoint<'_>, headers: &HeaderMap) {
         self.inner.endpoints.record_activity(&chosen);
         self.inner.was_answered.store(true, Ordering::Relaxed);
@@ -425,7 +442,8 @@ pub(super) async fn within<T>(
         .unwrap_or(Err(Error::Timeout { after }))
 }
 
-/// Reads a response body to its end, calling `record_activity` for each chunk.
+/// Reads a whole response body, and calls `record_activity` for each chunk. Fails if the body
+/// exceeds `bytes_max`, or if no chunk arrives for `silence_max`.
 async fn read_body(
     mut body: Incoming,
     bytes_max: usize,
@@ -458,7 +476,8 @@ async fn read_body(
     Ok(whole.freeze())
 }
 
-/// Whether an answer does not even begin like HTTP. hyper reveals that only in its message.
+/// Returns whether hyper failed because the response does not start with an HTTP status line. hyper
+/// exposes this only in its error message.
 fn is_not_http(error: &hyper::Error) -> bool {
     error.is_parse() && error.to_string().contains("HTTP version")
 }
@@ -476,7 +495,7 @@ fn tls_failure(error: &rustls::Error) -> TlsFailure {
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             TlsFailure::WrongName
         }
-        // rustls has no variant for it.
+        // rustls has no variant for a CA certificate that is used as a server certificate.
         CertificateError::Other(other) if format!("{other:?}").contains("CaUsedAsEndEntity") => {
             TlsFailure::AuthorityAsServer
         }
@@ -484,7 +503,8 @@ fn tls_failure(error: &rustls::Error) -> TlsFailure {
     }
 }
 
-/// The first cause of the type `E`. An I/O error exposes its inner error only through `get_ref`.
+/// Returns the first error of type `E` in the source chain of `error`. The search also looks inside
+/// I/O errors, which expose their inner error only through `get_ref`.
 fn cause_of<E: StdError + 'static>(error: &legacy::Error) -> Option<&E> {
     let mut cause: Option<&(dyn StdError + 'static)> = error.source();
     while let Some(error) = cause {

@@ -1,7 +1,9 @@
-//! Limits the bytes that concurrent uploads have in flight to what the link can carry.
+//! Limits the bytes that concurrent uploads have in flight to what the network link can carry. This
+//! limit is the *upload window*.
 //!
-//! The timeout of an upload, and a node's minimum pace for a body, assume that the upload gets a
-//! fair part of the link. Without a limit, many uploads on a slow link would all time out together.
+//! The timeout of an upload, and a node's minimum rate for receiving a body, assume that the upload
+//! gets a fair share of the link. Without a limit, many uploads on a slow link would all time out
+//! together.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,7 +13,8 @@ use tokio::time::Instant;
 
 use crate::limits;
 
-/// The line in which uploads wait until the window has room.
+/// The queue in which calls with large bodies (uploads) wait until the upload window, which limits
+/// the bytes in flight, has room.
 #[derive(Debug)]
 pub(super) struct UploadQueue(Mutex<State>);
 
@@ -43,7 +46,8 @@ impl UploadQueue {
     }
 }
 
-/// The place of one attempt in the line. Dropping the place frees it and resizes the window.
+/// The slot of one upload attempt in the [`UploadQueue`]. Dropping the slot frees it, and grows or
+/// shrinks the upload window according to how the upload went.
 pub(super) struct UploadPlace<'a> {
     line: &'a UploadQueue,
     ticket: u64,
@@ -52,17 +56,19 @@ pub(super) struct UploadPlace<'a> {
 }
 
 impl UploadPlace<'_> {
-    /// Waits until the window has room. After [`Self::release`], the upload goes ahead of the
-    /// uploads that arrived after it.
+    /// Waits until the upload window has room for this upload. After [`Self::release`], the upload
+    /// keeps its original position, ahead of the uploads that arrived later.
     pub(super) async fn acquire(&self) {
         let (wake, turn) = oneshot::channel();
         let bytes = self.bytes;
         self.line.state().join(self.ticket, Waiting { bytes, wake });
-        // This cannot fail, because only releasing or dropping the place discards the sender.
+        // This cannot fail, because the sender is discarded only when the slot is released or
+        // dropped.
         _ = turn.await;
     }
 
-    /// Stops counting the upload against the window, although its attempt goes on.
+    /// Stops counting this upload against the upload window, although its attempt continues. The
+    /// window shrinks as it does for a failed upload.
     pub(super) fn release(&self) {
         self.line.state().remove(self.ticket, false);
     }
@@ -72,7 +78,8 @@ impl UploadPlace<'_> {
         !self.line.state().waiting.is_empty()
     }
 
-    /// Frees the place after an answer which proves that a node has received the whole body.
+    /// Frees the slot and counts the upload as delivered, which can grow the upload window. Call
+    /// this after a response which proves that a node has received the whole body.
     pub(super) fn leave_delivered(mut self) {
         self.is_delivered = true;
     }
@@ -112,13 +119,18 @@ impl State {
         self.next_ticket
     }
 
-    /// Adds an upload to the line, at the position that its ticket gives it.
+    /// Adds an upload to the queue, which is ordered by `ticket`, and starts waiting uploads if the
+    /// window has room.
     fn join(&mut self, ticket: u64, upload: Waiting) {
         self.waiting.insert(ticket, upload);
         self.admit_waiting();
     }
 
-    /// Removes an upload, and resizes the window if the upload was in flight.
+    /// Removes an upload, and starts waiting uploads if that makes room.
+    ///
+    /// If the upload was in flight, also resizes the window. The window is halved if the upload was
+    /// not delivered or took longer than `UPLOAD_TIME_TARGET`. Otherwise it grows by the upload's
+    /// size, provided that it was at least half full.
     fn remove(&mut self, ticket: u64, is_delivered: bool) {
         self.waiting.remove(&ticket);
         let Some(upload) = self.in_flight.remove(&ticket) else {
@@ -128,7 +140,8 @@ impl State {
         if !is_delivered || upload.admitted_at.elapsed() > limits::UPLOAD_TIME_TARGET {
             self.window_bytes = (self.window_bytes / 2).max(limits::UPLOAD_WINDOW_BYTES_MIN);
         } else if self.bytes_in_flight >= self.window_bytes / 2 {
-            // A window that is mostly empty does not show what the link can carry.
+            // Grow only a window that is at least half full, because a mostly empty window does not
+            // show what the link can carry.
             self.window_bytes += upload.bytes;
         }
 
@@ -136,8 +149,10 @@ impl State {
         self.admit_waiting();
     }
 
-    /// Fills the window at once, without waiting for the uploads' tasks to run. Otherwise uploads
-    /// that end together would find the window mostly empty, and would not grow it.
+    /// Starts waiting uploads, in order, until the window is full.
+    ///
+    /// The uploads count as in flight immediately, before their tasks run. Otherwise uploads that
+    /// finish together would find the window mostly empty, and would not grow it.
     fn admit_waiting(&mut self) {
         while self.bytes_in_flight < self.window_bytes
             && self.in_flight.len() < limits::CALLS_MAX
@@ -147,7 +162,7 @@ impl State {
             self.in_flight
                 .insert(ticket, InFlight { bytes, admitted_at });
             self.bytes_in_flight += bytes;
-            // If the upload was just cancelled, dropping its place removes it.
+            // If the upload was just cancelled, dropping its slot removes it.
             _ = wake.send(());
         }
     }

@@ -1,4 +1,4 @@
-//! The operations of a batch, in the compatible API's types.
+//! The request and result types of the Garage-compatible API.
 
 use crate::batch::{BatchDelete, BatchInsert, BatchRead, PartitionCounts};
 use crate::item::{Entry, Item, Value};
@@ -16,9 +16,10 @@ pub struct BatchInsertOp<'a> {
     pub partition_key: &'a str,
     /// The sort key.
     pub sort_key: &'a str,
-    /// The token of the last read of the item; `None` adds a concurrent value.
+    /// The causality token from the last read of the item. The write replaces the values that the
+    /// token covers. With `None`, the write adds a concurrent value.
     pub causality: Option<CausalityToken>,
-    /// The new value; a tombstone deletes.
+    /// The value to write, or a tombstone to delete the item.
     pub value: K2vValue,
 }
 
@@ -42,11 +43,11 @@ pub struct BatchReadOp<'a> {
     pub partition_key: &'a str,
     /// The range of sort keys.
     pub filter: Filter<'a>,
-    /// Only the item whose sort key is the filter's `start`.
+    /// Whether to read only the item whose sort key is the filter's `start`.
     pub single_item: bool,
-    /// Only items with several concurrent values.
+    /// Whether to return only items that have several concurrent values.
     pub conflicts_only: bool,
-    /// Include items that hold only tombstones.
+    /// Whether to also return deleted items, which contain only tombstones.
     pub tombstones: bool,
 }
 
@@ -68,18 +69,18 @@ impl From<&BatchReadOp<'_>> for BatchRead {
 pub struct BatchDeleteOp<'a> {
     /// The partition to delete from.
     pub partition_key: &'a str,
-    /// Only sort keys that begin with this.
+    /// If set, only items whose sort key begins with this prefix are deleted.
     pub prefix: Option<&'a str>,
     /// The first sort key to delete, included.
     pub start: Option<&'a str>,
     /// The end of the range, excluded.
     pub end: Option<&'a str>,
-    /// Only the item whose sort key is `start`.
+    /// Whether to delete only the item whose sort key is `start`.
     pub single_item: bool,
 }
 
 impl<'a> BatchDeleteOp<'a> {
-    /// Every item of a partition.
+    /// Creates a query that deletes every item of the partition.
     #[must_use]
     pub fn new(partition_key: &'a str) -> Self {
         Self {
@@ -104,15 +105,15 @@ impl From<&BatchDeleteOp<'_>> for BatchDelete {
 /// Which keys to list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize)]
 pub struct Filter<'a> {
-    /// The first key wanted, included.
+    /// The key at which the range starts, inclusive.
     pub start: Option<&'a str>,
     /// The end of the range, excluded.
     pub end: Option<&'a str>,
-    /// Only keys that begin with this.
+    /// If set, only keys that begin with this prefix are listed.
     pub prefix: Option<&'a str>,
     /// The maximum number of results.
     pub limit: Option<u64>,
-    /// From the highest key down.
+    /// Whether to list keys in descending order.
     pub reverse: bool,
 }
 
@@ -135,7 +136,7 @@ pub struct PollRangeFilter<'a> {
     pub start: Option<&'a str>,
     /// The end of the range, excluded.
     pub end: Option<&'a str>,
-    /// Only sort keys that begin with this.
+    /// If set, only sort keys that begin with this prefix are polled.
     pub prefix: Option<&'a str>,
 }
 
@@ -150,10 +151,10 @@ impl From<PollRangeFilter<'_>> for PollRange {
     }
 }
 
-/// One page of a list, by key.
+/// One page of a listing of items or partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PaginatedRange<V> {
-    /// The results, by key.
+    /// The results on this page, by sort key for items and by partition key for partitions.
     pub items: BTreeMap<String, V>,
     /// The `start` of the next page; `None` if this was the last.
     pub next_start: Option<String>,
@@ -195,12 +196,12 @@ impl From<Page<PartitionCounts>> for PaginatedRange<PartitionInfo> {
     }
 }
 
-/// The changes in a range.
+/// The result of polling a range: the items that changed, and the seen marker for the next poll.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PollRangeResult {
-    /// The items as they are now, by sort key.
+    /// The current state of each changed item, by sort key.
     pub items: BTreeMap<String, CausalValue>,
-    /// Pass it to the next poll to get only later changes.
+    /// The seen marker to pass to the next poll, which then returns only later changes.
     pub seen_marker: String,
 }
 
@@ -213,16 +214,16 @@ impl From<Changes> for PollRangeResult {
     }
 }
 
-/// The counts of a partition.
+/// The item counts and total size of one partition, as listed by `read_index`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PartitionInfo {
-    /// Items that hold a value.
+    /// The number of items that have at least one value other than a tombstone.
     pub entries: u64,
-    /// Items that hold several concurrent values.
+    /// The number of items that have several concurrent values.
     pub conflicts: u64,
-    /// Values that are not tombstones.
+    /// The number of values in the partition, not counting tombstones.
     pub values: u64,
-    /// The total length of the values.
+    /// The total size of the partition's values, in bytes.
     pub bytes: u64,
 }
 
@@ -287,9 +288,10 @@ impl<'de> Deserialize<'de> for K2vValue {
 /// The concurrent values of an item, with the token that covers them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CausalValue {
-    /// Covers exactly these values.
+    /// The causality token that covers exactly these values. A write that carries the token
+    /// replaces them.
     pub causality: CausalityToken,
-    /// The values; at least one.
+    /// The item's concurrent values. There is always at least one.
     pub value: Vec<K2vValue>,
 }
 

@@ -1,4 +1,5 @@
-//! The client of the compatible API: one server, one access key, one bucket.
+//! The client of the Garage-compatible API, which is bound to one server, one access key and one
+//! bucket.
 
 use super::batch::{
     BatchDeleteOp, BatchInsertOp, BatchReadOp, CausalValue, Filter, PaginatedRange, PartitionInfo,
@@ -18,7 +19,8 @@ use hyper_util::client::legacy::connect::Connect;
 use std::borrow::Cow;
 use std::time::Duration;
 
-/// The body of a request, as a hyper client for [`K2vClient::new_with_client`] must send it.
+/// The request body type that a hyper client must use to be passed to
+/// [`K2vClient::new_with_client`].
 pub type Body = Full<Bytes>;
 
 /// The configuration of a client.
@@ -59,7 +61,7 @@ impl K2vClientConfig {
             &self.aws_access_key_id,
             &self.aws_secret_access_key,
         );
-        // Programs that were written for Garage expect only the requests of K2V.
+        // Applications written for Garage expect only standard K2V requests.
         let builder = builder.pipelining(false);
         match &self.user_agent {
             Some(user_agent) => builder.user_agent(user_agent),
@@ -102,8 +104,8 @@ pub struct K2vClient {
 }
 
 impl K2vClient {
-    /// A client that makes its own connections, `http` or `https` with the system's root
-    /// certificates.
+    /// Creates a client with its own connection pool. For an `https` endpoint, it trusts the
+    /// system's root certificates.
     ///
     /// # Errors
     /// If the endpoint is not a URL, or if it is `https` and the system has no root certificates.
@@ -111,8 +113,9 @@ impl K2vClient {
         Self::over(config, |builder| builder)
     }
 
-    /// A client that uses the connections of `client`, with any connector: that of `hyper-util`,
-    /// that of any `hyper-rustls` version built on `hyper-util`, or another.
+    /// Creates a client that sends its requests through the given hyper `client`. Any connector
+    /// works, including the connector of `hyper-util` and that of any `hyper-rustls` version built
+    /// on `hyper-util`.
     ///
     /// # Errors
     /// If the endpoint is not a URL.
@@ -166,8 +169,11 @@ impl K2vClient {
         Ok(polled.map(CausalValue::from))
     }
 
-    /// Reads a range with a marker, or waits until something in it changes that the marker does not
-    /// cover. `None` if nothing happened within the timeout (the server's default is 300 s).
+    /// Polls a range of one partition. Without `seen_marker`, returns the whole range and a marker
+    /// immediately. With `seen_marker`, waits until the range has changes that the marker does not
+    /// cover, and returns them.
+    ///
+    /// Returns `None` if nothing changed within the timeout (the server's default is 300 s).
     pub async fn poll_range(
         &self,
         partition_key: &str,
@@ -200,7 +206,7 @@ impl K2vClient {
             .await?)
     }
 
-    /// Deletes what the token covers.
+    /// Deletes the item's values that the token `causality` covers.
     pub async fn delete_item(
         &self,
         partition_key: &str,
@@ -227,7 +233,7 @@ impl K2vClient {
         Ok(self.bucket.insert_batch(&ops).await?)
     }
 
-    /// Reads several ranges or items: one page for each.
+    /// Reads several ranges or items, and returns one page for each operation.
     pub async fn read_batch(
         &self,
         operations: &[BatchReadOp<'_>],
@@ -237,18 +243,19 @@ impl K2vClient {
         Ok(pages.into_iter().map(PaginatedRange::from).collect())
     }
 
-    /// Deletes several ranges or items: the number of deleted items for each.
+    /// Deletes several ranges or items, and returns the number of deleted items for each operation.
     pub async fn delete_batch(&self, operations: &[BatchDeleteOp<'_>]) -> Result<Vec<u64>, Error> {
         let queries: Vec<_> = operations.iter().map(BatchDelete::from).collect();
         Ok(self.bucket.delete_batch_unchecked(&queries).await?)
     }
 }
 
-/// A call that failed.
+/// The error of a failed call in the Garage-compatible API.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The server refused or failed: status, code, message, and the path of the request.
+    /// The server sent an error response. The fields are the HTTP status, the error code, the
+    /// message and the request path.
     #[error("{0}, {1}: {2} (path = {3})")]
     Remote(
         StatusCode,
@@ -287,7 +294,8 @@ pub enum Error {
     /// An error message of the calling program. The client never returns this variant.
     #[error("{0}")]
     Message(Cow<'static, str>),
-    /// The server could not be reached, or the arguments could not be sent.
+    /// Any other error, for example because the server could not be reached or the arguments were
+    /// invalid.
     #[error(transparent)]
     Other(crate::Error),
 }

@@ -1,6 +1,7 @@
-//! The API that programs written for Garage's `k2v-client` 0.0.4 use, over this crate's core.
+//! A compatibility layer with the API of Garage's `k2v-client` 0.0.4, implemented on top of this
+//! crate.
 //!
-//! Such a program compiles after one line:
+//! An application written for Garage's client compiles after one `use` line is added:
 //!
 //! ```no_run
 //! use k2v_client::compat as k2v_client;
@@ -24,11 +25,11 @@
 //! # }
 //! ```
 //!
-//! Retries, timeouts and encoding are those of [`crate::K2vClient`], which new programs should
-//! prefer.
+//! Retries, timeouts and encoding work as in [`crate::K2vClient`], which new applications should
+//! use instead.
 //!
 //! [`Error`] differs from Garage's type. A `match` on it needs a wildcard arm, failures of the HTTP
-//! and signing libraries are [`Error::Other`], and [`Error::InvalidResponse`] holds this crate's
+//! and signing libraries are [`Error::Other`], and [`Error::InvalidResponse`] contains this crate's
 //! [`InvalidResponse`](crate::InvalidResponse).
 //!
 //! With the feature `compat-hyper`, this module re-exports `hyper_rustls` and `hyper_util`.

@@ -1,11 +1,13 @@
-//! Endpoint selection: a core without a clock, driven by the pool and `client/probe.rs`.
+//! Tracks the health of endpoints, and selects the endpoint for each call. This module does no I/O
+//! and reads no clock. The endpoint pool and `client/probe.rs` drive it.
 //!
-//! Calls go to the nearest endpoint if it is healthy, and otherwise to the first healthy one. An
-//! endpoint that has failed is down until it responds, or until the next *survey* has found the
-//! nearest one that does.
+//! Calls go to the nearest endpoint if it is healthy, and otherwise to the first healthy endpoint.
+//! An endpoint that has failed counts as down until it responds again, or until the next *survey*
+//! (a background round of probes) has found the nearest endpoint that responds.
 //!
-//! A node that stops accepts no new requests, but still answers those that it has. Such an answer
-//! does not make it healthy again, or else a call could spend all its attempts at a closed port.
+//! A node that is shutting down accepts no new requests, but still responds to the requests that it
+//! has already received. Such a response does not mark the node as healthy again, because otherwise
+//! a call could spend all its attempts on a closed port.
 
 use crate::limits::{SURVEY_BACKOFF_BASE, SURVEY_BACKOFF_MAX};
 use tokio::time::Instant;
@@ -15,9 +17,11 @@ use tokio::time::Instant;
 pub(super) struct Health {
     endpoints: Vec<EndpointHealth>,
     attempts: u64,
-    /// The winner of the last survey.
+    /// The index of the endpoint that responded first in the last survey (background round of
+    /// probes). Initially 0.
     pub(super) nearest: usize,
-    /// The surveys since the last failure. The pause between them doubles.
+    /// The number of surveys (background rounds of probes) since the nearest endpoint last failed.
+    /// Each survey doubles the interval until the next survey.
     surveys: u32,
     surveyed_at: Option<Instant>,
 }
@@ -25,15 +29,16 @@ pub(super) struct Health {
 #[derive(Clone, Copy, Debug, Default)]
 struct EndpointHealth {
     is_down: bool,
-    /// The number of the last attempt that it was chosen for.
+    /// The sequence number of the last attempt for which this endpoint was chosen. If all endpoints
+    /// are down, the least recently used endpoint is tried next.
     last_attempt: u64,
     last_answer: Option<Instant>,
-    /// When it was last found to accept no requests.
+    /// When the endpoint last refused a connection, or closed one without reading the request.
     closed_at: Option<Instant>,
 }
 
 impl Health {
-    /// All `count` endpoints count as healthy until they fail.
+    /// Creates the health state for `count` endpoints, which all count as healthy until they fail.
     pub(super) fn new(count: usize) -> Self {
         let endpoints = vec![EndpointHealth::default(); count];
         Self {
@@ -45,7 +50,8 @@ impl Health {
         }
     }
 
-    /// The endpoint for a call.
+    /// Returns the index of the preferred endpoint for a new attempt, and records that the endpoint
+    /// was used.
     pub(super) fn choose(&mut self) -> usize {
         let chosen = self.preferred();
         debug_assert!(
@@ -58,8 +64,11 @@ impl Health {
         chosen
     }
 
-    /// Records the winner of a survey, whose own health is what its probe has left. The others may
-    /// be back too. They get no calls while the nearest one responds.
+    /// Records the endpoint at `index` as the nearest, after it responded first in a survey. Its
+    /// own health is left as its probe has set it.
+    ///
+    /// All other endpoints are marked as healthy, because they may have recovered. This is
+    /// harmless, because they get no calls while the nearest endpoint responds.
     pub(super) fn set_nearest(&mut self, index: usize) {
         self.nearest = index;
         for (other, endpoint) in self.endpoints.iter_mut().enumerate() {
@@ -69,7 +78,11 @@ impl Health {
         }
     }
 
-    /// The first survey is due a pause after the first call, so a short-lived client makes none.
+    /// Returns whether it is time for a survey (a search for the nearest endpoint), and if so,
+    /// records that one has started.
+    ///
+    /// The first survey is due one interval after the client's first call, so a short-lived client
+    /// makes none.
     pub(super) fn is_survey_due(&mut self, now: Instant) -> bool {
         let pause = (SURVEY_BACKOFF_BASE * (1 << self.surveys.min(20))).min(SURVEY_BACKOFF_MAX);
         let is_due = *self.surveyed_at.get_or_insert(now) + pause <= now;
@@ -80,7 +93,8 @@ impl Health {
         is_due
     }
 
-    /// The nearest or the first healthy endpoint, or else the least recently used one.
+    /// Returns the index of the endpoint to use next: the nearest endpoint if it is healthy, or
+    /// else the first healthy endpoint. If all are down, returns the least recently used endpoint.
     pub(super) fn preferred(&self) -> usize {
         let healthy = [self.nearest]
             .into_iter()
@@ -95,7 +109,8 @@ impl Health {
         !self.endpoints[index].is_down
     }
 
-    /// When an endpoint that is down was last found closed.
+    /// Returns when the endpoint was last found not to accept requests. Returns `None` if that
+    /// never happened, or if the endpoint is currently healthy.
     pub(super) fn closed_at(&self, index: usize) -> Option<Instant> {
         let endpoint = &self.endpoints[index];
         endpoint.closed_at.filter(|_| endpoint.is_down)
@@ -116,8 +131,9 @@ impl Health {
         self.endpoints[index].last_answer = Some(now);
     }
 
-    /// Records that the endpoint responded, with success or a refusal, to a call that was sent at
-    /// `since`.
+    /// Records that the endpoint responded to a call that was sent at `since`, and marks the
+    /// endpoint as healthy. If the endpoint has stopped accepting requests since the call was sent,
+    /// it stays down.
     pub(super) fn answered(&mut self, index: usize, since: Instant, now: Instant) {
         self.record_activity(index, now);
 
@@ -128,7 +144,8 @@ impl Health {
         }
     }
 
-    /// Records that the endpoint accepted no connection, or closed one without reading its request.
+    /// Marks the endpoint as down because it refused a connection, or closed one without reading
+    /// the request.
     pub(super) fn closed(&mut self, index: usize, now: Instant) {
         self.endpoints[index].closed_at = Some(now);
         self.failed(index);
@@ -142,8 +159,9 @@ impl Health {
         }
     }
 
-    /// Records that the endpoint did not respond or could not serve. If calls went to it, surveys
-    /// become frequent again.
+    /// Marks the endpoint as down because it did not respond or could not serve a call. If it is
+    /// the nearest endpoint, also resets the interval between surveys (searches for the nearest
+    /// endpoint) to its minimum.
     pub(super) fn failed(&mut self, index: usize) {
         if index == self.nearest {
             self.surveys = 0;

@@ -1,4 +1,5 @@
-//! The servers of a client: one, or several nodes of one cluster.
+//! The endpoints that a client sends requests to, which are one server or several nodes of one
+//! cluster, and their health.
 
 mod health;
 
@@ -28,7 +29,7 @@ pub(crate) struct ChosenEndpoint<'a> {
 }
 
 impl EndpointPool {
-    /// One URL, or several with commas between them.
+    /// Creates a pool from one endpoint URL, or from several URLs separated by commas.
     pub(crate) fn parse(list: &str) -> Result<Self, InvalidArgument> {
         let all: Vec<_> = cleaned(list)
             .split(',')
@@ -54,13 +55,14 @@ impl EndpointPool {
         &self.all[self.health().preferred()]
     }
 
-    /// Chooses the endpoint for an attempt, whose outcome is then reported.
+    /// Chooses the endpoint for an attempt. The caller should report the attempt's result with
+    /// `answered` or `failed`.
     pub(crate) fn choose(&self) -> ChosenEndpoint<'_> {
         let index = self.health().choose();
         self.at(index)
     }
 
-    /// For an attempt that starts now.
+    /// Returns the endpoint at `index`, for an attempt that starts now.
     pub(crate) fn at(&self, index: usize) -> ChosenEndpoint<'_> {
         ChosenEndpoint {
             endpoint: &self.all[index],
@@ -69,8 +71,12 @@ impl EndpointPool {
         }
     }
 
-    /// All endpoints: `first`, the preferred one, the other healthy ones, and the rest. The one
-    /// that has just closed comes last, because it may still answer on an old connection.
+    /// Returns the indices of all endpoints in the order in which to probe them: `first`, the
+    /// nearest endpoint if it is healthy, the other healthy endpoints, and then the endpoints that
+    /// are down.
+    ///
+    /// The endpoint that most recently stopped accepting requests comes last, because it may still
+    /// respond on an old connection.
     pub(crate) fn probing_order(&self, first: Option<usize>) -> Vec<usize> {
         let health = self.health();
         let mut indices: Vec<_> = (0..self.all.len()).collect();
@@ -85,7 +91,8 @@ impl EndpointPool {
         indices
     }
 
-    /// All endpoints in the order of the list, if it is time to seek the nearest.
+    /// If it is time for a survey (a search for the nearest endpoint), marks the survey as started
+    /// and returns the indices of all endpoints in list order. Otherwise returns `None`.
     pub(crate) fn due_survey(&self) -> Option<Vec<usize>> {
         self.health()
             .is_survey_due(Instant::now())
@@ -96,7 +103,8 @@ impl EndpointPool {
         self.health().set_nearest(index);
     }
 
-    /// Whether the preferred endpoint has responded recently enough to receive a write.
+    /// Returns whether the preferred endpoint is healthy and has responded within `SILENCE_MAX`, so
+    /// that a plain write can be sent to it without a probe.
     pub(crate) fn is_answering(&self) -> bool {
         let health = self.health();
         let last_answer = health.last_answer(health.preferred());
@@ -113,7 +121,8 @@ impl EndpointPool {
         self.health().record_activity(chosen.index, Instant::now());
     }
 
-    /// Records that the endpoint responded, with success or a refusal.
+    /// Records that the endpoint is up, because it returned a success or an error that is not the
+    /// endpoint's fault.
     pub(crate) fn answered(&self, chosen: &ChosenEndpoint<'_>) {
         self.health()
             .answered(chosen.index, chosen.since, Instant::now());
@@ -125,7 +134,7 @@ impl EndpointPool {
         match error {
             Error::Timeout { .. } => health.timed_out(chosen.index, chosen.since),
             Error::Connect { .. } => health.closed(chosen.index, Instant::now()),
-            // A node that stops ends its idle connections with this status.
+            // A node that is shutting down closes its idle connections with this status.
             Error::Unavailable(remote) if remote.status == StatusCode::REQUEST_TIMEOUT => {
                 health.closed(chosen.index, Instant::now());
             }
@@ -133,7 +142,7 @@ impl EndpointPool {
         }
     }
 
-    /// Whether the next attempt has another endpoint to go to.
+    /// Returns whether the next attempt would go to a healthy endpoint other than `chosen`.
     pub(crate) fn has_other(&self, chosen: &ChosenEndpoint<'_>) -> bool {
         let health = self.health();
         health.is_any_healthy() && health.preferred() != chosen.index
@@ -144,19 +153,20 @@ impl EndpointPool {
         health.is_any_healthy() && !health.is_healthy(chosen.index)
     }
 
-    /// Poisoning is harmless: no code panics under the lock, and the states are never half updated.
+    /// Locks the health state. A poisoned lock is ignored, because no code panics while holding it
+    /// and the state is never left half updated.
     fn health(&self) -> MutexGuard<'_, Health> {
         self.health.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Scheme, host and port of a server. There is no path: a signature covers the path as the server
-/// sees it.
+/// The scheme, host and port of one server. An endpoint cannot have a path prefix, because the
+/// signature covers the path as the server sees it.
 #[derive(Clone, Debug)]
 pub(crate) struct Endpoint {
     /// `http://host:port`, without a slash at the end.
     base: String,
-    /// The host header, which leaves out the port that the scheme implies.
+    /// The value of the `Host` header, which omits the port if it is the scheme's default.
     pub(crate) host: HeaderValue,
     pub(crate) is_tls: bool,
 }
@@ -194,7 +204,8 @@ impl Endpoint {
         &self.base
     }
 
-    /// The full URI of an encoded path and query.
+    /// Returns the full URI at this endpoint for a `path` and `query` that are already
+    /// percent-encoded.
     pub(crate) fn uri(&self, path: &str, query: &str) -> Result<Uri, InvalidArgument> {
         let separator = if query.is_empty() { "" } else { "?" };
         Uri::try_from(format!("{}{path}{separator}{query}", self.base))

@@ -1,16 +1,17 @@
-//! Lets concurrent calls share a request, the API's Pipeline.
+//! Combines concurrent calls into one HTTP request, using the API's `Pipeline` call.
 //!
-//! A pipeline carries *attempts*. It lies below the loops that repeat a call, so deadlines, errors
-//! and request ids stay each call's own.
+//! A pipeline carries single *attempts*. It works below the retry loops, so each call keeps its own
+//! deadline, errors and idempotency key.
 //!
-//! Tokio has no turns of an event loop, which the other clients gather their calls by. Here the
-//! first attempt opens a queue and spawns a task. That task lets the runtime's other ready tasks
-//! run, closes the queue, and sends what has gathered. No timer is involved, so no call waits for
-//! another to be made, and a paused clock stops nothing.
+//! The clients for other languages batch the calls made in one turn of the event loop, but Tokio
+//! has no such turns. Here the first attempt opens a queue and spawns a task. That task lets the
+//! runtime's other ready tasks run, closes the queue, and sends the attempts that have been queued.
+//! No timer is involved, so a call never waits for later calls, and pipelining also works when
+//! Tokio's clock is paused.
 //!
-//! A queue belongs to one runtime. If it were shared, a runtime that ends, or that nobody drives,
-//! would hold the calls of the others. Within a runtime, any worker thread can run the queue's task,
-//! so one that is blocked holds no call.
+//! Each queue belongs to one runtime. If queues were shared, a runtime that shuts down or is no
+//! longer driven would block the calls of other runtimes. Within a runtime, any worker thread can
+//! run the queue's task, so a blocked worker thread blocks no call.
 
 mod request;
 mod wire;
@@ -37,51 +38,60 @@ use crate::sign::Signer;
 use crate::trace::{self, TraceSource};
 use crate::{limits, outage};
 
-/// How often the other ready tasks run before a queue closes. From an answer to its caller's next
-/// entry, three tasks run: the old attempt, the caller, and the new attempt.
+/// How many times the task that collects a pipeline's calls yields to other ready tasks before it
+/// closes its queue.
+///
+/// Three tasks run between a response and the same caller's next entry: the old attempt, the
+/// caller, and the new attempt.
 const GATHERING_TURNS: u32 = 3;
 
-/// Which of the calls that may share a request do so.
+/// When the client sends eligible calls in a pipeline request instead of individually.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pipelining {
     Off,
     ConcurrentCalls,
-    /// Also a lone one. The tests of a client's behaviours run a second time in this way.
+    /// Use a pipeline request even for a single call. The client's behaviour tests run a second
+    /// time in this mode.
     EveryCall,
 }
 
 #[derive(Debug)]
 pub(super) struct Pipelines {
     mode: Pipelining,
-    /// The attempts in progress that may share a request.
+    /// The number of attempts in progress that are eligible for pipelining.
     candidates: AtomicUsize,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// Few are open at a time. Closed ones are removed when the next one opens.
+    /// The queues that collect attempts for pipeline requests. Only a few are open at a time, and
+    /// closed queues are removed when the next queue is opened.
     queues: Vec<Queue>,
-    /// When an endpoint, by its index, last refused a pipeline.
+    /// When each endpoint last rejected a pipeline request, by endpoint index.
     refused_at: BTreeMap<usize, Instant>,
 }
 
-/// The way to the task that gathers attempts for one bucket, endpoint and signer.
+/// The sending end of a queue whose task collects attempts for pipeline requests. There is one open
+/// queue per runtime, bucket, endpoint and signer.
 #[derive(Debug)]
 struct Queue {
     runtime: runtime::Id,
     route: Route,
-    /// It needs no bound of its own: it holds only the calls that were made until the task's next
-    /// turn.
+    /// The channel to the collecting task. It needs no bound, because it only contains the calls
+    /// made before the task closes it, a few scheduler turns later.
     entries: mpsc::UnboundedSender<Entry>,
 }
 
-/// What the attempts of one request have in common.
+/// The endpoint, bucket and signer of a pipeline request. Only attempts with the same route can
+/// share a request.
 #[derive(Clone, Debug)]
 struct Route {
     endpoint: usize,
     bucket_path: String,
-    /// Each call must know which credentials a refusal is about, and which key has signed its write.
+    /// The signer of all attempts in the request. It must be the same for all, because each call
+    /// needs to know which credentials a rejection refers to, and which access key signed its
+    /// write.
     signer: Arc<Signer>,
 }
 
@@ -93,22 +103,24 @@ impl PartialEq for Route {
     }
 }
 
-/// One attempt in a queue or a pipeline.
+/// One attempt of a call that is queued for a pipeline request, or has been sent in one.
 #[derive(Debug)]
 struct Entry {
     json: Vec<u8>,
     is_read: bool,
-    /// For how long the endpoint may be silent.
+    /// How long the endpoint may send nothing before this attempt times out.
     timeout: Duration,
-    /// It is closed when the call is cancelled.
+    /// The channel for sending the result to the call. Its receiver is dropped if the call is
+    /// cancelled.
     caller: oneshot::Sender<CallResult>,
 }
 
-/// The answer that an attempt would have had alone. `None` if it has had no effect, and is to be
-/// sent alone.
+/// The result of a pipelined attempt, in the same form as for an individual request. `None` means
+/// that the attempt had no effect, and must be sent as an individual request.
 type CallResult = Option<Result<CallResponse, Error>>;
 
-/// Counts an attempt that may share a request, until it is dropped.
+/// A guard that counts one attempt in `Pipelines::candidates`, the number of attempts eligible for
+/// pipelining, until it is dropped.
 pub(super) struct Candidate<'a>(&'a Pipelines);
 
 impl Pipelines {
@@ -120,14 +132,21 @@ impl Pipelines {
         }
     }
 
-    /// `None` if the attempt travels alone whatever else is in progress.
+    /// Registers an attempt of `call` as eligible for pipelining, and returns the guard that counts
+    /// it.
+    ///
+    /// Returns `None` if the attempt must be sent individually: pipelining is off, the attempt is a
+    /// retry, this kind of call cannot be pipelined, or the call belongs to a lease or to a wait
+    /// for a job or lock.
     pub(super) fn candidate(&self, call: &Call, failures: u32) -> Option<Candidate<'_>> {
-        // Repetitions travel alone, so a fault that only pipelines meet costs a call one attempt.
+        // Send retries individually, so that a fault which affects only pipelines costs a call only
+        // one attempt.
         if self.mode == Pipelining::Off || failures > 0 {
             return None;
         }
         call.shareable.as_ref()?;
-        // A lease must not depend on other calls, and a wait must know whether its write has left.
+        // A lease renewal must not depend on other calls, and a wait for a job or lock must know
+        // whether its write has been sent.
         if matches!(call.line, CallQueue::Leases) || outage::is_in_wait() {
             return None;
         }
@@ -136,7 +155,8 @@ impl Pipelines {
         Some(Candidate(self))
     }
 
-    /// Whether so many calls are worth a pipeline.
+    /// Returns whether `calls` concurrent calls are enough to use a pipeline request in the
+    /// configured mode.
     fn are_enough(&self, calls: usize) -> bool {
         match self.mode {
             Pipelining::Off => false,
@@ -154,7 +174,10 @@ impl Pipelines {
         refused_at.is_some_and(|at| at.elapsed() < limits::PIPELINE_BACKOFF)
     }
 
-    /// Adds an entry to its open queue. If there is none, it opens one and returns the other end.
+    /// Adds `entry` to the open queue for `route` and the current runtime, and returns `None`.
+    ///
+    /// If there is no open queue, creates a queue with the entry and returns its receiver. The
+    /// caller must then spawn the task that reads the queue.
     fn enqueue(&self, route: &Route, mut entry: Entry) -> Option<mpsc::UnboundedReceiver<Entry>> {
         let runtime = Handle::current().id();
         let mut state = self.state();
@@ -199,8 +222,11 @@ impl Entry {
 }
 
 impl K2vClient {
-    /// Makes the attempt of a [`Candidate`] in a pipeline, if others are in progress. Dropping the
-    /// future leaves the other entries running.
+    /// Sends the attempt of a [`Candidate`] in a pipeline request, and returns its result.
+    ///
+    /// Returns `None` if the attempt must be sent individually, for example because no other
+    /// eligible attempt is in progress. Dropping the future does not affect the other calls in the
+    /// pipeline.
     pub(super) async fn exchange_in_pipeline(
         &self,
         chosen: ChosenEndpoint<'_>,
@@ -236,9 +262,12 @@ impl K2vClient {
         })
     }
 
-    /// Empties a queue into pipelines, each of which runs in a task of its own.
+    /// Collects attempts from `queue` while the other ready tasks run, and then closes the queue
+    /// and sends the attempts as pipeline requests, each in its own task. An attempt that ends up
+    /// alone is handed back to be sent individually.
     async fn gather(self, route: Route, mut queue: mpsc::UnboundedReceiver<Entry>) {
-        // The answers of one pipeline wake many callers, whose next calls belong together again.
+        // One pipeline's response wakes many callers. Give them time to queue their next calls, so
+        // that these share a request again.
         for _ in 0..GATHERING_TURNS {
             let_ready_tasks_run().await;
         }
@@ -254,7 +283,7 @@ impl K2vClient {
         for group in groups(entries) {
             if self.inner.pipelines.are_enough(group.len()) {
                 let pipeline = Pipeline::new(&route, group);
-                // The entries have trace contexts, and the request has none.
+                // Each entry has its own trace context, so the request itself gets none.
                 tokio::spawn(trace::inherit(
                     None,
                     pipeline.run(self.clone(), route.endpoint),
@@ -266,10 +295,12 @@ impl K2vClient {
     }
 }
 
-/// Puts the present task at the back of its worker's run queue, from which other workers can steal.
+/// Yields by putting the current task at the back of its worker thread's run queue, from which
+/// other workers can steal it.
 ///
-/// `tokio::task::yield_now` would put it on a list that only this worker reads. If the worker's next
-/// task blocked, as a password hash does, all calls of the runtime would wait in the open queue.
+/// `tokio::task::yield_now` would put the task on a list that only this worker reads. If the
+/// worker's next task then blocked, for example to hash a password, all calls of the runtime would
+/// be stuck in the open pipeline queue.
 async fn let_ready_tasks_run() {
     let mut has_yielded = false;
     poll_fn(|context| {
@@ -283,7 +314,8 @@ async fn let_ready_tasks_run() {
     .await;
 }
 
-/// Divides entries into requests that a node accepts.
+/// Splits `entries` into groups that each fit in one pipeline request, according to
+/// `PIPELINE_ENTRIES_MAX` and `PIPELINE_BYTES_MAX`.
 fn groups(entries: Vec<Entry>) -> Vec<Vec<Entry>> {
     let mut groups = Vec::new();
     let mut group = Vec::new();

@@ -1,6 +1,8 @@
-//! One request with several attempts. Its answer has a line for each, as soon as that is done.
+//! Sends one pipeline request, which carries the attempts of several calls. The server streams back
+//! one line for each attempt as soon as that attempt is done.
 //!
-//! Nothing is repeated here: each attempt gets its outcome, and its own call decides what follows.
+//! This module does not retry failed attempts. Each attempt gets its result, and the call it
+//! belongs to decides whether to retry.
 
 use std::error::Error as StdError;
 use std::fmt;
@@ -24,13 +26,14 @@ use crate::trace::{REQUEST_ID, request_id};
 
 pub(super) struct Pipeline {
     call: Call,
-    /// In the order of the request.
+    /// The state of each attempt, in the order of the request's entries.
     slots: Vec<Slot>,
 }
 
 enum Slot {
     Waiting(Entry),
-    /// Its call has its error, and its line may still come.
+    /// The attempt has timed out and its call has received the error. The server may still send the
+    /// attempt's response line.
     TimedOut,
     Answered,
 }
@@ -48,13 +51,13 @@ impl Pipeline {
         }
     }
 
-    /// Sends the request, and gives each entry its outcome. It closes the request as soon as no
-    /// call awaits it.
+    /// Sends the pipeline request, and delivers each entry's result to its call. Abandons the
+    /// request as soon as no call is waiting for a result.
     pub(super) async fn run(mut self, client: K2vClient, endpoint: usize) {
         let chosen = client.inner.endpoints.at(endpoint);
         let call = self.call.clone();
-        // If the first entry times out before there is a connection, the whole request is dropped.
-        // Otherwise that entry could still be sent, and its outcome would be unknown.
+        // Drop the whole request if the entry with the shortest timeout expires before there is a
+        // connection. Otherwise that entry could still be sent, and its outcome would be unknown.
         let shortest = self.waiting().map(|entry| entry.timeout).min();
         let connect_timeout = shortest.unwrap_or_default();
         let opening = client.open(&client.inner.http, chosen, &call, connect_timeout);
@@ -83,7 +86,11 @@ impl Pipeline {
         }
     }
 
-    /// After an error, the entries without a whole line have lost their answers.
+    /// Reads the response line by line, and delivers each result to its call, until all entries
+    /// have a result or no call is waiting.
+    ///
+    /// If this returns an error, the entries whose line has not fully arrived have lost their
+    /// responses, and the caller must fail them.
     async fn read_lines(&mut self, answer: &Answer<'_>, mut body: Incoming) -> Result<(), Source> {
         let mut line = Vec::new();
         while self.lacks_lines() {
@@ -107,7 +114,7 @@ impl Pipeline {
             }
         }
 
-        // The connection serves another request only if this answer is read to its end.
+        // Read the response to its end, because otherwise the connection cannot be reused.
         _ = timeout(limits::PIPELINE_END_MAX, body.frame()).await;
         Ok(())
     }
@@ -127,8 +134,10 @@ impl Pipeline {
         }
     }
 
-    /// Awaits the next thing to arrive. Each entry fails once the silence has lasted for its own
-    /// timeout and `extra`. `None` when no call is left that awaits its line.
+    /// Awaits `step`, which receives the response headers or the next chunk, and meanwhile fails
+    /// each entry that has waited for its own timeout plus `extra`.
+    ///
+    /// Returns `None` if all remaining calls time out or are cancelled before `step` completes.
     async fn while_awaited<T>(
         &mut self,
         extra: Duration,
@@ -171,7 +180,8 @@ impl Pipeline {
         !self.slots.iter().all(|slot| matches!(slot, Slot::Answered))
     }
 
-    /// A failure of the whole request is that of each entry without a line.
+    /// Fails every entry that has no result yet with a clone of `error`, the error of the whole
+    /// request.
     fn fail_rest(self, error: Error) {
         let error = Arc::new(error);
         self.complete_rest(|| copy_of(&error).map(Err));
@@ -187,7 +197,8 @@ impl Pipeline {
 }
 
 impl Slot {
-    /// Takes out a waiting entry whose time is up.
+    /// If this slot has a waiting entry for which `is_overdue` returns true, marks the slot as
+    /// timed out and returns the entry.
     fn take_if(&mut self, is_overdue: impl Fn(&Entry) -> bool) -> Option<Entry> {
         match std::mem::replace(self, Self::TimedOut) {
             Self::Waiting(entry) if is_overdue(&entry) => Some(entry),
@@ -199,7 +210,7 @@ impl Slot {
     }
 }
 
-/// What the lines of one answer have in common.
+/// The context that is needed to process each line of one pipeline response.
 struct Answer<'a> {
     client: &'a K2vClient,
     chosen: ChosenEndpoint<'a>,
@@ -207,7 +218,11 @@ struct Answer<'a> {
 }
 
 impl Answer<'_> {
-    /// Treats the response in a line like that of a lone call.
+    /// Converts the response in one line of a pipeline response into the result that `entry` would
+    /// have got from an individual request.
+    ///
+    /// Returns `None` for a read whose response exceeds the size limit, so that the read is sent
+    /// again individually.
     fn result(&self, entry: &Entry, mut response: CallResponse) -> CallResult {
         self.client.observe_etag(&response.headers);
         if let Some(id) = self.request_id {
@@ -223,7 +238,7 @@ impl Answer<'_> {
         if response.body.len() <= bytes_max {
             Some(Ok(response))
         } else if entry.is_read {
-            // Alone, a value comes without base64, and may fit.
+            // In an individual response the value is not base64-encoded, so it may fit.
             None
         } else {
             Some(Err(Error::ResponseTooLarge { bytes_max }))
@@ -231,8 +246,11 @@ impl Answer<'_> {
     }
 }
 
-/// Whether a refusal may be meant for the pipeline, and not for its calls. A server without that
-/// call answers 400, or 403 if the key only reads. A proxy may find it unknown or too large.
+/// Returns whether `error` may be a rejection of the pipeline request as such, so that its calls
+/// may succeed if they are sent individually.
+///
+/// A server without pipelining responds with 400, or with 403 if the key is read-only. A proxy may
+/// reject the request as unknown or too large.
 fn may_pass_alone(error: &Error) -> bool {
     let Some(remote) = error.remote() else {
         return false;
@@ -242,8 +260,10 @@ fn may_pass_alone(error: &Error) -> bool {
     matches!(remote.status.as_u16(), 400 | 403 | 404 | 405 | 413) && !is_about_signature
 }
 
-/// The error of a request, for one of its entries. `None` if nothing could be signed: alone, each
-/// call finds out why.
+/// Clones the error of a whole pipeline request for one of its entries.
+///
+/// Returns `None` if the request could not be signed (`InvalidArgument`). Each call is then sent
+/// individually, and gets its own error.
 fn copy_of(error: &Arc<Error>) -> Option<Error> {
     if let Some(remote) = error.remote() {
         return Some(remote.clone().into());
@@ -267,7 +287,8 @@ fn copy_of(error: &Arc<Error>) -> Option<Error> {
     })
 }
 
-/// The cause of an error that several calls have. Causes cannot be cloned.
+/// Shares the cause of a pipeline request's error among the errors of its calls, because error
+/// sources cannot be cloned.
 #[derive(Debug)]
 struct SharedCause(Arc<Error>);
 

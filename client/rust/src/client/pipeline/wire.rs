@@ -1,8 +1,8 @@
-//! The format of a Pipeline.
+//! The wire format of a `Pipeline` request and its response.
 //!
 //! ```text
 //! request   {"entries":[{"pk":"p","sk":"k"},{"pk":"p","transact":BODY,"traceparent":"…"}]}
-//! answer    {"index":1,"status":200,"headers":{…},"body":…}    a line for each entry, in any order
+//! response  {"index":1,"status":200,"headers":{…},"body":…}    a line for each entry, in any order
 //!           {"index":0,"alone":true}
 //! ```
 
@@ -19,10 +19,11 @@ use crate::client::CallResponse;
 use crate::error::Source;
 use crate::limits;
 
-/// Room for an entry's punctuation and the names of its fields.
+/// The number of bytes to preallocate for the JSON punctuation and field names of one entry.
 const ENTRY_FRAME_BYTES: usize = 32;
 
-/// The entry of a ReadItem or a Transact. `None` if it is too large to travel with others.
+/// Encodes a `ReadItem` or `Transact` call as one JSON entry of a pipeline request. Returns `None`
+/// for other calls, and if the entry would exceed `PIPELINE_ENTRY_BYTES_MAX`.
 pub(super) fn entry(call: &Call, traceparent: Option<&HeaderValue>) -> Option<Vec<u8>> {
     if call.body.len() > limits::PIPELINE_ENTRY_BYTES_MAX {
         return None;
@@ -39,7 +40,8 @@ pub(super) fn entry(call: &Call, traceparent: Option<&HeaderValue>) -> Option<Ve
         }
         Shareable::Transact { pk } => {
             serde_json::to_writer(&mut json, pk).ok()?;
-            // A repetition travels alone, and its request id is bound to these very bytes.
+            // Copy the body unchanged. A retry is sent individually, and the idempotency key is
+            // valid only for exactly the same bytes.
             json.extend_from_slice(br#","transact":"#);
             json.extend_from_slice(&call.body);
         }
@@ -53,14 +55,16 @@ pub(super) fn entry(call: &Call, traceparent: Option<&HeaderValue>) -> Option<Ve
     (json.len() <= limits::PIPELINE_ENTRY_BYTES_MAX).then_some(json)
 }
 
-/// The body of a request with these entries.
+/// Builds the body of a pipeline request from JSON-encoded entries.
 pub(super) fn body(entries: &[&[u8]]) -> Bytes {
     let list = entries.join(&b',');
     [br#"{"entries":["#, &list[..], b"]}"].concat().into()
 }
 
-/// The index of a line's entry, and its response of any status. It has none if it is to be sent
-/// alone.
+/// Parses one line of a pipeline response. Returns the index of the entry that the line belongs to,
+/// and the entry's response, which may have an error status.
+///
+/// The response is `None` if the server asks for the call to be sent individually.
 pub(super) fn parse_line(line: &[u8]) -> Result<(usize, Option<CallResponse>), Source> {
     let line: WireLine<'_> = serde_json::from_slice(line)?;
     if line.alone {
