@@ -55,9 +55,12 @@ impl ConnectionUrl {
     }
 
     /// Formats the connection URL as a string, including the secret.
+    ///
+    /// A connection URL has one scheme for all hosts. If any endpoint uses HTTPS, the scheme is
+    /// `k2vs`, so that the URL never downgrades an endpoint to plaintext.
     #[must_use]
     pub fn reveal(&self) -> String {
-        let scheme = if self.endpoint.starts_with("https:") {
+        let scheme = if self.endpoint.contains("https:") {
             "k2vs"
         } else {
             "k2v"
@@ -173,4 +176,15 @@ fn decoded(part: &str) -> Option<String> {
         return None;
     }
     Some(percent_decode_str(part).decode_utf8().ok()?.into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_of_mixed_endpoints_is_not_downgraded_to_plaintext() {
+        let url = ConnectionUrl::new("garage", "http://a,https://b", "id", "secret");
+        assert_eq!(url.reveal(), "k2vs://id:secret@a,b/");
+    }
 }
