@@ -97,19 +97,24 @@ impl<'r> EffectRunner<'r> {
         let EffectRunner {
             router,
             queues,
-            layout,
             shard,
+            ..
         } = self;
         router.counts().handovers += 1;
 
-        let leader_ranking = queues.finder().leader_ranking(router, layout, shard);
+        // The current layout is used, because the next leader may be a new replica that is missing
+        // from the read set with which this decision began.
+        let layout = router.layout();
+        let version = layout.version().number;
+
+        let leader_ranking = queues.finder().leader_ranking(router, &layout, shard);
         let deadline = resolve_deadline(&leader_ranking, takeover_ms);
         let mut others = leader_ranking.ranking();
         others.retain(|node| *node != router.node());
         let hand_over = queues.of(shard).begin_hand_over();
         Box::pin(async move {
             let request = Message::Resolve {
-                version: layout.version().number,
+                version,
                 shard,
                 register,
             };

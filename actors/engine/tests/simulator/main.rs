@@ -166,6 +166,14 @@ fn a_day_that_loses_nothing_costs_nothing() {
     ));
 }
 
+/// Regression: a sole replica found nobody to hand its proposal over to after the shard had gained
+/// replicas, and competed with the new leader until the request timed out.
+#[test]
+#[ignore = "long: run `.ci/run simulator`"]
+fn a_leader_hands_its_proposal_over_to_a_new_replica() {
+    assert_all_hold("--scenario Days --seed 15100093 --flush-us 91000");
+}
+
 #[test]
 fn real_nodes_take_over_quickly_after_each_fault() {
     assert_all_hold(tried(
