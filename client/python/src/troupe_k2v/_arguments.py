@@ -1,10 +1,10 @@
-"""Checks what callers pass, before anything is sent. A wrong argument raises `InvalidRequest`.
+"""Validates the arguments of public methods before any request is sent. An invalid argument raises `InvalidRequest`.
 
-An optional bound, token, condition or expiry is left out, and is never `None`. A variable that is `None` by mistake
-would otherwise delete or overwrite more than was meant.
+An optional range bound, token, condition or expiry must be omitted, and `None` is rejected. Otherwise a variable that
+is `None` by mistake would delete or overwrite more than the caller intended.
 
-Use what a check returns: it is a plain string or number. A subclass, such as an enum, may be formatted as its name in
-a URL and as its value in JSON.
+Always use the value that a validator returns, which is a plain string or number. An instance of a subclass, such as an
+enum member, may be formatted as its name in a URL but as its value in JSON.
 """
 
 import enum
@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 
 class Omitted(enum.Enum):
-    """The default of an optional argument."""
+    """The type of `OMITTED`, the default value that marks an optional argument as not given."""
 
     OMITTED = enum.auto()
 
@@ -41,18 +41,20 @@ class Never(enum.Enum):
 OMITTED: Final = Omitted.OMITTED
 
 DELETE: Final = Delete.DELETE
-"""Deletes the item, as the result of the function of `update` or `resolve`, or as the value of a `Write`."""
+"""Marker that deletes an item. Return it from the callback of `update` or `resolve`, or use it as the value of a
+`Write`.
+"""
 
 NEVER: Final = Never.NEVER
-"""As `expires_in` or `expires_at`: the value does not expire."""
+"""Pass this as `expires_in` or `expires_at` for a value that does not expire."""
 
 Duration: TypeAlias = float | timedelta
-"""Seconds, or a `timedelta`. An expiry is rounded up to milliseconds."""
+"""A duration in seconds, or a `timedelta`. When used as an expiry, it is rounded up to whole milliseconds."""
 
 ExpiresIn: TypeAlias = Duration | Never | Omitted
 
 ExpiresAt: TypeAlias = float | datetime | Never | Omitted
-"""Unix seconds, or a `datetime` with a time zone. It is rounded up to milliseconds."""
+"""An expiry time in Unix seconds, or a `datetime` with a time zone. The time is rounded up to whole milliseconds."""
 
 
 def check(name: str, value: object, kind: type[T]) -> T:
@@ -64,7 +66,7 @@ def check(name: str, value: object, kind: type[T]) -> T:
 
 
 def key(name: str, value: object) -> str:
-    """A string that is not empty."""
+    """Checks that the argument `name` is a non-empty string, and returns it as a plain `str`."""
     text = value if type(value) is str else check(name, value, str)
     if not text:
         raise InvalidRequest(f"{name} must not be empty")
@@ -72,7 +74,10 @@ def key(name: str, value: object) -> str:
 
 
 def subject(value: object) -> str:
-    """Delegating sends nothing, so without this check only the holder would learn of the mistake."""
+    """Validates and returns the subject (the name of the recipient) of temporary credentials.
+
+    `delegate` sends no request, so without this check an invalid subject would fail only when the credentials are used.
+    """
     text = key("subject", value)
     is_plain = all(unicodedata.category(character) not in ("Cc", "Cs") for character in text)
     if not is_plain or len(text.encode()) > limits.SUBJECT_BYTES_MAX:
@@ -118,13 +123,16 @@ def elements(name: str, value: Iterable[T]) -> list[T]:
 
 
 def bounds(prefix: object, start: object, end: object) -> dict[str, str]:
-    """The bounds of a range that are given, by their names."""
+    """Validates the bounds of a key range, and returns a dict of the bounds that were given, keyed by argument name."""
     named = {"prefix": prefix, "start": start, "end": end}
     return {name: check(name, value, str) for name, value in named.items() if value is not OMITTED}
 
 
 def bounds_to_delete(prefix: object, start: object, end: object) -> dict[str, str]:
-    """Like `bounds`, but none may be empty: an empty prefix or start includes every key."""
+    """Validates the bounds of a key range to delete, and returns a dict of the bounds that were given.
+
+    Unlike `bounds`, rejects empty strings, because an empty prefix or start would match every key.
+    """
     return {name: key(name, value) for name, value in bounds(prefix, start, end).items()}
 
 
@@ -140,27 +148,33 @@ def seconds_or_zero(name: str, value: object) -> float:
 
 
 def rounded(time: float) -> float:
-    """Positive seconds, rounded up to milliseconds. The error of a binary fraction, as in 1.1, adds none."""
+    """Rounds a positive time in seconds up to whole milliseconds, and returns it in seconds.
+
+    Floating-point error, as in `1.1 * 1000`, does not add an extra millisecond.
+    """
     milliseconds = max(1, math.ceil(round(time * 1000, 2)))
     return milliseconds / 1000 if milliseconds % 1000 else milliseconds // 1000
 
 
 def span(name: str, value: object, years_max: int = limits.VALUE_YEARS_MAX) -> float:
-    """A time from now on, as the API takes it."""
+    """Validates a positive duration of at most `years_max` years. Returns it in seconds, rounded up to milliseconds."""
     if (number := seconds(name, value)) > years_max * 366 * 86_400:
         raise _too_long(name, number, "a year" if years_max == 1 else f"{years_max} years")
     return rounded(number)
 
 
 def delay(name: str, value: object) -> float:
-    """The time until a job is due."""
+    """Validates the delay or lease duration of a queue job. Returns it in seconds, rounded up to milliseconds."""
     if (number := seconds(name, value)) > limits.DELAY_DAYS_MAX * 86_400:
         raise _too_long(name, number, f"{limits.DELAY_DAYS_MAX} days")
     return rounded(number)
 
 
 def expiry(expires_in: ExpiresIn, expires_at: ExpiresAt) -> dict[str, float]:
-    """The API's field `ttl` or `expires`, or neither for a value that does not expire."""
+    """Converts the expiry arguments of a write to the API field `ttl` or `expires`.
+
+    Returns an empty dict if the value does not expire. Raises `InvalidRequest` if both arguments are given.
+    """
     if expires_in is not OMITTED and expires_at is not OMITTED:
         raise InvalidRequest("a write takes expires_in or expires_at, not both")
     if expires_in is not OMITTED and expires_in is not NEVER:
@@ -193,6 +207,6 @@ def _too_long(name: str, number: float, longest: str) -> InvalidRequest:
 
 
 def _wrong_type(name: str, value: object, expected: str) -> InvalidRequest:
-    # Not the value itself, which may be a secret.
+    # Report only the type, because the value may be a secret.
     found = "None: pass a value, or leave an optional argument out" if value is None else type(value).__name__
     return InvalidRequest(f"{name} must be {expected}, not {found}")

@@ -1,4 +1,4 @@
-"""The client for asyncio: a driver for the operations' effects, and the classes whose methods use it."""
+"""The asyncio client: the driver that performs the effects (I/O and waits) of operations, and the public classes."""
 
 import asyncio
 import functools
@@ -42,7 +42,10 @@ S = TypeVar("S")
 
 
 class LoopState:
-    """What the calls of a bucket share. It serves one event loop, so a bucket gets a new one in the next."""
+    """The concurrency limits and pipelining state that a bucket's calls share within one event loop.
+
+    A bucket gets a new `LoopState` when it is used in a different event loop.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
@@ -51,7 +54,10 @@ class LoopState:
 
 
 class ThreadStates(threading.local):
-    """Loops in several threads may use one bucket at the same time, and must not replace each other's states."""
+    """The `LoopState` of each bucket, stored per thread.
+
+    Event loops in several threads may use one bucket at the same time, and must not replace each other's state.
+    """
 
     def __init__(self) -> None:
         self.by_caller = weakref.WeakKeyDictionary[Caller, LoopState]()
@@ -69,7 +75,10 @@ def _state(caller: Caller) -> LoopState:
 
 
 async def _run(caller: Caller, operation: Generator[Any, Any, Any]) -> Any:
-    """Performs effects until the operation emits or ends. Returns the `Emit`, or the operation's result."""
+    """Runs `operation`, performing the effects that it yields, until it emits a stream element or finishes.
+
+    Returns the `Emit` that holds the element, or the operation's return value.
+    """
     state = _state(caller)
     lines = state.lines
     admitted: CallQueue | None = None
@@ -102,7 +111,9 @@ async def _run(caller: Caller, operation: Generator[Any, Any, Any]) -> Any:
 
 
 async def _enter(loop: asyncio.AbstractEventLoop, line: asyncio.Semaphore, effect: Admit) -> bool:
-    """False if the call's time has run out in the line."""
+    """Waits for a concurrency slot in the semaphore `line`. Returns false, with no slot, if the deadline
+    passes first.
+    """
     if not line.locked():
         return await line.acquire()
     timer: asyncio.TimerHandle
@@ -135,7 +146,7 @@ async def _perform(loop: asyncio.AbstractEventLoop, caller: Caller, effect: Effe
     elif isinstance(effect, Connect):
         return await _connect(loop, effect)
     elif isinstance(effect, Ask):
-        # The task's timer keeps it from being collected.
+        # The task is not garbage collected, because its timeout timer references it.
         loop.create_task(_ask(effect)).add_done_callback(functools.partial(_settle, effect.future))
     elif isinstance(effect, Join):
         await _within(effect.timeout, _join(loop, effect.future))
@@ -145,7 +156,7 @@ async def _perform(loop: asyncio.AbstractEventLoop, caller: Caller, effect: Effe
 
 
 def _within(timeout: float, awaitable: Awaitable[T]) -> Awaitable[T]:
-    """A timer is a large part of a call's cost, so an endless wait gets none."""
+    """Wraps `awaitable` in a timeout, unless `timeout` is infinite: a timer is a large part of a call's CPU cost."""
     return awaitable if timeout == math.inf else _timed(timeout, awaitable)
 
 
@@ -155,7 +166,10 @@ async def _timed(timeout: float, awaitable: Awaitable[T]) -> T:
 
 
 async def _send(loop: asyncio.AbstractEventLoop, effect: Send) -> None:
-    """Most requests fit into the socket's buffer, and need no timer."""
+    """Writes all of `effect.data` to the socket.
+
+    Tries a non-blocking write first, because most requests fit into the socket buffer and then need no timer.
+    """
     try:
         sent = effect.socket.send(effect.data)
     except BlockingIOError:
@@ -173,12 +187,13 @@ async def _receive(loop: asyncio.AbstractEventLoop, caller: Caller, effect: Rece
 
     with suppress(BlockingIOError):
         data = effect.socket.recv(limits.CHUNK_BYTES)
-        # Otherwise a fast node would keep all other tasks from running.
+        # Yield to the event loop. Otherwise a fast node would starve all other tasks.
         await asyncio.sleep(0)
         return data
 
     async with asyncio.timeout(effect.timeout) as limit:
-        # Beside the read, because a cancelled `sock_recv` may lose data.
+        # Run the watchdog in a separate task instead of interrupting the read, because a cancelled `sock_recv` may lose
+        # data.
         if effect.is_frozen:
             guard = loop.call_later(limits.SILENCE_MAX, start_guard, effect.is_frozen)
         try:
@@ -197,7 +212,10 @@ async def _guard(caller: Caller, is_frozen: Watchdog, limit: asyncio.Timeout) ->
 
 
 async def _connect(loop: asyncio.AbstractEventLoop, effect: Connect) -> socket.socket:
-    """A plain socket. Unlike a transport, it is known to the event loop only while a call waits for it."""
+    """Opens a TCP connection, and returns a non-blocking socket.
+
+    Unlike an asyncio transport, a raw socket is registered with the event loop only while a call waits on it.
+    """
     with ExitStack() as unless_connected:
         tcp = unless_connected.enter_context(socket.socket(*effect.address[:3]))
         tcp.setblocking(False)
@@ -226,7 +244,9 @@ def _settle(future: Future[object], task: asyncio.Task[object]) -> None:
 
 
 async def _join(loop: asyncio.AbstractEventLoop, future: Future[Any]) -> None:
-    """Waits until `future` is done. `asyncio.wrap_future` would pass a cancellation on to the shared future."""
+    """Waits until `future` is done. Does not use `asyncio.wrap_future`, which would propagate a cancellation to the
+    shared future.
+    """
     done = asyncio.Event()
 
     def wake(_: object) -> None:
@@ -269,7 +289,7 @@ def as_stream(
 
 
 class AsyncPartition(_partition.BasePartition):
-    """The items of a bucket that share a partition key. `bucket[key]` makes one, without a request."""
+    """The items of a bucket that share a partition key. Get a partition with `bucket[key]`, which sends no request."""
 
     get = as_method(_partition.get)
     poll = as_method(_partition.poll)
@@ -295,10 +315,10 @@ class AsyncPartition(_partition.BasePartition):
 
 
 class AsyncBucket(_bucket.BaseBucket):
-    """A bucket, reached through one or several nodes of a cluster.
+    """An asyncio client for one bucket, which it reaches through one or more nodes of a cluster.
 
-    The tasks of one event loop may share it. It may then serve another loop, also in a forked process. A cancelled
-    write may or may not be stored.
+    The tasks of an event loop may share the client. It can later be used in another event loop, including in a forked
+    process. A cancelled write may or may not be stored.
     """
 
     def __getitem__(self, partition_key: str) -> AsyncPartition:
@@ -312,7 +332,7 @@ class AsyncBucket(_bucket.BaseBucket):
     watch = as_stream(_bucket.watch)
 
     async def aclose(self) -> None:
-        """Closes the connections of this process. Its calls and watches that are under way fail."""
+        """Closes this process's connections to the cluster. Calls and watches that are in flight fail."""
         self._caller.close()
 
     async def __aenter__(self) -> Self:
@@ -323,16 +343,17 @@ class AsyncBucket(_bucket.BaseBucket):
 
 
 class AsyncHeldLock(_lock.BaseHeldLock):
-    """One holder's time with a lock."""
+    """One acquisition of an `AsyncLock`. It remains valid until it is released or its lease expires."""
 
     renew = as_method(_lock.renew)
     release = as_method(_lock.release)
 
 
 class AsyncLock(_lock.BaseLock[AsyncHeldLock]):
-    """A lock that passes on when its holder's lease ends. It is not reentrant, and waiters are not served in order.
+    """A distributed lock that becomes free when its holder releases it or the holder's lease expires.
 
-    The object keeps no state of a holder, so tasks may share it.
+    The lock is not reentrant, and waiters are not served in order. The object stores no state about the holder, so
+    tasks may share it.
     """
 
     _partition_class, _held_lock_class = AsyncPartition, AsyncHeldLock
@@ -341,9 +362,10 @@ class AsyncLock(_lock.BaseLock[AsyncHeldLock]):
 
     @asynccontextmanager
     async def hold(self, *, wait: Duration | Omitted = OMITTED) -> AsyncIterator[AsyncHeldLock]:
-        """Holds the lock for a block, and renews it in a task. The block must not call `renew` or `release`.
+        """Holds the lock during an `async with` block, and renews the lease in a background task.
 
-        Raises `LockTimeout` if it cannot begin within `wait`, and `LockLost` at its end if the lease ended before.
+        The block must not call `renew` or `release`. Raises `LockTimeout` if the lock is not acquired within `wait`.
+        Raises `LockLost` at the end of the block if the lease ended before the block did.
         """
 
         async def keep() -> None:
@@ -357,7 +379,7 @@ class AsyncLock(_lock.BaseLock[AsyncHeldLock]):
             yield lease
         finally:
             until = _lock.held_until(lease)
-            # A renewal that is under way changes the ETag that the release needs, so it is not cancelled.
+            # Wait for a renewal in flight instead of cancelling it, because it changes the ETag that the release needs.
             done.set_result(None)
             await asyncio.wait([keeper])
             loss = await as_method(_lock.leave)(lease, until)
@@ -376,10 +398,11 @@ class AsyncJob(_queue.BaseJob):
 
 
 class AsyncQueue(_queue.BaseQueue[AsyncJob]):
-    """Jobs that are each delivered at least once. Iteration takes one at a time, and waits for more without end.
+    """A job queue with at-least-once delivery. `async for` takes one job at a time, and waits indefinitely for more.
 
-    It renews the job in a task until the next is asked for. In the main thread, an unhandled SIGTERM waits for that.
-    Renewals need the event loop, so a job must not block it for most of a lease.
+    During iteration, a background task renews the current job's lease until the next job is requested. If the loop runs
+    in the main thread and the application has no SIGTERM handler, SIGTERM is deferred until then. Renewals need the
+    event loop, so a job must not block the event loop for most of the lease duration.
     """
 
     _partition_class, _job_class = AsyncPartition, AsyncJob
@@ -417,7 +440,7 @@ class AsyncQueue(_queue.BaseQueue[AsyncJob]):
 
 
 class AsyncRateLimit(_rate_limit.BaseRateLimit):
-    """Allows each key `limit` hits in a window that begins with its first hit."""
+    """A fixed-window rate limiter. Allows each key `limit` hits in a window that begins with the key's first hit."""
 
     _partition_class = AsyncPartition
 

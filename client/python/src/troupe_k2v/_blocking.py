@@ -1,4 +1,4 @@
-"""The blocking client: a driver for the operations' effects, and the classes whose methods use it."""
+"""The blocking client: the driver that performs the effects (I/O and waits) of operations, and the public classes."""
 
 import functools
 import socket
@@ -34,7 +34,10 @@ S = TypeVar("S")
 
 
 def _run(operation: Generator[Any, Any, Any]) -> Any:
-    """Performs effects until the operation emits or ends. Returns the `Emit`, or the operation's result."""
+    """Runs `operation`, performing the effects that it yields, until it emits a stream element or finishes.
+
+    Returns the `Emit` that holds the element, or the operation's return value.
+    """
     try:
         effect = next(operation)
         while not isinstance(effect, Emit):
@@ -50,7 +53,10 @@ def _run(operation: Generator[Any, Any, Any]) -> Any:
 
 
 def _perform(effect: Effect) -> object:
-    """`Admit` and `Share` need no action, because each thread makes one call at a time."""
+    """Performs one effect with blocking I/O, and returns its result.
+
+    `Admit` (concurrency limiting) and `Share` (pipelining) are ignored, because each thread makes one call at a time.
+    """
     if isinstance(effect, Send):
         effect.socket.settimeout(effect.timeout)
         effect.socket.sendall(effect.data)
@@ -122,7 +128,7 @@ def as_stream(
 
 
 class Partition(_partition.BasePartition):
-    """The items of a bucket that share a partition key. `bucket[key]` makes one, without a request."""
+    """The items of a bucket that share a partition key. Get a partition with `bucket[key]`, which sends no request."""
 
     get = as_method(_partition.get)
     poll = as_method(_partition.poll)
@@ -148,9 +154,9 @@ class Partition(_partition.BasePartition):
 
 
 class Bucket(_bucket.BaseBucket):
-    """A bucket, reached through one or several nodes of a cluster.
+    """A blocking client for one bucket, which it reaches through one or more nodes of a cluster.
 
-    Threads may share it, and a forked process may go on using it: that process opens its own connections.
+    Threads may share the client. A forked process may keep using it, and then opens its own connections.
     """
 
     def __getitem__(self, partition_key: str) -> Partition:
@@ -164,7 +170,7 @@ class Bucket(_bucket.BaseBucket):
     watch = as_stream(_bucket.watch)
 
     def close(self) -> None:
-        """Closes the connections of this process. Its calls and watches that are under way fail."""
+        """Closes this process's connections to the cluster. Calls and watches that are in flight fail."""
         self._caller.close()
 
     def __enter__(self) -> Self:
@@ -175,16 +181,17 @@ class Bucket(_bucket.BaseBucket):
 
 
 class HeldLock(_lock.BaseHeldLock):
-    """One holder's time with a lock."""
+    """One acquisition of a `Lock`. It remains valid until it is released or its lease expires."""
 
     renew = as_method(_lock.renew)
     release = as_method(_lock.release)
 
 
 class Lock(_lock.BaseLock[HeldLock]):
-    """A lock that passes on when its holder's lease ends. It is not reentrant, and waiters are not served in order.
+    """A distributed lock that becomes free when its holder releases it or the holder's lease expires.
 
-    The object keeps no state of a holder, so threads may share it.
+    The lock is not reentrant, and waiters are not served in order. The object stores no state about the holder, so
+    threads may share it.
     """
 
     _partition_class, _held_lock_class = Partition, HeldLock
@@ -193,9 +200,10 @@ class Lock(_lock.BaseLock[HeldLock]):
 
     @contextmanager
     def hold(self, *, wait: Duration | Omitted = OMITTED) -> Iterator[HeldLock]:
-        """Holds the lock for a block, and renews it in a thread. The block must not call `renew` or `release`.
+        """Holds the lock during a `with` block, and renews the lease in a background thread.
 
-        Raises `LockTimeout` if it cannot begin within `wait`, and `LockLost` at its end if the lease ended before.
+        The block must not call `renew` or `release`. Raises `LockTimeout` if the lock is not acquired within `wait`.
+        Raises `LockLost` at the end of the block if the lease ended before the block did.
         """
 
         def keep() -> None:
@@ -210,7 +218,7 @@ class Lock(_lock.BaseLock[HeldLock]):
             yield lease
         finally:
             until = _lock.held_until(lease)
-            # A renewal that is under way changes the ETag that the release needs.
+            # Wait for a renewal in flight, because it changes the ETag that the release needs.
             done.set()
             keeper.join()
             loss = as_method(_lock.leave)(lease, until)
@@ -229,9 +237,10 @@ class Job(_queue.BaseJob):
 
 
 class Queue(_queue.BaseQueue[Job]):
-    """Jobs that are each delivered at least once. Iteration takes one at a time, and waits for more without end.
+    """A job queue with at-least-once delivery. Iteration takes one job at a time, and waits indefinitely for more.
 
-    It renews the job in a thread until the next is asked for. In the main thread, an unhandled SIGTERM waits for that.
+    During iteration, a background thread renews the current job's lease until the next job is requested. If the loop
+    runs in the main thread and the application has no SIGTERM handler, SIGTERM is deferred until then.
     """
 
     _partition_class, _job_class = Partition, Job
@@ -265,7 +274,7 @@ class Queue(_queue.BaseQueue[Job]):
 
 
 class RateLimit(_rate_limit.BaseRateLimit):
-    """Allows each key `limit` hits in a window that begins with its first hit."""
+    """A fixed-window rate limiter. Allows each key `limit` hits in a window that begins with the key's first hit."""
 
     _partition_class = Partition
 

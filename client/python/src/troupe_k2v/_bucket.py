@@ -1,4 +1,4 @@
-"""The operations on a bucket. `Bucket` and `AsyncBucket` make methods of them."""
+"""The operations on a bucket, written as generators. `Bucket` and `AsyncBucket` expose them as methods."""
 
 import math
 import os
@@ -29,7 +29,7 @@ URL = re.compile(rf"k2v(s?)://((?:(?!:){PART})+):({PART}+)@({HOST}(?:,{HOST})*)(
 
 
 class Options(TypedDict, total=False):
-    """Those of a bucket's constructor."""
+    """The keyword arguments that `from_url` and `from_env` pass on to the bucket's constructor."""
 
     timeout: float
     deadline: Duration
@@ -39,7 +39,7 @@ class Options(TypedDict, total=False):
 
 
 class BaseBucket:
-    """What the blocking and the asynchronous bucket share."""
+    """The common base class of `Bucket` and `AsyncBucket`."""
 
     @hiding_locals
     def __init__(
@@ -55,20 +55,24 @@ class BaseBucket:
         traceparent: Callable[[], str | None] | None = None,
         pipelining: bool = True,
     ) -> None:
-        """`timeout` is how many seconds a node may be silent. `tls` replaces the system's settings for `https`.
+        """Creates a client for the bucket `name`. Sends no request.
 
-        `credentials` may be a function, for an `AsyncBucket` also an `async` one. It is called before the first
-        request, and again when its credentials have expired or were revoked. After `AccessDenied` it is called at most
-        once in ten seconds, because their key may have been replaced. It runs in a thread of its own, and is
-        awaited for at most `timeout`. It raises `Denied` if the user is to get none; other failures are `Unavailable`.
+        `timeout` is the number of seconds that a node may stay silent before an attempt fails. `tls` replaces the
+        system's TLS settings for `https` endpoints.
 
-        `deadline` is how long a call may go on while no node makes progress, at most ten minutes. It covers
-        repetitions, rate limits and the wait behind other calls, but not polls, watches, or the time that a take is
-        asked to wait. A transaction, a conditional write or a take is repeated until then.
+        `credentials` may be a function that returns credentials. An `AsyncBucket` also accepts an `async` function. The
+        function is called before the first request, and again when the credentials have expired or been revoked. It is
+        also called after `AccessDenied`, at most once in ten seconds, because the access key may have been replaced. It
+        runs in its own thread, and the client waits for it for at most `timeout`. The function should raise `Denied` if
+        the user must not get credentials. Any other exception is reported as `Unavailable`.
+
+        `deadline` is how long a call may continue while no node makes progress, and is at most ten minutes. It covers
+        retries, rate limiting and queueing behind other calls. It does not cover polls, watches, or the `wait` of a
+        take. Transactions, conditional writes and takes are retried until the deadline.
 
         `traceparent` is called for each attempt, and returns the W3C trace context for the nodes' logs, or `None`.
 
-        With `pipelining`, the small reads and transactions of one turn of an event loop share a request.
+        With `pipelining`, small reads and transactions started in the same event loop iteration share one request.
         """
         endpoints = endpoints.split(",") if isinstance(endpoints, str) else endpoints
         self._caller = Caller(name, endpoints, credentials, region, timeout, deadline, tls, traceparent, pipelining)
@@ -77,14 +81,20 @@ class BaseBucket:
     @classmethod
     @hiding_locals
     def from_url(cls, url: str, name: str | Omitted = OMITTED, **options: Unpack[Options]) -> Self:
-        """The bucket `name`, or else that of `k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET`. `k2vs://` is for TLS."""
+        """Creates a client from a URL of the form `k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET`.
+
+        Use `k2vs://` for TLS. If `name` is given, it overrides the bucket name in the URL.
+        """
         bucket, endpoints, key, region = _parse_url(arguments.check("url", url, str))
         return cls(bucket if name is OMITTED else name, endpoints, key, region, **options)
 
     @classmethod
     @hiding_locals
     def from_env(cls, name: str | Omitted = OMITTED, **options: Unpack[Options]) -> Self:
-        """The bucket `name`, or else that of `K2V_URL` or `K2V_BUCKET`, by the variables that `troupe dev` prints."""
+        """Creates a client from the environment variables that `troupe dev` prints.
+
+        The bucket name is `name` if given, and otherwise comes from `K2V_URL` or `K2V_BUCKET`.
+        """
         if url := _optional("K2V_URL"):
             bucket, endpoints, key, region = _parse_url(url)
             if (others := _optional("K2V_ENDPOINT")) and not _origins(others) & _origins(endpoints):
@@ -111,15 +121,18 @@ class BaseBucket:
         bytes_per_second: int | Omitted = OMITTED,
         stored_bytes: int | Omitted = OMITTED,
     ) -> Credentials:
-        """Derives temporary credentials for the partitions whose keys begin with `prefix`, or for all.
+        """Derives temporary credentials for the partitions whose keys begin with `prefix`, or for all partitions.
 
-        They last at most a year, and never allow more than the access key does at the time of their use. No request is
-        made, so a wrong clock is corrected only if the bucket has made a call before.
+        The credentials last at most a year, and never allow more than the access key allows at the time they are used.
+        This method sends no request, so it compensates for a wrong local clock only if the client has made a call
+        before.
 
-        `subject` names who gets them, in 1 to 256 bytes without control characters. It grants nothing. All credentials
-        of a subject share its rates, and `revoke` can end them together. `stored_bytes` still counts the prefix.
+        `subject` names the recipient, in 1 to 256 bytes without control characters. It grants no access. All
+        credentials with the same subject share their rate limits, and `revoke` can revoke them together. `stored_bytes`
+        applies to the whole prefix even with a subject.
 
-        Their calls wait beyond the two rates. A write beyond `stored_bytes` is `Denied`, with the code `QuotaExceeded`.
+        Calls that exceed `requests_per_second` or `bytes_per_second` are delayed. A write that exceeds `stored_bytes`
+        raises `Denied` with the code `QuotaExceeded`.
         """
         if arguments.check("all_partitions", all_partitions, bool) == (prefix is not OMITTED):
             raise InvalidRequest("delegate takes either a prefix, or all_partitions=True for the whole bucket")
@@ -151,17 +164,17 @@ class BaseBucket:
 
 
 def write(self: BaseBucket, writes: Iterable[Write]) -> Steps[list[Version]]:
-    """Makes many writes in one request, and returns their versions in order.
+    """Sends a batch of writes in one request, and returns their versions in order.
 
-    The writes to one partition are stored together. If any has a condition, all must name the same partition, and
-    `PreconditionFailed` means that none was stored.
+    Writes to the same partition are stored atomically. If any write has a condition, all writes must be to the same
+    partition, and `PreconditionFailed` means that none was stored.
     """
     entries = list(arguments.elements("writes", writes))
     return self._caller.call(wire.batch_call(entries), lambda answer: wire.versions(answer, len(entries)))
 
 
 def read(self: BaseBucket, keys: Iterable[tuple[str, str]]) -> Steps[list[Item | None]]:
-    """Reads the items with these partition and sort keys in one request. One without a live value is `None`."""
+    """Reads items by (partition key, sort key) in one request. Returns `None` for each item without a live value."""
     pairs = [arguments.key_pair(pair) for pair in arguments.elements("keys", keys)]
     queries = [{"partitionKey": pk, "start": sk, "singleItem": True, "etags": True} for pk, sk in pairs]
 
@@ -173,9 +186,11 @@ def read(self: BaseBucket, keys: Iterable[tuple[str, str]]) -> Steps[list[Item |
 
 
 def revoke(self: BaseBucket, prefix: str | Omitted = OMITTED, *, subject: str | Omitted = OMITTED) -> Steps[None]:
-    """Ends the temporary credentials that this key has issued so far for this bucket. Later ones work.
+    """Revokes temporary credentials that this access key has issued so far for this bucket.
 
-    Give either exactly their `prefix`, which ends those with a subject too, or their `subject`, whatever the prefix.
+    Pass either `prefix` or `subject`. `prefix` revokes the credentials issued for exactly that prefix, with or without
+    a subject. `subject` revokes the credentials of that subject, whatever their prefix. Credentials issued later are
+    valid.
     """
     if (prefix is OMITTED) == (subject is OMITTED):
         raise InvalidRequest("revoke takes either a prefix or a subject")
@@ -209,15 +224,15 @@ def partitions(
 
 
 def delete_partitions(self: BaseBucket, prefix: str) -> Steps[int]:
-    """Deletes all partitions whose keys begin with `prefix`, which must not be empty. Returns how many items it found.
+    """Deletes all partitions whose keys begin with the non-empty `prefix`. Returns the number of items deleted.
 
-    It needs permission to read and to write them. Credentials for a part of the prefix see and delete only that part.
+    Requires read and write permission. Credentials that cover only part of the prefix see and delete only that part.
 
-    Revoke their writers first. To catch the writes that are still under way, it makes a further pass after a second,
-    and ends only when such a pass finds nothing. A write that is stalled for longer can still arrive. If the tenth
-    pass finds items, it raises `Conflict` with the code `StillWritten`.
+    Revoke the writers' credentials first. To catch writes that are still in flight, this method makes another pass
+    after one second, and returns only when such a pass finds nothing. A write that is stalled for longer can still
+    arrive. If the tenth pass finds items, raises `Conflict` with the code `StillWritten`.
 
-    After any error a part may be deleted. Call it again then.
+    After an error, some items may have been deleted. Call the method again to delete the rest.
     """
     prefix = arguments.key("prefix", prefix)
     deleted = 0
@@ -230,7 +245,7 @@ def delete_partitions(self: BaseBucket, prefix: str) -> Steps[int]:
         while page := (yield from index.next_page()):
             has_found = True
             body = wire.body([{"partitionKey": partition.partition_key} for partition in page])
-            # Unlike in `delete_range`, what a repetition finds besides is to be deleted too.
+            # Unlike in `delete_range`, a retry is safe: any new items that it finds should be deleted too.
             call = Call("POST", Safety.RETRYABLE_WRITE, query={"delete": ""}, body=body)
             deleted += yield from self._caller.call(call, lambda answer: sum(r["deletedItems"] for r in answer.json()))
 
@@ -266,13 +281,17 @@ def watch(
     prune: bool = False,
     on_interruption: Callable[[K2VError], object] | None = None,
 ) -> Stream[Change]:
-    """Streams the content of up to 64 partitions, of those with a `prefix`, or of all, then every change.
+    """Streams the current items of some partitions, and then every change to them.
 
-    A `Reset` comes first, then an `ItemChanged` for each item, then `Ready`. After a lost connection the watch calls
-    `on_interruption`, and resumes through the next endpoint. It may repeat an item and skip states in between, but
-    always delivers the latest. It raises an error only if that is permanent, or if it never connected.
+    Pass a list of up to 64 `partitions`, a `prefix` of partition keys, or `all_partitions=True`.
 
-    With `prune` and a list of partitions, an expired cursor brings only the changed items and `Prune`s, and no `Reset`.
+    The stream starts with a `Reset`, an `ItemChanged` for each item, and `Ready`. After a lost connection, the watch
+    calls `on_interruption` and resumes through the next endpoint. It may deliver an item twice and skip intermediate
+    states, but always delivers the latest state. It raises an error only if the error is permanent, or if the watch has
+    never connected.
+
+    With `prune` and a list of partitions, resuming from an expired cursor yields only the changed items and `Prune`
+    events, instead of a `Reset` and a full listing.
     """
     arguments.check("all_partitions", all_partitions, bool)
     if (partitions is not OMITTED) + (prefix is not OMITTED) + all_partitions != 1:
@@ -290,7 +309,10 @@ def watch(
 
 
 def _parse_url(url: str) -> tuple[str, str, Credentials, str]:
-    """The bucket, the endpoints, the key and the region. The error has no cause, which would show the secret."""
+    """Parses a connection URL into the bucket name, the endpoints, the credentials and the region.
+
+    Raises `InvalidRequest` without a chained cause, because the cause could reveal the secret.
+    """
 
     def decode(part: str) -> str:
         return unquote_to_bytes(part).decode()
@@ -312,7 +334,7 @@ def _parse_url(url: str) -> tuple[str, str, Credentials, str]:
 
 
 def _origins(endpoints: str) -> set[str]:
-    # An empty context, because loading the system's certificates is slow.
+    # Pass an empty TLS context, because loading the system's certificates is slow.
     return {Endpoint(text, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)).origin for text in endpoints.split(",")}
 
 

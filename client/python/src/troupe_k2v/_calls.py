@@ -1,6 +1,10 @@
-"""Sends one call: chooses the endpoint, signs, classifies failures, and repeats what may be repeated."""
+"""Executes API calls: chooses the endpoint, signs the request, classifies failures, and retries when that is safe.
 
-# Otherwise each call would evaluate the annotations of its inner functions.
+A *call* is one logical request, and an *attempt* is one try at sending it. A *probe* is an empty read that tests
+whether an endpoint responds.
+"""
+
+# Without this import, each call would evaluate the annotations of its inner functions.
 from __future__ import annotations
 
 import enum
@@ -45,32 +49,34 @@ T = TypeVar("T")
 TOKEN = "x-garage-causality-token"
 REQUEST_ID = "x-amz-request-id"
 FOREIGN = "InvalidResponse"
-"""The code of an answer that is not a node's, but that of a proxy or a captive portal."""
+"""The error code for a response that did not come from a Troupe node, but from a proxy or a captive portal."""
 
 ENDED_CREDENTIALS = ("ExpiredToken", "RevokedToken")
 
 PARSE_ERRORS = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
-"""What the parsers raise for a malformed answer."""
+"""The exceptions that the response parsers raise for a malformed response."""
 
 
 class Safety(enum.Enum):
-    """What repeating a call that may have been received can do."""
+    """Classifies a call by what can happen if it is retried after a node may already have received it."""
 
     READ = enum.auto()
     RETRYABLE_WRITE = enum.auto()
-    """At worst, it stores the same value twice."""
+    """A write that is safe to retry. At worst, a retry stores the same value twice."""
     SINGLE_WRITE = enum.auto()
-    """It may add a sibling, or delete more items."""
+    """A write that is not safe to retry, because a retry may add a duplicate sibling or delete more items."""
     IDENTIFIED_WRITE = enum.auto()
-    """Nothing: all copies carry one request id, and get the same outcome."""
+    """A write with an idempotency key. It is safe to retry: it is applied at most once, and all attempts get the same
+    result.
+    """
 
 
 @dataclass(slots=True)
 class InDoubt:
-    """Tells an operation that breaks off its calls whether one of its writes may have been applied.
+    """Tracks whether a write may have been applied, for an operation that can abandon its call midway.
 
-    `Caller` enters each copy that it sends, and withdraws one that is refused. The operation clears the id once it has
-    dealt with the outcome.
+    `Caller` sets `idempotency_key` before it sends each attempt, and restores the previous value if the write is
+    definitely rejected. The operation clears the key once it has handled the result.
     """
 
     idempotency_key: str | None = None
@@ -78,7 +84,7 @@ class InDoubt:
 
 @dataclass(slots=True)
 class Call:
-    """A request before it is addressed and signed."""
+    """An API request before an endpoint is chosen for it and it is signed."""
 
     method: str
     safety: Safety
@@ -87,47 +93,59 @@ class Call:
     headers: Mapping[str, str] = field(default_factory=dict)
     body: bytes = b""
     waits: float = 0
-    """How long a poll, a take or a watch may wait for a change. Such a call does not count against `CALLS_MAX`."""
+    """The seconds that a poll, take or watch may wait for a change. A waiting call does not count against
+    `CALLS_MAX`.
+    """
     cut_short: Callable[[], Any] | None = None
-    """Gives the result if renewable credentials end during that wait. A copy would wait anew, and not for the rest."""
+    """Produces the call's result if renewable credentials become invalid while the node waits for a change.
+
+    The call is not retried in that case, because a retry would wait for the full time again instead of the remainder.
+    """
     deadline: float | None = None
-    """For how many seconds the call may go on without progress, in place of the bucket's setting."""
+    """The number of seconds that the call may continue without progress. Overrides the bucket's `deadline`."""
     is_repeated: bool = True
-    """If not, the first failure is final."""
+    """Whether the call is retried after a transient failure. If false, the first such failure is raised."""
     line: CallQueue = CallQueue.USUAL
     idempotency_key: str | None = None
-    """`Caller` gives an identified write a new one, unless it has that of an earlier call, which it repeats."""
+    """The idempotency key of an `IDENTIFIED_WRITE`. `Caller` generates it, unless it is preset to retry an earlier
+    call.
+    """
     in_doubt: InDoubt | None = None
     may_share: bool = False
-    """Whether it is a ReadItem or a Transact that may travel in a pipeline."""
+    """Whether the call is a ReadItem or Transact request that may be pipelined with other calls."""
     traceparent: str | None = None
     access_key_id: str | None = None
-    """The key that has signed the last copy."""
+    """The id of the access key that signed the most recent attempt."""
     is_bound_to_key: bool = False
-    """Whether a copy with its request id may have been applied. Under another key that id would be applied again."""
+    """Whether retries must be signed with the same access key, because an earlier attempt may have been applied.
+
+    Under a different access key, the same idempotency key would not prevent the write from being applied twice.
+    """
 
     @property
     def upload_time(self) -> int:
-        """How long the body may take to reach a node. Buffers on the way hide its progress from the client."""
+        """The seconds allowed for the body to reach a node. Network buffers hide the actual progress from
+        the client.
+        """
         return len(self.body) // limits.UPLOAD_BYTES_PER_SECOND_MIN
 
     @property
     def is_upload(self) -> bool:
-        """Whether the call waits in the line of uploads."""
+        """Whether the call is an ordinary call with a large body, which must wait in the `UploadQueue`."""
         return self.upload_time > 0 and self.line is CallQueue.USUAL and not self.waits
 
     def with_id(self) -> tuple[Mapping[str, str], bytes]:
-        """The query and the body as they are sent."""
+        """Returns the query and the body to send, with the idempotency key added if the call has one."""
         if not self.idempotency_key:
             return self.query, self.body
         if self.body.startswith(b"{"):
             return self.query, b'{"id":"%b",%b' % (self.idempotency_key.encode(), self.body[1:])
-        # The body of a batch is a list, which has no place for it.
+        # The body of a batch is a JSON list, so the idempotency key goes into the query string.
         return {**self.query, "id": self.idempotency_key}, self.body
 
 
 MOVABLE = (Safety.READ, Safety.IDENTIFIED_WRITE)
-"""The calls that leave a silent node. Others wait for their answer."""
+"""The kinds of call that fail over when their node stops responding. Other calls keep waiting for the response."""
 
 PROBE = Call("POST", Safety.READ, query={"search": ""}, body=b"[]")
 
@@ -137,16 +155,16 @@ class Answer:
     status: int
     headers: Mapping[str, str]
     body: object
-    """The bytes, or from a pipeline the JSON that was parsed with its line."""
+    """The raw body bytes, or the already parsed JSON if the response was part of a pipeline response."""
     head_at: float
-    """The Unix time at which the head arrived, by this machine's clock."""
+    """The Unix time at which the response headers arrived, by the local clock."""
 
     def json(self) -> Any:
         return json.loads(self.body.decode()) if isinstance(self.body, bytes) else self.body
 
 
 class WrongClock(Denied):
-    """A node refused the date of a signature, and named its own time."""
+    """A node rejected a signature because of clock skew. `server_time` is the node's time in Unix seconds."""
 
     def __init__(self, message: str, server_time: float = 0) -> None:
         super().__init__(message, code="RequestTimeTooSkewed", status=403)
@@ -154,20 +172,20 @@ class WrongClock(Denied):
 
 
 class WrongRegion(InvalidRequest):
-    """A node refused the region of a signature, and named its own."""
+    """A node rejected a signature because it names the wrong region. `region` is the region that the node expects."""
 
     region = ""
 
 
 class Endpoint:
-    """A node's address, the connections to it, and when it last answered."""
+    """A node's address, its connection pool, and the time of its last response."""
 
     def __init__(self, text: str, tls: ssl.SSLContext | None) -> None:
         try:
             url = urlsplit(arguments.check("an endpoint", text, str).strip())
             name, port = (url.hostname or "").encode("idna").decode(), url.port
         except ValueError:
-            # The cause may repeat a secret.
+            # Drop the cause, whose message may contain a secret.
             raise InvalidRequest("an endpoint is not a URL such as http://localhost:3904") from None
         default_port = {"http": 80, "https": 443}.get(url.scheme)
         if not default_port or not name or "@" in url.netloc or url.path not in ("", "/") or url.query or url.fragment:
@@ -178,31 +196,36 @@ class Endpoint:
         self.pool = Pool(name, default_port if port is None else port, tls)
         self.answered_at = float("-inf")
         self.probe_failure = ""
-        """The message of the last probe that failed."""
+        """The error message of the last failed probe (health check) of this endpoint."""
         self.pipelines_from = float("-inf")
-        """Until the monotonic clock shows this, calls travel alone."""
+        """The monotonic time before which calls to this endpoint are not pipelined, because it rejected a pipeline."""
 
 
 @dataclass(slots=True)
 class SharedAttempt(Share):
-    """The attempt that a `Share` sends."""
+    """The effect that asks the driver to send one attempt of `call` to `endpoint`, pipelined with concurrent calls."""
 
     caller: Caller
-    """Not always that of the operation: dead letters may go to another bucket."""
+    """The `Caller` that makes the call. It can differ from the operation's, since dead letters may go to another
+    bucket.
+    """
     endpoint: Endpoint
     call: Call
     silence_max: float
 
 
 class Throttle:
-    """The pauses after 429s. None ends after the monotonic clock shows `until`."""
+    """Backs off after 429 (`SlowDown`) responses, but never beyond the monotonic time `until`."""
 
     def __init__(self, until: float) -> None:
         self.until = until
         self._refusals = 0
 
     def wait_out(self, error: K2VError) -> Steps[bool]:
-        """False at once if `error` is no 429, or asks for more time than is left."""
+        """If `error` is a `SlowDown`, waits for its `retry_after` plus random jitter, and returns true.
+
+        Returns false immediately for any other error, or if `retry_after` would end after `self.until`.
+        """
         if not isinstance(error, SlowDown) or (spare := self.until - time.monotonic() - error.retry_after) < 0:
             return False
         self._refusals += 1
@@ -212,14 +235,18 @@ class Throttle:
 
 
 class Reporter:
-    """Receives the errors that a queue or a lock does not raise. By default it logs a warning."""
+    """Reports the errors that a queue or a lock handles without raising: to `callback`, or else as a logged warning."""
 
     def __init__(self, callback: Callable[[K2VError], object] | None) -> None:
         self.report = callback or partial(logging.getLogger("troupe_k2v").warning, "going on after an error: %s")
         arguments.function("on_interruption", self.report)
 
     def outlast(self, until: float, in_doubt: InDoubt, attempt: Callable[[], Steps[T]]) -> Steps[T]:
-        """Repeats `attempt` after each error that may pass before the monotonic clock shows `until`."""
+        """Runs `attempt`, and retries it with backoff after `Unavailable` or `OutcomeUnknown`, reporting each such
+        error.
+
+        Raises the error instead if the backoff would last until the monotonic time `until` or longer.
+        """
 
         def overdue(why: str) -> K2VError:
             kind = OutcomeUnknown if in_doubt.idempotency_key else Unavailable
@@ -240,19 +267,28 @@ class Reporter:
 
 
 class LineProgress:
-    """When the calls of a bucket last made progress. Until then, the wait in line does not count against a deadline."""
+    """Tracks when any call of a bucket last made progress.
+
+    The time that a call spends queued before that moment does not count against its deadline.
+    """
 
     def __init__(self) -> None:
         self._served_at = -math.inf
         self._uploads_until = -math.inf
 
     def record_service(self) -> None:
-        """A node has sent the outcome of a call, or a part of it. A 5xx or a probe's answer is none."""
+        """Records that a node has sent all or part of a call's result. 5xx responses and probe responses do
+        not count.
+        """
         self._served_at = time.monotonic()
 
     def record_upload(self, call_began_at: float, seconds: float) -> None:
-        """Buffers on the way hide the progress of an upload, so it is assumed for `seconds`."""
-        # Not from now, or else each upload to a silent store would excuse the next one.
+        """Records the start of an upload, which is assumed to make progress for `seconds`.
+
+        The actual progress is unknown, because network buffers hide it from the client.
+        """
+        # Do not count from now. Otherwise each upload to an unresponsive cluster would extend the next upload's
+        # deadline.
         self._uploads_until = max(self._uploads_until, max(call_began_at, self._served_at) + seconds)
 
     def latest(self) -> float:
@@ -260,12 +296,14 @@ class LineProgress:
 
 
 class Attempts:
-    """The failed attempts of one call. It decides whether another follows, and which error the caller sees."""
+    """The retry state of one call. Decides whether to retry after a failure, and which error to raise otherwise."""
 
     def __init__(self, call: Call, timeout: float, deadline: float) -> None:
         self.failures = 0
         self.was_received = call.idempotency_key is not None
-        """Whether a copy of a write may have reached a node. From then on its id must stay."""
+        """Whether an attempt of the write may have reached a node. From then on, the idempotency key must
+        not change.
+        """
         self.unknown: OutcomeUnknown | None = None
         """The error of the last attempt that may have been applied."""
         self._call = call
@@ -278,23 +316,26 @@ class Attempts:
         if self._has_id:
             self._ends_at = min(self._ends_at, self._began_at + limits.DEADLINE_MAX)
         elif call.waits:
-            # A poll or a watch is silent by design, so its timeout and its attempts bound it.
+            # A poll or a watch is silent by design, so it has no deadline. Its timeout and the attempt limit bound it.
             self._ends_at = math.inf
         self._reserved = max(0, self._ends_at - self._began_at - deadline) if call.is_upload else 0
-        """The seconds that are set aside for sending the body, so that an upload does not spend them on credentials."""
+        """The seconds of the deadline reserved for sending an upload's body, so that waiting for credentials cannot use
+        them.
+        """
         self.ready_at = self._began_at
-        """When the call began, or when it last received credentials that it had waited for as an upload."""
+        """The monotonic time at which the call began or, for an upload, last finished waiting for credentials."""
         self.has_started = False
         """Whether `start` has been called."""
         self._last: K2VError | None = None
         self._in_doubt_before = call.in_doubt.idempotency_key if call.in_doubt else None
-        # The last attempt needs its share too: a write that is cut short has an unknown outcome.
+        # Leave enough time for one last attempt, because a write that is cut short has an unknown outcome.
         self.throttle = Throttle(time.monotonic() + deadline - self._share)
 
     def admit(self, line: CallQueue | Upload | None, progress: LineProgress, since: float | None = None) -> Steps[None]:
-        """Waits for a place in the line, and raises if the deadline passes there.
+        """Waits for a concurrency slot in the queue `line`. Raises `Unavailable` if the deadline passes first.
 
-        The time in line counts from `since`, if that is given.
+        Queueing time during which other calls made progress is added to the deadline. The queueing time counts from the
+        monotonic time `since`, or from now if `since` is `None`.
         """
         queued_at = time.monotonic() if since is None else since
 
@@ -305,7 +346,7 @@ class Attempts:
             return max(0, self._ends_at + excused() - time.monotonic())
 
         if isinstance(line, Upload):
-            # The operation may still have the place of an earlier call, such as the read of an `update`.
+            # Release any slot that the operation still holds from an earlier call, such as the read of an `update`.
             yield Admit(None, time_left)
             has_given_up = not (yield from line.enter(time_left))
         else:
@@ -318,14 +359,16 @@ class Attempts:
         self.throttle.until += seconds
 
     def start(self, progress: LineProgress) -> None:
-        """Records that an attempt has its place and its credentials, and releases the time for sending the body."""
+        """Records that an attempt has its concurrency slot and credentials, and frees the time reserved for
+        the upload.
+        """
         self.has_started = True
         self._reserved = 0
         if self._call.upload_time:
             progress.record_upload(self.ready_at, self._call.upload_time)
 
     def timeout(self) -> float:
-        """How long the node of the next attempt may be silent."""
+        """Returns the timeout of the next attempt: the number of seconds that the node may stay silent."""
         allowed = min(self._share + self._waits, self.remaining()) if self._has_id else self.remaining()
         return min(self._timeout + self._waits, max(limits.ATTEMPT_TIMEOUT_MIN, allowed))
 
@@ -334,13 +377,15 @@ class Attempts:
         return replace(backoff(self.failures, limits.BACKOFF_BASE, longest), cause=self._last)
 
     def cancel_if_refused(self, error: K2VError) -> None:
-        """Updates the call's `in_doubt` after an attempt has failed."""
+        """Restores the call's `in_doubt` marker after a failed attempt, unless some attempt may have been applied."""
         may_be_applied = self.unknown or isinstance(error, OutcomeUnknown)
         if self._call.in_doubt and not may_be_applied:
             self._call.in_doubt.idempotency_key = self._in_doubt_before
 
     def raise_if_final(self, error: K2VError, knows_cluster: bool) -> None:
-        """Counts a failure, and raises the call's error unless another attempt is to follow."""
+        """Records a failed attempt. Returns if the call should be retried, and otherwise raises the call's
+        final error.
+        """
         self.failures += 1
         self._last = error
         if isinstance(error, OutcomeUnknown):
@@ -350,7 +395,8 @@ class Attempts:
         self.was_received |= bool(self.unknown or (error.status and not was_turned_away))
         if is_transient(error) and self._call.is_repeated and self._may_retry(knows_cluster):
             return
-        # A later refusal does not undo a copy that may have been applied, unless it is that copy's own outcome.
+        # A later rejection does not undo an earlier attempt that may have been applied, unless the rejection is that
+        # attempt's own stored result.
         if self.unknown and self.unknown is not error and not (self._has_id and _is_recorded(error)):
             raise self.unknown from error
         raise error
@@ -364,7 +410,9 @@ class Attempts:
         return has_attempts and not (self.unknown and self._call.safety is Safety.SINGLE_WRITE)
 
     def cutoff(self) -> float:
-        """Returns when a step that begins now must end: at the deadline, but not before `ATTEMPT_TIMEOUT_MIN`."""
+        """Returns the monotonic time by which a step must end: the deadline, but at least `ATTEMPT_TIMEOUT_MIN` from
+        now.
+        """
         return max(self._ends_at, time.monotonic() + limits.ATTEMPT_TIMEOUT_MIN)
 
     def remaining(self) -> float:
@@ -373,9 +421,9 @@ class Attempts:
 
 
 class Caller:
-    """Makes the calls to one bucket. They go to the nearest endpoint, and move to another if it fails or is silent.
+    """Sends the calls of one bucket to the nearest endpoint, and fails over if that endpoint fails or stops responding.
 
-    Threads share it without a lock: a race can only make a call try an endpoint once more.
+    Threads share a `Caller` without a lock, because a race can only make a call try an endpoint one extra time.
     """
 
     def __init__(
@@ -411,41 +459,49 @@ class Caller:
         self._deadline = arguments.seconds("deadline", deadline)
         if self._deadline > limits.DEADLINE_MAX:
             raise InvalidRequest("deadline must be at most ten minutes: a cluster forgets a request id after that")
-        # Once a node has answered, a refused connection is an outage, and not a wrong address.
+        # Once any node has responded, a refused connection indicates an outage rather than a wrong address.
         self._knows_cluster = False
         self._progress = LineProgress()
         self._uploads = UploadQueue()
         self._clock_offset = 0.0
-        # Kept apart, so that the `Date` of a proxy with a wrong clock spoils no signature.
+        # Separate from `_clock_offset`, so that the `Date` header of a proxy with a wrong clock cannot break
+        # signatures.
         self._date_offset = 0.0
         self._last_signer: Signer | None = None
 
     def now(self) -> int:
-        """The cluster's time in Unix seconds: that of this machine, unless a node has refused it."""
+        """Returns the Unix time in seconds for signatures: the local clock, corrected if a node has reported clock
+        skew.
+        """
         return int(time.time() + self._clock_offset)
 
     def now_ms(self) -> int:
         return int((time.time() + self._clock_offset) * 1000)
 
     def node_time(self) -> float:
-        """Unix seconds for request ids and expiries: those of this machine, unless the last `Date` was far off."""
+        """Returns the estimated cluster time in Unix seconds, for idempotency keys and expiries.
+
+        This is the local clock, corrected by the last `Date` response header if that differed by more than
+        `CLOCK_ERROR_MAX`.
+        """
         return time.time() + self._date_offset
 
     def has_answer_since(self, moment: float) -> bool:
-        """Whether an endpoint has answered since this time of the monotonic clock."""
+        """Returns whether any endpoint has responded since the monotonic time `moment`."""
         return any(endpoint.answered_at > moment for endpoint in self._endpoints)
 
     def call(self, call: Call, parse: Callable[[Answer], T]) -> Steps[T]:
-        """Makes a call, and parses its successful answer."""
+        """Sends `call` with retries and failover, and returns the result of `parse` for the successful response."""
 
         def attempt(endpoint: Endpoint, attempts: Attempts) -> Steps[T]:
-            # After a failure it travels alone, so that a call succeeds even where only pipelines fail.
+            # Retries are not pipelined, so that the call succeeds even if only pipeline requests fail.
             may_share = call.may_share and self._pipelining and not attempts.failures
             if may_share and time.monotonic() >= endpoint.pipelines_from:
                 if answer := (yield from _share(SharedAttempt(self, endpoint, call, attempts.timeout()))):
                     return self._accept(call, answer, parse)
 
-            # An upload on a slow link can look like a frozen node, so after a failure it gets its time.
+            # An upload on a slow link can look like a frozen node, so a retry gets the full upload time before it fails
+            # over.
             stays = call.upload_time if attempts.failures else 0
             with (yield from self._send(endpoint, call, attempts.timeout(), stays, attempts.cutoff())) as connection:
                 answer = yield from read_answer(call, connection, self._progress)
@@ -454,7 +510,7 @@ class Caller:
         return self._upload(call, attempt) if call.is_upload else self._repeat(call, attempt)
 
     def open_stream(self, call: Call) -> Steps[tuple[Endpoint, Connection]]:
-        """Makes a call, and leaves the body of its successful answer unread."""
+        """Opens an event stream with `call`. Returns the endpoint and the connection, with the response body unread."""
 
         def attempt(endpoint: Endpoint, _: Attempts) -> Steps[tuple[Endpoint, Connection]]:
             connection = yield from self._send(endpoint, call, call.waits)
@@ -474,7 +530,7 @@ class Caller:
             endpoint.pool.close()
 
     def avoid(self, endpoint: Endpoint) -> None:
-        """Moves on from an endpoint that failed, unless another call has done so."""
+        """Marks `endpoint` as failed and switches to the next endpoint, unless another call has already switched."""
         endpoint.answered_at = float("-inf")
         self._survey_backoff = limits.SILENCE_MAX
         if self._current is endpoint:
@@ -488,7 +544,7 @@ class Caller:
         return f"{endpoint.origin}{path}?{query}"
 
     def sign(self, endpoint: Endpoint, call: Call, credentials: Credentials) -> tuple[str, dict[str, str], bytes]:
-        """The target, the headers and the body of the call's request."""
+        """Signs `call` for `endpoint`, and returns the HTTP request target, headers and body."""
         query, body = call.with_id()
         body_hash = hashlib.sha256(body).hexdigest()
         headers = {**call.headers, "host": endpoint.host, "x-amz-content-sha256": body_hash}
@@ -502,12 +558,15 @@ class Caller:
         return f"{path}?{query_string}" if query else path, headers, body
 
     def watchdog(self, endpoint: Endpoint, call: Call, stays: float = 0) -> Watchdog | None:
-        """Tells when the call is to leave this endpoint for another, which it does not for `stays`."""
+        """Returns a check that tells whether `call` should fail over because `endpoint` has stopped responding.
+
+        The check is always false for the first `stays` seconds. Returns `None` if the call cannot fail over.
+        """
         may_move = len(self._endpoints) > 1 and call.safety in MOVABLE and call is not PROBE
         return partial(self._is_frozen, endpoint, call, time.monotonic() + stays) if may_move else None
 
     def _upload(self, call: Call, attempt: Callable[[Endpoint, Attempts], Steps[T]]) -> Steps[T]:
-        """Makes a call that waits in the line of uploads."""
+        """Runs a call with a large body, with retries. Each attempt first waits for its turn in the `UploadQueue`."""
         if self._uploads.is_inherited:
             self._uploads = UploadQueue()
         upload = Upload(self._uploads, len(call.body))
@@ -521,13 +580,16 @@ class Caller:
     def _repeat(
         self, call: Call, attempt: Callable[[Endpoint, Attempts], Steps[T]], upload: Upload | None = None
     ) -> Steps[T]:
-        """`attempt` sends one copy of the call."""
-        # A call that waits for a change gives up the place of an earlier one, such as the refused claim of a lock.
+        """Runs the retry loop of a call. Invokes `attempt`, which sends one request, until it succeeds or an error is
+        final.
+        """
+        # A call that waits for a change takes no slot, and releases the slot of an earlier call, such as a failed
+        # attempt to acquire a lock.
         line = upload or (None if call.waits else call.line)
         attempts = Attempts(call, self._timeout, call.deadline or self._deadline)
-        # Before the endpoint is chosen, so that a call in the line avoids one that fails meanwhile.
+        # Queue before choosing the endpoint, so that the call avoids an endpoint that fails while the call is queued.
         yield from attempts.admit(line, self._progress)
-        # Each pause gives up the place.
+        # Each backoff releases the call's concurrency slot, so the call must queue again afterwards.
         may_have_paused = False
         if self._is_survey_due():
             with suppress(Unavailable):
@@ -549,7 +611,8 @@ class Caller:
                 if len(self._endpoints) > 1:
                     endpoint = yield from self._endpoint_for(call, attempts)
 
-                # One call may need several corrections, as after the nodes' clocks were set. Each is tried once.
+                # A call may need several corrections, for example after the nodes' clocks were changed. Each kind is
+                # tried once.
                 corrected: set[type[K2VError]] = set()
                 while True:
                     call.traceparent = self._trace_context()
@@ -565,7 +628,8 @@ class Caller:
                             if not attempts.unknown:
                                 result: T = call.cut_short()
                                 return result
-                            # Only a copy tells what an earlier one has taken, and it may outlast its credentials too.
+                            # Only a retry reveals what an earlier attempt has taken. The retry may outlast its
+                            # credentials too.
                             if attempts.remaining():
                                 break
                             raise
@@ -597,13 +661,13 @@ class Caller:
                 yield attempts.pause()
 
     def _admit_upload(self, call: Call, upload: Upload, attempts: Attempts) -> Steps[Credentials]:
-        """Waits until an upload has both credentials and a place in line, and returns the credentials.
+        """Waits until an upload has both credentials and a slot in the upload queue, and returns the credentials.
 
-        The upload gives up its place while it waits for the function for credentials. Otherwise the uploads in line
-        would wait for the function one after another, or time out with an error that does not name the function.
+        The upload releases its slot while it waits for the credentials function. Otherwise the queued uploads would
+        wait for the function one after another, or time out with an error that does not mention the function.
         """
         while True:
-            # The wait for credentials counts as time in line, or else many renewals would use up the deadline.
+            # Waiting for credentials counts as queueing time. Otherwise many renewals would use up the deadline.
             since = time.monotonic()
             if not self.credentials.held:
                 upload.leave()
@@ -614,13 +678,17 @@ class Caller:
                 break
 
         if not attempts.has_started:
-            # An id that has aged in the line may expire before the call's deadline.
+            # Generate a new idempotency key, because a key that aged in the queue may expire before the call's
+            # deadline.
             self._identify(call, attempts)
             yield Progress(call.upload_time)
         return credentials
 
     def _correct(self, refusal: K2VError, credentials: Credentials, attempts: Attempts) -> bool:
-        """Learns from a refusal, and returns whether another copy of the call may be accepted."""
+        """Tries to fix the cause of a rejection, such as a wrong clock offset, region or expired credentials.
+
+        Returns whether a retry of the call may now be accepted.
+        """
         if isinstance(refusal, WrongClock):
             self._clock_offset = self._date_offset = refusal.server_time - time.time()
             return True
@@ -633,19 +701,27 @@ class Caller:
         return not attempts.was_received and refusal.code in ("IdempotencyKeyTooNew", "IdempotencyKeyExpired")
 
     def _renews(self, refusal: K2VError, credentials: Credentials) -> bool:
-        """Has the next request ask for new credentials, if these may have ended and there is a function for that."""
-        # A node does not reveal whether a key is deleted or only lacks a permission.
+        """Marks `credentials` for renewal if `refusal` shows that they may be invalid. Returns whether to retry the
+        call.
+
+        Returns false if the bucket has fixed credentials instead of a credentials function.
+        """
+        # A node does not reveal whether the access key was deleted or only lacks a permission.
         if refusal.code == "AccessDenied":
             return self.credentials.renew_denied(credentials)
         return refusal.code in ENDED_CREDENTIALS and self.credentials.renew(credentials)
 
     def _identify(self, call: Call, attempts: Attempts) -> None:
         if call.safety is Safety.IDENTIFIED_WRITE and not attempts.was_received:
-            # Not `random`, which an application may seed alike in all its processes.
+            # Avoid `random`, because an application may seed it identically in all its processes.
             call.idempotency_key = f"{int(self.node_time() * 1000)}-{os.urandom(16).hex()}"
 
     def _endpoint_for(self, call: Call, attempts: Attempts) -> Steps[Endpoint]:
-        """Probes first if the endpoint is untried, or if the call could not leave it while it is sent or afterwards."""
+        """Returns the endpoint for the next attempt, after probing to find one that responds if necessary.
+
+        Probes if the current endpoint is untried or has just failed. Also probes if the endpoint has not responded
+        recently and the call could not fail over once started, because it is a plain write or has a large body.
+        """
         endpoint, is_movable = self._current, call.safety in MOVABLE
         silence = time.monotonic() - endpoint.answered_at
         can_leave = is_movable and len(call.body) <= limits.CHUNK_BYTES and silence < math.inf
@@ -660,7 +736,11 @@ class Caller:
         return answering or endpoint
 
     def _is_frozen(self, endpoint: Endpoint, call: Call, not_before: float) -> Steps[bool]:
-        """Whether the endpoint misses a probe that another one answers. A busy cluster or a slow link is no reason."""
+        """Returns whether `endpoint` is frozen: it is silent, and misses a probe that another endpoint responds to.
+
+        A busy cluster or a slow link delays all endpoints, and so does not count. Always false before the monotonic
+        time `not_before`.
+        """
         if time.monotonic() < not_before:
             return False
         if time.monotonic() - endpoint.answered_at < min(call.waits + limits.SILENCE_MAX, limits.POLL_SILENCE_MAX):
@@ -684,7 +764,9 @@ class Caller:
         return now >= self._surveyed_at + self._survey_backoff
 
     def _survey(self) -> Steps[None]:
-        """Moves to an endpoint that is nearer, or as near and earlier in the list."""
+        """Probes the endpoints, and switches to one that responds faster, or equally fast and is earlier in
+        the list.
+        """
         current, now = self._current, time.monotonic()
         self._surveyed_at = now
         self._survey_backoff = min(self._survey_backoff * 2, limits.SURVEY_BACKOFF_MAX)
@@ -705,7 +787,8 @@ class Caller:
         except K2VError as error:
             endpoint.probe_failure = str(error)
             if is_transient(error) and (error.status or error.code == FOREIGN):
-                # Bytes have arrived, but a plain write must not take them for a sign of health.
+                # A response arrived, but it was a failure. A plain write must not treat it as a sign that the endpoint
+                # is healthy.
                 endpoint.answered_at = float("-inf")
             return not is_transient(error)
 
@@ -734,10 +817,11 @@ class Caller:
     def _send(
         self, endpoint: Endpoint, call: Call, timeout: float, stays: float = 0, cutoff: float = math.inf
     ) -> Steps[Connection]:
-        """Returns a connection on which the head of the answer has arrived.
+        """Signs and sends one request, and returns the connection once the response headers have arrived.
 
-        The node may be silent for `timeout`. For `stays`, the call does not leave it for another. The lookup of
-        the host and the connection must be done at `cutoff`, and the time that they take can shorten `timeout`.
+        The node may stay silent for `timeout` seconds. The call does not fail over during the first `stays` seconds.
+        DNS lookup and connecting must finish by the monotonic time `cutoff`, and the time that they take can shorten
+        `timeout`.
         """
         credentials = self.credentials.held or (yield from self.credentials.get(min(self._timeout, timeout)))
         if call.is_bound_to_key and credentials.access_key_id != call.access_key_id:
@@ -745,7 +829,7 @@ class Caller:
         call.access_key_id = credentials.access_key_id
 
         target, headers, body = self.sign(endpoint, call, credentials)
-        # Not signed, because proxies that take part in a trace rewrite it.
+        # This header is not signed, because proxies that take part in a trace rewrite it.
         if call.traceparent:
             headers["traceparent"] = call.traceparent
 
@@ -775,9 +859,9 @@ class Caller:
         return arguments.check("traceparent", parent, str) if is_valid else None
 
     def _record_node(self, headers: Mapping[str, str], head_at: float) -> None:
-        """Learns from an answer that is known to be a node's.
+        """Records that a Troupe node has responded, and updates the clock offset from the response's `Date` header.
 
-        `Date` is compared with the time at which the head arrived, because the body may have taken minutes.
+        `Date` is compared with `head_at`, the arrival time of the headers, because the body may have taken minutes.
         """
         self._knows_cluster = True
         if date := headers.get("date"):
@@ -801,37 +885,47 @@ class Caller:
 
 
 def backoff(failures: int, base: float, longest: float) -> Pause:
-    """A random pause whose bound doubles with each failure, so that clients that failed together return apart."""
+    """Returns an exponential backoff delay with full jitter, so that clients that failed together do not retry
+    together.
+
+    The upper bound is `base` after the first failure, and doubles with each further failure up to `longest`.
+    """
     return Pause(random.random() * min(longest, base * 2 ** min(failures - 1, 20)))
 
 
 def is_transient(error: K2VError) -> bool:
-    """Whether another node may succeed. A rate limit, a full store and a response that is too large are no outage."""
+    """Returns whether `error` indicates an outage, so that a retry on another node may succeed.
+
+    Rate limiting (429), full storage (507) and `ResponseTooLarge` are not outages.
+    """
     is_failure = isinstance(error, Unavailable | OutcomeUnknown)
     return is_failure and error.status not in (429, 507) and error.code != "ResponseTooLarge"
 
 
 def is_correctable(call: Call, refusal: Answer) -> bool:
-    """Whether another date, region or credentials in the signature may cure it."""
+    """Returns whether signing `call` with a different date, region or credentials may fix the error
+    response `refusal`.
+    """
     error = _classify(call, refusal)
     return isinstance(error, WrongClock | WrongRegion) or error.code in ENDED_CREDENTIALS
 
 
 def in_answer(headers: Mapping[str, str], error: K2VError) -> K2VError:
-    """Gives an error the request id of the answer that caused it."""
+    """Sets `error.request_id` from the headers of the response that caused the error, and returns `error`."""
     error.request_id = headers.get(REQUEST_ID)
     return error
 
 
 def garbled(call: Call, headers: Mapping[str, str], error: Exception) -> K2VError:
-    """Turns one of `PARSE_ERRORS` into an error of the right class."""
+    """Converts a response parsing error to `Unavailable` for a read, or to `OutcomeUnknown` for a write."""
     reraise_if_from_handler(error)
     return in_answer(headers, _lost(call, f"the answer is not what a Troupe node sends: {error!r}", FOREIGN))
 
 
 def read_answer(call: Call, connection: Connection, progress: LineProgress | None = None) -> Steps[Answer]:
     headers, body = connection.response.headers, bytearray()
-    # Probes, refusals and a portal's pages may go on for as long as an outage does.
+    # Only a successful JSON body counts as progress. Probes, rejections and captive portal pages may keep arriving
+    # throughout an outage.
     is_json = headers.get("content-type", "").startswith("application/json")
     is_outcome = connection.response.status == 200 and is_json
     try:
@@ -847,16 +941,17 @@ def read_answer(call: Call, connection: Connection, progress: LineProgress | Non
                 raise in_answer(headers, _lost(call, message, "ResponseTooLarge"))
     except OSError as error:
         reraise_if_from_handler(error)
-        # A TLS port refuses plain HTTP without reading it all, which resets the connection.
+        # A TLS port rejects plaintext HTTP with a 400 before reading the whole request, which resets the connection.
         if connection.response.status != 400:
             raise in_answer(headers, _lost(call, f"the answer broke off: {error!r}")) from error
     return Answer(connection.response.status, headers, bytes(body), connection.response.head_at)
 
 
 def _is_recorded(error: K2VError) -> bool:
-    """Whether the cluster keeps this refusal under the request's id, so that it holds for every copy.
+    """Returns whether the cluster stores this rejection under the idempotency key, so that it applies to every attempt.
 
-    `EntityTooLarge` may also come from a rate or a node's own limit, which the first copy has not met.
+    `EntityTooLarge` is excluded. It may also come from a rate limit or from one node's size limit, which an earlier
+    attempt may not have hit.
     """
     return error.code in ("PreconditionFailed", "QuotaExceeded", "TooManyConcurrentValues")
 
@@ -877,7 +972,9 @@ def _share(attempt: SharedAttempt) -> Steps[Answer | None]:
 
 
 def _broken(endpoint: Endpoint, call: Call, error: OSError, was_sent: bool) -> K2VError:
-    """The error of a call whose connection has failed."""
+    """Returns the error to raise when a call's connection fails, depending on whether the request may have
+    been read.
+    """
     reraise_if_from_handler(error)
     if not was_sent or isinstance(error, TlsExpected):
         return _unsent(endpoint, error)
@@ -885,7 +982,7 @@ def _broken(endpoint: Endpoint, call: Call, error: OSError, was_sent: bool) -> K
 
 
 def _unsent(endpoint: Endpoint, error: OSError) -> Unavailable:
-    """The error of a call that no server has read. It names the likely mistake."""
+    """Returns the `Unavailable` error for a request that no server has read, with advice on the likely cause."""
     if isinstance(error, TlsExpected):
         advice = "the port seems to expect TLS, so use https:// or k2vs://"
     elif isinstance(error, ssl.SSLCertVerificationError):
@@ -900,7 +997,9 @@ def _unsent(endpoint: Endpoint, error: OSError) -> Unavailable:
 
 
 def _lost(call: Call, message: str, code: str = "", status: int | None = None) -> K2VError:
-    """The error of a call that the server may have carried out."""
+    """Returns the error for a call that may have been executed: `Unavailable` for a read, `OutcomeUnknown`
+    for a write.
+    """
     if call.safety is Safety.READ:
         return Unavailable(message, code=code, status=status)
     return OutcomeUnknown(f"the write may or may not be stored: {message}", code=code, status=status)
@@ -933,7 +1032,7 @@ def _classify(call: Call, answer: Answer) -> K2VError:
     if status >= 500:
         is_unapplied = status in (507, 511) or answer.headers.get("x-troupe-applied") == "no"
         return Unavailable(message, code=code, status=status) if is_unapplied else _lost(call, message, code, status)
-    # No repetition gets a request past a proxy for which it is too large.
+    # A proxy's rejection counts as an outage, unless the request is too large for the proxy: no retry can fix that.
     if status == 408 or (code == FOREIGN and status not in (413, 414, 431)):
         return Unavailable(message, code=code, status=status)
     if status == 412:
@@ -945,5 +1044,7 @@ def _classify(call: Call, answer: Answer) -> K2VError:
 
 @lru_cache(maxsize=1)
 def _parse_date(header: str) -> float:
-    """Unix seconds. Parsing is slow, and all answers of one second have the same `Date`."""
+    """Parses an HTTP `Date` header to Unix seconds. Cached, because parsing is slow and the header changes once per
+    second.
+    """
     return parsedate_to_datetime(header).timestamp()

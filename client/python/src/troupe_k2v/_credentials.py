@@ -1,4 +1,6 @@
-"""A bucket's credentials: fixed ones, or those of a function that is asked again when they have ended."""
+"""Supplies a bucket's credentials, which are either fixed or come from a function that is called again to
+renew them.
+"""
 
 import inspect
 import math
@@ -19,25 +21,34 @@ Provider: TypeAlias = Callable[[], Credentials | Awaitable[Credentials]]
 
 
 class CredentialSource:
-    """Threads share it without a lock: a race can only make the function run once more."""
+    """Holds a bucket's current credentials, and renews them by calling the application's credentials function, if any.
+
+    Threads share this object without a lock, because a race can only make the function run one extra time.
+    """
 
     def __init__(self, given: Credentials | Provider, time_limit: float) -> None:
-        """If a call of the function has not ended after `time_limit`, it is abandoned and the function is asked again."""
+        """`given` is fixed credentials, or a function that returns credentials.
+
+        A call of the function that has not finished after `time_limit` seconds is abandoned, and the function is called
+        again.
+        """
         self._function = given if callable(given) else None
         self._time_limit = time_limit
         self.held = None if callable(given) else arguments.check("credentials", given, Credentials)
-        """The credentials, unless the function must be asked first."""
+        """The current credentials, or `None` if the credentials function must be called first."""
         self._asking: BackgroundCall[object] | None = None
-        """The call of the function whose result no operation has received yet."""
+        """The pending call of the credentials function, until some operation receives its result."""
         self._denied_at = -math.inf
         self._is_suspect = False
-        """Whether the held credentials were refused, and their renewal has not succeeded yet."""
+        """Whether a node rejected the current credentials, and they have not been renewed successfully since."""
 
     def get(self, timeout: float, *, was_refused: bool = False) -> Steps[Credentials]:
-        """Returns the credentials, and waits for the function for at most `timeout`.
+        """Returns the credentials, waiting at most `timeout` seconds for the credentials function if they must be
+        fetched.
 
-        Concurrent operations share one call of the function, which goes on if they time out. Only an operation that
-        `was_refused` waits for a renewal after `AccessDenied`. The others keep using the old credentials.
+        Concurrent operations share one call of the function, which keeps running if they time out. After
+        `AccessDenied`, only an operation that passes `was_refused` waits for the renewal. Other operations keep using
+        the old credentials.
         """
         held = self.held
         if held and not (was_refused and self._is_suspect):
@@ -52,22 +63,29 @@ class CredentialSource:
             raise Unavailable(f"the function for credentials has failed: {error!r}", code="NoCredentials") from error
 
     def get_now(self) -> Credentials:
-        """For the methods that make no request, and are therefore not awaited."""
+        """Returns the credentials, calling the credentials function synchronously if there are none.
+
+        Used by methods such as `presign` and `delegate`, which send no request and are therefore not awaited.
+        """
         if held := self.held:
             return held
         assert self._function
         return self._keep(self._function())
 
     def renew(self, ended: Credentials | None) -> bool:
-        """Has the function asked again, unless these have been replaced already. False if there is no function."""
+        """Discards the credentials `ended` if they are still current, so that the next request fetches new credentials.
+
+        Returns false, and does nothing, if the bucket has no credentials function.
+        """
         if self._function and self.held is ended:
             self.held = None
         return bool(self._function)
 
     def renew_denied(self, denied: Credentials) -> bool:
-        """Notes an `AccessDenied`, and returns whether the request should be repeated after `get(was_refused=True)`.
+        """Records an `AccessDenied`, and returns whether the request should be retried after `get(was_refused=True)`.
 
-        Returns false if there is no function, or if another such refusal has just had the credentials renewed.
+        Returns false if there is no credentials function, or if another `AccessDenied` has triggered a renewal within
+        `DENIED_RENEWAL_INTERVAL`.
         """
         if self._function and self.held is denied and not self._is_suspect:
             now = time.monotonic()
@@ -78,12 +96,18 @@ class CredentialSource:
         return bool(self._function)
 
     def suspect(self) -> bool:
-        """Marks the credentials for renewal, and keeps them until it succeeds. Returns false without a function."""
+        """Marks the credentials for renewal, but keeps using them until the renewal succeeds.
+
+        Returns false if the bucket has no credentials function.
+        """
         self._is_suspect = bool(self._function)
         return self._is_suspect
 
     def renew_suspect(self) -> Steps[None]:
-        """Renews credentials that are marked for renewal. If the function fails, the next refused call reports that."""
+        """Renews the credentials if they are marked for renewal.
+
+        Ignores a failure of the credentials function, because the next rejected call reports it.
+        """
         if self.held:
             with suppress(Denied, Unavailable):
                 yield from self.get(self._time_limit, was_refused=True)
@@ -104,7 +128,8 @@ class CredentialSource:
         if self._asking is asking:
             self._asking = None
             return self._keep(asking.future.result())
-        # Another operation has received the result, and may have had it refused already.
+        # Another operation has already stored this result, and a node may have rejected it since. Do not store it
+        # again.
         return self._check(asking.future.result())
 
     @hiding_locals

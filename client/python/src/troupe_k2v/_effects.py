@@ -1,8 +1,8 @@
-"""What an operation asks of its driver.
+"""The effects (I/O and waits) that an operation asks its driver to perform.
 
-Every operation is a generator that never waits: it yields effects, and is resumed with their results. `_blocking` and
-`_asyncio` each have a driver that performs them, so all decisions are written once. A driver that is interrupted or
-cancelled closes the generator, which gives up its connection without waiting.
+Every operation is a generator that never blocks: it yields effects, and is resumed with their results. `_blocking` and
+`_asyncio` each have a driver that performs the effects, so all logic is written once. A driver that is interrupted or
+cancelled closes the generator, which releases its connection without blocking.
 """
 
 import contextvars
@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 
 Address: TypeAlias = tuple[int, int, int, str, Any]
-"""An entry of `getaddrinfo`."""
+"""One entry of the list that `socket.getaddrinfo` returns."""
 
 
 @dataclass(slots=True)
@@ -36,16 +36,19 @@ class Connect:
 
 
 class BackgroundCall(Generic[T]):
-    """One call of a function that may block. Operations share the call, and it goes on if they give up."""
+    """One background call of a function that may block. Operations share the call, and it continues if they give up."""
 
     def __init__(self, lifetime: float) -> None:
         self.future = Future[T]()
         self.ends_at = time.monotonic() + lifetime
-        """From this time on, operations start another call and ignore the result of this call."""
+        """The monotonic time after which operations ignore this call's result and start another call."""
         self._process = os.getpid()
 
     def is_usable(self) -> bool:
-        """Returns whether the call is still running or has succeeded. A forked process does not inherit its thread."""
+        """Returns whether an operation can use this call: it has not expired, and is still running or has succeeded.
+
+        Always false in a forked child process, which does not inherit the call's thread.
+        """
         if self._process != os.getpid() or time.monotonic() >= self.ends_at:
             return False
         return not self.future.done() or not self.future.exception()
@@ -53,9 +56,9 @@ class BackgroundCall(Generic[T]):
 
 @dataclass(slots=True)
 class Ask:
-    """Starts a function of the application, without waiting for it. Its result or its error settles `future`.
+    """Starts an application callback in the background. Its result or exception is stored in `future`.
 
-    After `timeout`, the asyncio driver cancels a coroutine that the function has returned.
+    If the callback returns a coroutine, the asyncio driver cancels the coroutine after `timeout` seconds.
     """
 
     function: Callable[[], object]
@@ -73,7 +76,7 @@ class Join:
 
 @dataclass(slots=True)
 class Send:
-    """Writes all of `data`."""
+    """Writes all of `data` to the socket."""
 
     socket: socket
     data: bytes
@@ -83,7 +86,7 @@ class Send:
 
 @dataclass(slots=True)
 class Receive:
-    """Reads some bytes. The result is empty if the peer has closed the connection."""
+    """Reads some bytes from the socket. The result is empty if the peer has closed the connection."""
 
     socket: socket
     timeout: float
@@ -92,41 +95,44 @@ class Receive:
 
 @dataclass(slots=True, kw_only=True)
 class Share:
-    """Sends one attempt of a call in a pipeline with concurrent ones. Its subclass `SharedAttempt` names the call.
+    """Sends one attempt of a call in a pipeline request, together with concurrent calls.
 
-    The result is its `Answer`, the `OSError` of the request, or `None` if the attempt is to travel alone.
+    The subclass `SharedAttempt` identifies the call. The result is the call's `Answer`, the `OSError` of the pipeline
+    request, or `None` if the attempt must be sent in a request of its own.
     """
 
     timeout: float = math.inf
     was_sent: bool = False
-    """The driver sets it once a node may have the attempt."""
+    """Set by the driver once a node may have received the attempt."""
 
 
 class CallQueue(enum.IntEnum):
-    """The calls that share one `CALLS_MAX`. As an integer, it is cheap to hash."""
+    """Identifies a queue of calls with its own concurrency limit of `CALLS_MAX`. An `IntEnum` is cheap to hash."""
 
     USUAL = enum.auto()
     LEASES = enum.auto()
-    """Those that renew or end a lease, which could run out behind a burst of other calls."""
+    """The queue for calls that renew or release a lease. Behind a burst of ordinary calls, the lease could expire."""
 
 
 @dataclass(slots=True)
 class Admit:
-    """Waits until few enough calls of a line are under way.
+    """Waits for a concurrency slot in the queue `line`. The result is true if `time_left` ran out first.
 
-    The operation counts as one until it pauses, emits, ends, or names another line or none.
-    The result is true if it has given up instead.
+    The operation keeps the slot until it yields `Pause` or `Emit`, finishes, or yields an `Admit` for another queue or
+    for `None`.
     """
 
     line: CallQueue | None
     time_left: Callable[[], float]
-    """For how many seconds it still waits. That may grow, so the driver asks again when they have passed."""
+    """Returns how many more seconds the call may stay queued. The value can grow, so the driver checks again after that
+    time.
+    """
     timeout: float = math.inf
 
 
 @dataclass(slots=True)
 class Pause:
-    """Waits, perhaps because of a failure."""
+    """Sleeps for `seconds`. If the sleep is a backoff, `cause` may hold the error that led to it."""
 
     seconds: float
     cause: Exception | None = None
@@ -134,7 +140,9 @@ class Pause:
 
 @dataclass(slots=True)
 class Progress:
-    """Tells `bounded` that a transfer has advanced, or that one of `seconds` begins. A driver does nothing."""
+    """Tells `bounded` that a transfer has made progress, or that a transfer of up to `seconds` begins. Drivers ignore
+    it.
+    """
 
     seconds: float = 0
 
@@ -147,22 +155,28 @@ class Emit(Generic[T]):
 
 
 Effect: TypeAlias = Connect | Ask | Join | Send | Receive | Share | Admit | Pause | Progress
-"""If one fails or times out, the driver throws the `OSError` into the operation."""
+"""An action that an operation asks its driver to perform. On failure or timeout, the driver throws an `OSError` into
+the operation.
+"""
 
 Steps: TypeAlias = Generator[Effect, Any, T]
-"""An operation with one result."""
+"""An operation with one result: a generator that yields effects for the driver to perform, and returns a `T`."""
 
 Watchdog: TypeAlias = Callable[[], Steps[bool]]
-"""Runs after each `SILENCE_MAX` of a `Receive`, which times out at once if the result is true."""
+"""A check whether the node being read from has stopped responding.
+
+The driver runs the check after every `SILENCE_MAX` seconds that a `Receive` waits. If the check returns true, the
+`Receive` times out immediately.
+"""
 
 Stream: TypeAlias = Generator[Effect | Emit[T], Any, None]
-"""An operation with many results."""
+"""An operation with many results: a generator that yields effects, and an `Emit` for each result."""
 
 
 def in_thread(function: Callable[[], T], future: Future[T]) -> None:
-    """Calls `function` in a new thread, and settles `future` with its result or its error.
+    """Calls `function` in a new daemon thread, and stores its result or exception in `future`.
 
-    Unlike that of an executor, the thread does not keep the process alive if the function never returns.
+    Unlike an executor's thread, a daemon thread does not keep the process alive if the function never returns.
     """
 
     def run() -> None:
@@ -175,7 +189,7 @@ def in_thread(function: Callable[[], T], future: Future[T]) -> None:
         threading.Thread(target=contextvars.copy_context().run, args=(run,), daemon=True).start()
     except RuntimeError as error:
         reraise_if_from_handler(error)
-        # Python 3.12 starts no thread in an `atexit` function, which may still have a lock to release.
+        # Python 3.12 cannot start a thread in an `atexit` function, which may still need to release a lock.
         run()
 
 
@@ -186,9 +200,11 @@ def bounded(
     allows: Callable[[Effect], bool] = bool,
     grace: float | None = None,
 ) -> Steps[T]:
-    """Raises `overdue(last failure)` when the monotonic clock shows `ends_at`, or `allows` refuses an effect.
+    """Runs `steps` with a deadline at the monotonic time `ends_at`, and returns its result.
 
-    With a `grace`, the end comes no sooner than that long after a transfer.
+    If the deadline passes, or `allows` returns false for an effect, raises the exception that `overdue` builds from the
+    message of the last failure. With `grace`, the deadline is extended to at least `grace` seconds after each transfer
+    that a `Progress` effect reports.
     """
     failure: Exception | None = None
     with closing(steps):
@@ -209,7 +225,8 @@ def bounded(
                     if isinstance(effect, Admit):
                         failure = failure or TimeoutError("it stood in line behind other calls of this bucket")
                         break
-                    # A timeout that the end itself has caused says less than the failure before it.
+                    # A timeout caused by the deadline itself is less informative than the previous failure, so keep
+                    # that failure.
                     if not failure or time.monotonic() < ends_at:
                         failure = error
                     effect = steps.throw(error)

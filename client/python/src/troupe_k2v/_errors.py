@@ -1,25 +1,25 @@
-"""Errors, in classes by what may have happened to the data."""
+"""The client's exceptions, classified by what may have happened to the data."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 
 class K2VError(Exception):
-    """The base of all errors. `code` and `status` are the server's, if it answered."""
+    """The base class of the client's errors. `code` and `status` come from the server's response, if there was one."""
 
     def __init__(self, message: str, *, code: str = "", status: int | None = None) -> None:
         super().__init__(message)
         self.code = code
         self.status = status
         self.request_id: str | None = None
-        """The answer's `x-amz-request-id`, by which the nodes' logs name the request."""
+        """The response's `x-amz-request-id` header, which identifies the request in the nodes' logs."""
 
     def __str__(self) -> str:
         return super().__str__() + (f" [request {self.request_id}]" if self.request_id else "")
 
 
 class InvalidRequest(K2VError):
-    """The request is wrong. Nothing was stored, and repeating it will not help."""
+    """The request is invalid. Nothing was stored, and retrying will not help."""
 
 
 class Denied(K2VError):
@@ -28,20 +28,22 @@ class Denied(K2VError):
 
 @dataclass(frozen=True)
 class FailedCondition:
-    """An item whose condition did not hold, with its present token and ETag."""
+    """An item whose write condition failed, with the item's current causality token and ETag."""
 
     partition_key: str
     sort_key: str
     token: str
     etag: str
     reason: str
-    """`condition`, or for an addition `notInteger`, `severalValues`, `overflow`, `belowMin` or `aboveMax`."""
+    """Why the write failed: `condition`, or for `incr` one of `notInteger`, `severalValues`, `overflow`, `belowMin` and
+    `aboveMax`.
+    """
     expires: float | None
     """When the item expires, in Unix seconds."""
 
 
 class PreconditionFailed(K2VError):
-    """A condition, or a bound of an addition, did not hold for the items in `failed`. Nothing was stored."""
+    """A condition failed, or an `incr` could not be applied, for the items in `failed`. Nothing was stored."""
 
     def __init__(self, message: str, failed: Sequence[FailedCondition] = ()) -> None:
         super().__init__(message, code="PreconditionFailed", status=412)
@@ -49,11 +51,13 @@ class PreconditionFailed(K2VError):
 
 
 class Unavailable(K2VError):
-    """The cluster could not serve the request. Certainly nothing was stored, so it may be repeated later."""
+    """The cluster could not serve the request. Nothing was stored, so the request can safely be retried later."""
 
 
 class SlowDown(Unavailable):
-    """The credentials are beyond their rate, and the deadline leaves no time to wait for `retry_after` seconds."""
+    """The credentials have exceeded their rate limit, and the call's deadline leaves no time to wait `retry_after`
+    seconds.
+    """
 
     def __init__(self, message: str, retry_after: float = 0) -> None:
         super().__init__(message, code="SlowDown", status=429)
@@ -65,22 +69,22 @@ class OutcomeUnknown(K2VError):
 
 
 class LeaseLost(K2VError):
-    """A job's lease ended before the worker was done, so the job may run again.
+    """A job's lease ended before the worker finished, so the job may run again.
 
-    It is never raised: the queue's `on_interruption` gets it, once for each delivery.
+    This error is never raised. It is passed to the queue's `on_interruption` callback, at most once per delivery.
     """
 
 
 class LockTimeout(K2VError):
-    """Another holder kept the lock for the whole `wait` of `hold`."""
+    """`hold` could not acquire the lock within `wait`, because another holder had it."""
 
 
 class LockLost(K2VError):
-    """The lease ended within the block of `hold`, so another holder may have worked at the same time."""
+    """The lock's lease ended during a `hold` block, so another holder may have worked at the same time."""
 
 
 class Conflict(K2VError):
-    """An item has several live values where one was asked for. Look at `values`, or write one in their place.
+    """An item has several concurrent values where one was expected. Read `values`, or write one value to replace them.
 
-    With the code `StillWritten`, `delete_partitions` has given up, because others keep writing.
+    With the code `StillWritten`, `delete_partitions` has given up because other clients keep writing.
     """

@@ -1,10 +1,11 @@
-"""HTTP/1.1 connections to one endpoint. httptools parses the answers, and `ssl` encrypts. Failures are `OSError`s.
+"""HTTP/1.1 connections to one endpoint, using httptools for parsing and `ssl` for TLS. Failures raise `OSError`.
 
-Nothing here holds a lock or belongs to an event loop, so a process may fork at any moment. A connection is used only
-by the process that opened it, and is used again only after its answer was read to the end.
+Nothing here holds a lock or belongs to an event loop, so a process may fork at any moment. A connection is used only by
+the process that opened it, and is reused only after its response has been read to the end.
 
-HTTP/1.1 pairs answers with requests by their order alone, so a proxy that repeats an answer would give the next call
-another key's value. Bytes on an idle connection therefore close it, and a node echoes a random header of each request.
+HTTP/1.1 matches responses to requests only by their order, so a proxy that sends a response twice would give the next
+call another key's value. To prevent this, an idle connection is closed if it receives bytes, and each request carries a
+random header that the node echoes.
 """
 
 import ipaddress
@@ -25,15 +26,18 @@ from ._signals import reraise_if_from_handler
 
 ECHO = "x-troupe-echo"
 TLS_ALERT = b"\x15\x03"
-"""The first bytes of one."""
+"""The first two bytes of a TLS alert record."""
 
 
 class TlsExpected(ConnectionError):
-    """The peer has answered plain HTTP with a TLS alert, so it has not understood the request."""
+    """The peer responded to a plaintext HTTP request with a TLS alert, so it has not processed the request."""
 
 
 class Pool:
-    """Opens as many connections as are asked for, and keeps some of those that are given back. Threads may share it."""
+    """The connection pool of one endpoint. Threads may share it.
+
+    The pool opens any number of connections on demand, and keeps up to `CALLS_MAX` idle connections for reuse.
+    """
 
     def __init__(self, host: str, port: int, tls: ssl.SSLContext | None) -> None:
         self._host = host
@@ -45,10 +49,13 @@ class Pool:
         self._reached: Address | None = None
         self._is_numeric = _is_numeric(host)
         self._lookup: BackgroundCall[Sequence[Address]] | None = None
-        """The lookup whose result no connection has received yet."""
+        """The pending DNS lookup, until some connection attempt receives its result."""
 
     def acquire(self, timeout: float) -> Steps["Connection"]:
-        """A connection for one request, which a `with` block gives back. No request was sent if this fails."""
+        """Returns an idle or new connection for one request. Use it in a `with` block, which returns it to the pool.
+
+        If this fails, no request has been sent.
+        """
         if self._is_closed:
             raise InvalidRequest("the bucket is closed: open a new one")
         while connection := self._pop_idle():
@@ -73,7 +80,7 @@ class Pool:
             connection.close()
 
     def close(self) -> None:
-        """Closes the idle connections, and makes the calls on the others fail."""
+        """Closes the pool and its idle connections, and shuts down busy connections so that their calls fail."""
         self._is_closed = True
         while connection := self._pop_idle():
             connection.close()
@@ -81,7 +88,10 @@ class Pool:
             connection.shut_down()
 
     def _connect(self, timeout: float) -> Steps[socket.socket]:
-        """Tries the address that worked last. Otherwise all take turns that grow, so a dead one costs little."""
+        """Opens a TCP connection to one of the host's addresses, starting with the address that worked last.
+
+        The other addresses are tried in rounds with growing timeouts, so that an unreachable address costs little time.
+        """
         addresses = yield from self._resolve(timeout)
         lengths = sorted({min(turn, timeout) for turn in (*limits.CONNECT_TURNS, timeout)})
         turns = [(address, length) for length in lengths for address in addresses if address != self._reached]
@@ -103,9 +113,10 @@ class Pool:
         raise failure
 
     def _resolve(self, timeout: float) -> Steps[Sequence[Address]]:
-        """Looks up the host. Connections share one lookup, because it occupies a thread and cannot be cancelled.
+        """Resolves the host name to its addresses.
 
-        If the lookup outlasts `timeout`, a later attempt gets its result.
+        Concurrent connection attempts share one DNS lookup, because a lookup occupies a thread and cannot be cancelled.
+        If the lookup outlasts `timeout`, a later attempt receives its result.
         """
         look_up = partial(socket.getaddrinfo, self._host, self._port, type=socket.SOCK_STREAM)
         if self._is_numeric:
@@ -138,7 +149,7 @@ class Pool:
 
 
 class Connection:
-    """Carries one request at a time. `response` is the answer to the last one."""
+    """An HTTP/1.1 connection that carries one request at a time. `response` belongs to the most recent request."""
 
     def __init__(self, pool: Pool, tcp: socket.socket) -> None:
         self.response = Response()
@@ -158,7 +169,9 @@ class Connection:
             yield from self._tls.handshake(self._socket, timeout)
 
     def request(self, method: str, target: str, headers: Mapping[str, str], body: bytes, timeout: float) -> Steps[None]:
-        """Sends a request, and reads the head of its answer. The peer may be silent for `timeout` at a time."""
+        """Sends a request, and reads the response headers. `timeout` applies to each socket read or write
+        separately.
+        """
         self._was_sent, self._timeout = False, timeout
         self.response.reset()
         lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
@@ -172,17 +185,18 @@ class Connection:
                 yield Send(self._socket, self._tls.encrypt(chunk) if self._tls else chunk, timeout)
             self._was_sent = True
         except ConnectionError as error:
-            # A peer that refuses a large body closes the connection, and its answer says why.
+            # A peer that rejects a large body closes the connection. Read its response anyway, because that gives the
+            # reason.
             reraise_if_from_handler(error)
         while not self.response.status:
             yield from self._receive()
-        # A proxy's own answer has no echo.
+        # A response that a proxy generates itself has no echo header.
         if self.response.headers.get(ECHO, echo) != echo:
             self.response.keeps_alive = False
             raise ConnectionError("the answer belongs to another request")
 
     def read(self) -> Steps[bytes]:
-        """The next part of the answer's body. It is empty only at the end."""
+        """Returns the next chunk of the response body, or empty bytes at the end of the body."""
         while not self.response.body and not self.response.is_complete:
             yield from self._receive()
         data = b"".join(self.response.body)
@@ -190,7 +204,7 @@ class Connection:
         return data
 
     def finish(self, timeout: float) -> Steps[None]:
-        """Waits for the end of an answer whose content has been read, so that the connection can be used again."""
+        """Waits for the end of a response whose content has already been read, so that the connection can be reused."""
         self._timeout = timeout
         yield from self.read()
 
@@ -198,7 +212,9 @@ class Connection:
         return self._was_sent and self.response.is_complete and self.response.keeps_alive
 
     def is_alive(self) -> bool:
-        """Whether this process may send a request on the idle connection, and the peer is likely to read it."""
+        """Returns whether this idle connection can be reused: this process opened it, used it recently, and it is still
+        open.
+        """
         if self._process != os.getpid() or time.monotonic() - self._used_at > limits.IDLE_MAX:
             return False
         try:
@@ -211,7 +227,10 @@ class Connection:
         return False
 
     def shut_down(self) -> None:
-        """Ends the connection, although a forked child may have a copy of the socket. In that child it does nothing."""
+        """Shuts the socket down, which ends the connection even if a forked child has inherited the socket.
+
+        Does nothing when called in such a child.
+        """
         if self._process == os.getpid():
             try:
                 self._socket.shutdown(socket.SHUT_RDWR)
@@ -243,7 +262,10 @@ class Connection:
 
 
 class Response:
-    """An answer as far as it has arrived. `status` is 0 until its head has. httptools calls the `on_` methods."""
+    """An HTTP response that is parsed as it arrives. httptools calls the `on_` methods.
+
+    `status` is 0 until all headers have arrived.
+    """
 
     def __init__(self) -> None:
         self._parser = httptools.HttpResponseParser(self)
@@ -252,7 +274,7 @@ class Response:
     def reset(self) -> None:
         self.status = 0
         self.head_at = 0.0
-        """The Unix time at which the head arrived, by this machine's clock."""
+        """The Unix time at which the response headers arrived, by the local clock."""
         self.headers: dict[str, str] = {}
         self.body: list[bytes] = []
         self.is_complete = False
@@ -274,7 +296,10 @@ class Response:
                 raise ConnectionError(f"the head of the answer exceeds {limits.HEAD_BYTES_MAX} bytes")
 
     def feed_end(self) -> None:
-        """The peer has closed the connection. That completes only a body whose length is not stated."""
+        """Handles the peer closing the connection, which completes a response body that has no declared length.
+
+        Raises `ConnectionError` in every other case, because the response is truncated.
+        """
         if not self.status or "content-length" in self.headers or "transfer-encoding" in self.headers:
             raise ConnectionError("the connection was closed")
         self.is_complete = True
@@ -290,14 +315,14 @@ class Response:
             self.headers[name] = f"{self.headers[name]},{value}" if name in self.headers else value
 
     def on_headers_complete(self) -> None:
-        # An interim answer, such as 103, precedes the real one.
+        # Skip an informational response, such as 103, which precedes the final response.
         if (status := self._parser.get_status_code()) >= 200:
             self.status = status
             self.head_at = time.time()
             self.keeps_alive = self._parser.should_keep_alive()
 
     def on_body(self, data: bytes) -> None:
-        # A part of a TLS record decrypts to nothing, and `read` would take that for the end of the body.
+        # An incomplete TLS record decrypts to empty data, which `read` would mistake for the end of the body.
         if data:
             self.body.append(data)
 
@@ -306,14 +331,16 @@ class Response:
 
 
 class Tls:
-    """TLS between two buffers, so that both drivers need only plain sockets."""
+    """A TLS session that works on memory buffers, so that the blocking and asyncio drivers need only raw sockets."""
 
     def __init__(self, context: ssl.SSLContext, host: str) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._session = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
 
     def handshake(self, tcp: socket.socket, timeout: float) -> Steps[None]:
-        """Its last message leaves with the first request."""
+        """Performs the TLS handshake. The client's last handshake message is buffered, and sent with the
+        first request.
+        """
         while True:
             with suppress(ssl.SSLWantReadError):
                 return self._session.do_handshake()
@@ -327,7 +354,9 @@ class Tls:
         return self._outgoing.read()
 
     def decrypt(self, data: bytes) -> bytes:
-        """The content of the records that `data` completes."""
+        """Feeds received bytes to the TLS session, and returns the plaintext of the TLS records that are
+        now complete.
+        """
         self._incoming.write(data)
         records = []
         with suppress(ssl.SSLWantReadError, ssl.SSLZeroReturnError):

@@ -1,4 +1,4 @@
-"""What calls take and return, and how values are encoded."""
+"""The data types that client methods take and return, and the encoding of values."""
 
 import json
 from collections.abc import Mapping
@@ -10,26 +10,26 @@ from ._errors import Conflict, InvalidRequest
 from ._signals import reraise_if_from_handler
 
 Value: TypeAlias = bytes | bytearray | memoryview | str | int | float | Mapping[str, Any] | list[Any] | tuple[Any, ...]
-"""Bytes are stored as they are, a string as UTF-8, and anything else as JSON."""
+"""A value to write. Bytes are stored unchanged, a string as UTF-8, and anything else as JSON."""
 
 JSON = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
-"""`json.dumps` would build it anew for each document."""
+"""A shared JSON encoder. `json.dumps` with these options would build a new encoder for each document."""
 
 
 @dataclass(frozen=True)
 class Content:
-    """The values of an item. It is true if the item exists."""
+    """The keys and values of an item, without a causality token or ETag. The object is truthy if the item exists."""
 
     partition_key: str
     sort_key: str
     values: tuple[bytes, ...]
     """The live values: none if the item is missing, deleted or expired, and several after concurrent writes."""
     expires: tuple[float | None, ...]
-    """For each of `values`, when it expires, in Unix seconds."""
+    """The expiry time of each of `values` in Unix seconds, or `None` for a value that does not expire."""
     has_tombstone: bool
-    """Whether the item holds a deletion, possibly beside values that were written concurrently.
+    """Whether the item contains a tombstone (deletion marker), possibly alongside values written concurrently.
 
-    A transaction does not report deletions.
+    Results of a transaction do not report tombstones.
     """
 
     @property
@@ -59,14 +59,16 @@ class Content:
 
 @dataclass(frozen=True)
 class Item(Content):
-    """An item as it was read. It is true if it exists."""
+    """An item as it was read, with its causality token and ETag. The object is truthy if the item exists."""
 
     token: str
-    """A write with this causality token replaces exactly these values."""
+    """The item's causality token. A write with this token replaces exactly the values that were read."""
     etag: str
-    """A write with this ETag succeeds only if the item is unchanged."""
+    """The item's ETag. A write that is conditional on this ETag succeeds only if the item is unchanged."""
     _value_tokens: tuple[str, ...] = field(default=(), kw_only=True, repr=False, compare=False)
-    """For each of several `values` in a watch, the token that replaces only that one."""
+    """One causality token per entry of `values`, which replaces only that value. Set only by a watch, for items with
+    siblings.
+    """
 
 
 @dataclass(frozen=True)
@@ -82,22 +84,28 @@ class Version:
 
 @dataclass(frozen=True)
 class Write:
-    """One entry of a batch. Without a token or a condition, its value is added beside those that are there."""
+    """One write of a batch. Without a token or a condition, the value is added as a sibling of the item's existing
+    values.
+    """
 
     partition_key: str
     sort_key: str
     value: Value | Delete
-    """`DELETE` needs a token or a condition."""
+    """The value to write, or `DELETE` to delete the item. `DELETE` requires a `token` or a `condition`."""
     token: str | Omitted = field(default=OMITTED, kw_only=True)
     condition: str | Omitted = field(default=OMITTED, kw_only=True)
-    """`"absent"`, `"exists"`, or an ETag."""
+    """The condition that the item must meet for the write to succeed: `"absent"`, `"exists"`, or an ETag."""
     expires_in: ExpiresIn = field(default=OMITTED, kw_only=True)
     expires_at: ExpiresAt = field(default=OMITTED, kw_only=True)
 
 
 @dataclass(frozen=True)
 class PartitionInfo:
-    """A partition and its counters: items, items with siblings, live values, and their total length."""
+    """A partition's key and statistics.
+
+    `entries` counts items, `conflicts` counts items with siblings, `values` counts live values, and `bytes` is the
+    total size of those values.
+    """
 
     partition_key: str
     entries: int
@@ -108,7 +116,9 @@ class PartitionInfo:
 
 @dataclass(frozen=True)
 class ItemChanged:
-    """The present state of an item. It was deleted or has expired unless `item.exists`."""
+    """A watch event with the current state of an item. If `item.exists` is false, the item was deleted or
+    has expired.
+    """
 
     item: Item
     cursor: str | None
@@ -117,12 +127,20 @@ class ItemChanged:
 
 @dataclass(frozen=True)
 class Reset:
-    """The present items of this partition follow, or of all if the key is `None`, and then `Ready`."""
+    """A watch event that starts a full listing of one partition, or of all watched partitions if `partition_key` is
+    `None`.
+
+    An `ItemChanged` for each existing item follows, and then `Ready`.
+    """
 
     partition_key: str | None
     reason: Literal["new", "expired", "lost"]
-    """`"new"`: there was no cursor. `"expired"`: what the listing lacks was deleted. `"lost"`: the store may have lost
-    writes, as by a restore, so your copy may be the last of what the listing lacks.
+    """Why the watch sends a full listing:
+
+    * `"new"`: the watch started without a cursor.
+    * `"expired"`: the cursor has expired. Items that are missing from the listing were deleted.
+    * `"lost"`: the cluster may have lost writes, for example through a restore from backup. You may have the only
+      remaining copy of items that are missing from the listing.
     """
     cursor: str | None
     kind: Literal["reset"] = "reset"
@@ -130,7 +148,7 @@ class Reset:
 
 @dataclass(frozen=True)
 class Prune:
-    """Tells which items of one range of sort keys were deleted. It comes only to a watch with `prune=True`."""
+    """A watch event that tells which items in a range of sort keys were deleted. Sent only with `prune=True`."""
 
     partition_key: str
     _after: str | None
@@ -140,8 +158,11 @@ class Prune:
     kind: Literal["prune"] = "prune"
 
     def is_deleted(self, sort_key: str) -> bool:
-        """Whether the key is in the range, and its item does not exist. Ask for each item that you hold."""
-        # Code points and UTF-8 bytes have the same order.
+        """Returns whether `sort_key` is in this event's range and its item does not exist.
+
+        Call this for each item of the partition that you have cached.
+        """
+        # Comparing strings is correct here, because code points sort in the same order as UTF-8 bytes.
         if (self._after is not None and sort_key <= self._after) or (self._upto is not None and sort_key > self._upto):
             return False
         fnv1a = 0xCBF29CE484222325
@@ -152,7 +173,10 @@ class Prune:
 
 @dataclass(frozen=True)
 class CursorMoved:
-    """Only the cursor has changed. Store it like any other: an older one expires sooner, and repeats more."""
+    """A watch event that carries only a new cursor.
+
+    Save this cursor like any other, because an older cursor expires sooner and replays more changes.
+    """
 
     cursor: str | None
     kind: Literal["cursor"] = "cursor"
@@ -160,14 +184,14 @@ class CursorMoved:
 
 @dataclass(frozen=True)
 class Ready:
-    """The watch has caught up."""
+    """A watch event that signals that the watch has caught up with the current state. Live changes follow."""
 
     cursor: str | None
     kind: Literal["ready"] = "ready"
 
 
 Change: TypeAlias = ItemChanged | Reset | Prune | Ready | CursorMoved
-"""What a watch yields. Pass the `cursor` of the last change that you handled as `since` to continue from it."""
+"""An event that a watch yields. To resume a watch, pass the `cursor` of the last event that you handled as `since`."""
 
 
 def encode_text(text: str) -> bytes:
@@ -195,7 +219,10 @@ def encode_value(value: object) -> bytes:
 
 
 def _check_names(document: object) -> None:
-    """`json` would store the key 1 as "1", and of `{1: a, "1": b}` a reader would get only one entry."""
+    """Raises `TypeError` if any dict in `document` has a key that is not a string.
+
+    `json` would silently store the key 1 as "1", so a reader of `{1: a, "1": b}` would get only one entry.
+    """
     if isinstance(document, dict):
         for name, member in document.items():
             if not isinstance(name, str):

@@ -1,301 +1,427 @@
-"""Most limits and defaults of the client. Times are in seconds."""
+"""Most of the client's limits and defaults. Times are in seconds."""
 
 TIMEOUT = 30.0
-"""How long a node may be silent during a call. Then the attempt has failed."""
+"""The default time that a node may stay silent during a call before the attempt fails."""
 
 DEADLINE = 60.0
-"""How long a call may go on while no node makes progress. Then the caller sees `OutcomeUnknown` or `Unavailable`."""
+"""The default time that a call may continue while no node makes progress. The call then raises `OutcomeUnknown` or
+`Unavailable`.
+"""
 
 DEADLINE_MAX = 600.0
-"""How long a cluster promises to know the outcome of a request id. A longer deadline is refused."""
+"""The longest allowed deadline of a call. A cluster guarantees to remember an idempotency key only for this long."""
 
 ATTEMPTS_PER_DEADLINE = 4
-"""A silent node may use up only this part of the deadline, so that the others get their turn."""
+"""Limits one attempt of an idempotent write to the deadline divided by this number, which leaves time for
+other nodes.
+"""
 
 ATTEMPT_TIMEOUT_MIN = 1.0
-"""An attempt gets this long even if the deadline is nearer: a sound node needs time to answer."""
+"""The minimum timeout of an attempt, even if the deadline is nearer, because a healthy node needs time to respond."""
 
 CLOCK_ERROR_MAX = 30.0
-"""If an answer's `Date` differs by more from this machine's clock, request ids follow the `Date`."""
+"""The tolerated clock skew. If a response's `Date` header differs from the local clock by more than this, the
+timestamps in idempotency keys follow `Date`.
+"""
 
 OPERATIONS_MAX = 1000
-"""The operations of one transaction. More are an `InvalidRequest`."""
+"""The maximum number of operations in one transaction. If exceeded, the call raises `InvalidRequest`."""
 
 LEASE = 30.0
-"""How long a lock or a job stays with a holder that has died."""
+"""The default lease duration of a lock or a job, which is how long it stays unavailable after its holder crashes."""
 
 WAIT_GRACE = 10.0
-"""How much silence may follow a lock's or a queue's `wait`. Then the call fails."""
+"""How long a lock or queue call keeps waiting for an unresponsive cluster after its `wait` has elapsed, before it
+fails.
+"""
 
 STOP_GRACE = 5.0
-"""How long a stopping worker tries to close its take: enough to leave a frozen node, and less than Docker allows."""
+"""How long a stopping worker tries to learn the result of its interrupted request for a job.
+
+This is long enough to fail over from a frozen node, and shorter than Docker's grace period for stopping a container.
+"""
 
 CONNECT_TIMEOUT = 3.0
-"""How long connecting may take, and a probe at most: long enough for one lost SYN."""
+"""The timeout for connecting, and the maximum timeout of a health probe. Long enough to survive one lost SYN packet."""
 
 CONNECT_TURNS = (0.25, 1.0)
-"""How long each of a host's several addresses is tried in the first rounds. The last has `CONNECT_TIMEOUT`."""
+"""The connect timeouts of the first rounds over a host's several addresses. The last round uses `CONNECT_TIMEOUT`."""
 
 UPLOAD_BYTES_PER_SECOND_MIN = 8 << 10
-"""Timeout and deadline grow by the time that a request's body takes at this pace, the slowest that a node accepts."""
+"""The slowest upload rate that a node accepts. A call's timeout and deadline are extended by the time that its body
+takes at this rate.
+"""
 
 UPLOAD_WINDOW_BYTES_MIN = 128 << 10
-"""The initial and smallest upload window.
+"""The initial and minimum upload window, which limits the total bytes of uploads in flight.
 
-An upload is a call whose body has at least `UPLOAD_BYTES_PER_SECOND_MIN` bytes, and it waits in line while uploads in
-flight fill the window. The slowest link carries this many bytes within the default timeout of a first attempt.
+An upload is a call whose body has at least `UPLOAD_BYTES_PER_SECOND_MIN` bytes. Further uploads are queued while the
+window is full. The slowest supported link carries this many bytes within the default timeout of a first attempt.
 """
 
 UPLOAD_TIME_TARGET = 4.0
-"""An upload that is delivered within this time can grow the window by its size. Any other upload halves the window.
+"""The target duration of an upload, used to resize the upload window (the limit on upload bytes in flight).
 
-The window can double in one round, so twice this time must be well below the timeout of a first attempt.
+An upload that is delivered within this time can grow the window by the upload's size. A slower or failed upload halves
+the window. The window can double in one round of uploads, so twice this time must be well below the timeout of a first
+attempt.
 """
 
 LOOKUP_AGE_MAX = 60.0
-"""For how long after its start the lookup of a host name can serve a new connection. A lookup may outlast several
-attempts. After this time, the client starts another lookup."""
+"""How long after its start a DNS lookup may still be used for a new connection. A slow lookup may outlast several
+attempts. After this time, the client starts another lookup.
+"""
 
 DENIED_RENEWAL_INTERVAL = 10.0
-"""`AccessDenied` has the function for credentials asked again at most once in this time. The cause may be a key that
-was replaced, but a caller who is rightly denied must not flood the backend."""
+"""The minimum interval between calls of the credentials function that are triggered by `AccessDenied`.
+
+The error may mean that the access key was replaced, but a client that is rightly denied must not flood the
+application's backend.
+"""
 
 CALLS_MAX = 100
-"""How many calls of an `AsyncBucket` are under way at once. Others wait in line. Watches and polls do not count.
+"""The maximum number of calls that an `AsyncBucket` has in flight. Further calls are queued. Watches and polls do not
+count.
 
-Calls on held leases and uploads each have a line of their own. Each endpoint also keeps this many idle connections.
+Calls that renew or release a lease have a separate queue with the same limit, and so do uploads. This is also the
+maximum number of idle connections per endpoint.
 """
 
 PIPELINE_ENTRIES_MIN = 2
-"""Fewer calls travel alone."""
+"""The minimum number of calls in a pipeline request. Fewer calls are sent as individual requests."""
 
 PIPELINE_ENTRIES_MAX = 64
-"""The most calls that a node accepts in one request. Further ones go into the next."""
+"""The maximum number of calls that a node accepts in one pipeline request. Further calls go into another request."""
 
 PIPELINE_BYTES_MAX = 60 << 10
-"""Their size together: less than `CHUNK_BYTES`, so that sending it does not wait for a frozen node."""
+"""The maximum total size of the calls in a pipeline request. Below `CHUNK_BYTES`, so that sending does not block on a
+frozen node.
+"""
 
 PIPELINE_ENTRY_BYTES_MAX = 8 << 10
-"""A larger call travels alone, so that it holds up no small one."""
+"""The maximum size of a pipelined call. A larger call gets its own request, so that it does not delay small calls."""
 
 PIPELINE_LINE_BYTES_MAX = 1 << 20
-"""A longer line of the answer counts as garbled. A node sends large answers only to lone calls."""
+"""The maximum length of a line in a pipeline response. A longer line counts as malformed, because a node sends large
+results only to calls that are not pipelined.
+"""
 
 PIPELINE_END_MAX = 0.05
-"""How long the answer may go on after its last line. Then the connection is closed. Both leave the node together."""
+"""How long to wait for the end of a pipeline response after its last line, before closing the connection.
+
+The time is short because the node sends the last line and the end of the response together.
+"""
 
 PIPELINE_REFUSAL_BACKOFF = 10.0
-"""How long calls travel alone to an endpoint that has refused a pipeline. It may be upgraded, or a limit raised."""
+"""How long pipelining stays disabled for an endpoint that has rejected a pipeline request.
+
+The client then tries again, because the endpoint may have been upgraded or a limit raised.
+"""
 
 IDLE_MAX = 4.0
-"""An idle connection is not used after this long, so that no request crosses its closing: some proxies close at 5 s."""
+"""The maximum idle time of a connection that is reused. Some proxies close idle connections after 5 s, and a request
+must not race with that.
+"""
 
 CHUNK_BYTES = 64 << 10
-"""How much is sent or received at a time."""
+"""The maximum number of bytes in one socket read or write."""
 
 HEAD_BYTES_MAX = 128 << 10
-"""The largest head of a response. Beyond it, the attempt has failed."""
+"""The maximum size of a response's status line and headers. If exceeded, the attempt fails."""
 
 ATTEMPTS_MAX = 5
-"""Attempts of a call without a request id, or of a client that has never reached a node. The last error is raised."""
+"""The maximum number of attempts for a call without an idempotency key, or by a client that has never reached a node.
+The call then raises the last error.
+"""
 
 BACKOFF_BASE = 0.1
-"""The longest first pause between attempts. It doubles each time."""
+"""The upper bound of the first random backoff between attempts. The bound doubles after each failure."""
 
 BACKOFF_MAX = 5.0
-"""No pause between attempts is longer."""
+"""The maximum backoff between the attempts of a call."""
 
 RETRY_AFTER_MIN = 1.0
-"""The pause after a 429 whose `Retry-After` is missing, malformed or shorter."""
+"""The minimum backoff after a 429 response, used if `Retry-After` is missing, malformed or shorter."""
 
 RETRY_AFTER_MAX = 3600.0
-"""A longer `Retry-After` is cut to this, so that a waiting watch or worker notices a raised limit."""
+"""The cap on a response's `Retry-After`, so that a waiting watch or worker notices when a rate limit is raised."""
 
 THROTTLE_SPREAD_BASE = 0.5
-"""A random time up to this is added to `Retry-After`, so that refused calls return apart. It doubles each time."""
+"""The initial bound of the random jitter added to `Retry-After`, so that rate-limited calls do not retry together. The
+bound doubles after each 429.
+"""
 
 SILENCE_MAX = 1.0
-"""If one of several endpoints has not answered for this long, a probe shows whether its calls move to another."""
+"""How long an endpoint may stay silent before the client probes it to decide whether to fail over. Applies only with
+several endpoints.
+"""
 
 POLL_SILENCE_MAX = 10.0
-"""The same during a poll, a watch or a waiting take, which are silent by design."""
+"""How long an endpoint may stay silent during a poll, watch or waiting take before the client probes it. Longer than
+`SILENCE_MAX`, because these calls are silent by design.
+"""
 
 NEARER_BY = 0.01
-"""A later endpoint is preferred only if it answers this much sooner. A smaller difference is noise."""
+"""How much faster an endpoint must respond to be preferred over one earlier in the list. A smaller
+difference is noise.
+"""
 
 SURVEY_BACKOFF_MAX = 30.0
-"""The pause between two searches for the nearest endpoint doubles from `SILENCE_MAX` up to this."""
+"""The maximum interval between searches for the nearest endpoint. The interval starts at `SILENCE_MAX` and doubles."""
 
 WATCH_SILENCE_MAX = 45.0
-"""A watch reconnects if it receives nothing for this long, not even the comments that keep it alive."""
+"""A watch reconnects if it receives nothing for this long, not even the server's keep-alive comments."""
 
 WATCH_PARTITIONS_MAX = 64
-"""The partitions that one watch may list."""
+"""The maximum number of partition keys in one watch request."""
 
 POLL_TIMEOUT = 300.0
-"""How long `poll` waits for a change."""
+"""The default time that `poll` waits for a change."""
 
 POLL_REQUEST_MAX = 30
-"""How long one request of a `poll` or a `take` waits: less than proxies allow. Then the next request is sent."""
+"""The longest that one request of a `poll` or `take` waits, which is less than proxies allow. A longer wait uses
+several requests.
+"""
 
 WAITED_MIN = 2.0
-"""Such a request has waited if its refusal takes this long. Otherwise its credentials had ended before."""
+"""If a poll or take is rejected at least this long after it was sent, its credentials are assumed to have ended during
+the wait. After a faster rejection, they were already invalid.
+"""
 
 DELETION_PARTITIONS_MAX = 20
-"""The partitions in one request of `delete_partitions`: few enough to finish before the timeout."""
+"""The maximum number of partitions in one request of `delete_partitions`, small enough to finish before the timeout."""
 
 DELETION_DELAY = 1.0
-"""Between its passes. It outlasts the writes that are under way at other nodes, whose delay a client cannot measure."""
+"""The delay between the passes of `delete_partitions`. It lets writes in flight at other nodes finish, whose latency a
+client cannot measure.
+"""
 
 DELETION_PASSES_MAX = 10
-"""If the last of so many passes still finds items, somebody keeps writing."""
+"""The maximum number of passes of `delete_partitions`. If the last pass still finds items, the call raises
+`Conflict`.
+"""
 
 UPDATE_ROUNDS_MAX = 64
-"""How often `update` and `resolve` write before they give up against other writers."""
+"""The maximum number of writes that `update` and `resolve` attempt before they give up because of
+concurrent writers.
+"""
 
 UPDATE_BACKOFF_BASE = 0.01
-"""The longest first pause between their rounds: about one write. It doubles each time."""
+"""The upper bound of the first backoff of `update` and `resolve`, about the duration of one write. The bound doubles
+after each conflict.
+"""
 
 UPDATE_BACKOFF_MAX = 1.0
-"""No pause between their rounds is longer."""
+"""The maximum backoff between the attempts of `update` and `resolve`."""
 
 PAGE_SIZE = 1000
-"""How many entries a listing asks for at a time."""
+"""The default number of entries that a listing requests per page."""
 
 RESPONSE_BYTES_MAX = 64 << 20
-"""The largest response or event. Listings then ask for smaller pages, and other calls fail with `ResponseTooLarge`."""
+"""The maximum size of a response or watch event. If exceeded, listings retry with smaller pages, and other calls fail
+with `ResponseTooLarge`.
+"""
 
 EXPIRES_AT_MIN = 1_000_000_000
-"""An `expires_at` before this time, in 2001, is refused. It is a duration given by mistake, and would delete."""
+"""The earliest accepted `expires_at`, a Unix time in 2001. A smaller number is probably a duration passed by mistake,
+and would make the value expire immediately.
+"""
 
 VALUE_YEARS_MAX = 30
-"""A longer `expires_in` of a value is refused. It is a Unix time given by mistake."""
+"""The maximum `expires_in` of a value, in years. A larger number is rejected, because it is probably a Unix time passed
+by mistake.
+"""
 
 SUBJECT_BYTES_MAX = 256
 """The longest subject of temporary credentials that a server accepts."""
 
 DELEGATION_YEARS_MAX = 1
-"""A longer `expires_in` of a delegation is refused, for the same reason."""
+"""The maximum `expires_in` of `delegate`, in years. A larger number is rejected, because it is probably a Unix time
+passed by mistake.
+"""
 
 DELAY_DAYS_MAX = 3650
 """The longest delay or lease of a job that a server accepts."""
 
 SERVER_TIME_MAX = 253_402_300_800
-"""A node's time from the year 10000 on is not adopted, because no signature can have it. The caller sees `Denied`."""
+"""The start of the year 10000 in Unix seconds. The client does not adopt a node's time from this point on, because a
+signature cannot represent it. The call raises `Denied` instead.
+"""
 
 PRESIGNED_SECONDS_MAX = 604_800
-"""The longest life of a presigned URL that a server accepts."""
+"""The longest validity of a presigned URL that a server accepts (one week)."""
 
 COPY_BATCH_ITEMS_MAX = 500
-"""The items that a `LocalCopy` sends in one batch."""
+"""The maximum number of items that a `LocalCopy` sends in one batch."""
 
 COPY_BATCH_BYTES_MAX = 256 << 10
-"""The length of their values in base64."""
+"""The maximum total size of the values that a `LocalCopy` sends in one batch, measured in base64."""
 
 COPY_LARGE_ITEM_BYTES = 64 << 10
-"""A larger item is sent alone, because a proxy may refuse it."""
+"""A `LocalCopy` sends an item larger than this (in base64) in a batch of its own, because a proxy may reject it."""
 
 COPY_BROKEN_UPLOADS_MAX = 2
-"""If its request breaks off so often in a row while the next small one passes, it is refused as `Undeliverable`."""
+"""A `LocalCopy` marks a large item as `Undeliverable` after its upload has broken off this many times in a row while
+the small request that followed succeeded.
+"""
 
 COPY_BATCH_DELAY = 0.2
-"""The pause after a batch, in which keystrokes gather for the next."""
+"""The average delay after a `LocalCopy` has sent a batch, so that rapid edits such as keystrokes accumulate for the
+next batch.
+"""
 
 COPY_BATCH_LIFE = 1800.0
-"""After this long no copy of a batch can be applied: a call lasts at most ten minutes, and its id twenty more."""
+"""How long a delayed request for a `LocalCopy` batch can still be applied. A call lasts at most ten minutes, and its
+idempotency key expires within twenty more.
+"""
 
 COPY_BACKOFF_BASE = 0.25
-"""The longest first pause of a `LocalCopy` after a failure. It doubles each time."""
+"""The upper bound of a `LocalCopy`'s first backoff after a failure. The bound doubles after each further failure."""
 
 COPY_BACKOFF_MAX = 15.0
-"""None of these pauses is longer."""
+"""The maximum backoff of a `LocalCopy` after a failure."""
 
 COPY_REFUSAL_BACKOFF = 600.0
-"""How often items that are too large are sent again, in case a limit was raised."""
+"""The interval at which a `LocalCopy` resends items that were rejected as too large, in case a limit was raised."""
 
 COPY_PASSING_BACKOFF_MIN = 5.0
-"""The first pause before items are sent again that lack a permission or room. It doubles each time."""
+"""The initial backoff before a `LocalCopy` resends items that were rejected for a temporary reason, such as missing
+permission or space. The backoff doubles each time.
+"""
 
 COPY_PASSING_BACKOFF_MAX = 60.0
-"""The longest such pause, and so the longest that newly granted access stays unused."""
+"""The maximum backoff before a `LocalCopy` resends items that were rejected for a temporary reason. This bounds how
+long newly granted access goes unnoticed.
+"""
 
 COPY_LOSSES_TO_ASK = 2
-"""A device that is overtaken on an item so often in a row asks the others for a turn."""
+"""After losing this many times in a row to concurrent writes of an item, a `LocalCopy` asks other devices to hold back
+their writes of that item.
+"""
 
 COPY_LOSSES_TO_REPORT = 4
-"""From here on, `status` shows the error `Contended`."""
+"""After losing this many times in a row to concurrent writes of an item, a `LocalCopy` reports the error `Contended` in
+`status`.
+"""
 
 COPY_TURN_ROUNDS = 4
-"""How long a turn may last, in the times that the device's last batch took. It needs two."""
+"""How long a `LocalCopy` asks other devices to hold back a contended item, as a multiple of the time between its last
+two batches. It needs two such intervals to write the item.
+"""
 
 COPY_TURN_MIN = 2.0
-"""It may always last this long, in case the last batch was unusually fast."""
+"""The minimum time for which a `LocalCopy` asks other devices to hold back a contended item, in case its last batch was
+unusually fast.
+"""
 
 COPY_TURN_MAX = 30.0
-"""The longest that a device which asks for a turn and then dies holds up an item."""
+"""The maximum time for which a `LocalCopy` holds back an item at another device's request. This bounds the delay if
+that device crashes.
+"""
 
 COPY_RECEIPT_WANTS_MAX = 16
-"""The items for which a receipt asks. Others follow later."""
+"""The maximum number of contended items that a `LocalCopy` asks other devices to hold back at once. It asks for the
+remaining items later.
+"""
 
 COPY_RECEIPT_LEFT_MAX = 5
-"""The unsent items that a receipt names. If there are as many, a restored device is in doubt about later ones."""
+"""The maximum number of unsent items listed in a receipt (a device's record of its last batch on the server).
+
+If the list is full, a device restored from a backup cannot tell whether items edited after the listed items were sent.
+"""
 
 COPY_RECEIPT_BLOCK_BYTES = 128
-"""A receipt is padded to a multiple of this, so that it seldom needs more room in a full account."""
+"""A device's receipt item is padded to a multiple of this size, so that updating it rarely needs more space when the
+quota is full.
+"""
 
 COPY_RECEIPT_UNUSED_MIN = 86_400
-"""No younger receipt is removed. It is far more than `COPY_BATCH_LIFE`, so no late batch can apply afterwards."""
+"""The minimum age of a device's receipt that `remove_receipts` may delete. This is far above `COPY_BATCH_LIFE`, so no
+delayed batch can be applied after the deletion.
+"""
 
 COPY_INSTANCES_MAX = 32
-"""The instances that a receipt lists. An edit in an older backup is in doubt, unless the store has its value."""
+"""The maximum number of instances (one per `LocalCopy.open`) whose last edit a device's receipt records.
+
+After a restore from a backup that predates these instances, it is unknown whether an edit was sent, unless the server
+has the edit's value.
+"""
 
 COPY_ITEM_EDITS_MAX = 8
-"""For how many instances an unsent item remembers its value: the first ones, and the last."""
+"""The maximum number of edits that a `LocalCopy` remembers for an unsent item, one per instance (call of `open`). The
+earliest edits and the latest edit are kept.
+"""
 
 COPY_STEP_ITEMS = 200
-"""The items that one transaction of a long task handles. A local call waits for one such step."""
+"""The maximum number of items that a long `LocalCopy` task handles per SQLite transaction. The application's calls can
+run between these transactions.
+"""
 
 COPY_STEP_BYTES = 1 << 20
-"""A step that reads from the file ends after this many bytes."""
+"""A `LocalCopy` ends a page of records that it reads from its SQLite file once the page exceeds this many bytes."""
 
 COPY_STEP_DELAY = 0.005
-"""The pause between steps that follow at once, in which another process can take the file."""
+"""The delay between consecutive SQLite transactions of a long `LocalCopy` task, which lets other processes lock the
+file.
+"""
 
 COPY_LISTING_SHORT = 500
-"""A listing of at most so many items is not worth the request for its total."""
+"""During a full sync, a `LocalCopy` requests the partition's item count for progress reporting only after it has
+received more than this many items.
+"""
 
 COPY_QUIET_BEFORE_IDLE = 5.0
-"""After this long without a change, a copy closes its own watch and joins that of its bucket."""
+"""After this long without a change, a `LocalCopy` closes its own watch and joins the watch that the bucket's idle local
+copies share.
+"""
 
 COPY_LAG_MAX = 3.0
-"""A copy is not `live` once it has been catching up, merging or overtaken for this long. A user would notice."""
+"""A `LocalCopy` stops reporting `live` once it has been catching up, merging or losing to concurrent writes for this
+long, because a user would notice the lag.
+"""
 
 COPY_SILENCE_UNTIL_OFFLINE = 10.0
-"""If a watch has had no answer for this long, `status` says `offline`. The watch goes on waiting."""
+"""If a `LocalCopy` gets no response for this long after starting a watch, its `status` reports `offline`. The watch
+keeps waiting.
+"""
 
 COPY_IDLE_SILENCE_MAX = 20.0
-"""Idle copies are `offline` if their watch is silent for this long. A node sends a comment every 15 s."""
+"""Idle local copies report `offline` if their shared watch is silent for this long. A node sends a keep-alive comment
+every 15 s.
+"""
 
 COPY_IDLE_MAX = 3600.0
-"""How often an idle copy renews its cursor, so that it does not expire."""
+"""The interval at which an idle `LocalCopy` refreshes its watch cursor, so that the cursor does not expire."""
 
 COPY_POLL_DELAY = 0.25
-"""How often a `LocalCopy` looks for what other processes have written to its file."""
+"""The interval at which a `LocalCopy` checks its file for changes made by other processes."""
 
 COPY_HANDOVER_MAX = 2.0
-"""How long the lead is left to a waiting process of a higher rank, which may have died. It needs one such pause."""
+"""How long a process leaves the syncing of a `LocalCopy` file to a waiting process with a higher `Rank`, before trying
+to take over.
+
+The waiting process may have crashed. If it is alive, it takes over within one `COPY_POLL_DELAY`.
+"""
 
 COPY_ACCESS_CHECK_INTERVAL = 15.0
-"""How often a process that has lost the lead because of its credentials tries them again."""
+"""The interval at which a process retests its credentials after they made it hand the syncing of a `LocalCopy` file to
+another process.
+"""
 
 COPY_BUSY_MAX = 60.0
-"""How long it waits for their transactions. Then the caller sees `sqlite3.OperationalError`."""
+"""How long a `LocalCopy` waits for other processes to unlock its SQLite file, before raising
+`sqlite3.OperationalError`.
+"""
 
 COPY_BUSY_BACKOFF = 0.002
-"""How often it tries meanwhile."""
+"""The interval at which a `LocalCopy` retries while another process has locked its SQLite file."""
 
 COPY_REMOVAL_MAX = 5.0
-"""How long erasing waits on Windows for other processes to close an emptied file. Then that file stays."""
+"""How long erasing a `LocalCopy` waits on Windows for other processes to close the emptied file. After this time, the
+empty file is left in place.
+"""
 
 COPY_FAREWELL_TIMEOUT = 3.0
-"""How long `erase` tries to delete the device's receipt. Otherwise that small item stays."""
+"""How long `LocalCopy.erase` tries to delete the device's receipt item from the server. After this time, the small item
+is left in place.
+"""

@@ -1,4 +1,4 @@
-"""A lock with a lease and a fencing number. `Lock` and `AsyncLock` add the renewal in the background."""
+"""A distributed lock with a lease and a fencing token. `Lock` and `AsyncLock` add background renewal."""
 
 import math
 import os
@@ -18,28 +18,39 @@ from ._transaction import Op, OpResult, write_on_lease
 
 
 def _clocks() -> tuple[float, float]:
-    """Only the wall clock counts a suspension, and only the monotonic clock never goes back."""
+    """Returns the current monotonic time and wall-clock time.
+
+    Leases need both: only the wall clock advances while the machine is suspended, and only the monotonic clock never
+    moves backwards.
+    """
     return time.monotonic(), time.time()
 
 
 class BaseHeldLock:
-    """What the blocking and the asynchronous lease share."""
+    """The common base class of `HeldLock` and `AsyncHeldLock`."""
 
     def __init__(self, partition: BasePartition, claim: OpResult, seconds: float, asked_at: tuple[float, float]) -> None:
         self.fencing_token = claim.revision
-        """Higher than that of every earlier holder. A resource that refuses lower numbers is safe from a paused one."""
+        """A number higher than that of every earlier holder of the lock.
+
+        A resource that rejects tokens below the highest it has seen is safe from a holder that stalled past its lease.
+        """
         self._caller = partition._caller
         self._partition_key = partition.key
         self._name = claim.sort_key
         self._etag = claim.etag
         self._seconds = seconds
-        # From before the request, so that the lease ends here no later than in the cluster.
+        # Count from before the request was sent, so that the lease ends locally no later than in the cluster.
         self._since: tuple[float, float] | None = asked_at
         self._renewal_error: K2VError | None = None
 
     @property
     def is_held(self) -> bool:
-        """False after a release, a refused renewal, or the end of the lease by one of this machine's clocks."""
+        """Whether the lock is still held, judged without a request.
+
+        False after a release, after a rejected renewal, or once the lease has expired by the monotonic or the wall
+        clock.
+        """
         return self._left() > 0
 
     def _left(self) -> float:
@@ -52,7 +63,7 @@ L = TypeVar("L", bound=BaseHeldLock)
 
 
 class BaseLock(Generic[L]):
-    """What the blocking and the asynchronous lock share."""
+    """The common base class of `Lock` and `AsyncLock`."""
 
     _partition_class: type[BasePartition]
     _held_lock_class: type[L]
@@ -65,7 +76,10 @@ class BaseLock(Generic[L]):
         lease: Duration = limits.LEASE,
         on_interruption: Callable[[K2VError], object] | None = None,
     ) -> None:
-        """The lock is the item `name`. Errors that a wait outlasts go to `on_interruption`, or else to the log."""
+        """Creates a lock that is stored in the item with the sort key `name`. Sends no request.
+
+        Errors that are retried while waiting for the lock are passed to `on_interruption`, or else logged.
+        """
         self._reporter = Reporter(on_interruption)
         self._partition = arguments.check("partition", partition, self._partition_class)
         self._caller = partition._caller
@@ -73,9 +87,10 @@ class BaseLock(Generic[L]):
         self.name = arguments.key("the lock's name", name)
 
     def _acquire(self, *, wait: Duration | Omitted = OMITTED) -> Steps[L | None]:
-        """Waits for the lock, and returns a lease that the caller must renew and release. `hold` does both.
+        """Waits for the lock, and returns a held lock that the caller must renew and release. `hold` does both.
 
-        The result is `None` after `wait`, and 0 tries once. If no node answers, it fails 10 s later.
+        Returns `None` if the lock is not acquired within `wait`. A `wait` of 0 tries once. If no node responds, the
+        call fails 10 s after `wait` has elapsed.
         """
         until = math.inf if wait is OMITTED else time.monotonic() + arguments.seconds_or_zero("wait", wait)
         in_doubt = InDoubt()
@@ -105,7 +120,8 @@ class BaseLock(Generic[L]):
                 try:
                     yield from poll(self._partition, self.name, token, timeout=min(remaining, limits.POLL_REQUEST_MAX))
                 except Unavailable:
-                    # The next claim waits for the cluster until its deadline.
+                    # The next attempt to acquire the lock retries until its deadline if the cluster is still
+                    # unavailable.
                     yield backoff(1, limits.BACKOFF_BASE, limits.BACKOFF_MAX)
 
     def _or_timeout(self, lease: L | None) -> L:
@@ -115,7 +131,7 @@ class BaseLock(Generic[L]):
 
 
 def renew(self: BaseHeldLock) -> Steps[bool]:
-    """Starts the lease again. Returns false if it had ended."""
+    """Extends the lock's lease to its full duration, counted from now. Returns false if the lease had already ended."""
     asked_at = _clocks()
     try:
         result = yield from _if_holder(self, Op.touch(self._name, condition=self._etag, expires_in=self._seconds))
@@ -129,26 +145,32 @@ def renew(self: BaseHeldLock) -> Steps[bool]:
 
 
 def release(self: BaseHeldLock) -> Steps[bool]:
-    """Frees the lock. Returns false if the lease had ended, and then leaves the next holder's alone."""
+    """Releases the lock. If the lease had already ended, returns false and does not affect a later holder."""
     self._since = None
     return bool((yield from _if_holder(self, Op.delete(self._name, condition=self._etag))))
 
 
 def until_renewal(self: BaseHeldLock) -> float:
-    """A renewal is due when a third of the lease has passed, which leaves time to fail over."""
+    """Returns the seconds until the lock should be renewed: after a third of the lease, which leaves time
+    to fail over.
+    """
     return max(self._left() - self._seconds * 2 / 3, self._seconds / 30)
 
 
 def held_until(self: BaseHeldLock) -> float | None:
-    """When the lease ends by the monotonic clock, or `None` if it has ended."""
+    """Returns the monotonic time at which the lock's lease ends, or `None` if it has already ended."""
     return time.monotonic() + left if (left := self._left()) > 0 else None
 
 
 def leave(self: BaseHeldLock, until: float | None) -> Steps[LockLost | None]:
-    """Follows the block of `hold`, with `held_until` from its end. If the release fails, the lease ends by itself."""
+    """Releases the lock after a `hold` block. Returns a `LockLost` error if the lease ended during the block.
+
+    `until` is the result of `held_until` at the end of the block. A failed release is ignored, because the lease then
+    expires by itself.
+    """
     was_held = until is not None
     with suppress(K2VError):
-        # A release that is refused after the lease tells nothing about the time of the block.
+        # A release that is rejected after the lease expired does not show that the lock was lost during the block.
         if not (yield from release(self)) and until and time.monotonic() < until:
             was_held = False
     if was_held:
@@ -159,7 +181,11 @@ def leave(self: BaseHeldLock, until: float | None) -> Steps[LockLost | None]:
 
 
 def _if_holder(self: BaseHeldLock, op: Op) -> Steps[OpResult | None]:
-    """The lease is the deadline: a silent node must not use it up, and an answer after it is of no use."""
+    """Applies `op`, which is conditional on the lock's ETag. Returns `None` if the lock is no longer held.
+
+    The call's deadline is at most the lease duration, because an unresponsive node must not use up the lease, and a
+    later response would be useless.
+    """
     deadline = min(self._seconds, limits.DEADLINE)
     try:
         return (yield from write_on_lease(self._caller, self._partition_key, op, deadline))

@@ -1,4 +1,4 @@
-"""Walks through a listing, one request at a time."""
+"""Pagination of listings, one request per page."""
 
 from collections.abc import Callable
 from typing import Generic, TypeVar
@@ -11,7 +11,11 @@ T = TypeVar("T")
 
 
 class Pager(Generic[T]):
-    """`fetch` takes the first key and the size of a page, and returns its entries and the key of the next page."""
+    """Iterates over a listing page by page.
+
+    `fetch` takes a start key and a page size, and returns the page's entries and the start key of the next page, or
+    `None` at the end.
+    """
 
     def __init__(
         self,
@@ -26,7 +30,7 @@ class Pager(Generic[T]):
         self._page_size = arguments.count("page_size", page_size, least=1)
 
     def next_page(self) -> Steps[list[T]]:
-        """The next entries. The list is empty only at the end."""
+        """Fetches the next page of entries. Returns an empty list only at the end of the listing."""
         while self._remaining != 0:
             size = min(self._page_size, self._remaining or self._page_size)
             try:

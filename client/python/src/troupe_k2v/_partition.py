@@ -1,4 +1,4 @@
-"""The operations on a partition. `Partition` and `AsyncPartition` make methods of them."""
+"""The operations on a partition, written as generators. `Partition` and `AsyncPartition` expose them as methods."""
 
 import math
 import time
@@ -26,7 +26,7 @@ AS_JSON = {"accept": "application/json"}
 
 @dataclass(frozen=True)
 class BasePartition:
-    """What the blocking and the asynchronous partition share."""
+    """The common base class of `Partition` and `AsyncPartition`."""
 
     _caller: Caller
     key: str
@@ -38,7 +38,10 @@ class BasePartition:
     def presign(
         self, sort_key: str, *, method: Literal["GET", "HEAD", "PUT", "DELETE"] = "GET", expires_in: Duration = 3600
     ) -> str:
-        """A URL that allows one method on one item without credentials, for at most a week. No request is made."""
+        """Returns a presigned URL that allows one HTTP method on one item without credentials.
+
+        The URL is valid for `expires_in`, at most one week. Sends no request.
+        """
         if method not in ("GET", "HEAD", "PUT", "DELETE"):
             raise InvalidRequest(f"method must be GET, HEAD, PUT or DELETE, not {method!r}")
         seconds = math.ceil(arguments.seconds("expires_in", expires_in))
@@ -51,7 +54,7 @@ class BasePartition:
 
 
 def get(self: BasePartition, sort_key: str) -> Steps[Item]:
-    """Reads an item. A missing one has no values, but a token and an ETag like any other."""
+    """Reads an item. A missing item is returned with no values, but still has a causality token and an ETag."""
     sort_key = arguments.key("the sort key", sort_key)
     call = Call("GET", Safety.READ, self.key, {"sort_key": sort_key}, AS_JSON, may_share=True)
     return self._caller.call(call, lambda answer: wire.read_item(self.key, sort_key, answer))
@@ -60,10 +63,10 @@ def get(self: BasePartition, sort_key: str) -> Steps[Item]:
 def poll(
     self: BasePartition, sort_key: str, token: str, *, timeout: Duration = limits.POLL_TIMEOUT
 ) -> Steps[Item | None]:
-    """Waits until the item differs from the read or write that gave `token`, and returns it.
+    """Waits until the item has changed since the read or write that returned `token`, and returns the item.
 
-    A deletion and an expiry are changes too. The result is `None` if nothing changed for `timeout` seconds.
-    Test for that with `is None`, because a deleted item is false too.
+    Deletion and expiry count as changes. Returns `None` if nothing changes within `timeout` seconds. Test the result
+    with `is None`, because a deleted item is also falsy.
     """
 
     def parse(answer: Answer) -> Item | None:
@@ -79,20 +82,24 @@ def poll(
         item = yield from self._caller.call(call, parse)
         if item is not None or time.monotonic() >= deadline:
             return item
-        # A node that stops answers early.
+        # A node that is shutting down responds early, so back off briefly before polling again.
         yield backoff(1, limits.BACKOFF_BASE, limits.BACKOFF_MAX)
 
 
 def transact(self: BasePartition, ops: Iterable[Op]) -> Steps[list[OpResult]]:
-    """Applies all operations in one step, and returns a result for each. After `PreconditionFailed` none was applied.
+    """Applies all operations atomically, and returns a result for each. After `PreconditionFailed`, none was applied.
 
-    They may name up to 1,000 items of 16 MiB together, and each only once. More is an `InvalidRequest`.
+    A transaction may cover up to 1,000 items with a total size of 16 MiB, and may name each item only once. Otherwise
+    it raises `InvalidRequest`.
     """
     return send(self._caller, self.key, ops)
 
 
 def get_many(self: BasePartition, sort_keys: Iterable[str]) -> Steps[list[Item]]:
-    """Reads items at one instant, within the limits of `transact`. The list has one for each key, as from `get`."""
+    """Reads several items in one transaction, and returns an `Item` for each key, even if the item is missing.
+
+    The size limits of `transact` apply.
+    """
     wanted = [arguments.key("a sort key", key) for key in arguments.elements("sort_keys", sort_keys)]
     results = yield from transact(self, map(Op.get, dict.fromkeys(wanted)))
     found = {r.sort_key: Item(**vars(r.before), token=r.token, etag=r.etag) for r in results}
@@ -107,7 +114,9 @@ def set(
     expires_in: ExpiresIn = OMITTED,
     expires_at: ExpiresAt = OMITTED,
 ) -> Steps[Version]:
-    """Writes a value in place of all that the item has. Without an expiry it is permanent."""
+    """Writes a value that replaces all current values of the item. The value does not expire unless an
+    expiry is given.
+    """
     op = Op.set(sort_key, value, expires_in=expires_in, expires_at=expires_at)
     return write(self._caller, self.key, op)
 
@@ -119,7 +128,7 @@ def set_many(
     expires_in: ExpiresIn = OMITTED,
     expires_at: ExpiresAt = OMITTED,
 ) -> Steps[list[Version]]:
-    """Sets all items or none, within the limits of `transact`. Returns their versions in order."""
+    """Sets several items atomically, and returns their versions in order. The size limits of `transact` apply."""
     if not isinstance(values, Mapping):
         raise InvalidRequest(f"values must map sort keys to values, and not be a {type(values).__name__}")
     ops = [Op.set(key, value, expires_in=expires_in, expires_at=expires_at) for key, value in values.items()]
@@ -131,8 +140,9 @@ def delete(
 ) -> Steps[bool | None]:
     """Deletes an item, and returns whether it existed, or `None` if the credentials do not allow reading.
 
-    With `etag`, it deletes the item only if that is still its ETag, and otherwise raises `PreconditionFailed`.
-    With `token`, it is a plain write like `insert`: it deletes the values that the token covers, and returns `None`.
+    With `etag`, deletes the item only if it still has that ETag, and otherwise raises `PreconditionFailed`. With
+    `token`, makes a plain write like `insert`: deletes only the values that the causality token covers, and returns
+    `None`.
     """
     if token is OMITTED:
         condition = OMITTED if etag is OMITTED else arguments.etag(etag)
@@ -145,7 +155,9 @@ def delete(
 
 
 def pop(self: BasePartition, sort_key: str) -> Steps[Content]:
-    """Deletes an item, and returns what it was. Of concurrent callers, one gets the value."""
+    """Atomically deletes an item and returns its previous content. Only one of several concurrent callers gets the
+    value.
+    """
     [result] = yield from transact(self, [Op.delete(sort_key, get=True)])
     return result.before
 
@@ -160,10 +172,10 @@ def incr(
     expires_in: ExpiresIn = OMITTED,
     expires_at: ExpiresAt = OMITTED,
 ) -> Steps[int]:
-    """Adds to a decimal integer of 64 bits, and returns the sum. A missing item counts as 0.
+    """Atomically adds `by` to an item that holds a 64-bit decimal integer, and returns the sum.
 
-    The expiry applies only if the call creates the item. If the value is no such integer, or the sum would overflow or
-    pass `min` or `max`, nothing changes and `PreconditionFailed` is raised.
+    A missing item counts as 0. The expiry applies only if the call creates the item. If the value is not such an
+    integer, or the sum would overflow or fall outside `min` and `max`, raises `PreconditionFailed` and changes nothing.
     """
     op = Op.incr(sort_key, by, min=min, max=max, expires_in=expires_in, expires_at=expires_at)
     [result] = yield from transact(self, [op])
@@ -173,7 +185,9 @@ def incr(
 def touch(
     self: BasePartition, sort_key: str, *, expires_in: ExpiresIn = OMITTED, expires_at: ExpiresAt = OMITTED
 ) -> Steps[bool]:
-    """Gives an item a new expiry, which may be `NEVER`, and so a new ETag. Returns false if it is missing."""
+    """Sets an item's expiry, which may be `NEVER`. This changes the item's ETag. Returns false if the item
+    is missing.
+    """
     [result] = yield from transact(self, [Op.touch(sort_key, expires_in=expires_in, expires_at=expires_at)])
     return bool(result.existed)
 
@@ -187,11 +201,14 @@ def insert(
     expires_in: ExpiresIn = OMITTED,
     expires_at: ExpiresAt = OMITTED,
 ) -> Steps[Version]:
-    """K2V's plain write. It replaces the values that `token` covers, and all others become its siblings."""
+    """Makes a plain K2V write, which replaces only the values that the causality token `token` covers.
+
+    All other values of the item remain as siblings of the new value. Without `token`, nothing is replaced.
+    """
     data = encode_value(value)
     if token is not OMITTED:
         return _write_with_token(self, sort_key, data, token, arguments.expiry(expires_in, expires_at))
-    # A batch of one, because proxies repeat a PUT whose answer was lost.
+    # Send a batch of one write as a POST, because proxies retry a PUT whose response was lost.
     call = wire.batch_call([Write(self.key, sort_key, data, expires_in=expires_in, expires_at=expires_at)])
     return self._caller.call(call, lambda answer: wire.versions(answer, 1)[0])
 
@@ -232,13 +249,14 @@ def update(
     expires_in: ExpiresIn = OMITTED,
     expires_at: ExpiresAt = OMITTED,
 ) -> Steps[V]:
-    """Replaces an item by what `change` makes of it, and returns that. `DELETE` deletes, and `None` is an error.
+    """Atomically replaces an item with the result of `change(item)`, and returns that result.
 
-    Unless an expiry is given, which may be `NEVER`, the result expires when the item would have. An item without a
-    value has no expiry to keep.
+    `change` returns `DELETE` to delete the item, and must not return `None`. The item keeps its expiry unless an expiry
+    is given, which may be `NEVER`. An item without a value has no expiry to keep.
 
-    If another writer was faster, nothing is stored and `change` is called again with the new item. After 64 rounds
-    `PreconditionFailed` is raised. After `OutcomeUnknown` the last result may be stored, so there is no further round.
+    If another writer changes the item first, nothing is stored and `change` is called again with the new item. After 64
+    attempts, raises `PreconditionFailed`. `OutcomeUnknown` is raised without another attempt, because the last result
+    may have been stored.
     """
     arguments.function("change", change)
     arguments.expiry(expires_in, expires_at)
@@ -268,11 +286,13 @@ def resolve(
     expires_in: ExpiresIn = OMITTED,
     expires_at: ExpiresAt = OMITTED,
 ) -> Steps[Item]:
-    """Replaces an item's siblings, if it has any, by what `merge` makes of them. Returns the item without siblings.
+    """Replaces an item's siblings (concurrent values), if any, with the result of `merge(item)`. Returns the resolved
+    item.
 
-    `DELETE` deletes, and `None` is an error. Unless an expiry is given, the result expires with the last of the
-    siblings. Other clients may merge at the same time, so `merge` must not depend on the order of the values, or on
-    how often they are merged. After 64 rounds against other writers, `Conflict` is raised.
+    `merge` returns `DELETE` to delete the item, and must not return `None`. Unless an expiry is given, the result
+    expires when the longest-lived sibling would have. Other clients may merge at the same time, so `merge` must not
+    depend on the order of the values, or on how often they are merged. Raises `Conflict` if other writers keep adding
+    siblings for 64 attempts.
     """
     arguments.function("merge", merge)
     arguments.expiry(expires_in, expires_at)
@@ -297,10 +317,10 @@ def take(
     limit: int = 1,
     wait: Duration = 0,
 ) -> Steps[list[Content]]:
-    """Reads and deletes the first items of a range in one step, so that each goes to at most one client.
+    """Atomically reads and deletes the first items of a key range, so that each item goes to at most one client.
 
-    The list may be shorter than `limit` (at most 1,000), and is empty only if the range stayed empty for `wait`.
-    Items are lost if their taker dies, is cancelled or gets `OutcomeUnknown`. A `Queue` loses none.
+    Returns up to `limit` items (at most 1,000). The list is empty only if the range stayed empty for `wait`. Items are
+    lost if the caller crashes, is cancelled or gets `OutcomeUnknown`. Use a `Queue` if items must not be lost.
     """
     query = {
         **arguments.bounds_to_delete(prefix, start, end),
@@ -314,7 +334,9 @@ def take(
 def take_until(
     self: BasePartition, query: Mapping[str, object], until: float, parse: Callable[[Any], T], in_doubt: InDoubt
 ) -> Steps[list[T]]:
-    """Sends Takes until one has items, or the monotonic clock shows `until`. It sends at least one."""
+    """Sends Take requests until one returns items or the monotonic time `until` is reached. Sends at least
+    one request.
+    """
     while True:
         seconds = max(0, min(until - time.monotonic(), limits.POLL_REQUEST_MAX))
         fields = {**query, "wait": arguments.rounded(seconds)} if seconds else query
@@ -327,14 +349,18 @@ def take_until(
         if taken or time.monotonic() >= until:
             return taken
         in_doubt.idempotency_key = None
-        # A node that stops answers early.
+        # A node that is shutting down responds early, so back off briefly before the next request.
         yield backoff(1, limits.BACKOFF_BASE, limits.BACKOFF_MAX)
 
 
 def close_take(
     self: BasePartition, query: Mapping[str, object], idempotency_key: str, parse: Callable[[Any], T]
 ) -> Steps[list[T]]:
-    """Repeats a Take without its wait. That gives what an earlier copy has taken, and none takes anything later."""
+    """Retries an interrupted Take request with the same idempotency key, but without waiting for items.
+
+    Returns the items that an earlier attempt has taken, if there are any. Afterwards, no delayed attempt can take
+    further items.
+    """
     return _take(self, query, parse, idempotency_key=idempotency_key, line=CallQueue.LEASES)
 
 
@@ -346,7 +372,10 @@ def delete_range(
     end: str | Omitted = OMITTED,
     all: bool = False,
 ) -> Steps[int]:
-    """Deletes a range, or with `all=True` the partition. Returns how many items it found, as may a concurrent call."""
+    """Deletes the items in a key range, or the whole partition with `all=True`. Returns the number of items found.
+
+    Concurrent calls may count the same items.
+    """
     bounds = arguments.bounds_to_delete(prefix, start, end)
     if arguments.check("all", all, bool) == bool(bounds):
         raise InvalidRequest(
@@ -368,7 +397,7 @@ def pages(
     conflicts_only: bool = False,
     page_size: int = limits.PAGE_SIZE,
 ) -> Stream[list[Item]]:
-    """Streams the live items from `start` up to, but not including, `end`, with one request for each list."""
+    """Streams the live items from `start` up to, but not including, `end`, as one list per request."""
     pager = _pager(self, arguments.bounds(prefix, start, end), reverse, limit, conflicts_only, page_size)
     while page := (yield from pager.next_page()):
         yield Emit(page)
@@ -399,7 +428,7 @@ def keys(
     limit: int | None = None,
     page_size: int = limits.PAGE_SIZE,
 ) -> Stream[str]:
-    """Streams the sort keys of what `items` would, without transferring the values."""
+    """Streams the sort keys of the live items in a range, like `items`, but without transferring the values."""
     return key_pager(self, arguments.bounds(prefix, start, end), reverse, limit, page_size).entries()
 
 
@@ -438,7 +467,10 @@ def _result(value: object) -> bytes | Delete:
 
 
 def _kept(item: Item, expires_in: ExpiresIn, expires_at: ExpiresAt) -> tuple[ExpiresIn, ExpiresAt]:
-    """The expiry that is given, or else that of the value that lives longest."""
+    """Returns the `expires_in` and `expires_at` for rewriting `item`.
+
+    These are the given arguments or, if both are omitted, the expiry of the item's longest-lived value.
+    """
     if expires_in is not OMITTED or expires_at is not OMITTED:
         return expires_in, expires_at
     times = [time for time in item.expires if time is not None]
@@ -448,7 +480,9 @@ def _kept(item: Item, expires_in: ExpiresIn, expires_at: ExpiresAt) -> tuple[Exp
 def _write_with_token(
     self: BasePartition, sort_key: str, data: bytes | Delete, token: str, expiry: Mapping[str, float]
 ) -> Steps[Version]:
-    """A write that the client and a proxy may repeat."""
+    """Writes or deletes an item with a causality token. The token makes the request safe for the client or a proxy to
+    retry.
+    """
     query, headers = {"sort_key": arguments.key("the sort key", sort_key)}, {TOKEN: arguments.key("token", token)}
     if data is DELETE:
         return self._caller.call(Call("DELETE", Safety.RETRYABLE_WRITE, self.key, query, headers), wire.version)

@@ -1,10 +1,10 @@
-"""Sends the attempts of one turn of the event loop in one request, the API's Pipeline.
+"""Combines the calls started in one event loop iteration into a single Pipeline request.
 
     request   {"entries":[{"pk":"p","sk":"k"},{"pk":"p","transact":BODY,"traceparent":"…"}]}
-    answer    {"index":1,"status":200,"headers":{…},"body":…}    a line for each entry, in any order
+    response  {"index":1,"status":200,"headers":{…},"body":…}    a line for each entry, in any order
               {"index":0,"alone":true}
 
-Nothing is repeated here. Each attempt gets its `Outcome`, and its own call decides what follows.
+This module never retries. Each attempt receives its `Outcome`, and the attempt's call decides what to do next.
 """
 
 import asyncio
@@ -35,21 +35,21 @@ from ._items import JSON
 from ._signals import reraise_if_from_handler
 
 Outcome: TypeAlias = Answer | OSError | None
-"""The result of a `Share`."""
+"""The result of a pipelined attempt: its response, the request's `OSError`, or `None` if it must be sent separately."""
 
 Driver: TypeAlias = Callable[[Caller, Steps[Outcome]], Coroutine[Any, Any, Outcome]]
 
 DECODER = json.JSONDecoder()
 
 REFUSALS = (400, 403, 404, 405, 413)
-"""How servers and proxies refuse a Pipeline whose calls they may accept alone."""
+"""The HTTP statuses with which a server or proxy rejects a Pipeline request whose calls it may accept separately."""
 
 
 @dataclass(slots=True)
 class Entry:
     attempt: SharedAttempt
     outcome: asyncio.Future[Outcome]
-    """It is cancelled with its call."""
+    """The future that receives the attempt's result. It is cancelled if the call is cancelled."""
     encoded: bytes = b""
     pipeline: "Pipeline | None" = None
 
@@ -59,7 +59,10 @@ class Entry:
 
 
 class Gatherer:
-    """Collects attempts in one event loop. An `Endpoint` belongs to one bucket, so buckets share no request."""
+    """Collects the attempts started in one event loop iteration, and sends them as pipeline requests per endpoint.
+
+    An `Endpoint` belongs to one bucket, so different buckets never share a request.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, driver: Driver) -> None:
         self._loop = loop
@@ -73,7 +76,8 @@ class Gatherer:
         try:
             if len(entries) == 1:
                 self._loop.call_soon(self._flush, attempt.caller, attempt.endpoint)
-                # A lone call then goes on right after the flush. Its future would wake it a turn later.
+                # If this is the only call, it then resumes right after the flush. Awaiting the future would wake it one
+                # iteration later.
                 await asyncio.sleep(0)
             return await entry.outcome
         except asyncio.CancelledError:
@@ -95,14 +99,18 @@ class Gatherer:
 
 
 class Pipeline:
-    """One request. It runs in a task of its own, so that it outlasts a cancelled call, but not the last of them."""
+    """One Pipeline request, which carries several calls.
+
+    The request runs in its own task, so that cancelling one call does not affect the other calls. The task is cancelled
+    when no call waits for it any more.
+    """
 
     def __init__(self, caller: Caller, endpoint: Endpoint, entries: list[Entry]) -> None:
         self._caller = caller
         self._endpoint = endpoint
         self._unanswered = dict(enumerate(entries))
         self._answered: list[tuple[Entry, Outcome]] = []
-        """The lines that have arrived, until their calls get them."""
+        """The results that have been read from the response, but not yet delivered to their calls."""
         self._silence_max = min(entry.attempt.silence_max for entry in entries)
 
     def start(self, driver: Driver) -> None:
@@ -120,16 +128,17 @@ class Pipeline:
             with closing(self._exchange()) as steps:
                 return await driver(self._caller, steps)
         except InvalidRequest:
-            # The bucket is closed, or cannot sign. Each call finds that out by itself.
+            # The bucket is closed, or the request cannot be signed. Each call is sent separately, and gets the error
+            # itself.
             return None
         except OSError as error:
             reraise_if_from_handler(error)
             return error
 
     def _finish(self, task: asyncio.Task[Outcome]) -> None:
-        """However the task has ended, no call is left waiting."""
+        """Completes every call that is still waiting, whether the request's task succeeded, failed or was cancelled."""
         self._deliver()
-        # Such as the exception of a signal handler.
+        # Pass on an unexpected exception, such as one raised by a signal handler.
         if not task.cancelled() and (error := task.exception()):
             for entry in self._unanswered.values():
                 if not entry.outcome.done():
@@ -138,22 +147,26 @@ class Pipeline:
 
         outcome = ConnectionError("the pipeline's task was cancelled") if task.cancelled() else task.result()
         for entry in self._unanswered.values():
-            # Writes may have a shorter timeout, and that is no failure of a read.
+            # The pipeline uses the shortest timeout of its calls. A read with a longer timeout has not failed, and is
+            # sent again separately.
             has_time = entry.attempt.silence_max > self._silence_max and entry.attempt.call.safety is Safety.READ
             is_spared = isinstance(outcome, TimeoutError) and entry.attempt.was_sent and has_time
             entry.complete(None if is_spared else outcome)
 
     def _exchange(self) -> Steps[Outcome]:
-        """Returns the outcome of the entries that get no line."""
+        """Sends the pipeline request, and delivers each response line to its call.
+
+        Returns the `Outcome` for all calls that did not get a response line.
+        """
         with (yield from self._endpoint.pool.acquire(min(self._silence_max, limits.CONNECT_TIMEOUT))) as connection:
-            # Only now, because calls may be cancelled and credentials may end while it connects.
+            # Check only after connecting, because calls may be cancelled and credentials may expire in the meantime.
             entries = [entry for entry in self._unanswered.values() if not entry.outcome.done()]
             credentials = self._caller.credentials.held
             if not entries or not credentials:
                 return None
             self._unanswered = dict(enumerate(entries))
 
-            # All entries can be repeated as safely as a read.
+            # Every entry is a read or has an idempotency key, so the request is as safe to retry as a read.
             body = b'{"entries":[%b]}' % b",".join([entry.encoded for entry in entries])
             call = Call("POST", Safety.READ, query={"pipeline": ""}, body=body)
             target, headers, body = self._caller.sign(self._endpoint, call, credentials)
@@ -171,7 +184,7 @@ class Pipeline:
                 yield from self._read_lines(connection)
             except PARSE_ERRORS as error:
                 reraise_if_from_handler(error)
-            # No call can parse this, so each takes it for a garbled answer.
+            # No call can parse an empty body, so each remaining call treats this as a malformed response.
             return Answer(connection.response.status, connection.response.headers, b"", connection.response.head_at)
 
     def _read_refusal(self, call: Call, connection: Connection) -> Steps[Outcome]:
@@ -192,11 +205,12 @@ class Pipeline:
             *lines, rest = (rest + chunk).split(b"\n")
             for line in lines:
                 index, outcome = _decode(line, common, connection.response.head_at)
-                # A repeated or foreign index raises, because no later line could be trusted.
+                # A duplicate or unknown index raises `KeyError`, because no later line could be trusted.
                 self._answered.append((self._unanswered.pop(index), outcome))
 
             if not self._unanswered:
-                # The last calls wait for this. Otherwise their program might close the loop before the task ends.
+                # Delay the last calls until the response ends. Otherwise the application might close the event loop
+                # before this task finishes.
                 yield from connection.finish(limits.PIPELINE_END_MAX)
                 return
             if all(entry.outcome.done() for entry in self._unanswered.values()):
@@ -210,7 +224,7 @@ class Pipeline:
 
 
 def _groups(entries: list[Entry]) -> Iterator[list[Entry]]:
-    """Encodes the entries that can travel together, and divides them into requests."""
+    """Encodes the entries that can be pipelined, and splits them into groups that each fit into one request."""
     group: list[Entry] = []
     size = 0
     for entry in entries:
@@ -228,7 +242,10 @@ def _groups(entries: list[Entry]) -> Iterator[list[Entry]]:
 
 
 def _encode(call: Call) -> bytes:
-    """Empty for a call with a wrong key, which gets its error alone."""
+    """Encodes `call` as a JSON entry of a Pipeline request.
+
+    Returns empty bytes if the call has an invalid key. Such a call is sent separately, and gets its error there.
+    """
     if not call.partition_key:
         return b""
     fields = f'"pk":{JSON.encode(call.partition_key)}'
@@ -239,7 +256,7 @@ def _encode(call: Call) -> bytes:
     try:
         if call.method == "GET":
             return f'{{{fields},"sk":{JSON.encode(query["sort_key"])}}}'.encode()
-        # The very bytes of the lone call, which may follow as its repetition.
+        # Embed exactly the bytes of the standalone request, which may be sent later as a retry.
         return b'{%b,"transact":%b}' % (fields.encode(), body)
     except UnicodeEncodeError:
         return b""

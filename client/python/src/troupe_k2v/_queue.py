@@ -1,4 +1,4 @@
-"""A queue whose jobs are leased. `Queue`, `Job` and their forms for asyncio make methods of these operations."""
+"""A job queue with leases. `Queue`, `Job`, `AsyncQueue` and `AsyncJob` expose these operations as methods."""
 
 import base64
 import json
@@ -29,7 +29,9 @@ JOB_NAME_BYTES_MAX = 960
 
 @dataclass(frozen=True)
 class QueueStats:
-    """How many jobs are in each state. `oldest_age` is for how many seconds the oldest has been due, or 0."""
+    """The number of jobs in each state. `oldest_age` is how many seconds the oldest due job has been due, or 0 if none
+    is.
+    """
 
     due: int
     delayed: int
@@ -39,19 +41,26 @@ class QueueStats:
 
 
 class BaseJob:
-    """What the blocking and the asynchronous job share."""
+    """The common base class of `Job` and `AsyncJob`."""
 
     _stall: str
-    """What can keep an iterated job from being renewed, and the remedy."""
+    """Advice for the `LeaseLost` message: what can block automatic lease renewal during iteration, and how
+    to fix it.
+    """
 
     def __init__(self, queue: "BaseQueue[Any]", entry: Mapping[str, Any]) -> None:
         self.value = base64.b64decode(entry["v"][0], validate=True)
         self.name: str = entry["name"]
-        """The same in every delivery, so a worker can recognise work that it has done."""
+        """The job's name. It is the same in every delivery, so a worker can use it to recognise work that it has
+        already done.
+        """
         self.attempts: int = entry["attempts"]
-        """How often the job was taken, including this time."""
+        """The number of times that the job has been delivered, including this delivery."""
         self.sort_key: str = entry["sk"]
-        """`Op.delete(job.sort_key, condition="exists")` acknowledges it in a transaction. A renewal changes the key."""
+        """The job's current sort key, which changes with each lease renewal.
+
+        To acknowledge the job in your own transaction, add `Op.delete(job.sort_key, condition="exists")`.
+        """
         self._queue = queue
         self._partition: BasePartition = queue._partition
         self._caller = self._partition._caller
@@ -59,7 +68,7 @@ class BaseJob:
         self._renew_at = time.monotonic() + queue._lease / 3
         self._late_at = time.monotonic() + queue._lease * 2 / 3
         self._is_over = False
-        """Whether the worker has settled the job, or has been told that it is lost."""
+        """Whether the worker has called `ack` or `retry`, or has been told that the lease is lost."""
         self._turn = threading.Lock()
 
     def text(self) -> str:
@@ -78,7 +87,7 @@ J = TypeVar("J", bound=BaseJob)
 
 
 class BaseQueue(Generic[J]):
-    """What the blocking and the asynchronous queue share."""
+    """The common base class of `Queue` and `AsyncQueue`."""
 
     _partition_class: type[BasePartition]
     _job_class: type[J]
@@ -92,9 +101,12 @@ class BaseQueue(Generic[J]):
         dead_letter: BasePartition | Omitted = OMITTED,
         on_interruption: Callable[[K2VError], object] | None = None,
     ) -> None:
-        """A job that was delivered `max_attempts` times moves to the queue in `dead_letter`. No request is made.
+        """Creates a queue that stores its jobs in `partition`. Sends no request.
 
-        Errors that a wait or an iterated job outlasts, and `LeaseLost`, go to `on_interruption`, or else to the log.
+        A job that has been delivered `max_attempts` times moves to the queue in the partition `dead_letter`.
+
+        `on_interruption` receives `LeaseLost`, and the errors that are not raised while waiting for jobs or handling a
+        job during iteration. Without the callback, these errors are logged.
         """
         self._reporter = Reporter(on_interruption)
         self._partition = arguments.check("partition", partition, self._partition_class)
@@ -113,8 +125,9 @@ class BaseQueue(Generic[J]):
     def _take(self, *, wait: Duration = 0, limit: int = 1) -> Steps[list[J]]:
         """Leases up to `limit` jobs (at most 1,000), in the order in which they became due.
 
-        The list is empty only if none became due within `wait`. The leases of all its jobs run at once, and each
-        job spends an attempt. So one that was taken before, or has only one attempt, comes alone.
+        Returns an empty list only if no job became due within `wait`. The leases of all returned jobs start
+        immediately, and each job uses up one attempt. A job that was delivered before is therefore returned alone, as
+        is every job if `max_attempts` is 1.
         """
         limit = arguments.count("limit", limit, least=1)
         until = time.monotonic() + arguments.seconds_or_zero("wait", wait)
@@ -122,10 +135,11 @@ class BaseQueue(Generic[J]):
 
 
 class Take(Generic[J]):
-    """One wait for jobs.
+    """One wait for jobs from a queue, which can be stopped without wasting a job's attempt.
 
-    A worker that stops cannot just drop it: a job may be on its way, and has spent an attempt. So it calls `stop`, and
-    if that interrupts `next`, it runs the job that `close` returns.
+    A stopping worker cannot simply abandon the request, because the cluster may already have leased a job and counted
+    the attempt. The worker calls `stop` instead. If that interrupts `next`, the worker calls `close`, and runs the job
+    that `close` returns.
     """
 
     def __init__(self, queue: BaseQueue[J], limit: int = 1) -> None:
@@ -141,11 +155,15 @@ class Take(Generic[J]):
         return self._queue._reporter.outlast(until, self._in_doubt, lambda: self._take_live(until))
 
     def next(self) -> Steps[J | None]:
-        """The next job of an iteration. There is none only after `stop`."""
+        """Waits indefinitely for the next job of a `for` loop over the queue. Returns `None` only after `stop`."""
         return _iterated((yield from self.until(math.inf)))
 
     def stop(self, interrupt: Callable[[], object]) -> None:
-        """The move of a dead letter is not interrupted, because that could double it."""
+        """Stops the wait for jobs by calling `interrupt`.
+
+        If a job is being moved to the dead-letter queue, the move finishes instead, because an interruption could
+        duplicate the job.
+        """
         self._is_stopped = True
         if not self._is_moving:
             interrupt()
@@ -168,7 +186,8 @@ class Take(Generic[J]):
         return None
 
     def _take_live(self, until: float) -> Steps[list[J]]:
-        # The first dead letter that could not be moved. It stays leased, and must not hide the jobs behind it.
+        # The name of the first job that could not be moved to the dead-letter queue. It stays leased, and must not
+        # block later jobs.
         stuck: str | None = None
         failure: K2VError | None = None
         while not self._is_stopped:
@@ -198,7 +217,10 @@ class Take(Generic[J]):
 
 
 def stats(self: BaseQueue[Any]) -> Steps[QueueStats]:
-    """Counts the jobs, with one request for each thousand. One that moves meanwhile may count twice, or not."""
+    """Counts the jobs in each state, using one request per 1,000 jobs.
+
+    A job that changes state during the count may be counted twice, or not at all.
+    """
     counts, oldest_age = yield from _count(self._partition)
     dead = (yield from _count(self._dead_letter))[0].total() if self._dead_letter else 0
     return QueueStats(counts["due"], counts["delayed"], counts["leased"], dead, oldest_age)
@@ -210,7 +232,10 @@ def put(self: BaseQueue[Any], value: Value, *, delay: Duration = 0) -> Steps[Non
 
 
 def ack(self: BaseJob) -> Steps[bool]:
-    """Deletes the job. Returns false if another worker has taken it, or if an iterated job meets an outage."""
+    """Acknowledges the job by deleting it from the queue. Returns false if another worker has taken the job.
+
+    If the job came from iterating over the queue, an outage also returns false instead of raising.
+    """
 
     def remove() -> Steps[bool | None]:
         return (yield from _apply(self, Op.delete(self.sort_key))).existed
@@ -219,13 +244,15 @@ def ack(self: BaseJob) -> Steps[bool]:
 
 
 def retry(self: BaseJob, delay: Duration = 0) -> Steps[bool]:
-    """Gives the job back, to be due after `delay`. A later `ack` does nothing. Returns false as `ack` does.
+    """Returns the job to the queue, to become due after `delay`. A later `ack` does nothing.
 
-    After its last attempt, the job moves to the dead letters at once.
+    After the job's last attempt, moves it to the dead-letter queue immediately. Returns false in the same cases as
+    `ack`.
     """
 
     def give_up(dead_letter: BasePartition) -> Steps[bool]:
-        # The extension shows that no other worker has moved the job, and keeps them from it.
+        # Extend the lease first. That proves that no other worker has moved the job, and prevents them from doing so
+        # now.
         if is_held := (yield from _extend(self, self._queue._lease)):
             yield from _move(self, dead_letter)
         return is_held
@@ -237,7 +264,10 @@ def retry(self: BaseJob, delay: Duration = 0) -> Steps[bool]:
 
 
 def extend(self: BaseJob, lease: Duration | Omitted = OMITTED) -> Steps[bool]:
-    """Keeps the job for `lease` from now on, by default for the queue's. Returns false if another worker has it."""
+    """Extends the job's lease to `lease` from now, by default the queue's lease duration.
+
+    Returns false if another worker has taken the job.
+    """
     seconds = self._queue._lease if lease is OMITTED else arguments.delay("lease", lease)
     return _in_turn(self, lambda: _reporting_loss(self, _extend(self, seconds)))
 
@@ -247,11 +277,14 @@ def until_renewal(self: BaseJob) -> float:
 
 
 def renew(self: BaseJob) -> Steps[None]:
-    """Extends the lease if a third of it has passed."""
+    """Extends the job's lease if a third of the lease has passed. Errors are reported to `on_interruption`,
+    not raised.
+    """
 
     def attempt() -> Steps[None]:
         is_held = yield from _extend(self, self._queue._lease)
-        # A job that is gone early in its lease was acknowledged by the worker's own transaction.
+        # If the job is gone early in its lease, the worker's own transaction acknowledged it, so this is not a lost
+        # lease.
         if not is_held and time.monotonic() > self._late_at:
             _report_loss(self)
 
@@ -303,7 +336,11 @@ def _report_loss(self: BaseJob) -> None:
 
 
 def _in_turn(self: BaseJob, steps: Callable[[], Steps[object]]) -> Steps[bool]:
-    """A renewal changes the key that the next request needs. It may run in a thread or in a task."""
+    """Runs `steps` while holding the job's mutex, and returns whether the result is truthy.
+
+    Requests for a job must not overlap, because a renewal changes the sort key that the next request needs. The mutex
+    is polled, because the renewal may run in either a thread or an asyncio task.
+    """
     while not self._turn.acquire(blocking=False):
         yield Pause(limits.UPDATE_BACKOFF_BASE)
     try:
@@ -326,7 +363,9 @@ def _extend(self: BaseJob, seconds: float) -> Steps[bool]:
 
 
 def _move(job: BaseJob, target: BasePartition) -> Steps[None]:
-    """In this order, a crash doubles a job instead of losing it."""
+    """Moves a job to the queue in `target`. Enqueues before deleting, so that a crash duplicates the job instead of
+    losing it.
+    """
     yield from transact(target, [Op.enqueue(job.value, name=job.name)])
     yield from delete(job._partition, job.sort_key)
 

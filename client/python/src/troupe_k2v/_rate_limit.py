@@ -1,4 +1,4 @@
-"""A rate limit with fixed windows: one counter for each key, which expires with its window."""
+"""A fixed-window rate limiter. Each key has one counter item, which expires at the end of the window."""
 
 from dataclasses import dataclass
 
@@ -11,25 +11,29 @@ from ._partition import BasePartition, delete, incr
 
 @dataclass(frozen=True)
 class RateLimitResult:
-    """The result of a hit. It is true if the hit is allowed."""
+    """The result of `RateLimit.hit`. The object is truthy if the hit is allowed."""
 
     allowed: bool
     remaining: int
-    """What the window still allows. It is 0 after a refusal, although a smaller cost may fit."""
+    """The cost that is still allowed in the current window. Always 0 after a rejected hit, although a smaller cost may
+    fit.
+    """
     retry_after: float
-    """After a refusal the seconds until the window ends, and otherwise 0."""
+    """The seconds until the window ends if the hit was rejected, and otherwise 0."""
 
     def __bool__(self) -> bool:
         return self.allowed
 
 
 class BaseRateLimit:
-    """What the blocking and the asynchronous rate limit share."""
+    """The common base class of `RateLimit` and `AsyncRateLimit`."""
 
     _partition_class: type[BasePartition]
 
     def __init__(self, partition: BasePartition, limit: int, window: Duration) -> None:
-        """The counters are the items `KEY/LIMIT/WINDOW_MS` of `partition`. No request is made."""
+        """Creates a rate limiter whose counters are the items `KEY/LIMIT/WINDOW_MS` of `partition`. Sends
+        no request.
+        """
         self._partition = arguments.check("partition", partition, self._partition_class)
         self._caller = partition._caller
         self._limit = arguments.count("limit", limit, least=1)
@@ -37,13 +41,15 @@ class BaseRateLimit:
 
 
 def hit(self: BaseRateLimit, key: str, cost: int = 1) -> Steps[RateLimitResult]:
-    """Counts `cost` against `key` if it fits into the window. A refused hit is not counted."""
+    """Counts `cost` against the limit of `key`, and returns whether the hit is allowed. A rejected hit is
+    not counted.
+    """
     if arguments.count("cost", cost, least=1) > self._limit:
         raise InvalidRequest(f"a cost of {cost} never fits into the limit of {self._limit}")
     try:
         used = yield from incr(self._partition, _counter(self, key), cost, max=self._limit, expires_in=self._window)
     except PreconditionFailed as refusal:
-        # Any other item is not a counter of this class.
+        # Any other failure means that the item is not a rate limit counter.
         if [f.reason for f in refusal.failed] != ["aboveMax"] or (ends_at := refusal.failed[0].expires) is None:
             raise
         return RateLimitResult(False, 0, max(0, min(ends_at - self._caller.node_time(), self._window)))
@@ -56,5 +62,7 @@ def reset(self: BaseRateLimit, key: str) -> Steps[None]:
 
 
 def _counter(self: BaseRateLimit, key: str) -> str:
-    """Different limits on one key must not share a counter."""
+    """Returns the sort key of the counter for `key`. It includes the limit and the window, so that different limits do
+    not share a counter.
+    """
     return f"{arguments.key('the key', key)}/{self._limit}/{round(self._window * 1000)}"

@@ -1,4 +1,4 @@
-"""Keeps secrets from error reporters, which record the local variables of each frame of a traceback."""
+"""Hides secrets from error reporting tools, which record the local variables of each frame of a traceback."""
 
 import functools
 import traceback
@@ -10,7 +10,9 @@ T = TypeVar("T")
 
 
 def hiding_locals(function: Callable[P, T]) -> Callable[P, T]:
-    """For a function that may hold a secret as text. Its errors keep their tracebacks, but without the variables."""
+    """Decorates a function that handles secrets, so that the tracebacks of its exceptions contain no local
+    variables.
+    """
 
     @functools.wraps(function)
     def hiding(*args: P.args, **kwargs: P.kwargs) -> T:
@@ -25,7 +27,7 @@ def hiding_locals(function: Callable[P, T]) -> Callable[P, T]:
 
 
 def _clear_frames(error: BaseException) -> None:
-    """Also those of the errors that `error` has replaced within the same call."""
+    """Clears the local variables in the traceback of `error`, and of chained exceptions raised within the same call."""
     frames = {frame for frame, _ in traceback.walk_tb(error.__traceback__)}
     traceback.clear_frames(error.__traceback__)
     replaced = error.__context__

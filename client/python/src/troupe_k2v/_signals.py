@@ -1,4 +1,7 @@
-"""A signal handler can raise anywhere. Its exception is for the caller, even if it looks like a network failure."""
+"""Signal handling: recognises exceptions raised by signal handlers, and defers SIGTERM while a queue worker runs.
+
+A signal handler can raise anywhere. Its exception must reach the application, even if it looks like a network failure.
+"""
 
 import inspect
 import os
@@ -11,10 +14,11 @@ from types import FrameType
 
 
 def reraise_if_from_handler(error: BaseException) -> None:
-    """Raises `error` if it has passed through a signal handler, such as the `TimeoutError` of an alarm.
+    """Re-raises `error` if it came from a signal handler, such as the `TimeoutError` of a SIGALRM handler.
 
-    A handler is known by the frame that it gets as an argument. Neither its exception's class nor the list of
-    installed handlers would do: sockets raise the same classes, and a handler may have removed itself.
+    A handler is recognised in the traceback as a function that received a frame object as an argument. The exception's
+    class is not enough, because sockets raise the same classes. Nor is the list of installed handlers, because a
+    handler may have uninstalled itself.
     """
     for frame, _ in traceback.walk_tb(error.__traceback__):
         names, rest, _, variables = inspect.getargvalues(frame)
@@ -26,13 +30,15 @@ def reraise_if_from_handler(error: BaseException) -> None:
 
 
 class Terminated(BaseException):
-    """Ends a blocking wait for a job, from within the handler of SIGTERM."""
+    """Raised by the SIGTERM handler to interrupt a blocking wait for a job."""
 
 
 class Termination:
-    """Defers SIGTERM until the workers of the main thread have stopped, unless the program handles that signal itself.
+    """Defers SIGTERM until the queue workers in the main thread have stopped, unless the application has its own
+    handler.
 
-    A second signal is not deferred. Process 1 of a container survives the signal, and goes on after its loops.
+    A second SIGTERM is not deferred. PID 1 of a container is not killed by the re-raised signal, so it continues with
+    the code after its worker loops.
     """
 
     def __init__(self) -> None:
@@ -43,7 +49,11 @@ class Termination:
 
     @contextmanager
     def deferred(self) -> Iterator[None]:
-        """Spans a worker's whole loop, which must end once the signal `is_pending`."""
+        """Defers SIGTERM during the `with` block, which should enclose a worker's whole loop.
+
+        The loop must exit once `is_pending` is true. The signal is raised again when the last worker has left its
+        block.
+        """
         if not _is_main_thread():
             yield
             return
@@ -62,7 +72,9 @@ class Termination:
 
     @contextmanager
     def interrupting(self, interrupt: Callable[[], object]) -> Iterator[None]:
-        """Spans the wait for a job, which `interrupt` ends."""
+        """Calls `interrupt` if SIGTERM is pending or arrives during the `with` block, which should enclose a wait for a
+        job.
+        """
         if not _is_main_thread():
             yield
             return
@@ -77,7 +89,7 @@ class Termination:
     def _on_signal(self, *_: object) -> None:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         self.is_pending = True
-        # A forked child inherits the handler, but has no job.
+        # A forked child inherits this handler but has no job to finish, so it terminates immediately.
         if self._process != os.getpid():
             signal.raise_signal(signal.SIGTERM)
         for interrupt in self._interrupts:

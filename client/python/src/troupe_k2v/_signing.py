@@ -48,9 +48,9 @@ def canonical_query(query: Iterable[tuple[str, str]]) -> str:
 
 
 class Signer:
-    """Signs requests during one second. A path is given as it is sent, and header names are in lower case.
+    """Signs requests with AWS Signature Version 4, for one set of credentials and one timestamp in whole seconds.
 
-    A `query_string` is the result of `canonical_query`.
+    Pass each `path` as it is sent, header names in lower case, and a `query_string` from `canonical_query`.
     """
 
     @hiding_locals
@@ -62,13 +62,16 @@ class Signer:
         key = encode_text(f"AWS4{credentials.secret_access_key}")
         for part in self._scope.split("/"):
             key = hmac.digest(key, encode_text(part), "sha256")
-        # All that is signed begins alike, and copying this state costs less than a new HMAC.
+        # Every string to sign starts with this prefix, and copying the HMAC state is cheaper than creating a new HMAC.
         self._mac = hmac.new(key, f"{ALGORITHM}\n{self._date}\n{self._scope}\n".encode(), "sha256")
 
     def headers(
         self, method: str, path: str, query_string: str, headers: Mapping[str, str], body_hash: str
     ) -> dict[str, str]:
-        """`headers`, which include `host`, with the date, the session token and the signature over all of them."""
+        """Returns `headers` plus the date, the session token if any, and an `authorization` header that signs them all.
+
+        `headers` must include `host`.
+        """
         signed = {**headers, "x-amz-date": self._date}
         if self.credentials.session_token:
             signed["x-amz-security-token"] = self.credentials.session_token
@@ -104,7 +107,7 @@ class Signer:
     def _signature(self, method: str, path: str, query_string: str, headers: Mapping[str, str], body_hash: str) -> str:
         names = sorted(headers)
         lines = "".join([f"{name}:{' '.join(headers[name].split())}\n" for name in names])
-        # The path is encoded once more, and never normalised.
+        # The already encoded path is percent-encoded a second time, and is never normalised.
         request = "\n".join([method, quote(path), query_string, lines, ";".join(names), body_hash])
         mac = self._mac.copy()
         mac.update(hashlib.sha256(request.encode()).hexdigest().encode())
@@ -113,7 +116,7 @@ class Signer:
 
 @hiding_locals
 def derive(parent: Credentials, policy: Mapping[str, object]) -> Credentials:
-    """The temporary credentials that `policy` describes."""
+    """Derives temporary credentials restricted by `policy` from the access key `parent`, without a request."""
     if parent.session_token:
         raise InvalidRequest("temporary credentials cannot delegate: use the access key itself")
     document = encode_text(json.dumps(policy, ensure_ascii=False, separators=(",", ":")))

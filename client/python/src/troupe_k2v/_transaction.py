@@ -1,6 +1,6 @@
 """The operations of a transaction, their results, and the request that carries them."""
 
-# Otherwise each call would evaluate the annotations of its inner functions.
+# Without this import, each call would evaluate the annotations of its inner functions.
 from __future__ import annotations
 
 import base64
@@ -21,9 +21,10 @@ from ._items import Content, Value, Version, encode_value
 
 @dataclass(frozen=True)
 class Op:
-    """One operation of `transact`. The static methods make one.
+    """One operation of a transaction, to pass to `transact`. Create operations with the static methods.
 
-    A `condition` is `"absent"`, `"exists"`, or an ETag. With `get=True` the result has the item's earlier values.
+    A `condition` is `"absent"`, `"exists"`, or an ETag. With `get=True`, the result's `before` contains the item's
+    previous values.
     """
 
     _fields: Mapping[str, object]
@@ -35,7 +36,7 @@ class Op:
 
     @staticmethod
     def check(sort_key: str, condition: str) -> Op:
-        """Makes the transaction depend on an item that it does not change."""
+        """Makes the transaction fail unless the item meets `condition`. Does not change the item."""
         return _op(sort_key, {}, condition)
 
     @staticmethod
@@ -48,7 +49,7 @@ class Op:
         expires_in: ExpiresIn = OMITTED,
         expires_at: ExpiresAt = OMITTED,
     ) -> Op:
-        """Writes a value in place of all that the item has."""
+        """Writes a value that replaces all current values of the item."""
         return _op(sort_key, {"set": _base64(value), **arguments.expiry(expires_in, expires_at)}, condition, get)
 
     @staticmethod
@@ -82,7 +83,7 @@ class Op:
         expires_in: ExpiresIn = OMITTED,
         expires_at: ExpiresAt = OMITTED,
     ) -> Op:
-        """Gives an item a new expiry, which may be `NEVER`. A missing item stays missing."""
+        """Sets an item's expiry, which may be `NEVER`. A missing item stays missing."""
         if expires_in is OMITTED and expires_at is OMITTED:
             raise InvalidRequest("touch needs expires_in or expires_at, which may be NEVER")
         expiry: Mapping[str, object] = arguments.expiry(expires_in, expires_at) or {"expires": "never"}
@@ -97,33 +98,36 @@ class Op:
         expires_in: ExpiresIn = OMITTED,
         expires_at: ExpiresAt = OMITTED,
     ) -> Op:
-        """Adds a job to the partition's `Queue`. Its name is random by default, and need not be unique."""
+        """Adds a job to the partition's `Queue`. The job's `name` is random by default, and need not be unique."""
         action = {"enqueue": _base64(value), **_delay(delay), **arguments.expiry(expires_in, expires_at)}
         return _op(os.urandom(16).hex() if name is OMITTED else name, action)
 
     @staticmethod
     def requeue(sort_key: str, *, delay: Duration = 0) -> Op:
-        """Makes the job with this key due after `delay`, under a new key. The transaction fails if the job is gone."""
+        """Reschedules the job at `sort_key` to become due after `delay`, which gives the job a new sort key.
+
+        The transaction fails if no job has that sort key.
+        """
         return _op(sort_key, {"requeue": True, **_delay(delay)})
 
 
 @dataclass(frozen=True)
 class OpResult(Version):
-    """What one operation did. Credentials that do not allow reading learn only `sort_key`."""
+    """The result of one operation of a transaction. If the credentials do not allow reading, only `sort_key` is set."""
 
     sort_key: str
-    """After `enqueue` and `requeue`, the job's new key."""
+    """The sort key of the item. For `enqueue` and `requeue`, this is the job's new sort key."""
     existed: bool | None
     """Whether the item had a value before the operation."""
     expires: float | None
-    """When the item now expires, in Unix seconds."""
+    """The item's expiry time after the operation, in Unix seconds, or `None` if it has none."""
     _revision: int | None = field(repr=False)
     _sum: int | None = field(repr=False)
     _before: Content | None = field(repr=False)
 
     @property
     def revision(self) -> int:
-        """After `Op.set`: higher than that of every earlier `set` in the partition."""
+        """The revision number of an `Op.set`, which is higher than that of every earlier `set` in the partition."""
         if self._revision is None:
             raise AttributeError("only the result of Op.set has a revision, and only for credentials that may read")
         return self._revision
@@ -137,7 +141,7 @@ class OpResult(Version):
 
     @property
     def before(self) -> Content:
-        """The values that the operation found."""
+        """The item's content before the operation. Available only for `Op.get`, or an operation with `get=True`."""
         if self._before is None:
             raise AttributeError("only the result of Op.get, or of an operation with get=True, has the earlier values")
         return self._before
@@ -158,7 +162,10 @@ def send(caller: Caller, partition_key: str, ops: Iterable[Op]) -> Steps[list[Op
 
 
 def write(caller: Caller, partition_key: str, op: Op) -> Steps[Version]:
-    """One `Op.set`. It is the most frequent write, and its caller needs no whole `OpResult`."""
+    """Sends a transaction that consists of a single `Op.set`, and returns only the item's new `Version`.
+
+    This is the most frequent write, so it skips building a full `OpResult`.
+    """
     return caller.call(_call(partition_key, [op._fields], Safety.IDENTIFIED_WRITE), _version)
 
 
@@ -170,7 +177,10 @@ def write_on_lease(
     line: CallQueue = CallQueue.LEASES,
     in_doubt: InDoubt | None = None,
 ) -> Steps[OpResult]:
-    """Begins, renews or ends a lease. It travels alone, because the lease would run while others are transferred."""
+    """Sends a transaction with one operation that acquires, renews or releases the lease of a lock or a job.
+
+    The call is never pipelined, because the lease would keep running while other calls are transferred.
+    """
     call = _call(partition_key, [op._fields], Safety.IDENTIFIED_WRITE)
     call = replace(call, deadline=deadline, line=line, in_doubt=in_doubt, may_share=False)
     return caller.call(call, lambda answer: _result(partition_key, op._fields, *answer.json()["results"]))

@@ -1,7 +1,7 @@
-"""Limits the bytes that concurrent uploads have in flight to what the link can carry.
+"""Limits the bytes that concurrent uploads have in flight (the *window*) to what the network link can carry.
 
-The timeout of an upload, and a node's minimum pace for a body, assume that the upload gets a fair part of the link.
-Without a limit, many uploads on a slow link would all time out together.
+An upload's timeout, and the minimum rate at which a node requires a body to arrive, assume that the upload gets a fair
+share of the link. Without a limit, many uploads on a slow link would all time out together.
 """
 
 import os
@@ -19,22 +19,24 @@ from ._signals import reraise_if_from_handler
 
 
 class Upload:
-    """The ticket of one call in an `UploadQueue`."""
+    """The entry of one call with a large body in an `UploadQueue`."""
 
     def __init__(self, line: "UploadQueue", size: int) -> None:
         self.line = line
         self.size = size
         self.is_frozen: Watchdog | None = None
-        """Checks the endpoint of the attempt in flight. `None` if there is no such attempt, or only one endpoint."""
+        """Checks whether the endpoint of the attempt in flight has stopped responding. `None` if no attempt is in
+        flight, or if there is only one endpoint.
+        """
         self.goes_first = False
-        """Whether the upload joins the line at its head, because it only left to renew refused credentials."""
+        """Whether the upload rejoins the queue at the front, because it left only to renew rejected credentials."""
         self.at_head = Future[None]()
-        """Done when no other upload is waiting ahead of this upload."""
+        """A future that completes when no other upload is queued ahead of this upload."""
 
     def enter(self, time_left: Callable[[], float]) -> Steps[bool]:
-        """Waits until the upload may start. Returns false if `time_left` reaches zero first.
+        """Joins the queue, and waits until the upload may start. Returns false if `time_left` reaches zero first.
 
-        The upload at the head of the line also checks whether the uploads in flight are stuck at a frozen node. They
+        The upload at the front of the queue also checks whether the uploads in flight are stuck on a frozen node. They
         cannot check that themselves, because they may be blocked in a `Send`.
         """
         turn = self.line.join(self)
@@ -45,7 +47,7 @@ class Upload:
             try:
                 yield Join(turn, min(seconds, limits.SILENCE_MAX)) if is_at_head else Join(self.at_head, seconds)
             except TimeoutError as error:
-                # Progress of other calls may have extended the time.
+                # Keep waiting, because the progress of other calls may have extended the deadline.
                 reraise_if_from_handler(error)
                 if is_at_head:
                     with suppress(Unavailable):
@@ -53,12 +55,17 @@ class Upload:
         return turn.done() and time_left() > 0
 
     def leave(self, is_delivered: bool = False) -> None:
-        """Leaves the line, if the upload is in it. `is_delivered` says that a node has received the whole body."""
+        """Removes the upload from the queue, or frees its slot. `is_delivered` means that a node received the whole
+        body.
+        """
         self.line.remove(self, is_delivered)
 
 
 class UploadQueue:
-    """The line in which uploads wait until the window has room. All threads and event loops of a process share it."""
+    """Queues a bucket's uploads until the window (the limit on bytes in flight) has room.
+
+    All threads and event loops that use the bucket in one process share the queue.
+    """
 
     def __init__(self) -> None:
         self._process = os.getpid()
@@ -70,11 +77,13 @@ class UploadQueue:
 
     @property
     def is_inherited(self) -> bool:
-        """Whether this process is a fork of the line's owner, whose uploads will never end here."""
+        """Whether the queue was inherited through a fork. The parent's uploads then never finish in this process."""
         return self._process != os.getpid()
 
     def join(self, upload: Upload) -> Future[None]:
-        """Adds an upload, unless it is in flight. The future is done when the upload may start."""
+        """Queues `upload`, unless it is already in flight. Returns a future that completes when the upload
+        may start.
+        """
         turn = Future[None]()
         with self._lock:
             if upload in self._admitted_at:
@@ -88,7 +97,9 @@ class UploadQueue:
         return turn
 
     def remove(self, upload: Upload, is_delivered: bool) -> None:
-        """Removes an upload, and resizes the window if the upload was in flight."""
+        """Removes an upload, and starts queued uploads that now fit. If the upload was in flight, also adjusts the
+        limit on bytes in flight.
+        """
         if self.is_inherited:
             return
         with self._lock:
@@ -102,14 +113,16 @@ class UploadQueue:
             if not is_delivered or time.monotonic() - admitted_at > limits.UPLOAD_TIME_TARGET:
                 self._window = max(self._window // 2, limits.UPLOAD_WINDOW_BYTES_MIN)
             elif was_half_full:
-                # A window that is mostly empty does not show what the link can carry.
+                # Grow only if the window was at least half full. A mostly empty window does not show what the link can
+                # carry.
                 self._window += upload.size
             self._admit_waiting()
 
     def release_frozen(self, turn: Future[None]) -> Steps[None]:
-        """Stops counting uploads whose endpoint is frozen, until `turn` is done. Their attempts go on.
+        """Frees the slots of uploads whose endpoint has stopped responding, until the future `turn` completes.
 
-        A plain write stays with a frozen node until its timeout, and would block the window meanwhile.
+        The attempts of these uploads keep running. A plain write cannot fail over, and would otherwise block the queued
+        uploads until it times out.
         """
         for upload in list(self._admitted_at):
             is_frozen = upload.is_frozen

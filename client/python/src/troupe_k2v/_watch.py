@@ -1,4 +1,4 @@
-"""Follows the server's event stream, across lost connections and nodes."""
+"""Implements `watch`: reads the server's event stream, and resumes it after a lost connection or a node failure."""
 
 import base64
 import json
@@ -16,7 +16,7 @@ from ._signals import reraise_if_from_handler
 
 
 class EventParser:
-    """Parses one connection's server-sent events. `cursor` is the id of the last complete one."""
+    """Parses the server-sent events of one connection. `cursor` is the id of the last complete event."""
 
     def __init__(self, cursor: str | None) -> None:
         self.cursor = self._id = cursor
@@ -25,7 +25,9 @@ class EventParser:
         self._data = bytearray()
 
     def feed(self, chunk: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """The name and the data of each event that `chunk` completes. Both are empty for an id that stands alone."""
+        """Parses `chunk`, and yields the name and data of each completed event. Both are empty for an event with only a
+        new id.
+        """
         *ends, rest = chunk.split(b"\n")
         for end in ends:
             line, self._line = bytes(self._line + end).removesuffix(b"\r"), bytearray()
@@ -64,7 +66,7 @@ def follow(
         arguments.function("on_interruption", on_interruption)
     is_established, failures = False, 0
     while True:
-        # A cursor grows with the number of partitions, and would not fit into the URLs that proxies accept.
+        # Send the cursor in the body. It grows with the number of partitions, and could exceed proxies' URL limits.
         body = wire.body(wire.given(**scope, lastEventId=cursor or None, prune=prune or None))
         call = Call(
             "POST",
@@ -100,7 +102,8 @@ def follow(
         except SlowDown as error:
             interruption = error
         except K2VError as error:
-            # Before the first connection, a failure may mean a wrong address. Skipping an event would lose a change.
+            # Before the first connection, a failure may mean a wrong address. A malformed event is also fatal, because
+            # skipping it would lose a change.
             if not is_established or not is_transient(error) or (endpoint and error.code == "InvalidResponse"):
                 raise
             interruption = error
@@ -129,7 +132,8 @@ def _change(name: bytes, data: bytes, cursor: str | None) -> Change | None:
     if name == b"ready":
         return Ready(cursor)
     if name == b"error":
-        # If the cause lasts, the next connection is refused with a status, which gives the error its class.
+        # Treat the error as transient. If it persists, the next connection is rejected with an HTTP status, which
+        # determines the error's class.
         body = json.loads(data)
         raise Unavailable(f"the node ended the stream: {body['message']}", code=body["code"])
     return None if data else CursorMoved(cursor)

@@ -1,4 +1,7 @@
-"""The JSON and the headers of the K2V API. The parsers raise built-in exceptions, which `garbled` converts."""
+"""Encodes and parses the JSON bodies and headers of the K2V API.
+
+The parsers raise built-in exceptions, which `garbled` converts to `K2VError`.
+"""
 
 import base64
 from collections.abc import Iterable, Mapping
@@ -11,7 +14,7 @@ from ._errors import InvalidRequest
 from ._items import JSON, Content, Item, Version, Write, encode_text, encode_value
 
 ETAG = "x-troupe-etag"
-"""The same as `ETag`, which a compressing proxy rewrites."""
+"""The response header with an item's ETag. It duplicates `ETag`, which a compressing proxy may rewrite."""
 
 
 def body(document: object) -> bytes:
@@ -19,7 +22,7 @@ def body(document: object) -> bytes:
 
 
 def given(**fields: object) -> dict[str, object]:
-    """The fields that are not `None`."""
+    """Returns a dict of the keyword arguments that are not `None`."""
     return {name: value for name, value in fields.items() if value is not None}
 
 
@@ -45,7 +48,10 @@ def batch_entry(write: Write) -> dict[str, object]:
 
 
 def batch_call(writes: Iterable[Write]) -> Call:
-    """A POST, which no proxy repeats by itself."""
+    """Builds the call for a batch of writes, and determines whether it is safe to retry.
+
+    The request is a POST, which proxies do not retry by themselves.
+    """
     entries = [batch_entry(write) for write in writes]
     is_safe_to_retry = all("ct" in entry for entry in entries)
     safety = Safety.RETRYABLE_WRITE if is_safe_to_retry else Safety.SINGLE_WRITE
@@ -76,14 +82,16 @@ def version(answer: Answer) -> Version:
 
 
 def versions(answer: Answer, count: int) -> list[Version]:
-    """Those of a batch of `count` writes."""
+    """Parses the response to a batch of `count` writes, and returns the new `Version` of each item."""
     return [Version(entry["ct"], entry["etag"]) for _, entry in zip(range(count), answer.json(), strict=True)]
 
 
 def _siblings(
     encoded: list[str | None], times: list[float | None] | None
 ) -> tuple[tuple[bytes, ...], tuple[float | None, ...], bool]:
-    """The live values, their times of expiry, and whether there is a tombstone."""
+    """Decodes an item's base64 values. Returns the live values, their expiry times, and whether there is a
+    tombstone.
+    """
     values, expires = [], []
     for value, time in zip(encoded, times or [None] * len(encoded), strict=True):
         if value is not None:

@@ -1,10 +1,21 @@
-"""A partition's copy in SQLite. docs/design/local-copies.md explains the rules, which JavaScript's copy shares.
+"""`LocalCopy`: an offline copy of a partition in SQLite, which syncs with the server.
 
-* `local_copy` and `status` are what an application uses.
-* `record` has the rules for one item, and `receipt` those for the device's own item. Neither does any I/O.
-* `disk` is the file, `step` one transaction on it, and `state` what it holds beside the items.
-* `stored` lists and erases the files of a user.
-* `syncer` is the thread. It runs a `receiver` and a `sender` side by side, which share a `session`.
-* `planner` chooses the items of a batch, and `batches` records what becomes of it.
-* `shared_stream` watches for all idle copies of a bucket, and `remote` has the other requests.
+docs/design/local-copies.md explains the rules, which the JavaScript client shares. The main terms are:
+
+* The *base* of an item is its last known state on the server, against which conflicts are merged.
+* A *receipt* is a per-device item in the partition. Every batch updates it, so it shows which batch was applied last.
+* A *history stamp* names a point in the server's commit history, so that the server can detect lost writes.
+* An *instance* is one call of `LocalCopy.open`, and a *step* is one SQLite transaction.
+* The *leader* is the one process that syncs a file.
+
+The modules are:
+
+* `local_copy` and `status`: the public API.
+* `record` and `receipt`: the rules for one item and for the receipt. Neither does any I/O.
+* `disk`, `step` and `state`: the SQLite file, one transaction on it, and the sync state stored with the items.
+* `stored`: lists and erases a user's files.
+* `syncer`: the background thread. It runs a `receiver` and a `sender` concurrently, which share a `session`.
+* `planner` and `batches`: choose the items of a batch, and record its result.
+* `shared_stream`: one watch for all idle local copies of a bucket.
+* `remote`: the other requests to the server.
 """

@@ -1,4 +1,8 @@
-"""The life of a batch in the file: prepared, then confirmed, abandoned, or doubtful for a while."""
+"""Records the lifecycle of a batch of edits in the local copy's file.
+
+A batch is prepared, and then confirmed or abandoned. An abandoned batch stays *doubtful* while a delayed request could
+still apply it.
+"""
 
 import os
 from collections.abc import Collection
@@ -13,7 +17,10 @@ from .step import Step
 
 
 def prepare(step: Step, records: list[Record]) -> tuple[Batch, list[ItemWrite]]:
-    """A batch is on the disk before it is sent."""
+    """Saves the next writes of `records` as the batch in flight, and returns the batch and its writes.
+
+    The batch is saved before it is sent, so that its result can be determined after a crash.
+    """
     state = step.state
     assert not state.batch
 
@@ -29,14 +36,21 @@ def prepare(step: Step, records: list[Record]) -> tuple[Batch, list[ItemWrite]]:
 
 
 def receipt_for(step: Step, batch_id: str, keys: Collection[str], now: float) -> Receipt:
-    """The receipt of a batch that writes these items."""
+    """Builds the receipt that is sent with the batch `batch_id`, which writes the items `keys`.
+
+    The receipt records on the server that the batch was applied, and lists the oldest items that remain unsent.
+    """
     oldest = step.oldest_unsent(len(keys) + limits.COPY_RECEIPT_LEFT_MAX)
     left = [since for key, since in oldest if key not in keys][: limits.COPY_RECEIPT_LEFT_MAX]
     return Receipt(batch_id, step.state.batches, int(now), step.state.instances, left)
 
 
 def confirm(step: Step, batch: Batch, stamp: str) -> list[ItemWrite]:
-    """The batch was applied, as an answer with this stamp has shown. The next watch must carry that."""
+    """Records that the server has applied `batch`, and returns the batch's writes.
+
+    `stamp` is the history stamp of the confirming response. It is saved for the next watch request, so that the server
+    can detect if it later loses the batch.
+    """
     is_in_flight = batch == step.state.batch
     writes = _remove(step, batch)
     for write in writes:
@@ -50,7 +64,10 @@ def confirm(step: Step, batch: Batch, stamp: str) -> list[ItemWrite]:
 
 
 def abandon(step: Step, batch: Batch, *, may_be_applied: bool = False) -> list[ItemWrite]:
-    """Makes the items of the batch in flight ordinary unsent ones again."""
+    """Discards the batch in flight, so that its items count as unsent edits again. Returns the batch's writes.
+
+    With `may_be_applied`, each record remembers the sent value in `maybe_sent`.
+    """
     writes = _remove(step, batch)
     for write in writes:
         record = step.record(write.key)
@@ -59,9 +76,13 @@ def abandon(step: Step, batch: Batch, *, may_be_applied: bool = False) -> list[I
 
 
 def end_by_receipt(step: Step, batch: Batch, receipt: Item, stamp: str, now: float) -> list[ItemWrite]:
-    """Ends the batch in flight by the receipt, read after cancelling. Returns the writes that were not applied.
+    """Resolves the batch in flight using the device's `receipt` item, read after an attempt to cancel the batch.
 
-    `now` is the nodes' time, by which requests expire. The device's clock may be set at any moment.
+    Confirms the batch if the receipt names it, and otherwise abandons it. If the receipt's ETag is unchanged, a delayed
+    request could still apply the batch, so it is kept in `State.doubtful`. Returns the writes that were not confirmed.
+
+    `now` is the cluster time, by which requests expire. The device's clock is not used, because it may be changed at
+    any moment.
     """
     if Receipt.of(receipt).batch == batch.id:
         confirm(step, batch, stamp)
@@ -76,7 +97,12 @@ def end_by_receipt(step: Step, batch: Batch, receipt: Item, stamp: str, now: flo
 
 
 def review_doubtful(step: Step, receipt: Item, stamp: str, now: float) -> bool:
-    """Ends the doubts that the receipt decides. Returns whether one of these batches has been applied."""
+    """Checks the abandoned batches that a delayed request could still apply against the device's current `receipt`
+    item.
+
+    Confirms the batch that the receipt names, and drops batches that can no longer be applied. Returns whether a batch
+    was confirmed.
+    """
     applied = Receipt.of(receipt).batch
     doubtful = list(step.state.doubtful)
     for batch in doubtful:
@@ -88,7 +114,11 @@ def review_doubtful(step: Step, receipt: Item, stamp: str, now: float) -> bool:
 
 
 def notice_restore(step: Step, receipt: Item | None, stamp: str | None = None) -> bool:
-    """A receipt that counts more batches than the file does shows that the file is from a backup."""
+    """Detects whether the file was restored from a backup, and returns true if so.
+
+    That is the case if the device's `receipt` item on the server counts more batches than the file does. The local copy
+    then discards its pending batches, and switches to a new receipt key.
+    """
     state = step.state
     if Receipt.of(receipt).number <= state.batches:
         return False
@@ -99,7 +129,7 @@ def notice_restore(step: Step, receipt: Item | None, stamp: str | None = None) -
     for batch in list(state.doubtful):
         _remove(step, batch)
 
-    # The device that made the backup may still be in use, so it keeps its receipt.
+    # The device that made the backup may still be in use, so leave the old receipt to that device.
     state.predecessor = Receipt.of(receipt)
     state.receipt = new_receipt_key()
     state.receipt_etag = ABSENT

@@ -1,4 +1,6 @@
-"""The file of one copy. Processes share nothing else, except the lock of the one that syncs."""
+"""The SQLite file of one local copy. Processes share only this file, and the lock that elects the process
+that syncs.
+"""
 
 import os
 import sqlite3
@@ -17,10 +19,12 @@ from .status import SyncError, SyncStatus, summary_of
 from .step import SCHEMA, TABLES, Step
 
 APPLICATION_ID = int.from_bytes(b"K2Vm")
-"""Marks an SQLite file as a copy in this format."""
+"""The SQLite `application_id` that marks a file as a local copy in this format."""
 
 NO_ROOM = (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_WRITE)
-"""SQLite reports a user's quota and a limit on the size of files as the second."""
+"""The SQLite errors that mean that the device is full. An exceeded disk quota or file size limit gives
+`SQLITE_IOERR_WRITE`.
+"""
 
 
 class SyncResult(NamedTuple):
@@ -29,16 +33,20 @@ class SyncResult(NamedTuple):
 
 
 class Disk:
-    """Opening and reading write nothing, so they work on a full disk. With a write-ahead log they would not."""
+    """This process's connection to the SQLite file of a local copy.
+
+    The file uses a rollback journal, so opening and reading it write nothing and work on a full disk. With a
+    write-ahead log, they would not.
+    """
 
     def __init__(self, path: Path, partition_key: str) -> None:
         self.path = path
         self.lock_path = lock_path_of(path)
         self.is_closed = False
         self.is_erased = False
-        """By this process."""
+        """Whether this process has erased the local copy."""
         self.waiters = 0
-        """This process's calls of `sync`."""
+        """The number of `sync` calls that are currently waiting in this process."""
         self.on_step: Callable[[set[str] | None], object] = lambda _: None
         self._condition = threading.Condition()
         self._turnstile = threading.Lock()
@@ -52,7 +60,7 @@ class Disk:
         self._database = connect_privately(path)
         try:
             self.state = self._open(partition_key)
-            """As of this process's last transaction."""
+            """The file's sync state, as of this process's last transaction."""
         except BaseException:
             self._database.close()
             raise
@@ -82,7 +90,11 @@ class Disk:
 
     @contextmanager
     def without_journal(self) -> Iterator[None]:
-        """A step that only deletes then needs no room. But a crash within its commit may damage the file."""
+        """Keeps SQLite's rollback journal in memory during the `with` block.
+
+        A transaction that only deletes then needs no free disk space, but a crash during its commit may corrupt the
+        file.
+        """
         with self._turn():
             self._with_retries("PRAGMA journal_mode = MEMORY")
         try:
@@ -92,7 +104,10 @@ class Disk:
                 self._with_retries("PRAGMA journal_mode = DELETE")
 
     def notice_other_processes(self) -> None:
-        """Announces what they have written. Every idle copy asks several times a second, so it is cheap."""
+        """Reloads the sync state and notifies listeners if another process has written to the file.
+
+        The check is cheap, because every idle local copy makes it several times per second.
+        """
         with suppress(K2VError, sqlite3.Error):
             with self._turn():
                 [(version,)] = self._with_retries("PRAGMA data_version")
@@ -113,7 +128,9 @@ class Disk:
             return SyncStatus(health.live, health.offline, state.unsent, dict(self._refused), error, state.progress)
 
     def report(self, health: Health) -> None:
-        """Tells all processes, or only this one if the file takes no write."""
+        """Publishes the sync health to all processes through the file, or only to this process if the file cannot be
+        written.
+        """
         if self.is_closed or (health == self.state.health and not self._unsaved_health):
             return
         with suppress(K2VError, sqlite3.Error), self.step() as step:
@@ -125,7 +142,11 @@ class Disk:
                 self._announce(set())
 
     def fail_syncs(self, upto: int, rank: Rank, error: SyncError) -> None:
-        """Makes the calls of `sync` up to this number raise: in all processes, or as `report` does."""
+        """Makes the `sync` calls with sequence numbers up to `upto` raise `error`.
+
+        This affects all processes, or only this process if the file cannot be written. `rank` is the rank of the
+        process that syncs.
+        """
         with suppress(K2VError, sqlite3.Error), self.step() as step:
             step.state.failed = max(upto, step.state.failed)
             step.state.failed_rank = rank
@@ -136,7 +157,9 @@ class Disk:
             self._condition.notify_all()
 
     def await_sync(self, ticket: int, timeout: float) -> SyncResult | None:
-        """The result of the call of `sync` with this number, if it comes in time."""
+        """Waits for the result of the `sync` call with the sequence number `ticket`. Returns `None` after `timeout`
+        seconds.
+        """
 
         def outcome() -> SyncResult | None:
             if self.is_closed:
@@ -161,7 +184,7 @@ class Disk:
                 self._close()
 
     def _close(self) -> None:
-        # `status` still lists the refused items afterwards.
+        # Cache the rejected items, so that `status` still lists them after the file is closed.
         with suppress(sqlite3.Error):
             self.status()
         self.is_closed = True
@@ -177,11 +200,12 @@ class Disk:
         # On macOS, a plain fsync leaves the data in the disk's own cache. Other systems ignore this.
         self._with_retries("PRAGMA fullfsync = ON")
         self._with_retries("PRAGMA synchronous = EXTRA")
-        # With FAST, a long value would stay readable in the free pages of a file that outlasts its erasure.
+        # With `secure_delete = FAST`, a long value would stay readable in the free pages of a file that remains after
+        # `erase`.
         self._with_retries("PRAGMA secure_delete = ON")
 
         if not (tables and self._saved_state()):
-            # The application may have made the empty file.
+            # The application may have created the empty file with a more permissive mode.
             with suppress(OSError):
                 self.path.chmod(0o600)
             with self._transaction(writes=True):
@@ -198,7 +222,11 @@ class Disk:
 
     @contextmanager
     def _turn(self) -> Iterator[None]:
-        """A lock is not fair. The turnstile keeps a thread with many steps from overtaking one that waits."""
+        """Gives the current thread exclusive use of the SQLite connection during the `with` block.
+
+        Python locks are not fair, so a second lock (the turnstile) keeps a thread that runs many transactions from
+        starving a waiting thread.
+        """
         self._refuse_reentry()
         with ExitStack() as held:
             with self._turnstile:
@@ -213,7 +241,10 @@ class Disk:
 
     @contextmanager
     def _closing_if_moved(self) -> Iterator[None]:
-        """Closes the copy if its file was deleted or replaced, because SQLite then refuses all further writes."""
+        """Closes the local copy if a write in the `with` block finds that the file was deleted or replaced.
+
+        SQLite rejects all further writes in that case.
+        """
         try:
             yield
         except sqlite3.OperationalError as error:
@@ -237,7 +268,11 @@ class Disk:
             self._database.rollback()
 
     def _with_retries(self, statement: str) -> list[Any]:
-        """Waits for other processes. SQLite's own pauses grow to 0.1 s, and miss the gaps of a first sync."""
+        """Executes `statement` and returns its rows, retrying while another process has locked the file.
+
+        SQLite's own busy handler sleeps for up to 0.1 s, and would miss the short gaps between the transactions of an
+        initial sync.
+        """
         deadline = time.monotonic() + limits.COPY_BUSY_MAX
         while True:
             try:
@@ -266,14 +301,16 @@ class Disk:
 
 
 class Leadership:
-    """The lock of the one process that syncs a file. The system releases it when that process dies."""
+    """The inter-process lock held by the one process that syncs a local copy. The OS releases it if that
+    process dies.
+    """
 
     def __init__(self, path: Path) -> None:
         self._database = connect_privately(path)
 
     def take(self) -> bool:
         with suppress(sqlite3.OperationalError):
-            # A journal on the disk would need room.
+            # An on-disk journal would need free space, and the lock must work on a full disk.
             self._database.execute("PRAGMA journal_mode = MEMORY")
             self._database.execute("BEGIN IMMEDIATE")
         return self._database.in_transaction
@@ -286,17 +323,20 @@ class Leadership:
 
 
 class Contents(NamedTuple):
-    """What the file of a copy holds."""
+    """A summary of a local copy's SQLite file, used to list and erase local copies."""
 
     state: State | None
-    """`None` if the copy was erased."""
+    """The file's sync state, or `None` if the local copy was erased."""
     is_shared: bool
-    """Whether the application has added tables."""
+    """Whether the application has added its own tables to the file."""
 
 
 def contents_of(path: Path) -> Contents | None:
-    """`None` if the file is gone, or was never a copy. It creates nothing."""
-    # Not `as_uri`, because SQLite refuses the host that it gives a network folder on Windows.
+    """Reads a summary of the local copy at `path`, without creating the file.
+
+    Returns `None` if the file does not exist or is not a local copy.
+    """
+    # Avoid `as_uri`: for a Windows network directory it produces a URI with a host, which SQLite rejects.
     uri = f"file:{quote(os.fsencode(path), safe='')}?mode=rw"
     try:
         with closing(sqlite3.connect(uri, uri=True, timeout=limits.COPY_BUSY_MAX)) as database:
@@ -321,8 +361,11 @@ _CREATING = threading.Lock()
 
 
 def connect_privately(path: Path) -> sqlite3.Connection:
-    """Only its owner may read a new file. SQLite gives the journal the same mode."""
-    # Closing a descriptor drops all of this process's locks on the file, so none is opened once the file is in use.
+    """Opens an SQLite database, creating the file with mode 0600 if it is missing. SQLite gives the journal the same
+    mode.
+    """
+    # Closing a descriptor drops all of this process's locks on the file, so open one only if the file does not exist
+    # yet.
     with _CREATING, suppress(FileExistsError):
         os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
     return sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)

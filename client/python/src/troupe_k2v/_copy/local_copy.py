@@ -1,4 +1,4 @@
-"""The calls of an application. None of them waits for the network, except `sync` and `remove_receipts`."""
+"""The public API of a local copy. Only `sync` and `remove_receipts` wait for the network."""
 
 import math
 import os
@@ -35,21 +35,25 @@ from .syncer import OnChange, Syncer
 
 @dataclass(frozen=True)
 class LocalItem(Content):
-    """An item as this device sees it. A conflict that no `merge` decided leaves several values until it is set."""
+    """An item as a `LocalCopy` sees it, including local edits.
+
+    After a conflict that no `merge` function resolved, the item has several values until it is set again.
+    """
 
     is_unsent: bool
-    """Whether it has an edit that the store has not confirmed."""
+    """Whether the item has a local edit that the server has not confirmed."""
 
 
 class LocalCopy:
-    """A partition's copy in an SQLite file. It works without a network, and syncs in a thread.
+    """A copy of a partition in an SQLite file. It works offline, and syncs with the server in a background thread.
 
-    Each edit takes effect once, and all devices end equal. If the store loses writes, the copy gives back what it
-    holds. Threads may share the object, and processes the file. The idle copies of a bucket share one connection. The
-    partition gets one more item for each device that writes: its receipt, with a key that begins with `~copy/`.
+    Each edit takes effect exactly once, and all devices converge to the same content. If the server loses writes, the
+    local copy writes back the items that it has. Threads may share the object, and processes may share the file. The
+    idle local copies of a bucket share one connection. Each device that writes adds one bookkeeping item to the
+    partition: its *receipt*, whose sort key begins with `~copy/`.
 
-    An edit is on the disk when its call ends. If the disk is full, it raises `K2VError` with the code `DeviceFull` and
-    changes nothing. The copy can still be opened, read and erased then.
+    An edit is on disk when its method returns. If the disk is full, the method raises `K2VError` with the code
+    `DeviceFull` and changes nothing. The local copy can still be opened, read and erased then.
     """
 
     def __init__(self, disk: Disk, syncer: Syncer) -> None:
@@ -67,19 +71,26 @@ class LocalCopy:
         on_change: OnChange | None = None,
         background: bool = True,
     ) -> Self:
-        """Opens a file of its own, or creates it with the mode 0600. Without `background`, it syncs only during `sync`.
+        """Opens the local copy of `partition` in the dedicated file `path`, or creates the file with mode 0600.
 
-        Give each user a separate folder: a file's unsent edits are sent with the credentials of the user who opens it.
+        If `background` is false, the local copy syncs only during calls of `sync`.
 
-        `merge(base, local, remote)` decides an item that both sides have changed, even to the same value. A deleted
-        side does not exist. Nor does `base` for a new item, or if `base.is_unknown`: for siblings that were made
-        elsewhere, and after the store has lost writes. If `merge` raises, that is logged and both values stay, as they
-        do without a `merge`. Then a value wins over a deletion.
-        If the item is edited while `merge` runs, it is called again. Siblings that the copy already holds are merged
-        when it has caught up. Give every process that edits the same `merge`. One that only reads needs none.
+        Give each user a separate directory, because a file's unsent edits are sent with the credentials of whoever
+        opens it.
 
-        `on_change` follows each change of items or of `status`. It gets the items' keys, or `None` if another process
-        has changed items. Both run in the copy's thread: neither may call `sync`, and `merge` must not edit the copy.
+        `merge(base, local, remote)` returns the new value of an item that has changed both locally and on the server,
+        even to the same value. A side that deleted the item has `exists == False`. So does `base` if the item is new,
+        or if `base.is_unknown` is true. The base is unknown for siblings that were created elsewhere, and after the
+        server has lost writes.
+
+        Without `merge`, both values are kept as siblings, and a value wins over a deletion. The same happens if `merge`
+        raises, and the exception is logged. If the item is edited while `merge` runs, `merge` is called again. Siblings
+        that are already in the file are merged once the local copy has caught up. Pass the same `merge` in every
+        process that edits. A process that only reads does not need one.
+
+        `on_change` is called after each change of items or of `status`. It receives the keys of the changed items, or
+        `None` if another process has changed items. Both callbacks run in the background thread. Neither may call
+        `sync`, and `merge` must not edit the local copy.
         """
         arguments.check("partition", partition, BasePartition)
         for name, function in (("merge", merge), ("on_change", on_change)):
@@ -99,32 +110,41 @@ class LocalCopy:
 
     @staticmethod
     def list_all(folder: str | os.PathLike[str]) -> list[StoredCopy]:
-        """The copies in a user's folder, by their paths. It skips subfolders and other files, and needs no network."""
+        """Returns the local copies in a directory, sorted by path. Skips subdirectories and other files, and works
+        offline.
+        """
         return stored.list_all(Path(folder).expanduser().resolve())
 
     @staticmethod
     def erase_all(folder: str | os.PathLike[str], *, discard_unsent: bool = False) -> None:
-        """Erases the copies that `list_all` finds, and closes them in all processes. The store keeps their receipts.
+        """Erases all local copies that `list_all` finds in a directory, and closes them in all processes.
 
-        If any has unsent edits, it raises `Conflict` with the code `Unsent` and removes none, unless it is told to
-        discard them. An edit that another process makes during the call has the same effect, except that copies without
-        unsent edits may be gone by then.
+        Their receipts (per-device bookkeeping items) remain on the server.
 
-        A file that cannot be read stays, and `InvalidRequest` names it. It may have unsent edits, so the others are
-        erased only with `discard_unsent`.
+        If any local copy has unsent edits and `discard_unsent` is false, raises `Conflict` with the code `Unsent` and
+        erases nothing. An edit that another process makes during the call raises the same error, but local copies
+        without unsent edits may be erased by then.
 
-        The items are overwritten before their file is removed. Windows removes no open file, so there the call waits up
-        to five seconds for other processes to close each. After that the emptied file stays, until the next call.
+        An unreadable file is left in place, and `InvalidRequest` names it. Because that file may contain unsent edits,
+        the other local copies are then erased only with `discard_unsent`.
+
+        Items are overwritten before their file is removed. Windows cannot remove an open file, so there the call waits
+        up to five seconds per file for other processes to close it. After that, the emptied file remains until the next
+        call.
         """
         arguments.check("discard_unsent", discard_unsent, bool)
         stored.erase_all(Path(folder).expanduser().resolve(), discard_unsent)
 
     @staticmethod
     def remove_receipts(partition: Partition, *, unused_for: Duration) -> int:
-        """Deletes the receipts of devices that have written nothing for this long, at least a day. Returns how many.
+        """Deletes the receipts of devices that have not written for `unused_for`, and returns how many were deleted.
 
-        A device that returns after all keeps its edits, and writes a new receipt. It can repeat an edit only if it
-        returns from a backup, or had missed the answer to its very last batch. So choose months.
+        A receipt is the bookkeeping item that each writing device keeps in the partition. `unused_for` must be at least
+        a day.
+
+        A device that comes back later keeps its edits, and writes a new receipt. It can apply an edit twice only if it
+        was restored from a backup, or had missed the response to its very last batch. Choose a period of months to make
+        that unlikely.
         """
         arguments.check("partition", partition, Partition)
         seconds = arguments.seconds("unused_for", unused_for)
@@ -140,7 +160,10 @@ class LocalCopy:
         return self.get_many([sort_key])[0]
 
     def get_many(self, sort_keys: Iterable[str]) -> list[LocalItem]:
-        """The items in this order, also those that do not exist. Other calls may go between the reads of many."""
+        """Returns an item for each of `sort_keys` in order, including items that do not exist.
+
+        A long list is read in several SQLite transactions, so other calls may change items in between.
+        """
         keys = [_key(key) for key in arguments.elements("sort_keys", sort_keys)]
         records: list[Record] = []
         for first in range(0, len(keys), limits.COPY_STEP_ITEMS):
@@ -158,9 +181,10 @@ class LocalCopy:
         reverse: bool = False,
         limit: int | None = None,
     ) -> list[tuple[str, LocalItem]]:
-        """The items that exist from `start` up to, but not including, `end`, in the order of their keys' bytes.
+        """Returns (sort key, item) pairs for the existing items from `start` up to, but not including, `end`.
 
-        With `reverse`, `start` is the highest key. A long list is read in pages, and other calls may go between them.
+        The items are ordered by their keys' bytes. With `reverse`, `start` is the highest key. A long list is read in
+        pages, so other calls may change items in between.
         """
         keys = _range(arguments.bounds(prefix, start, end), arguments.check("reverse", reverse, bool))
         wanted = sys.maxsize if limit is None else arguments.count("limit", limit, least=0)
@@ -176,7 +200,7 @@ class LocalCopy:
             keys = keys.below(page[-1].key) if reverse else keys.above(page[-1].key)
 
     def set(self, sort_key: str, value: Value, **options: Never) -> None:
-        """Replaces all values that the copy has now by one without an expiry."""
+        """Replaces all values that the item has in the local copy with `value`, which does not expire."""
         _refuse_options("set", options)
         self.set_many({_key(sort_key): value})
 
@@ -184,7 +208,9 @@ class LocalCopy:
         self.set_many({_key(sort_key): DELETE})
 
     def set_many(self, values: Mapping[str, Value | Delete], **options: Never) -> None:
-        """Sets or deletes all of these items or none, with one write to the disk. The store may get them in parts."""
+        """Sets or deletes several items atomically, with one disk commit. The server may receive the edits in several
+        batches.
+        """
         _refuse_options("set_many", options)
         if not isinstance(values, Mapping):
             raise InvalidRequest(f"values must map sort keys to values, and not be a {type(values).__name__}")
@@ -195,7 +221,10 @@ class LocalCopy:
                 self._edit(step, step.record(key), local, self._expiry_time(), is_update=False)
 
     def update(self, sort_key: str, change: Callable[[LocalItem], Value | Delete], **options: Never) -> None:
-        """Reads and sets an item in one step, and keeps its expiry. `change` must not use the copy."""
+        """Atomically replaces an item with the result of `change(item)`, and keeps its expiry.
+
+        `change` must not use the local copy.
+        """
         _refuse_options("update", options)
         arguments.function("change", change)
         with self._disk.step() as step:
@@ -205,19 +234,22 @@ class LocalCopy:
             self._edit(step, record, local, now, is_update=True)
 
     def revert(self, sort_key: str) -> None:
-        """Discards an item's unsent edits. If they turn out to have reached the store, they are undone there.
+        """Discards an item's unsent edits. If they turn out to have reached the server already, they are undone there
+        too.
 
-        An item that the store has lost is still given back, unless the store has refused that.
+        An item that the server has lost is still written back to the server, unless the server has rejected that write.
         """
         with self._disk.step() as step:
             record = step.record(_key(sort_key))
             step.store(record, record.reverted(self._next_edit(step), step.refusal_code(record.key)))
 
     def sync(self, timeout: float | None = None) -> bool:
-        """Waits until the copy has all that the store had at the call, and every edit is confirmed or refused.
+        """Waits until the local copy has all changes made on the server before this call, and every local edit is
+        confirmed or rejected.
 
-        It outlasts outages and rate limits, and raises other errors, such as `Denied`. The result is false if `timeout`
-        seconds pass first. After either, only a copy with `background` goes on trying.
+        Keeps waiting through outages and rate limiting, and raises other errors, such as `Denied`. Returns false if
+        `timeout` seconds pass first. After an error or a timeout, syncing continues only if the local copy was opened
+        with `background`.
         """
         if threading.current_thread() is self._syncer.thread:
             raise InvalidRequest("`on_change` and `merge` must not call `sync`, which would wait for them")
@@ -232,7 +264,7 @@ class LocalCopy:
             if not result:
                 return False
 
-            # This process is taking over from a leader that can do less, so that one's result is not final.
+            # This process is taking over from a leader with a lower rank, so that leader's result is not final.
             if result.leader_rank < self._syncer.rank:
                 continue
             if result.error:
@@ -240,17 +272,20 @@ class LocalCopy:
             return True
 
     def close(self) -> None:
-        """Calls then raise `InvalidRequest` with the code `Closed`. Unsent edits stay in the file."""
+        """Closes the local copy. Unsent edits stay in the file. Later calls raise `InvalidRequest` with the code
+        `Closed`.
+        """
         self._disk.close()
         if threading.current_thread() is not self._syncer.thread:
             self._syncer.thread.join()
 
     def erase(self, *, discard_unsent: bool = False) -> None:
-        """Removes the file, and closes the copy in all processes. The store keeps its items.
+        """Deletes the file, and closes the local copy in all processes. The items on the server are not affected.
 
-        A file to which the application has added tables stays, with only those filled. On Windows, an emptied file
-        also stays if it is still open after five seconds, as in `erase_all`.
-        If edits are unsent, it raises `Conflict` with the code `Unsent`, unless it is told to discard them.
+        If there are unsent edits and `discard_unsent` is false, raises `Conflict` with the code `Unsent`.
+
+        If the application has added its own tables, the file remains and only the local copy's tables are emptied. On
+        Windows, the emptied file also remains if it is still open after five seconds, as in `erase_all`.
         """
         stored.erase(self._disk, arguments.check("discard_unsent", discard_unsent, bool), self.close)
 
@@ -273,7 +308,10 @@ class LocalCopy:
         return Edit(self._instance, instances[self._instance])
 
     def _expiry_time(self) -> float:
-        """Values that expire by this time are hidden. A live copy leaves that to the store."""
+        """Returns the estimated cluster time, which is used to hide expired values while the local copy is not live.
+
+        Returns 0, which hides nothing, while the local copy is live, because the server then reports expiries itself.
+        """
         state = self._disk.state
         return 0 if state.health.live else time.time() + state.clock_offset
 
@@ -284,7 +322,10 @@ class LocalCopy:
 
 
 def _refuse_options(method: str, options: Mapping[str, object]) -> None:
-    """The calls of a `Partition` with the same names take an expiry."""
+    """Raises `InvalidRequest` if any `options` were passed to a write method of `LocalCopy`.
+
+    The `Partition` methods with the same names accept an expiry, so callers may pass one here by mistake.
+    """
     if options:
         rule = f"{method} of a local copy takes no options, and its edits have no expiry"
         raise InvalidRequest(f"{rule}: write an item that expires through its `Partition`")

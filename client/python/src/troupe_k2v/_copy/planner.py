@@ -1,4 +1,7 @@
-"""Chooses the items of each batch, so that one that cannot pass holds up no other. Its memory need not last."""
+"""Chooses the items of each batch, so that an item that cannot be written does not block other items.
+
+This state is kept only in memory, and is safe to lose.
+"""
 
 import time
 from collections import Counter, deque
@@ -18,16 +21,22 @@ class Claim(NamedTuple):
 
 
 class Turns:
-    """Lets a slow device write an item that a fast one keeps changing: it asks for a turn in its receipt."""
+    """Prevents a slow device from starving on an item that a faster device keeps changing.
+
+    After repeated conflicts, a device asks for a *turn* by listing the item in its receipt, which other devices watch.
+    Those devices then hold back their writes of the item for a while.
+    """
 
     def __init__(self) -> None:
         self.must_ask = False
-        """Whether the next batch leaves out the wanted items, so that its receipt gets through."""
+        """Whether the next batch must omit the contended items, so that it succeeds and tells other devices to hold
+        them back.
+        """
         self._losses: Counter[str] = Counter()
         self._claims: dict[str, Claim] = {}
 
     def lose(self, keys: list[str]) -> None:
-        """Another writer has changed these items first."""
+        """Records that the writes of `keys` lost to concurrent writes. After repeated losses, sets `must_ask`."""
         self._losses.update(keys)
         self.must_ask = any(self._losses[key] >= limits.COPY_LOSSES_TO_ASK for key in keys)
 
@@ -36,7 +45,7 @@ class Turns:
             del self._losses[key]
 
     def lost(self, times: int) -> list[str]:
-        """The items for which this device was overtaken at least so often in a row."""
+        """Returns the keys of the items whose writes lost to a concurrent write at least `times` times in a row."""
         return [key for key, losses in self._losses.items() if losses >= times]
 
     def hear(self, receipt_key: str, receipt: Receipt) -> None:
@@ -48,7 +57,11 @@ class Turns:
             self._claims[receipt_key] = Claim(receipt, time.monotonic() + wait)
 
     def held(self) -> set[str]:
-        """The items that the next batch must leave out."""
+        """Returns the keys that the next batch must omit.
+
+        These are the items that other devices have asked to hold back and, if `must_ask` is set, this device's own
+        contended items.
+        """
         now = time.monotonic()
         claimed = {key for claim in self._claims.values() if now < claim.until for key in claim.receipt.wants}
         wanted = set(self.lost(limits.COPY_LOSSES_TO_ASK))
@@ -56,7 +69,11 @@ class Turns:
 
 
 class Planner:
-    """Ordinary items go oldest first. They alternate with suspects: parts of failed batches, and large items."""
+    """Chooses which unsent items go into each batch.
+
+    Ordinary items are sent oldest first. Their batches alternate with batches of *suspects*, which are more likely to
+    fail: the parts of failed batches, and large items.
+    """
 
     def __init__(self) -> None:
         self._suspects: deque[list[str]] = deque()
@@ -73,17 +90,24 @@ class Planner:
         return [step.record(key) for key in ordinary]
 
     def split(self, records: list[Record]) -> None:
-        """Has the items of a failed batch sent in two parts, first those that need least room."""
+        """Splits a failed batch into two groups to retry separately, starting with the items that need the least extra
+        space.
+        """
         keys = [record.key for record in sorted(records, key=lambda record: record.growth)]
         shrinking = sum(record.growth <= 0 for record in records)
         middle = shrinking if 0 < shrinking < len(keys) else len(keys) // 2
         self._suspects.extendleft([keys[middle:], keys[:middle]])
 
     def take_larger(self, step: Step, refused: Record) -> list[str]:
-        """Gives up the suspects that cannot fit into a quota which has no room for `refused`."""
+        """Removes the items waiting for a retry that need at least as much extra space as `refused`, and returns their
+        keys.
+
+        `refused` has exceeded a quota, so these items would exceed it too.
+        """
 
         def cannot_fit(record: Record) -> bool:
-            # A new item may have met a limit on the number of items, which says nothing about an existing one.
+            # A new item may have hit a limit on the number of items, which says nothing about updates of existing
+            # items.
             is_comparable = bool(refused.base) or not record.base
             return record.is_sendable and is_comparable and record.growth >= refused.growth
 
@@ -92,7 +116,10 @@ class Planner:
         return sorted(larger)
 
     def _oldest(self, step: Step, excluded: set[str]) -> tuple[list[str], list[str]]:
-        """As many ordinary items as fill a batch, and the first large one that lies among them."""
+        """Returns the keys of the oldest sendable items that fit into one batch, and at most one key of a large item.
+
+        The large item is the first one skipped during the search, and must be sent in a batch of its own.
+        """
         ordinary: list[str] = []
         large: list[str] = []
         total = 0

@@ -1,4 +1,7 @@
-"""A device's own item in the partition. Each batch writes it, on the condition of the one before."""
+"""The *receipt*: a per-device item in the partition that records which of the device's batches was applied last.
+
+Every batch also writes the receipt, conditional on the receipt's previous ETag.
+"""
 
 import json
 import math
@@ -12,28 +15,35 @@ from .._items import Item
 from .record import Edit, Record, RemoteItem
 
 RECEIPTS = "~copy/"
-"""Begins the sort keys of receipts."""
+"""The sort key prefix of receipts, the bookkeeping items in which each device records its last batch."""
 
 
 @dataclass(frozen=True)
 class Receipt:
     batch: str = ""
-    """The id of the batch that wrote it. A cancellation has none."""
+    """The id of the batch that wrote this receipt. Empty if the receipt was written to cancel a batch."""
     number: int = 0
-    """How many batches the device had prepared."""
+    """The number of batches that the device had prepared when it wrote this receipt."""
     time: int = 0
-    """When it was written, in Unix seconds."""
+    """The time at which this receipt was written, in Unix seconds."""
     instances: dict[str, int] = field(default_factory=dict)
-    """The device's latest instances, each with the number of its last edit."""
+    """Maps the ids of the device's most recent instances (one per `LocalCopy.open`) to the number of their
+    last edit.
+    """
     left: list[int] = field(default_factory=list)
-    """The lowest `since` of the items that stayed unsent, ascending."""
+    """Identifies the oldest items that remained unsent after this batch, by their `Record.since` edit numbers in
+    ascending order.
+    """
     wants: list[str] = field(default_factory=list)
-    """The keys that other devices are asked to hold back, for at most `wait_ms`."""
+    """The keys of contended items that other devices are asked not to write, for at most `wait_ms` milliseconds."""
     wait_ms: int = 0
 
     @classmethod
     def of(cls, item: Item | None) -> Self:
-        """Empty if the item is missing or malformed: anyone who may write the partition can change it."""
+        """Parses a receipt from its item. Returns an empty receipt if the item is missing or malformed.
+
+        The item is untrusted, because any client that may write to the partition can change it.
+        """
         try:
             fields = json.loads(item.values[0]) if item else {}
             return cls(
@@ -64,9 +74,13 @@ class Receipt:
         return body.ljust(math.ceil(len(body) / limits.COPY_RECEIPT_BLOCK_BYTES) * limits.COPY_RECEIPT_BLOCK_BYTES)
 
     def account_for(self, record: Record, item: RemoteItem, last_edit: int) -> Record:
-        """Bases a record from a backup on what the receipt's writer has sent of it, or marks it as in doubt.
+        """Adjusts a record that was restored from a backup, so that edits sent by the original device are not applied
+        twice.
 
-        `item` is what the store has now. No edit after the number `last_edit` can be from the backup.
+        `self` is the original device's last receipt. If it shows that an edit was sent, that edit's values become the
+        record's merge base. If this cannot be determined, the record is marked `is_in_doubt`.
+
+        `item` is the server's current item. Edits with numbers above `last_edit` were made after the restore.
         """
         is_unchanged = item.values and item.etag == record.etag
         if is_unchanged or record.since in self.left or record.forgotten:

@@ -1,4 +1,4 @@
-"""Applies the store's changes to the copy, in short steps, whatever the sender is doing."""
+"""Applies the server's changes to the local copy, in short SQLite transactions and independently of the sender."""
 
 import asyncio
 import time
@@ -26,10 +26,14 @@ from .step import KeyRange, Step
 
 @dataclass(frozen=True)
 class MergeBase(Content):
-    """What both sides of a conflict were derived from. It does not exist if both have created the item."""
+    """The common ancestor of the two sides of a conflict, as passed to `merge`. `exists` is false if both sides created
+    the item.
+    """
 
     is_unknown: bool
-    """Whether it is missing only because this device cannot know it. The sides may then share earlier edits."""
+    """Whether the ancestor is empty only because this device cannot know it. The two sides may then share earlier
+    edits.
+    """
 
 
 Merge: TypeAlias = Callable[[MergeBase, Content, Content], Value | Delete]
@@ -38,17 +42,20 @@ Inbox: TypeAlias = asyncio.Queue[Change | Exception]
 
 
 class Receiver:
-    """An event does not tell whether it is from before or after the batch in flight. So the receiver skips that batch's
-    items. Once its outcome is known, the sender sets the cursor back and calls `restart`.
+    """Watches the partition, and applies the server's changes to the local copy.
+
+    A watch event does not show whether it was produced before or after the batch in flight, so the receiver skips
+    events for that batch's items. Once the batch's result is known, the sender rewinds the cursor and calls `restart`
+    to fetch these items again.
     """
 
     def __init__(self, session: Session, merge: Merge | None) -> None:
         self.has_checked_receipt = False
-        """Whether it is known if the file is from a backup. Until then, nothing is merged or sent."""
+        """Whether the check for a file restored from a backup is done. Nothing is merged or sent before that check."""
         self.is_ready = False
-        """Whether the copy has all that the store had when the last watch began."""
+        """Whether the local copy has received everything that the server had when the current watch started."""
         self.asked = 0
-        """The calls of `sync` from before that watch."""
+        """The number of `sync` calls that had been made when the current watch started."""
         self.has_skipped = False
         self._session = session
         self._disk = session.disk
@@ -65,7 +72,9 @@ class Receiver:
                 self._attempt = tasks.create_task(self._try_to_follow())
 
     def restart(self) -> None:
-        """Drops the watch with all that it has yet to deliver, and begins another at the saved cursor."""
+        """Cancels the current watch, discarding its undelivered events. A new watch then starts from the
+        saved cursor.
+        """
         self.is_ready = False
         if self._attempt:
             self._attempt.cancel()
@@ -89,7 +98,8 @@ class Receiver:
             silence.cancel()
 
     async def _back_off(self, error: Exception) -> None:
-        # A node ends a watch when its credentials end. That is no outage: the next watch renews them, or is denied.
+        # A node ends a watch when its credentials become invalid. This is not an outage: the next watch renews them, or
+        # is denied.
         if isinstance(error, Unavailable) and error.code in ("ExpiredToken", "RevokedToken", "AccessDenied"):
             await asyncio.sleep(backoff(1, limits.COPY_BACKOFF_BASE, limits.COPY_BACKOFF_MAX).seconds)
             return
@@ -106,7 +116,10 @@ class Receiver:
         self._session.report()
 
     def _report_silence(self, began: float) -> None:
-        """Requests into a silent network take minutes to fail."""
+        """Reports the local copy as offline if no endpoint has responded since the monotonic time `began`.
+
+        Called from a timer, because requests take minutes to fail if the network silently drops packets.
+        """
         failures = self._session.receiving
         if not (self.is_ready or failures.last or self._partition._caller.has_answer_since(began)):
             failures.last = Unavailable("no endpoint answers")
@@ -122,7 +135,11 @@ class Receiver:
         self._session.signal.notify()
 
     async def _follow(self) -> None:
-        """Returns when the copy has caught up and the partition is quiet, or if another watch is needed."""
+        """Starts a watch, and applies its changes to the local copy.
+
+        Returns when the local copy has caught up and no item has changed for `COPY_QUIET_BEFORE_IDLE`, or when the
+        watch must be restarted.
+        """
         inbox: Inbox = asyncio.Queue(limits.COPY_STEP_ITEMS)
         listening = asyncio.create_task(self._listen(inbox))
         try:
@@ -163,7 +180,7 @@ class Receiver:
         while not inbox.empty():
             change = inbox.get_nowait()
             if isinstance(change, Exception):
-                # What came before the error is applied first.
+                # Put the error back, so that the changes received before it are applied first.
                 inbox.put_nowait(change)
                 break
             changes.append(change)
@@ -176,7 +193,10 @@ class Receiver:
                     await shared_stream.await_change(self._partition, cursor)
 
     async def _is_doubtful_batch_applied(self) -> bool:
-        """If not, the events that have arrived so far show nothing of it."""
+        """Reads the device's receipt, and returns whether a delayed request has applied a batch that was abandoned.
+
+        If not, none of the watch events received so far can contain that batch's writes.
+        """
         if not self._disk.state.doubtful:
             return False
         receipt, stamp = await remote.read_receipt(self._partition, self._disk.state.receipt)
@@ -218,7 +238,7 @@ class Receiver:
             state.progress = SyncProgress(0, None)
             state.forgetting_after = ""
             state.receipt_etag = ABSENT
-            # The store may have lost the edits that this receipt counts as sent.
+            # The server may have lost edits that the predecessor's receipt counts as sent.
             if reset.reason == "lost":
                 state.predecessor = None
         await self._forget_bases()
@@ -251,7 +271,8 @@ class Receiver:
         await self._receive(dict.fromkeys(filter(prune.is_deleted, [step.state.receipt])), prune, is_all=True)
 
     async def _become_ready(self, ready: Ready) -> None:
-        # An expiry fails a condition at once, but may be reported late.
+        # An expired value fails a write condition immediately, but the watch may report the expiry late. Treat such
+        # items as deleted.
         soon = self._partition._caller.node_time() + limits.CLOCK_ERROR_MAX
         with self._disk.step(writes=False) as step:
             contended = [step.record(key) for key in step.state.contended]
@@ -269,7 +290,9 @@ class Receiver:
         self.is_ready = self._session.is_following = True
 
     async def _merge_backlog(self) -> None:
-        """Merges the conflicts that arrived while the copy was synced without a working `merge`."""
+        """Merges the conflicts that were received while the local copy was synced without a working `merge`
+        function.
+        """
         with self._disk.step(writes=False) as step:
             keys = step.unmerged_keys()
 
@@ -281,7 +304,10 @@ class Receiver:
         self._has_merged_backlog = True
 
     async def _receive(self, items: dict[str, Item | None], last: Change, *, is_all: bool = False) -> None:
-        """Takes in some or all of the items that the watch has reported up to `last`. `None` is a deleted item."""
+        """Merges and saves items that the watch has reported up to the event `last`. `None` stands for a deleted item.
+
+        `is_all` means that these are all remaining items up to that event, so that the cursor can advance to it.
+        """
         receipts = {key: items.pop(key) for key in list(items) if key.startswith(RECEIPTS)}
 
         def end_step(step: Step, is_last: bool) -> None:
@@ -296,9 +322,15 @@ class Receiver:
     async def _merge_and_store(
         self, items: dict[str, RemoteItem], end_step: Callable[[Step, bool], None] = lambda *_: None
     ) -> None:
-        """Stores the items in as many steps as `merge` needs. `end_step` is part of each."""
+        """Merges the server's `items` with local edits and saves them, repeating this for items that are edited
+        meanwhile.
+
+        `end_step` runs in each SQLite write transaction, and its second argument tells whether that transaction is the
+        last.
+        """
         while True:
-            # `merge` may be slow, so it runs between two steps, and again for an item that was edited meanwhile.
+            # `merge` may be slow, so it runs outside any transaction. It runs again for an item that was edited
+            # meanwhile.
             with self._disk.step(writes=False) as step:
                 records = [step.record(key) for key in items]
             self.has_skipped |= any(record.is_sent for record in records)
@@ -322,7 +354,10 @@ class Receiver:
         return values_of(self._merge(MergeBase(**vars(old), is_unknown=base is None), ours, others))
 
     def _store(self, step: Step, merged: list[tuple[Record, Record]]) -> list[str]:
-        """Returns the keys whose records have changed since they were merged."""
+        """Saves each (old, new) pair in `merged` whose record still equals `old`, and updates the sync progress.
+
+        Returns the keys of the records that were changed during the merge, and must be merged again.
+        """
         stored = set()
         arrivals = 0
         for old, new in merged:

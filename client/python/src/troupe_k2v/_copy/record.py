@@ -1,4 +1,4 @@
-"""One item of a copy: what an edit, a change in the store and a confirmed write make of it."""
+"""The state of one item in a local copy, and how local edits, server changes and confirmed writes update it."""
 
 import base64
 import logging
@@ -13,37 +13,50 @@ from .._items import Item, Value, encode_value
 LOG = logging.getLogger("troupe_k2v")
 
 ABSENT = "absent"
-"""Stands for the ETag of an item without a value."""
+"""The placeholder ETag of an item without a value. As a write condition, it requires that the item does not exist."""
 
 Values: TypeAlias = list[str]
-"""An item's values, sorted and in base64: none if it is deleted, and several in a conflict."""
+"""An item's values, base64-encoded and sorted. The list is empty for a deleted item, and has several entries after a
+conflict.
+"""
 
 MergeValues: TypeAlias = Callable[[Values | None, Values, Values], Values]
-"""Gets the base, or `None` if that is unknown, and the local and the remote version."""
+"""A three-way merge function. It takes the base (`None` if unknown), the local and the remote values, and returns the
+result.
+"""
 
 
 class Edit(NamedTuple):
-    """The last edit of an item by one instance. A receipt names edits by these numbers."""
+    """The last edit of an item by one instance (one call of `LocalCopy.open`).
+
+    A device's receipt identifies the edits that were sent by their `instance` and `number`.
+    """
 
     instance: str
     number: int
     values: Values | None = None
-    """What it made of the item. For the newest edit that is the record's `local`."""
+    """The item's values after this edit. `None` for the item's newest edit, whose values are in `Record.local`."""
 
 
 class ItemWrite(NamedTuple):
-    """One entry of a batch. It replaces all values on an `etag`, the one that a `token` covers, or none."""
+    """One write in a local copy's batch.
+
+    With `etag`, it replaces all values if the item still has that ETag. With `token`, it replaces only the value that
+    the causality token covers. With neither, it adds a sibling.
+    """
 
     key: str
     values: Values
-    """One value, or none for a deletion."""
+    """The value to write as a one-element list, or an empty list for a deletion."""
     expires: float | None
     etag: str | None = None
     token: str | None = None
 
 
 class RemoteItem(NamedTuple):
-    """The store's item, or its absence, in the form of a record's base."""
+    """An item as it is on the server, in the representation that `Record` uses. `values` is empty if the item does not
+    exist.
+    """
 
     values: Values
     expires: list[float | None]
@@ -69,42 +82,56 @@ class RemoteItem(NamedTuple):
 class Record:
     key: str
     local: Values = field(default_factory=list)
-    """What the user sees."""
+    """The values that the application sees, including unsent local edits."""
     own: Values = field(default_factory=list)
-    """The one of these that the user has set, until the store confirms it."""
+    """The value in `local` that the application has set, if any. Cleared when the server confirms the write."""
     expires: float | None = None
-    """When a value that this device writes expires, in Unix seconds."""
+    """The expiry time in Unix seconds for a value that this device writes, or `None` for no expiry."""
 
     base: Values = field(default_factory=list)
-    """What the store had at `etag`."""
+    """The item's last known values on the server, at the version `etag`. This is the base of three-way merges."""
     base_expires: list[float | None] = field(default_factory=list)
-    """For each of these, when it expires."""
+    """The expiry time of each value in `base`, in Unix seconds, or `None` for no expiry."""
     etag: str = ABSENT
     tokens: list[str] = field(default_factory=list)
-    """If `base` has several values: for each, the causality token that covers only that one."""
+    """One causality token per value in `base`, which covers only that value. Empty unless `base` has several values."""
     forgotten: Values = field(default_factory=list)
-    """The base from a history that the store has lost."""
+    """The server's values as last known before a watch reset, for example because the server lost writes."""
 
     is_sent: bool = False
     """Whether the item is in the batch in flight."""
     maybe_sent: Values = field(default_factory=list)
-    """Its value in a batch whose outcome nobody knows, because the receipt was removed."""
+    """The value sent in a batch whose outcome cannot be determined, because the device's receipt was deleted from the
+    server.
+    """
     is_in_doubt: bool = False
-    """Whether `local` may hold an edit twice. It is not sent until the application sets or reverts it."""
+    """Whether `local` may include an edit that the server already has, which would then be applied twice.
+
+    The item is not sent until the application sets or reverts it.
+    """
     expects_merge: bool = False
-    """Whether a process with a `merge` has made the unsent edit. No other process decides its conflict."""
+    """Whether the unsent edit was made by a process with a `merge` function. A process without one must then leave a
+    conflict unresolved.
+    """
     deferred: RemoteItem | None = None
-    """The store's side of such a conflict. The rest of the record is as if it had not arrived."""
+    """The server's version of the item in a conflict that waits for a process with a `merge` function.
+
+    The other fields are unchanged, as if this version had not been received.
+    """
     conflict: list[Values] = field(default_factory=list)
-    """The base, local and remote version of a conflict that this device has left as two siblings."""
+    """The base, local and remote values of a conflict that this device left as two siblings, kept for a
+    later `merge`.
+    """
 
     since: int = 0
-    """The edit number at which the item became unsent."""
+    """The value of the local copy's edit counter when the item became unsent, or 0. Items are sent in this order."""
     edits: list[Edit] = field(default_factory=list)
 
     @property
     def differs(self) -> bool:
-        """Whether there is something to write."""
+        """Whether the item must be written to the server: its values differ from `base`, or an edit has removed its
+        expiry.
+        """
         ends_expiry = bool(self.own) and self.expires is None and self._base_expiry(self.own[0]) is not None
         return self.local != self.base or ends_expiry
 
@@ -118,14 +145,18 @@ class Record:
 
     @property
     def unmerged(self) -> RemoteItem | None:
-        """What a process with a `merge` has to receive again."""
+        """The server's version of the item if it still needs a `merge`, because it has siblings or a deferred conflict.
+        Otherwise `None`.
+        """
         if self._has_only_siblings():
             return RemoteItem(self.base, self.base_expires, self.etag, self.tokens)
         return self.deferred
 
     @property
     def growth(self) -> int:
-        """About how much more room the item will take in the store, in characters of base64."""
+        """The approximate change in the item's size on the server once it is written, in base64 characters. May be
+        negative.
+        """
         key_size = len(self.key.encode()) * 4 // 3
         return size_of(self.local) - size_of(self.base) + key_size * (bool(self.local) - bool(self.base))
 
@@ -133,15 +164,20 @@ class Record:
         return self._base_expiry(value) if value in self.base and value not in self.own else self.expires
 
     def shown(self, now: float) -> Values:
-        """`local` without the values that have expired."""
+        """Returns the local values that have not expired at the Unix time `now`."""
         return [value for value in self.local if not has_passed(self.expiry_of(value), now)]
 
     def may_lack_edits_after(self, edit: Edit) -> bool:
         return len(self.edits) >= limits.COPY_ITEM_EDITS_MAX and edit == self.edits[-2]
 
     def edited(self, values: Values, edit: Edit, now: float, *, is_update: bool, has_merge: bool) -> "Record":
-        """The user has replaced all values that the copy shows. An update keeps their expiry, and any doubt."""
-        # The device's clock may be wrong, so only the store removes the values that it hides.
+        """Returns the record after the application has replaced all visible values with `values`.
+
+        If `is_update` is set, the edit was derived from the old values, so their expiry and the `is_in_doubt` flag are
+        kept.
+        """
+        # The device's clock may be wrong, so keep the values that only look expired. The server removes them when they
+        # expire.
         shown = self.shown(now)
         expired = [value for value in self.base if has_passed(self._base_expiry(value), now)]
         hidden = expired if shown != self.local else []
@@ -155,17 +191,20 @@ class Record:
             edits=self._edits_with(edit),
         )
 
-        # The edit may have ended the reason to defer.
+        # Re-evaluate a deferred conflict, because the edit may have removed the reason for deferring it.
         if not self.deferred:
             return record
         return record.received(self.deferred, None) if record.differs else record.reverted(edit)
 
     def reverted(self, edit: Edit, refusal: str | None = None) -> "Record":
-        """`refusal` is the code with which the store has refused the item, if it has."""
+        """Returns the record with its unsent edits discarded.
+
+        `refusal` is the error code with which the server has rejected the item, if any.
+        """
         if self.deferred:
             return Record(self.key).received(self.deferred, None)
 
-        # This may be the last copy of what the store has lost. It stays, unless it cannot go back.
+        # This may be the last copy of a value that the server has lost. Keep it, unless it cannot be written back.
         is_unedited = self.local == self.forgotten
         cannot_go_back = refusal == "AccessDenied" or (refusal and is_unedited)
         if self.forgotten and not cannot_go_back:
@@ -175,16 +214,25 @@ class Record:
         return replace(stored, own=[], is_in_doubt=False, edits=self._edits_with(edit))
 
     def without_base(self) -> "Record":
-        """The store has lost writes. The item meets it as if for the first time."""
+        """Returns the record with its merge base moved to `forgotten`, after a watch reset such as when the server has
+        lost writes.
+
+        The local values are then merged with the server's item as if the two had never been synced.
+        """
         record = Record(self.key, self.local, self.own, self.expires, forgotten=self.base or self.forgotten)
         return replace(record, is_sent=self.is_sent, is_in_doubt=self.is_in_doubt, expects_merge=self.expects_merge)
 
     def rebased(self, sent: Values) -> Self:
-        """The store has had these values from this device, though the record did not know."""
+        """Returns the record with `sent` as its merge base, after learning that this device had already written these
+        values to the server.
+        """
         return replace(self, base=sent, base_expires=[self.expires] * len(sent), own=without(self.own, sent))
 
     def received(self, item: RemoteItem, merge: MergeValues | None) -> "Record":
-        """The store now has this item."""
+        """Returns the record after receiving the server's current `item`, which is merged with any local edit.
+
+        If the conflict needs a merge function and `merge` is `None`, only saves `item` in `deferred`.
+        """
         remote = item.values
         known = self._after_maybe_sent(remote)._without_outlived(remote)
         lacks_merge = self.expects_merge and not merge
@@ -209,11 +257,17 @@ class Record:
         )
 
     def next_values(self) -> Values:
-        """The value that the next write adds, if any."""
+        """Returns the value that the next write sends to the server as a one-element list, or an empty list if there is
+        none.
+        """
         return (self.own or without(self.local, self.base))[:1]
 
     def next_write(self) -> ItemWrite:
-        """The next write from `base` towards `local`. None touches a value of the store that is to stay."""
+        """Returns the next write that brings the server's item from `base` closer to `local`.
+
+        The write never replaces a value on the server that `local` keeps, so an item with siblings may need several
+        writes.
+        """
         values = self.next_values()
         write = ItemWrite(self.key, values, self.expiry_of(values[0]) if values else None)
 
@@ -224,8 +278,9 @@ class Record:
         return write._replace(token=self.tokens[self.base.index(dropped[0])]) if dropped else write
 
     def confirmed(self, write: ItemWrite) -> Self:
-        """The store has applied the write."""
-        # What a token has removed shows only in the item's next event.
+        """Returns the record after the server has applied `write`, with the written value added to `base`."""
+        # A write with a token keeps the old base for now, because only the next watch event shows which value it
+        # removed.
         left = Record(self.key) if write.etag else self
         expiries = dict(zip(left.base, left.base_expires, strict=True)) | dict.fromkeys(write.values, write.expires)
         base = sorted(expiries)
@@ -246,7 +301,7 @@ class Record:
         return bool(self.forgotten) and not self.base
 
     def _has_only_siblings(self) -> bool:
-        """Whether it shows several values of the store, and no edit."""
+        """Returns whether the server has several concurrent values for the item, and there is no unsent local edit."""
         return len(self.base) > 1 and not self.is_unsent
 
     def _is_changed_to(self, remote: Values) -> bool:
@@ -263,7 +318,11 @@ class Record:
         return self.rebased(self.maybe_sent) if self.maybe_sent[0] in remote else replace(self, is_in_doubt=True)
 
     def _without_outlived(self, remote: Values) -> Self:
-        """A value that was set beside an expiring one is no edit of it, so `merge` must not get that as its base."""
+        """Returns the record without the expiring base values that have disappeared from the server's values, `remote`.
+
+        Applies only if the application has set a non-expiring value. That value is not an edit of the expired value, so
+        `merge` must not receive the expired value as its base.
+        """
         if not self.own or self.expires is not None:
             return self
         beside = without(self.local, self.own) if remote else self.local
@@ -273,7 +332,10 @@ class Record:
         return replace(self, local=local, base=base, base_expires=[*map(self._base_expiry, base)])
 
     def _reconciled(self, remote: Values, merge: MergeValues | None) -> Self:
-        """Decides what the user sees after the store has gone from `base` to `remote`."""
+        """Returns the record with `local` updated for the server's change from `base` to `remote`.
+
+        Conflicts are resolved with `merge`. If it is `None` or raises, both sides' values are kept as siblings.
+        """
         if not self._is_changed_to(remote) and not self._has_only_siblings():
             return self
 
@@ -288,7 +350,7 @@ class Record:
         added = without(self.local, self.base)
         local = sorted({*without(remote, dropped), *added, *self.own})
 
-        # The store does not record what siblings were derived from, so only this device can tell a later `merge`.
+        # The server does not record the common ancestor of siblings, so save it here for a later `merge`.
         has_base = len(self.base) <= 1 and not self._has_lost_base()
         keeps_both = len(self.local) == len(remote) == 1 and len(local) == 2
         conflict = [self.base, self.local, remote] if has_base and keeps_both else self.conflict
@@ -300,7 +362,7 @@ class Record:
             return others
         if others == old or not (ours or others):
             return ours
-        # Also if they are equal: two devices that each add 1 have made two edits.
+        # Merge even if both sides are equal: two devices that each add 1 have made two edits.
         return merge(None if self._has_lost_base() else old, ours, others)
 
     def _folded(self, siblings: Values, merge: MergeValues) -> Values:

@@ -1,4 +1,4 @@
-"""The requests of a copy."""
+"""The requests that a local copy sends to the server."""
 
 import base64
 from collections.abc import Callable
@@ -20,14 +20,18 @@ from .receipt import RECEIPTS, Receipt
 from .record import ItemWrite
 
 STAMP = "x-troupe-stamp"
-"""An answer that lacks this header counts as lost."""
+"""The response header with the history stamp, a position in the server's commit history. A response that lacks it is
+treated as lost.
+"""
 
 
 @as_stream
 def watch(
     partition: BasePartition, keys: list[str], cursor: str | None, on_bytes: Callable[[], object] = lambda: None
 ) -> Stream[Change]:
-    """One connection for these partitions of the same bucket. It ends with an error."""
+    """Watches the partitions `keys` of the bucket that contains `partition`. Raises at the first interruption instead
+    of reconnecting.
+    """
 
     def fail(error: K2VError) -> NoReturn:
         raise error
@@ -37,7 +41,10 @@ def watch(
 
 @as_method
 def write_batch(partition: BasePartition, writes: list[ItemWrite]) -> Steps[str]:
-    """Returns its stamp. It makes one attempt: repeating an item that cannot pass would hold up the others."""
+    """Sends a batch of writes, and returns the response's history stamp (its position in the server's commit history).
+
+    Does not retry, because retrying an item that cannot be delivered would block all other items.
+    """
     call = wire.batch_call(
         Write(
             partition.key,
@@ -55,7 +62,10 @@ def write_batch(partition: BasePartition, writes: list[ItemWrite]) -> Steps[str]
 
 @as_method
 def read_receipt(partition: BasePartition, key: str) -> Steps[tuple[Item, str]]:
-    """Returns a stamp too. The read is isolated, so it shows every batch of which a watch has shown a part."""
+    """Reads the device's receipt item at `key`. Returns the item and the response's history stamp.
+
+    The read is a transaction, so it reflects every batch of which a watch has already delivered any part.
+    """
 
     def parse(answer: Answer) -> tuple[Item, str]:
         [result] = answer.json()["results"]
@@ -81,7 +91,7 @@ def remove_receipts(partition: Partition, unused_seconds: float) -> int:
     removed = 0
     for item in partition.items(prefix=RECEIPTS):
         if 0 < Receipt.of(item).time < partition._caller.node_time() - unused_seconds:
-            # The device may return at this very moment.
+            # The delete is conditional, because the device may write again at this very moment.
             with suppress(PreconditionFailed):
                 partition.delete(item.sort_key, etag=item.etag)
                 removed += 1

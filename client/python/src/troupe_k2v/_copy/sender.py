@@ -1,4 +1,4 @@
-"""Sends the copy's edits, one batch at a time, and answers the calls of `sync`."""
+"""Sends a local copy's edits to the server, one batch at a time, and completes waiting `sync` calls."""
 
 import asyncio
 import random
@@ -21,10 +21,10 @@ from .status import SyncError, summary_of
 from .step import Step
 
 REFUSALS_OF_CREDENTIALS = ("AccessDenied", "QuotaExceeded")
-"""Newer credentials may allow more."""
+"""The error codes after which a local copy renews its credentials, because newer credentials may allow the write."""
 
 REFUSALS_OF_ANY_ITEM = ("AccessDenied", "InsufficientStorage")
-"""A part of the batch would fare no better."""
+"""The error codes that apply to every item of a batch, so that splitting the batch would not help."""
 
 PASSING_REFUSALS = ("AccessDenied", "QuotaExceeded", "InsufficientStorage", "TooManyConcurrentValues")
 LASTING_REFUSALS = ("EntityTooLarge", "KeyTooLong", "Undeliverable")
@@ -77,7 +77,10 @@ class Sender:
             self._finish()
 
     def _finish(self) -> None:
-        """Every edit is confirmed or refused."""
+        """Clears the sender's errors and completes waiting `sync` calls, once every edit is confirmed or rejected.
+
+        Restarts the watch if a `sync` call was made after the current watch started.
+        """
         self._has_new_credentials = False
         self._turns.forget(self._turns.lost(1))
         self._session.sending.clear()
@@ -94,7 +97,7 @@ class Sender:
         with self._disk.step() as step:
             prepared = self._prepare(step)
         if not prepared:
-            # It is another device's turn.
+            # All unsent items are held back at another device's request.
             await asyncio.sleep(limits.COPY_BATCH_DELAY)
             return
 
@@ -170,7 +173,10 @@ class Sender:
                 self._mark_refused(step, write, refusal)
 
     def _renew_credentials(self) -> bool:
-        """Once until all edits are confirmed or refused. Returns whether the credentials are to be renewed."""
+        """Marks the credentials for renewal after a rejected batch, and returns whether they will be renewed.
+
+        Does so only once until all edits are confirmed or rejected.
+        """
         if self._has_new_credentials:
             return False
         self._has_new_credentials = True
@@ -188,7 +194,10 @@ class Sender:
         self._turns.forget([record.key, *larger])
 
     async def _learn_outcome(self, batch: Batch) -> None:
-        """Learns the outcome of a batch whose answer was not seen."""
+        """Determines whether a batch whose response was lost has been applied, and confirms or abandons the batch.
+
+        Tries to cancel the batch first, and then reads the device's receipt item, which names the last applied batch.
+        """
         has_broken_off_alone = self._has_just_broken_off
         self._has_just_broken_off = False
         await self._cancel(batch)
@@ -205,7 +214,10 @@ class Sender:
                 self._planner.split(records)
 
     async def _cancel(self, batch: Batch) -> None:
-        """Overwrites the receipt, so that no late copy of the batch applies. If that is refused, it stays doubtful."""
+        """Overwrites the device's receipt item, so that a delayed request for `batch` fails its ETag condition.
+
+        A rejected cancellation is not an error. The batch may then still be applied later.
+        """
         with self._disk.step(writes=False) as step:
             cancellation = batches.receipt_for(step, "", (), self._partition._caller.node_time())
         try:
@@ -215,7 +227,8 @@ class Sender:
                 raise
 
     def _count_broken_upload(self, step: Step, write: ItemWrite) -> None:
-        # The network is sound, so other items need not wait for longer and longer.
+        # The cancellation got through, so the network works. Reset the backoff, so that other items are not delayed
+        # further.
         self._session.sending.clear()
         self._broken_uploads[write.key] += 1
         if self._broken_uploads[write.key] >= limits.COPY_BROKEN_UPLOADS_MAX:
@@ -223,7 +236,11 @@ class Sender:
 
     @contextmanager
     def _ending(self) -> Iterator[Step]:
-        """The step that ends a batch. The receiver then fetches what it has skipped."""
+        """Opens the SQLite transaction that records the result of a batch.
+
+        Also rewinds the cursor and restarts the watch, so that the receiver fetches the changes that it skipped during
+        the batch.
+        """
         with self._disk.step() as step:
             step.state.position.rewind()
             yield step
@@ -235,6 +252,6 @@ def _receipt_write(step: Step, batch: Batch, receipt: Receipt) -> ItemWrite:
 
 
 def _refusal_in(error: K2VError) -> SyncError | None:
-    # A proxy's 413 has no code.
+    # A 413 response from a proxy has no K2V error code.
     code = "EntityTooLarge" if error.status == 413 else error.code
     return replace(summary_of(error), code=code) if code in PASSING_REFUSALS + LASTING_REFUSALS else None

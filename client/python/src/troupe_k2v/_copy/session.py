@@ -1,4 +1,4 @@
-"""What the receiver and the sender share while their process is the one that syncs."""
+"""The state that a local copy's receiver and sender share while their process syncs the file."""
 
 import asyncio
 import threading
@@ -17,7 +17,7 @@ from .status import summary_of
 
 
 class Signal:
-    """Lets tasks wait for a condition. Whatever may change one calls `notify`."""
+    """Lets asyncio tasks wait for a condition. Code that may change the condition must call `notify`."""
 
     def __init__(self) -> None:
         self._event = asyncio.Event()
@@ -35,7 +35,7 @@ class Signal:
 
 @dataclass
 class Failures:
-    """The attempts in a row that have failed in one direction."""
+    """The number of consecutive failures of either the sender or the receiver, and the most recent error."""
 
     count: int = 0
     last: Exception | None = None
@@ -46,7 +46,10 @@ class Failures:
 
 
 class HealthReporter:
-    """Withdraws `live` from a copy that stays behind. Its timer is a thread, because `merge` blocks the event loop."""
+    """Publishes a local copy's sync health, and clears `live` if the local copy lags for longer than `COPY_LAG_MAX`.
+
+    The timer runs in a separate thread, because a slow `merge` function blocks the event loop.
+    """
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
@@ -78,11 +81,13 @@ class Session:
         self.receiving = Failures()
         self.sending = Failures()
         self.is_following = False
-        """Whether the copy has caught up, and no watch has failed or begun a listing since."""
+        """Whether the local copy has caught up with the server, and no watch has failed or started a full listing
+        since.
+        """
         self.is_receiving = False
         """Whether the receiver is catching up, or has changes to apply."""
         self.is_write_denied = False
-        """Whether a batch was refused for lack of access, and none has been applied since."""
+        """Whether a batch was rejected with `AccessDenied`, and no batch has been applied since."""
         self._best_rank = best_rank
         self._background = background
         self._reporter = HealthReporter(disk)
@@ -94,7 +99,7 @@ class Session:
         return Rank.CANNOT_WRITE if self.is_write_denied else self._best_rank
 
     def report(self) -> None:
-        """Brings `status` up to date."""
+        """Recomputes and publishes the sync health shown by `LocalCopy.status`, and wakes waiting tasks."""
         error = self.receiving.last or self.sending.last
         if not error and (keys := self.turns.lost(limits.COPY_LOSSES_TO_REPORT)):
             message = f"the edit of {keys[0]!r} waits, because another writer keeps changing that item first"
@@ -108,11 +113,18 @@ class Session:
         self.signal.notify()
 
     def make_way(self) -> None:
-        """Withdraws its status and stops its timer, which would overwrite the next leader's."""
+        """Resets the published sync health before another process takes over syncing.
+
+        Also stops the lag timer, which would otherwise overwrite the status published by that process.
+        """
         self._reporter.report(Health(), is_behind=False)
 
     async def back_off(self, failures: Failures, error: Exception, asked: int) -> None:
-        """`asked` counts the calls of `sync` from before the attempt. Later ones get an attempt of their own."""
+        """Records a failed attempt in `failures`, and waits with exponential backoff before the next attempt.
+
+        `asked` is the number of `sync()` calls made before the attempt started. Those calls fail with `error`, unless
+        it is an outage or `SlowDown`. The backoff ends early if `sync()` is called again or the receiver catches up.
+        """
         failures.count += 1
         failures.last = error
         self.report()

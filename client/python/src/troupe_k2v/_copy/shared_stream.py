@@ -1,4 +1,7 @@
-"""One watch for all idle copies of a bucket. It only wakes a copy, which then reads from its own cursor."""
+"""A single watch for all idle local copies of a bucket.
+
+The shared watch only wakes a local copy, which then fetches the changes from its own cursor.
+"""
 
 import asyncio
 import threading
@@ -25,11 +28,13 @@ class Waiter(NamedTuple):
 
 
 Group: TypeAlias = dict[str, Waiter]
-"""The waiters of one connection, by their partition keys."""
+"""The idle local copies that share one watch connection, keyed by partition key."""
 
 
 class SharedStream:
-    """Its thread runs while any copy waits."""
+    """Watches for changes on behalf of a bucket's idle local copies. Its thread runs as long as any local copy is
+    waiting.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -49,7 +54,8 @@ class SharedStream:
             groups = _grouped(waiters)
             watches = [asyncio.create_task(_watch(group, caught_up)) for group in groups]
 
-            # On a slow link, copies that keep coming and going must not cut off every watch before it has answered.
+            # Restart the watches only after all have caught up. Otherwise, on a slow link, frequent changes of the
+            # waiters would cancel every watch before it responds.
             while present := self._present():
                 if present != waiters and all(group in caught_up for group in groups):
                     break
@@ -72,7 +78,9 @@ _STREAMS: weakref.WeakKeyDictionary[Caller, SharedStream] = weakref.WeakKeyDicti
 
 
 async def await_change(partition: BasePartition, cursor: str) -> None:
-    """Returns when the partition may have changed since the cursor. Raises at an outage."""
+    """Waits on the bucket's shared watch until the partition may have changed since `cursor`. Raises if there is an
+    outage.
+    """
     waiter = Waiter(partition, cursor, Future())
     _STREAMS.setdefault(partition._caller, SharedStream()).add(waiter)
     if outage := await asyncio.wrap_future(waiter.woken):
@@ -80,7 +88,10 @@ async def await_change(partition: BasePartition, cursor: str) -> None:
 
 
 def _grouped(waiters: list[Waiter]) -> list[Group]:
-    """A watch names a partition once, so two copies of the same one need two watches."""
+    """Divides `waiters` into groups that each fit into one watch request.
+
+    A watch can list a partition only once, so two local copies of the same partition go into different groups.
+    """
     groups: list[Group] = []
     for waiter in waiters:
         key = waiter.partition.key
@@ -114,7 +125,7 @@ async def _watch(group: Group, caught_up: list[Group]) -> None:
     except TimeoutError:
         outage = Unavailable("the watch has fallen silent")
     except Exception as error:
-        # Any other error may concern one partition only. Each copy finds out with a watch of its own.
+        # Any other error may affect only one partition. Each local copy is woken, and finds out with its own watch.
         if isinstance(error, K2VError) and is_transient(error):
             outage = error
 

@@ -1,4 +1,6 @@
-"""What a copy's file holds beside its items. Every local call reads it, so it stays small."""
+"""The sync state that a local copy's file stores besides the items. Every local call reads it, so it must
+stay small.
+"""
 
 import json
 import os
@@ -13,7 +15,10 @@ from .status import SyncError, SyncProgress
 
 
 class Rank(IntEnum):
-    """How much of the leader's work a process can do with its credentials and its `merge`."""
+    """How well a process can sync a shared local copy, given its credentials and whether it has a `merge` function.
+
+    Only one process syncs at a time, and a process with a higher rank takes over.
+    """
 
     CANNOT_READ = 0
     CANNOT_WRITE = 1
@@ -23,18 +28,24 @@ class Rank(IntEnum):
 
 @dataclass(frozen=True)
 class Batch:
-    """A batch whose outcome is not known. Its writes are in a table of their own."""
+    """A batch of edits whose outcome is not yet known. Its writes are stored separately, in the table `batches`."""
 
     id: str
     receipt_etag: str
-    """It applies only while the receipt has this ETag."""
+    """The batch's write condition: the server applies the batch only if the device's receipt item still has
+    this ETag.
+    """
     doubtful_until: float = 0
-    """If it could not be cancelled: when its last copy has expired, in Unix seconds by the nodes' time."""
+    """For a batch that could not be cancelled, the cluster time in Unix seconds after which no delayed request can
+    apply it.
+    """
 
 
 @dataclass(frozen=True)
 class Health:
-    """What the process that syncs tells the others. The fields are those of `SyncStatus`."""
+    """The sync health that the syncing process publishes to other processes. The fields mean the same as in
+    `SyncStatus`.
+    """
 
     live: bool = False
     offline: bool = False
@@ -45,50 +56,64 @@ class Health:
 class State:
     partition_key: str
     identity: str = field(default_factory=lambda: os.urandom(16).hex())
-    """Tells this copy from one that was made in the same file after `erase`."""
+    """A random id that distinguishes this local copy from one created in the same file after `erase`."""
 
     position: Position = field(default_factory=Position)
     progress: SyncProgress | None = SyncProgress(0, None)
     contended: list[str] = field(default_factory=list)
-    """The items whose condition failed in the last batch, until a watch reports them."""
+    """The keys of the items whose write condition failed in the last batch, until a watch delivers their new state."""
     forgetting_after: str | None = None
-    """After a reset: the items beyond this key have yet to forget their bases."""
+    """The progress of clearing the items' merge bases after a watch reset: items after this key remain. `None` when
+    done.
+    """
     clock_offset: int = 0
-    """By how many seconds the store's clock was last ahead of this device's."""
+    """The most recent estimate of how many seconds the cluster's clock is ahead of this device's clock."""
 
     receipt: str = field(default_factory=new_receipt_key)
     receipt_etag: str = ABSENT
     batches: int = 0
     batch: Batch | None = None
-    """The batch in flight."""
+    """The batch in flight, from just before it is sent until its result is known."""
     doubtful: list[Batch] = field(default_factory=list)
-    """Batches that have not been applied, but still can be: the store has refused their cancellation."""
+    """Batches that were not applied, but that a delayed request could still apply because the server rejected their
+    cancellation.
+    """
 
     last_edit: int = 0
     instances: dict[str, int] = field(default_factory=dict)
-    """The latest instances, each with the number of its last edit. Each `open` makes one."""
+    """Maps the ids of the most recent instances (one per `LocalCopy.open`) to the number of their last edit."""
     predecessor: Receipt | None = None
-    """If the file is from a backup, and until it has caught up: the last receipt of the device that it replaces."""
+    """The original device's last receipt, if this file was restored from a backup. It shows which edits were already
+    sent.
+
+    Cleared once the local copy has caught up.
+    """
 
     unsent: int = 0
     blocked: int = 0
-    """The unsent items that were refused, and are not due for another attempt."""
+    """The number of unsent items that were rejected or held back, and are not yet due for a retry."""
     item_changes: int = 0
     refusal_changes: int = 0
-    """Both count up, so that other processes notice a change."""
+    """Incremented when the list of rejected items changes, as `item_changes` is for items, so that other processes
+    notice.
+    """
     health: Health = Health()
     waiting_rank: int = 0
-    """The highest rank among the processes that have waited for the lead since it was last taken."""
+    """The highest `Rank` among the processes that have waited to sync this file since the current syncing process took
+    over.
+    """
 
     asked: int = 0
     answered: int = 0
-    """The calls of `sync` that have begun, and those that may end."""
+    """The sequence number up to which `sync` calls have succeeded. `asked` is the number of the latest call."""
     failed: int = 0
     failure: SyncError | None = None
-    """Those that raise, and what."""
+    """The error that `sync` calls with sequence numbers up to `failed` raise."""
     answered_rank: int = 0
     failed_rank: int = 0
-    """The ranks of the leaders that have last answered and failed."""
+    """The `Rank` of the syncing process that last failed a `sync` call. `answered_rank` is the same for the last
+    success.
+    """
 
     def encode(self) -> str:
         return json.dumps(self, default=vars)

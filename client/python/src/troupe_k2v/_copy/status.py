@@ -1,4 +1,4 @@
-"""What a copy tells about its syncing."""
+"""The types with which a local copy reports its sync status."""
 
 from dataclasses import dataclass
 
@@ -7,7 +7,9 @@ from .._errors import Denied, InvalidRequest, K2VError, Unavailable
 
 @dataclass(frozen=True)
 class SyncError:
-    """What all processes know of an error: the name of its class, its code or "", and the message."""
+    """A serializable summary of a sync error: the exception's class name, its code (or an empty string), and its
+    message.
+    """
 
     name: str
     code: str
@@ -16,7 +18,9 @@ class SyncError:
 
 @dataclass(frozen=True)
 class SyncProgress:
-    """How many items a first sync has received, and about how many there are, once that is known."""
+    """The progress of an initial sync: the number of items received, and the approximate total, or `None` if not yet
+    known.
+    """
 
     received: int
     total: int | None
@@ -25,26 +29,36 @@ class SyncProgress:
 @dataclass(frozen=True)
 class SyncStatus:
     live: bool
-    """Whether the copy has caught up with the store, follows its changes, and gets its edits through."""
+    """Whether the local copy has caught up with the server, is receiving its changes, and is sending edits
+    successfully.
+    """
     offline: bool
-    """Whether the last attempt reached no node that could serve it."""
+    """Whether the last sync attempt failed because no node could serve it."""
     unsent: int
-    """The number of items with edits that the store has not confirmed."""
+    """The number of items with local edits that the server has not confirmed."""
     refused: dict[str, SyncError]
-    """Those that the store refuses. They are sent again after an edit, when room is freed, and at times.
+    """The items whose edits were rejected or are held back, by sort key, each with its error.
 
-    `sync` sends them too, unless they are too large. `revert` gives one up. The code `Undeliverable` marks a large
-    item whose requests break off while others pass, as at a proxy's limit. With `MaybeSent`, the copy itself holds back
-    an item that may have an edit twice, until `set`, `delete` or `revert`. With `NeedsMerge`, a conflict waits for a
-    process that has a `merge`.
+    A rejected item is sent again after it is edited, when space is freed, and periodically. `sync` also resends it,
+    unless the server rejected it as too large. `revert` discards the edit.
+
+    Besides the server's error codes, there are:
+
+    * `Undeliverable`: requests with this large item break off while other requests succeed, as at a proxy's size limit.
+    * `MaybeSent`: the server may already have the edit, so the item is held back until `set`, `delete` or `revert`.
+    * `NeedsMerge`: a conflict is waiting for a process that has a `merge` function.
     """
     error: SyncError | None
-    """Why the last attempt failed, or else the last refusal.
+    """The error of the last sync attempt if it failed, or otherwise the most recent error in `refused`.
 
-    Beside the server's codes there are `DeviceFull`, and `Contended` while another writer keeps overtaking an edit.
+    Besides the server's error codes, there are `DeviceFull`, and `Contended` while an edit keeps losing to concurrent
+    writes.
     """
     progress: SyncProgress | None
-    """Present until the copy has listed the partition: at first, and again after the store has lost writes."""
+    """The progress of a full listing of the partition, or `None` if no listing is pending.
+
+    A full listing happens during the initial sync, and again after the server has lost writes.
+    """
 
 
 def summary_of(error: Exception) -> SyncError:

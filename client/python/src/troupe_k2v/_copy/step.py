@@ -1,4 +1,4 @@
-"""The tables of a copy's file, and one transaction on them."""
+"""The tables of a local copy's SQLite file, and `Step`, which accesses them within one transaction."""
 
 import json
 import sqlite3
@@ -38,7 +38,9 @@ NEEDS_MERGE = SyncError(
 
 @dataclass(frozen=True)
 class KeyRange:
-    """The keys from `low` up to, but not including, `high`, in UTF-8. No key has the byte 0xff."""
+    """The sort keys from `low` up to, but not including, `high`, as UTF-8 bytes. The default is all keys, since UTF-8
+    never contains 0xff.
+    """
 
     low: bytes = b""
     high: bytes = b"\xff"
@@ -60,12 +62,14 @@ class KeyRange:
 
 
 class Step:
-    """One local transaction. It keeps the counters of `state` true."""
+    """One SQLite transaction on a local copy's file. Its methods keep the counters in `state` consistent with the
+    tables.
+    """
 
     def __init__(self, database: sqlite3.Connection, state: State) -> None:
         self.state = state
         self.changed: set[str] = set()
-        """The items that now look different to the user."""
+        """The keys of the items whose state, as the application sees it, has changed in this transaction."""
         self.is_erased = False
         self._execute = database.execute
 
@@ -74,7 +78,9 @@ class Step:
         return _decode(row[0]) if row else Record(key)
 
     def page(self, keys: KeyRange, *, reverse: bool = False, limit: int = limits.COPY_STEP_ITEMS) -> list[Record]:
-        """The first records of a range: no more than one transaction should handle."""
+        """Returns the first records in the range `keys`, limited by `limit`, `COPY_STEP_ITEMS` and
+        `COPY_STEP_BYTES`.
+        """
         query = f"""
             SELECT json FROM items WHERE key >= CAST(? AS TEXT) AND key < CAST(? AS TEXT)
             ORDER BY key {"DESC" if reverse else "ASC"} LIMIT ?
@@ -121,7 +127,9 @@ class Step:
         return self.state.last_edit
 
     def oldest_unsent(self, count: int) -> list[tuple[str, int]]:
-        """Their keys, each with its `since`."""
+        """Returns the `count` items that have been unsent the longest, as pairs of the key and the edit number
+        `Record.since`.
+        """
         query = "SELECT key, since FROM items WHERE since IS NOT NULL ORDER BY since LIMIT ?"
         return self._execute(query, [count]).fetchall()
 
@@ -129,7 +137,9 @@ class Step:
         return [key for (key,) in self._execute("SELECT key FROM items WHERE is_unmerged")]
 
     def sendable(self) -> Generator[tuple[str, int], None, None]:
-        """The key and the size of each unsent item that is not blocked, oldest first."""
+        """Yields the key and size of each unsent item, oldest first. Skips rejected items that are not due
+        for a retry.
+        """
         yield from self._execute("""
             SELECT key, size FROM items LEFT JOIN refusals USING (key)
             WHERE since IS NOT NULL AND is_due IS NOT 0 ORDER BY since
@@ -146,7 +156,9 @@ class Step:
         self.state.refusal_changes += 1
 
     def retry(self, *codes: str) -> None:
-        """Makes the items that were refused with these codes due. They count as refused until they get through."""
+        """Makes the items that were rejected with any of `codes` due for a retry. They stay listed as rejected until a
+        write succeeds.
+        """
         for code in codes if self.state.blocked else ():
             update = self._execute("UPDATE refusals SET is_due = 1 WHERE code = ? AND NOT is_due", [code])
             self.state.blocked -= update.rowcount
@@ -166,14 +178,14 @@ class Step:
         return [ItemWrite(*write) for write in json.loads(text)]
 
     def erase(self) -> None:
-        """Empties the copy's tables, and spares those of the application."""
+        """Empties the local copy's tables, but not tables that the application has added."""
         for table in TABLES:
             self._execute(f"DELETE FROM {table}")
         self.is_erased = True
 
 
 def _encode(record: Record) -> str:
-    """Leaves out empty fields, and `local` if it equals `base`."""
+    """Serializes `record` as JSON. To save space, omits empty fields, and omits `local` if it equals `base`."""
     fields = {name: value for name, value in vars(record).items() if value and name != "local"}
     if record.local != record.base:
         fields["local"] = record.local

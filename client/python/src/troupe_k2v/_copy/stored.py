@@ -1,4 +1,4 @@
-"""The copies in one user's folder, and how a copy is erased."""
+"""Lists and erases the local copies in a user's directory."""
 
 import sqlite3
 import time
@@ -18,12 +18,12 @@ SHARING_VIOLATION = 32
 
 @dataclass(frozen=True)
 class StoredCopy:
-    """A copy's file, whether or not a process has it open."""
+    """A local copy's file as found by `LocalCopy.list_all`, whether or not a process has it open."""
 
     path: Path
     partition_key: str
     unsent: int
-    """The number of items with edits that the store has not confirmed."""
+    """The number of items with local edits that the server has not confirmed."""
 
 
 def list_all(folder: Path) -> list[StoredCopy]:
@@ -40,7 +40,7 @@ def erase_all(folder: Path, discard_unsent: bool) -> None:
     if not discard_unsent:
         _check_sent(list_all(folder))
 
-    # One damaged file must not leave the user's other copies on the device.
+    # Continue after a failure, so that one damaged file does not leave the user's other local copies on the device.
     failures = []
     # All files are emptied first, because a removal may wait for another process.
     for action in (partial(_empty_file, discard_unsent=discard_unsent), _remove_emptied):
@@ -55,7 +55,10 @@ def erase_all(folder: Path, discard_unsent: bool) -> None:
 
 
 def erase(disk: Disk, discard_unsent: bool, close: Callable[[], None]) -> None:
-    """`close` ends this process's use of the files. Other processes find the copy empty at their next step."""
+    """Empties the local copy, calls `close` to close its files in this process, and then removes the files.
+
+    Other processes notice at their next transaction that the local copy is empty, and close it.
+    """
     _empty(disk, discard_unsent)
     close()
     with _naming(disk.path):
@@ -76,13 +79,16 @@ def _empty_file(path: Path, discard_unsent: bool) -> None:
         with closing(Disk(path, contents.state.partition_key)) as disk:
             _empty(disk, discard_unsent)
     except K2VError as error:
-        # `Closed`: another process that signs out has emptied it first.
+        # `Closed` means that another process, which is also signing out, has emptied the file first.
         if error.code != "Closed":
             raise
 
 
 def _empty(disk: Disk, discard_unsent: bool) -> None:
-    """Overwrites all that the copy holds, so nothing depends on whether its file can be removed."""
+    """Overwrites all data of the local copy, so that the data is gone even if the file cannot be removed.
+
+    Raises `Conflict` if there are unsent edits and `discard_unsent` is false.
+    """
 
     def attempt() -> None:
         with disk.step() as step:
@@ -100,13 +106,14 @@ def _empty(disk: Disk, discard_unsent: bool) -> None:
 
 
 def _remove_emptied(path: Path) -> None:
-    """Removes the files of an emptied copy, but not the tables of the application.
+    """Removes the database and lock files of an emptied local copy. Keeps the database if it has the application's
+    tables.
 
-    Windows deletes no file that is open. Other processes close theirs when they find the copy empty, so this waits for
-    them. If one is suspended, the empty file stays for the next `erase_all`.
+    Windows cannot delete an open file. Other processes close the file when they find it empty, so this function waits
+    for them. If a process is suspended, the empty file remains until the next `erase_all`.
     """
     deadline = time.monotonic() + limits.COPY_REMOVAL_MAX
-    # The file is read before each attempt, because a process may have begun a new copy in it meanwhile.
+    # Read the file before each attempt, because a process may have created a new local copy in it meanwhile.
     while (contents := contents_of(path)) and not contents.state:
         try:
             lock_path_of(path).unlink(missing_ok=True)
@@ -130,7 +137,10 @@ def _check_sent(copies: list[StoredCopy]) -> None:
 
 @contextmanager
 def _naming(path: Path) -> Iterator[None]:
-    """A file that cannot be read may be a copy, so it is never skipped in silence."""
+    """Converts SQLite and OS errors in the `with` block to an `InvalidRequest` that names `path`.
+
+    An unreadable file may be a local copy, so it must never be skipped silently.
+    """
     try:
         yield
     except (sqlite3.Error, OSError) as error:

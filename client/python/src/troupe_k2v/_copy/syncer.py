@@ -1,6 +1,6 @@
-"""A copy's thread. It calls `on_change`, and syncs while that is wanted and no other process does.
+"""The background thread of a local copy. It calls `on_change`, and syncs when required unless another process does.
 
-The process that syncs is the leader. It makes way if one of a higher rank waits.
+The process that syncs a file is the *leader*. The leader steps down if a process with a higher `Rank` is waiting.
 """
 
 import asyncio
@@ -40,7 +40,7 @@ class Syncer:
         self._best_rank = Rank.FULL if self.has_merge else Rank.CANNOT_MERGE
         self._rank_while_waiting = self._best_rank
 
-        # If no process syncs, what the last one has reported is no longer true.
+        # If no process is syncing, the health that the previous leader saved is stale, so reset it.
         self._leadership = Leadership(disk.lock_path)
         if self._leadership.take():
             disk.report(Health())
@@ -48,19 +48,25 @@ class Syncer:
         self._status = disk.status()
 
         loop = asyncio.new_event_loop()
-        # `is_closed` is read here, so that only the disk's last call ends the loop.
+        # Read `is_closed` when the callback is scheduled, so that only the disk's last notification ends the event
+        # loop.
         disk.on_step = lambda keys: loop.call_soon_threadsafe(self._announce, keys, disk.is_closed)
         self.thread = threading.Thread(target=self._main, args=[loop], name=f"copy of {partition.key}", daemon=True)
         self.thread.start()
 
     @property
     def rank(self) -> Rank:
-        """It falls only while the process leads, because only then are its credentials used."""
+        """This process's current `Rank`, which decides whether it may take over syncing from another process.
+
+        The rank drops only while this process syncs, because only then can its requests be denied.
+        """
         session = self._session
         return session.rank if session else self._rank_while_waiting
 
     def restore_rank(self) -> None:
-        """Gives the credentials of a process that does not lead a new chance."""
+        """Resets the rank of this process while another process syncs, so that it can take over and retry its
+        credentials.
+        """
         self._rank_while_waiting = self._best_rank
 
     def _main(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -100,7 +106,11 @@ class Syncer:
                 LOG.exception("`on_change` has failed")
 
     async def _retry(self, codes: tuple[str, ...], first_backoff: float, longest_backoff: float) -> None:
-        """Makes the items with these refusals due at once, and then after pauses that double while any is refused."""
+        """Periodically makes the items that were rejected with any of `codes` due for a retry.
+
+        The first retry is immediate. The backoff then doubles from `first_backoff` to `longest_backoff` while any item
+        is still rejected.
+        """
         pause = first_backoff
         while True:
             await self._signal.until(self._is_wanted)
@@ -110,7 +120,8 @@ class Syncer:
             await self._signal.until(lambda: self._disk.state.blocked or not self._disk.state.unsent)
             if not self._disk.state.blocked:
                 pause = first_backoff
-            # The pause begins after a whole pass, or the oldest of many refused items would take every batch.
+            # Start the backoff only after all items were tried. Otherwise the oldest of many rejected items would fill
+            # every batch.
             await self._signal.until(lambda: 0 < self._disk.state.blocked == self._disk.state.unsent)
             await asyncio.sleep(pause)
             pause = min(pause * 2, longest_backoff)
@@ -122,13 +133,16 @@ class Syncer:
         return self._disk.state.waiting_rank > self.rank
 
     async def _check_access(self) -> None:
-        """It asks without leading, so a process whose sign-in has ended interrupts no other."""
+        """Periodically tests credentials that were denied, and restores this process's rank if a read succeeds.
+
+        The test does not take over syncing, so a process whose user has signed out does not interrupt other processes.
+        """
         while True:
             await asyncio.sleep(limits.COPY_ACCESS_CHECK_INTERVAL)
             is_waiting = self._is_wanted() and not self._session
             if not is_waiting or self.rank == self._best_rank:
                 continue
-            # A read says nothing about writes, so it is no reason to interrupt a leader whose writes pass.
+            # A successful read says nothing about write access, so do not interrupt a leader whose writes succeed.
             if self.rank == Rank.CANNOT_WRITE and not self._disk.state.blocked:
                 continue
 
@@ -157,8 +171,13 @@ class Syncer:
                 step.state.waiting_rank = max(step.state.waiting_rank, self.rank)
 
     async def _sync_while_wanted(self) -> None:
-        """Then, or when a process of a higher rank waits, it breaks off as a crash would."""
-        # If the file takes no write, no other process would do better, and this one has to report that.
+        """Runs the sender and the receiver until syncing is no longer required, or a process with a higher rank is
+        waiting.
+
+        Both tasks are then cancelled without cleanup, and the next process to sync recovers as after a crash.
+        """
+        # If the file cannot be written, no other process would do better, so this process stays the leader and reports
+        # the error.
         may_make_way = False
         with suppress(K2VError, sqlite3.Error):
             with self._disk.step() as step:

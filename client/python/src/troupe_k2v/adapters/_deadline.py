@@ -1,4 +1,4 @@
-"""A bucket for calls that a visitor waits for. An ordinary one repeats a write for a minute."""
+"""A short deadline for calls made while serving a web request. By default, a bucket retries a write for a minute."""
 
 import copy
 import time
@@ -15,11 +15,13 @@ B = TypeVar("B", bound=BaseBucket)
 T = TypeVar("T")
 
 DEADLINE = 10
-"""Seconds: longer than a cluster takes to replace a frozen node, and shorter than web servers allow a request."""
+"""The adapters' default deadline in seconds: longer than a cluster takes to fail over from a frozen node, and shorter
+than web servers' request timeouts.
+"""
 
 
 def with_deadline(bucket: B, deadline: Duration) -> B:
-    """A view of the bucket whose calls fail after `deadline`, or at once if no node accepts a connection."""
+    """Returns a view of `bucket` whose calls fail after `deadline`, or immediately if no node accepts a connection."""
     view = copy.copy(bucket)
     view._caller = cast(Caller, _BoundedCaller(bucket._caller, seconds("the deadline", deadline)))
     return view
@@ -37,7 +39,8 @@ class _BoundedCaller:
         ends_at = time.monotonic() + self._deadline
         was_sent = sent_since_pause = False
         cause: Exception | None = None
-        # Whether a `Share` has sent anything is known only afterwards.
+        # Keep the previous effect, because whether a `Share` has sent anything is known only after it has been
+        # performed.
         previous: Effect | None = None
 
         def allows(effect: Effect) -> bool:
@@ -48,7 +51,7 @@ class _BoundedCaller:
             if not isinstance(effect, Pause):
                 return True
 
-            # A pause with a cause follows a failure at every node. Others wait for a rate.
+            # A `Pause` with a cause is a backoff after every endpoint has failed. Other pauses wait for a rate limit.
             if effect.cause:
                 cause = effect.cause
                 if not sent_since_pause:

@@ -1,9 +1,9 @@
-"""Where the adapters keep a library's flat keys. This is a stored format: a change hides the existing items.
+"""Maps a library's flat keys to K2V keys. This is a storage format: changing it makes existing items unreachable.
 
     partition key   ADAPTER/NAME/…/    each name percent-encoded
-    sort key        =KEY               or #SHA-256, if K2V would refuse the key
+    sort key        =KEY               or #SHA-256, if K2V would reject the key
 
-A namespace is one partition, so that one transaction writes many keys.
+A namespace is a single partition, so that one transaction can write many keys.
 """
 
 import hashlib
@@ -21,10 +21,12 @@ E = TypeVar("E")
 T = TypeVar("T")
 
 SORT_KEY_BYTES_MAX = 1024
-"""K2V's limit. A longer key is stored under its hash."""
+"""K2V's limit on the size of a sort key. A key that does not fit is stored under its hash."""
 
 SEGMENT_BYTES_MAX = 250
-"""A longer name is replaced by its hash, so that three fit into a key."""
+"""The maximum size of one name in a key path. A longer name is replaced by its hash, so that three names fit into a
+key.
+"""
 
 
 def digest(text: str) -> str:
@@ -32,7 +34,10 @@ def digest(text: str) -> str:
 
 
 def path(*names: str) -> str:
-    """Any strings as a prefix of keys. A slash follows each, and occurs in none."""
+    """Joins `names` into a key prefix of the form `NAME/NAME/`.
+
+    Each name is percent-encoded so that it contains no slash, or replaced by its hash if it is too long.
+    """
     segments = (quote(name, safe=":|", errors="surrogatepass") for name in names)
     return "".join(f"{s}/" if len(s) <= SEGMENT_BYTES_MAX else f"#{digest(s)}/" for s in segments)
 
@@ -44,7 +49,10 @@ def sort_key(key: str) -> str:
 
 
 class Namespace:
-    """Its methods are operations, which an adapter runs with the blocking or the asyncio driver."""
+    """A flat key space for an adapter, stored in one partition.
+
+    The methods return generators, which the adapter runs with `as_method` of the blocking or the asyncio client.
+    """
 
     def __init__(self, bucket: _bucket.BaseBucket, *names: str) -> None:
         self._caller = bucket._caller
@@ -53,7 +61,7 @@ class Namespace:
     def read(self, keys: Iterable[str]) -> Steps[list[Item | None]]:
         sort_keys = [*map(sort_key, keys)]
         if len(sort_keys) == 1:
-            # Unlike a batch, it can share a request with concurrent calls.
+            # Unlike a batch read, a single read can be pipelined with concurrent calls.
             return [(yield from _partition.get(self.partition, sort_keys[0])) or None]
         return (yield from read(self.partition, sort_keys))
 
@@ -65,7 +73,10 @@ class Namespace:
         return self.write(keys, lambda _, sort_key: Op.delete(sort_key))
 
     def clear(self) -> Steps[int]:
-        """Deletes by transactions: `delete_range` would leave an item alive that is touched at the same time."""
+        """Deletes all items of the namespace, and returns how many existed.
+
+        Uses transactions, because `delete_range` would leave an item alive if it is touched concurrently.
+        """
         existed, pager = 0, _partition.key_pager(self.partition, {})
         while page := (yield from pager.next_page()):
             existed += _existed((yield from apply(self.partition, [*map(Op.delete, page)])))
@@ -78,7 +89,7 @@ def read(partition: BasePartition, sort_keys: Iterable[str]) -> Steps[list[Item 
 
 
 def apply(partition: BasePartition, ops: Sequence[Op]) -> Steps[list[OpResult]]:
-    """Applies the operations in their order: in one transaction, if they fit."""
+    """Applies `ops` in order, and returns their results. Uses one transaction if they fit, and otherwise several."""
     return _in_halves(lambda some: _partition.transact(partition, some), ops)
 
 
@@ -87,7 +98,10 @@ def _existed(results: list[OpResult]) -> int:
 
 
 def _in_halves(request: Callable[[Sequence[E]], Steps[list[T]]], elements: Sequence[E]) -> Steps[list[T]]:
-    """Halves the elements until they fit into requests. Only the cluster knows the size of the present items."""
+    """Calls `request` for `elements`, splitting them in half recursively while a request or response is too large.
+
+    The split cannot be computed in advance, because only the cluster knows the sizes of the existing items.
+    """
     if len(elements) <= OPERATIONS_MAX:
         try:
             return (yield from request(elements)) if elements else []

@@ -1,4 +1,6 @@
-"""Django's cache and sessions. Both use the `Bucket` in the setting `TROUPE_BUCKET`, or else `Bucket.from_env()`."""
+"""Django cache and session backends. Both use the `Bucket` in the setting `TROUPE_BUCKET`, or else
+`Bucket.from_env()`.
+"""
 
 import functools
 import logging
@@ -23,13 +25,18 @@ from ._deadline import DEADLINE, with_deadline
 from ._namespace import Namespace, digest, sort_key
 
 CACHE_OPTIONS = {"DEADLINE": 2, "IGNORE_EXCEPTIONS": False}
-"""With their defaults: the seconds that a request may take, and whether a failure is logged and taken for a miss."""
+"""The supported cache `OPTIONS` and their defaults.
+
+`DEADLINE` is the number of seconds that a request may take. With `IGNORE_EXCEPTIONS`, a failure is logged and treated
+as a cache miss.
+"""
 
 SIGNATURE_BYTES = 32
 
 _MISS = object()
 
-# Django makes a cache for each thread or task, and a session store for each request. They share the connections.
+# Django creates a cache per thread or task, and a session store per request. Caching the bucket lets them share
+# connections.
 _bucket_from_env = functools.cache(Bucket.from_env)
 _bucket_from_url = functools.cache(Bucket.from_url)
 
@@ -38,9 +45,10 @@ _delete, _clear = as_method(Namespace.delete), as_method(Namespace.clear)
 
 
 class TroupeCache(BaseCache):
-    """Caches share their items, and a `clear`, only if they have the same `LOCATION` and `KEY_PREFIX`.
+    """A Django cache backend that stores its entries in Troupe.
 
-    `LOCATION` is a name, or a connection URL.
+    `LOCATION` is a name, or a connection URL. Two caches share their entries, and are cleared together, only if they
+    have the same `LOCATION` and `KEY_PREFIX`.
     """
 
     @hiding_locals
@@ -71,7 +79,10 @@ class TroupeCache(BaseCache):
     def set_many(
         self, data: Mapping[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[str]:
-        """Returns the keys that were not stored. If a value finds no room, the older one is deleted."""
+        """Stores several entries, and returns the keys that were not stored.
+
+        If a value is too large or there is no space for it, the key's old value is deleted.
+        """
         values = {self.make_and_validate_key(key, version): _encode(value) for key, value in data.items()}
         with self._failure_as_miss():
             try:
@@ -100,7 +111,10 @@ class TroupeCache(BaseCache):
         return False
 
     def incr(self, key: str, delta: Any = 1, version: int | None = None) -> Any:
-        """Atomic, and keeps the expiry. The cluster adds integers of 64 bits, and this process any other numbers."""
+        """Atomically adds `delta` to a cached number, keeps the entry's expiry, and returns the sum.
+
+        The cluster adds 64-bit integers. Other numbers are added in this process, and written with compare-and-swap.
+        """
 
         def add(item: Item) -> bytes:
             if (value := _decode(item.value() or b"")) is _MISS:
@@ -128,7 +142,7 @@ class TroupeCache(BaseCache):
         with self._failure_as_miss():
             _clear(self._items)
 
-    # The base class would go key by key, and its `aincr` reads and then sets, which loses increments.
+    # The base class would process one key at a time, and its `aincr` reads and then sets, which loses increments.
     aincr, aget_many, aset_many, adelete_many = map(_in_thread, ("incr", "get_many", "set_many", "delete_many"))
 
     @property
@@ -138,7 +152,11 @@ class TroupeCache(BaseCache):
 
     @property
     def _items(self) -> Namespace:
-        """Not made in `__init__`: every management command makes the caches, also where there are no credentials."""
+        """The namespace that holds this cache's entries.
+
+        It is not created in `__init__`, because every management command creates the caches, even where there are no
+        credentials.
+        """
         return Namespace(self._bucket, "django-cache", self._location, str(self.key_prefix))
 
     @property
@@ -163,7 +181,11 @@ class TroupeCache(BaseCache):
 
 
 class SessionStore(SessionBase):
-    """A session is a partition, named by the hash of its key: listings, logs and backups show no usable cookie."""
+    """A Django session backend that stores each session in its own partition.
+
+    The partition key contains only a hash of the session key, so that listings, logs and backups reveal no usable
+    cookie.
+    """
 
     _session_key: str | None
 
@@ -173,18 +195,22 @@ class SessionStore(SessionBase):
     def load(self) -> Any:
         if self.session_key and (text := _session(self.session_key).get("data").text()):
             return self.decode(text)
-        # A key that a visitor has made up must not become that of a session.
+        # Prevent session fixation: a key that a visitor has made up must not become a session key.
         self._session_key = None
         return {}
 
     def create(self) -> None:
-        # 165 random bits need no read to see whether they are taken.
+        # The key has 165 random bits, so there is no need to check first whether it is in use.
         self._session_key = get_random_string(32, VALID_KEY_CHARS)
         self.save(must_create=True)
         self.modified = True
 
     def save(self, must_create: bool = False) -> None:
-        """Raises `UpdateError` if the session has ended since it was loaded, so a slow request cannot undo a logout."""
+        """Saves the session.
+
+        Raises `UpdateError` if the session was deleted or has expired since it was loaded, so that a slow request
+        cannot undo a logout.
+        """
         data = self._get_session(no_load=must_create)
         if self.session_key is None:
             return self.create()
@@ -200,7 +226,7 @@ class SessionStore(SessionBase):
 
     @classmethod
     def clear_expired(cls) -> None:
-        """The cluster deletes expired sessions by itself."""
+        """Does nothing, because the cluster deletes expired sessions by itself."""
 
 
 def _bucket(deadline: float) -> Bucket:
@@ -223,12 +249,17 @@ def _store(sort_key: str, data: bytes | str, seconds: float | None, condition: s
 
 
 def _expiry(seconds: float | None) -> ExpiresIn:
-    """Django's timeout as an expiry, or 0 if it is over."""
+    """Converts a Django timeout to an `expires_in` argument. Returns `NEVER` for `None`, and 0 if the timeout is not
+    positive.
+    """
     return NEVER if seconds is None else max(0, min(seconds, VALUE_YEARS_MAX * 365 * 86_400))
 
 
 def _is_counter(value: object) -> bool:
-    """Not `True` or a member of an `IntEnum`, which must keep their types."""
+    """Returns whether `value` is a plain `int` that fits into 64 bits, and is therefore stored as a counter.
+
+    Subclasses such as `bool` and `IntEnum` are excluded, because they must keep their type.
+    """
     return type(value) is int and -(2**63) <= value < 2**63
 
 
@@ -240,7 +271,11 @@ def _encode(value: Any) -> bytes:
 
 
 def _decode(stored: bytes) -> Any:
-    """A pickle runs code, so one that this application has not signed is a miss."""
+    """Decodes a cached value, which is either a decimal integer or a signed pickle.
+
+    Returns `_MISS` if the signature was not made with this application's secret key, because unpickling can run
+    arbitrary code.
+    """
     with suppress(ValueError):
         return int(stored)
     data, signature = stored[:-SIGNATURE_BYTES], stored[-SIGNATURE_BYTES:]

@@ -15,7 +15,10 @@ _delete, _clear = as_method(Namespace.delete), as_method(Namespace.clear)
 
 
 class TroupeStore(BaseEnumerateKeysStore, BaseDestroyCollectionStore):
-    """Keeps its collections in `bucket`, or else in `AsyncBucket.from_env()`. An entry has at most 1 MiB as JSON."""
+    """A py-key-value store that keeps its collections in `bucket`, or else in `AsyncBucket.from_env()`.
+
+    An entry can be at most 1 MiB as JSON.
+    """
 
     def __init__(self, bucket: AsyncBucket | Omitted = OMITTED, *, default_collection: str | None = None) -> None:
         self._bucket = AsyncBucket.from_env() if bucket is OMITTED else check("bucket", bucket, AsyncBucket)

@@ -1,13 +1,13 @@
-"""A checkpointer for LangGraph. Each thread is one partition, `langgraph/NAME/THREAD/`, with these items:
+"""A checkpointer for LangGraph. Each LangGraph thread is one partition, `langgraph/NAME/THREAD/`, with these items:
 
     checkpoint/NAMESPACE/ID/            a record of the checkpoint, its metadata, its parent and the keys of its values
     value/NAMESPACE/CHANNEL/VERSION/    a record of a channel's value, which checkpoints share until it changes
-    writes/NAMESPACE/ID/TASK/           a record of all writes of a task, so that they appear together
+    writes/NAMESPACE/ID/TASK/           a record of all writes of a task, so that they appear atomically
     part/SHA-256/RANDOM                 a piece of the large record whose key has this hash
-    expires                             when all of these expire, if they do
+    expires                             the expiry time of all these items, if they expire
 
-A record is a line of JSON, `[TYPE, [PART…]]`, and the first piece of what the serializer made. Parts and values are
-stored before what names them, so a crash leaves no record that cannot be read.
+A record consists of one line of JSON, `[TYPE, [PART…]]`, followed by the first piece of the serialized data. Parts and
+values are stored before the records that reference them, so a crash never leaves an unreadable record.
 """
 
 import asyncio
@@ -41,19 +41,22 @@ from . import _in_thread
 from ._namespace import apply, digest, path, read
 
 PIECE_BYTES = 512 << 10
-"""Half of the largest value that a node accepts by default."""
+"""The size of the pieces into which a large record is split: half of the largest value that a node accepts
+by default.
+"""
 
 PAGE_CHECKPOINTS = 100
-"""A history is read in pages of this size, with three requests for each."""
+"""The number of checkpoints per page when a thread's history is read. Each page takes three requests."""
 
 _apply, _read = as_method(apply), as_method(read)
 
 
 class TroupeSaver(BaseCheckpointSaver[str]):
-    """Keeps checkpoints in `bucket`, or else in `Bucket.from_env()`. Savers of different names share no threads.
+    """A LangGraph checkpointer that stores checkpoints in `bucket`, or else in `Bucket.from_env()`.
 
-    With `expires_in`, a thread expires as a whole, between 1 and 1.5 times that long after its last write. The default
-    `serde` builds only the types that LangGraph lists as safe, so that stored bytes cannot run code.
+    Savers with different values of `name` share no threads. With `expires_in`, a thread expires as a whole, between 1
+    and 1.5 times that long after its last write. The default `serde` deserializes only the types that LangGraph lists
+    as safe, so that stored bytes cannot run code.
     """
 
     def __init__(
@@ -72,11 +75,13 @@ class TroupeSaver(BaseCheckpointSaver[str]):
     @classmethod
     @contextmanager
     def from_conn_string(cls, url: str, **options: Any) -> Iterator[Self]:
-        """A saver in the bucket of a connection URL, which is closed after the block."""
+        """A context manager that creates a saver from a connection URL, and closes its bucket at the end of
+        the block.
+        """
         try:
             bucket = Bucket.from_url(url)
         finally:
-            # An error reporter would record it with this frame.
+            # The URL contains a secret, which an error reporting tool would record with this frame's local variables.
             del url
         with bucket:
             yield cls(bucket, **options)
@@ -95,7 +100,11 @@ class TroupeSaver(BaseCheckpointSaver[str]):
         before: RunnableConfig | None = None,
         limit: int | None = None,
     ) -> Iterator[CheckpointTuple]:
-        """The newest come first. A filter reads each checkpoint, and no `config` lists the keys of all threads."""
+        """Returns the matching checkpoints, newest first.
+
+        With `filter`, every candidate checkpoint has to be read. Without `config`, the keys of all threads have to be
+        listed.
+        """
 
         def tuples() -> Iterator[CheckpointTuple]:
             keys = self._newest_first(config, get_checkpoint_id(before) if before else None)[
@@ -131,7 +140,8 @@ class TroupeSaver(BaseCheckpointSaver[str]):
                 self._store(thread, [*ops, *self._dump(path("checkpoint", namespace, checkpoint["id"]), record)])
                 return _config(place, checkpoint["id"])
             except PreconditionFailed as refusal:
-                # An unchanged value was pruned, deleted or has expired since the graph read it.
+                # An unchanged value was pruned, deleted or has expired since the graph read it. Write it again in the
+                # retry.
                 new |= {failed.sort_key for failed in refusal.failed}
 
     def put_writes(
@@ -142,7 +152,7 @@ class TroupeSaver(BaseCheckpointSaver[str]):
         while True:
             rows = {row[2]: row for row in self._load(item)} if item else {}
             for position, (channel, value) in enumerate(writes):
-                # An error, an interrupt or a resume replaces the earlier one. Of ordinary writes the first stays.
+                # An error, interrupt or resume write replaces the earlier one. For ordinary writes, the first is kept.
                 if (index := WRITES_IDX_MAP.get(channel, position)) < 0 or index not in rows:
                     rows[index] = [task_path, task_id, index, channel, value]
             try:
@@ -151,7 +161,10 @@ class TroupeSaver(BaseCheckpointSaver[str]):
                 item = thread.get(key)
 
     def prune(self, thread_ids: Sequence[str], *, strategy: str = "keep_latest") -> None:
-        """`keep_latest` leaves the newest checkpoint of each namespace, and those that a `DeltaChannel` needs."""
+        """Deletes checkpoints of the given threads. The strategy `delete` removes each thread entirely.
+
+        `keep_latest` keeps the newest checkpoint of each namespace, and the ancestors that a `DeltaChannel` needs.
+        """
         if strategy not in ("keep_latest", "delete"):
             raise InvalidRequest(f"strategy must be 'keep_latest' or 'delete', not {strategy!r}")
         for thread_id in elements("thread_ids", thread_ids):
@@ -164,7 +177,10 @@ class TroupeSaver(BaseCheckpointSaver[str]):
         self._thread(thread_id).delete_range(all=True)
 
     def get_next_version(self, current: str | None, channel: None) -> str:
-        """The random part keeps the values of a fork apart."""
+        """Returns the next version of a channel: an incremented counter with a random suffix.
+
+        The suffix keeps forks of a thread from overwriting each other's values.
+        """
         return f"{int(str(current or 0).partition('.')[0]) + 1:012}.{os.urandom(8).hex()}"
 
     aget_tuple, aput, aput_writes = map(_in_thread, ("get_tuple", "put", "put_writes"))
@@ -182,7 +198,9 @@ class TroupeSaver(BaseCheckpointSaver[str]):
         return self._thread(config["configurable"]["thread_id"]), config["configurable"].get("checkpoint_ns") or ""
 
     def _newest_first(self, config: RunnableConfig | None, before: str | None) -> Sequence[tuple[str, str]]:
-        """The partition key and the sort key of each checkpoint."""
+        """Returns the partition key and sort key of each checkpoint that matches `config` and `before`,
+        newest first.
+        """
         place = config["configurable"] if config else {}
         if config:
             threads = [self._thread(place["thread_id"])]
@@ -198,13 +216,16 @@ class TroupeSaver(BaseCheckpointSaver[str]):
         ]
 
     def _tuples(self, thread: Partition, records: Sequence[Any]) -> Iterator[CheckpointTuple]:
-        """Adds the values and the writes to the records of checkpoints of one namespace."""
+        """Yields a `CheckpointTuple` for each checkpoint record, after loading its channel values and pending writes.
+
+        All `records` must belong to the same checkpoint namespace.
+        """
         if not records:
             return
         values = self._require(thread.key, {key for *_, keys in records for key in keys.values()})
         prefixes = [path("writes", place["checkpoint_ns"], checkpoint["id"]) for place, checkpoint, *_ in records]
         tasks = defaultdict(list)
-        # The keys of tasks are ASCII.
+        # The sort keys of writes are ASCII, so "\x7f" sorts after all of them.
         for task in thread.items(start=min(prefixes), end=max(prefixes) + "\x7f"):
             tasks[_parent(task.sort_key)].append(task)
         for (place, checkpoint, metadata, parent_id, keys), prefix in zip(records, prefixes, strict=True):
@@ -215,7 +236,12 @@ class TroupeSaver(BaseCheckpointSaver[str]):
             yield CheckpointTuple(_config(place, checkpoint["id"]), checkpoint, metadata, parent, writes)
 
     def _keep_latest(self, thread: Partition) -> None:
-        """Deletes only what a dropped checkpoint names. Other values and writes may be those of a running step."""
+        """Deletes a thread's checkpoints, except the newest of each namespace and the ancestors that delta channels
+        need.
+
+        Deletes only the values and writes that belong to a deleted checkpoint, because other values and writes may
+        belong to a running step.
+        """
         dropped, values, kept = [], set(), set()
         # For each namespace, the next ancestor, and the delta channels whose snapshot is still to be found.
         walks: dict[str, tuple[str | None, set[str]]] = {}
@@ -226,7 +252,8 @@ class TroupeSaver(BaseCheckpointSaver[str]):
             if checkpoint["id"] == wanted:
                 lacking -= keys.keys()
                 walks[place["checkpoint_ns"]] = parent_id if lacking else None, lacking
-            # Also off the walk: if clocks differ, an ancestor may come before its turn.
+            # Also keep checkpoints that are not the wanted ancestor: with clock skew, an older ancestor may be listed
+            # first.
             if wanted:
                 kept.update(keys.values())
             else:
@@ -239,7 +266,9 @@ class TroupeSaver(BaseCheckpointSaver[str]):
         _apply(thread, [*map(Op.delete, dropped)])
 
     def _store(self, thread: Partition, ops: Iterable[Op]) -> None:
-        """Applies the operations, and moves the expiry of all items if the thread has another."""
+        """Applies `ops` to a thread's partition. If the thread's stored expiry is outdated, then updates the expiry of
+        all its items.
+        """
         stored = _apply(thread, [*ops, Op.get("expires")])[-1].before.json(NEVER)
         if stored != (expires := self._expires()):
             touches = [Op.touch(key, expires_at=expires) for key in thread.keys() if key != "expires"]
@@ -247,7 +276,10 @@ class TroupeSaver(BaseCheckpointSaver[str]):
             _apply(thread, [*touches, mark])
 
     def _expires(self) -> float | Never:
-        """It moves in steps, because each move rewrites the thread."""
+        """Returns the expiry time for a thread that is written now, in Unix seconds, or `NEVER`.
+
+        The time advances in steps of half of `expires_in`, because each change rewrites all items of the thread.
+        """
         return (time.time() // self._period + 3) * self._period if self._period else NEVER
 
     def _dump(self, key: str, record: object, condition: str | Omitted = OMITTED) -> Iterator[Op]:

@@ -1,7 +1,8 @@
-"""A storage for `limits`, with its three strategies. The import registers `troupe://NAME` and `async+troupe://NAME`.
+"""A storage backend for the `limits` library, which supports its three strategies.
 
-The optional name keeps applications apart. The option `bucket` replaces `Bucket.from_env()`, and `deadline` is
-how many seconds a request may take.
+Importing this module registers `troupe://NAME` and `async+troupe://NAME`. The optional name separates the counters of
+different applications. The option `bucket` replaces `Bucket.from_env()`, and `deadline` is the number of seconds that a
+request may take.
 """
 
 import math
@@ -23,15 +24,18 @@ from ._deadline import DEADLINE, with_deadline
 from ._namespace import Namespace, digest, sort_key
 
 MARGIN = 60
-"""Moving and sliding windows are kept this many seconds longer, for processes whose clocks are behind."""
+"""The extra seconds for which moving and sliding windows are stored, for processes whose clocks are behind."""
 
 
 class _WindowFull(Exception):
-    """Ends an update without a write."""
+    """Raised in an `update` callback to abort without writing, because the hit would exceed the rate limit."""
 
 
 class _Operations(TimestampedSlidingWindow):
-    """What both storages share. Each strategy has its own items, so an application can change from one to another."""
+    """The common base class of the blocking and asyncio storages.
+
+    Each rate limiting strategy uses its own items, so an application can switch strategies.
+    """
 
     @hiding_locals
     def __init__(
@@ -51,7 +55,7 @@ class _Operations(TimestampedSlidingWindow):
         bucket = Bucket.from_env() if bucket is OMITTED else check("bucket", bucket, BaseBucket)
         bucket = with_deadline(bucket, deadline)
         self._caller = bucket._caller
-        # Sixteen partitions spread the load over the nodes, and are few enough for `reset`.
+        # Sixteen partitions spread the load over the nodes, and are few enough for `reset` to clear one by one.
         self._namespaces = {digit: Namespace(bucket, "limits", name, digit) for digit in "0123456789abcdef"}
 
     @property
@@ -101,7 +105,12 @@ class _Operations(TimestampedSlidingWindow):
         return min((at for at, _ in hits), default=time.time()), sum(cost for _, cost in hits)
 
     def _acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> Steps[bool]:
-        """A hit counts only while no later window has begun, so the count of the previous one is final."""
+        """Counts a hit of `amount` in the sliding window of `key`. Returns false, without counting, if it exceeds
+        `limit`.
+
+        The hit is counted only if no later window has a counter yet, so a window's count is final once the next window
+        is in use.
+        """
         namespace, now = self._namespace(key), 0.0
         while True:
             now = max(now, time.time())
@@ -140,7 +149,9 @@ class _Operations(TimestampedSlidingWindow):
 
 
 def _methods(as_method: Any) -> dict[str, Any]:
-    """The operation `_NAME` for each abstract method of a storage."""
+    """Returns the methods of a `limits` storage by name. Each abstract method `NAME` is `_Operations._NAME`, wrapped
+    with `as_method`.
+    """
     interfaces = storage.Storage, storage.MovingWindowSupport, storage.SlidingWindowCounterSupport
     names = {name for interface in interfaces for name in interface.__abstractmethods__} - {"base_exceptions"}
     return {name: as_method(getattr(_Operations, f"_{name}")) for name in names}
@@ -157,7 +168,7 @@ class AsyncTroupeStorage(_Operations, aio.Storage, aio.MovingWindowSupport, aio.
 
 
 def _windows(key: str, expiry: int, now: float) -> list[str]:
-    """The counters of the previous, the current and the following sliding window."""
+    """Returns the keys of the counters for the previous, the current and the next sliding window."""
     return [f"sliding/{key}/{int(now // expiry) + step}" for step in (-1, 0, 1)]
 
 
