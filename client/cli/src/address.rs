@@ -1,8 +1,8 @@
-//! The item that a command addresses: `PK SK`, or `--partition PK --sort-key SK`.
+//! The arguments that identify an item or a partition: `PK SK`, or `--partition PK --sort-key SK`.
 
 use clap::Args;
 
-/// The address of one item, in either of its two forms.
+/// The keys of one item, given either as `PK SK` or as `--partition PK --sort-key SK`.
 #[derive(Debug, Args)]
 pub(crate) struct ItemAddress {
     /// The partition key
@@ -39,7 +39,7 @@ impl ItemAddress {
     }
 }
 
-/// The address of one partition, in either of its two forms.
+/// The key of one partition, given either as `PK` or as `--partition PK`.
 #[derive(Debug, Args)]
 pub(crate) struct PartitionAddress {
     /// The partition key

@@ -1,9 +1,9 @@
 //! The command line: the global options and the commands.
 //!
-//! Scripts for Garage's older `k2v-cli` use short options in two places. Before the command, `-b`,
-//! `-e`, `-k`, `-r` and `-s` are connection options. After it, the same letters mean something
-//! else. So the short forms belong to the root command alone, and the long forms are accepted on
-//! either side.
+//! Scripts for Garage's older `k2v-cli` use short options in two places. Before the subcommand,
+//! `-b`, `-e`, `-k`, `-r` and `-s` are connection options. After the subcommand, the same letters
+//! mean something else. The short connection options are therefore only accepted before the
+//! subcommand, while their long forms are accepted on either side.
 
 use crate::session::Globals;
 use crate::{help, interactive, manual, mistyped_options, scripting};
@@ -33,7 +33,7 @@ Where the server is:
   TRACEPARENT, if set, is sent with each request for the server's log.";
 
 static VERSION: LazyLock<String> = LazyLock::new(|| {
-    // The variable is for a source tree without its history.
+    // `TROUPE_COMMIT` supplies the commit when building from a source tree without Git history.
     let commit = option_env!("TROUPE_COMMIT").unwrap_or(git_version!(
         args = [
             "--always",
@@ -56,7 +56,7 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// Every command.
+/// The subcommands of `k2v-cli`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     Get(interactive::get::Get),
@@ -110,7 +110,7 @@ pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
         .take_while(|word| *word != "--")
         .map(|word| word.to_string_lossy());
     if words.any(|word| word.contains("k2v://") || word.contains("k2vs://")) {
-        // Any other error would repeat it, with its secret.
+        // Check this first, because the parser's errors would print the URL, including its secret.
         let message =
             "a connection URL is no argument: put it into K2V_URL, or after -- if it is data";
         return Err(command().error(ErrorKind::InvalidValue, message));
@@ -122,8 +122,10 @@ pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
     Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command()))
 }
 
-/// The definition of the command line. Options that a command ignores are hidden from its help but
-/// still accepted, so that a shell alias with options works with every command.
+/// Builds the clap definition of the command line.
+///
+/// Options that a command ignores are hidden from its help but still accepted, so that a shell
+/// alias with options works with every command.
 pub(crate) fn command() -> clap::Command {
     let command = help::with_examples(Cli::command());
     let globals: Vec<Arg> = command.get_arguments().cloned().collect();
@@ -144,7 +146,7 @@ pub(crate) fn command() -> clap::Command {
     })
 }
 
-/// The ids of the connection options.
+/// The clap argument ids of the connection options.
 const CONNECTION: [&str; 8] = [
     "profile",
     "endpoint",
@@ -156,7 +158,8 @@ const CONNECTION: [&str; 8] = [
     "request_timeout",
 ];
 
-/// Whether arguments that could not be parsed ask for JSON.
+/// Returns whether the raw arguments contain `--output json` or `--output jsonl`, in any spelling.
+/// Used to choose the format of the error message when parsing has failed.
 pub(crate) fn ask_for_json(arguments: &[OsString]) -> bool {
     let texts: Vec<_> = arguments
         .iter()
@@ -175,7 +178,7 @@ pub(crate) fn ask_for_json(arguments: &[OsString]) -> bool {
             .any(|pair| matches!(&*pair[0], "-o" | "--output") && is_json(&pair[1]))
 }
 
-/// The first paragraph of clap's error, without its label.
+/// Returns the first paragraph of clap's error message as one line, without the `error: ` prefix.
 pub(crate) fn sentence(error: &clap::Error) -> String {
     let text = error.to_string();
     let text = text.strip_prefix("error: ").unwrap_or(&text);

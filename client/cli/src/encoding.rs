@@ -1,4 +1,5 @@
-//! Reads text files that other programs wrote: byte order marks and other encodings.
+//! Reads UTF-8 text files. Strips a byte order mark, and recognises other encodings and compressed
+//! files so that the error can explain how to convert them.
 
 use encoding_rs::{Encoding, UTF_16BE, UTF_16LE};
 use std::fmt;
@@ -14,10 +15,11 @@ pub(crate) fn without_mark(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix(MARK).unwrap_or(bytes)
 }
 
-/// A file that is not text as it stands.
+/// A recognised file format that must be converted before the file can be read as UTF-8 text.
 pub(crate) enum Foreign {
     Utf16(&'static Encoding),
-    /// With the command that turns its standard input into text.
+    /// A compressed or UTF-32 file. `form` describes the format, and `filter` is a shell command
+    /// that converts the file to text.
     Packed {
         form: &'static str,
         filter: &'static str,
@@ -32,7 +34,8 @@ impl Foreign {
             [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
                 packed("UTF-32", "iconv -f UTF-32 -t UTF-8")
             }
-            // UTF-16 shows in its byte order mark, or in the zero byte of each ASCII character.
+            // UTF-16 is recognised by its byte order mark, or by the zero byte in a leading ASCII
+            // character.
             [0xff, 0xfe, ..] | [1..=127, 0, ..] => Self::Utf16(UTF_16LE),
             [0xfe, 0xff, ..] | [0, 1..=127, ..] => Self::Utf16(UTF_16BE),
             [0x1f, 0x8b, ..] => packed("compressed", "gunzip -c"),
@@ -44,7 +47,8 @@ impl Foreign {
     }
 }
 
-/// Completes "it is", and says how to convert the file.
+/// Names the format and explains how to convert the file. The text is written to follow "it is" in
+/// an error message.
 impl fmt::Display for Foreign {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -66,12 +70,14 @@ impl fmt::Display for Foreign {
     }
 }
 
-/// The text of a file, without a byte order mark.
+/// Reads a UTF-8 file and strips its byte order mark. Fails if the file has another encoding or is
+/// compressed.
 pub(crate) fn read_text(path: &Path) -> io::Result<String> {
     text_of(&fs::read(path)?)
 }
 
-/// Bytes as text, without a byte order mark.
+/// Decodes `bytes` as UTF-8 and strips a byte order mark. If the bytes are in another recognised
+/// format, the error explains how to convert them.
 pub(crate) fn text_of(bytes: &[u8]) -> io::Result<String> {
     if let Some(foreign) = Foreign::recognise(bytes) {
         return Err(io::Error::new(

@@ -1,22 +1,22 @@
-//! The options that select keys: FILTER of the scripting commands, and the subset that the other
-//! commands use.
+//! The options that select a range of keys. The scripting commands use the full [`Filter`], and the
+//! other commands use subsets of it.
 
 use clap::Args;
 use k2v_client::{BatchDelete, BatchRead, KeyRange, PollRange};
 
 use crate::failure::Failure;
 
-/// Options for a range of keys.
+/// The options `--prefix`, `--start` and `--end`, which select a range of keys.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Filter")]
 pub(crate) struct Span {
-    /// Only keys that begin with this
+    /// Only keys that begin with this prefix
     #[arg(short, long, value_name = "TEXT", allow_negative_numbers = true)]
     pub(crate) prefix: Option<String>,
-    /// The first key, included
+    /// The start of the range (inclusive)
     #[arg(short, long, value_name = "KEY", allow_negative_numbers = true)]
     pub(crate) start: Option<String>,
-    /// The end of the range, excluded
+    /// The end of the range (exclusive)
     #[arg(short, long, value_name = "KEY", allow_negative_numbers = true)]
     pub(crate) end: Option<String>,
 }
@@ -27,8 +27,10 @@ impl Span {
         self.prefix.is_none() && self.start.is_none() && self.end.is_none()
     }
 
-    /// For a command that deletes: a script with an empty variable must not delete more than was
-    /// meant.
+    /// Returns a usage error if `--prefix`, `--start` or `--end` is an empty string.
+    ///
+    /// Commands that delete call this, so that an empty shell variable in a script cannot widen the
+    /// range to delete.
     pub(crate) fn refuse_empty_bounds(&self) -> Result<(), Failure> {
         let bounds = [
             ("--prefix", &self.prefix),
@@ -79,12 +81,12 @@ impl Span {
 pub(crate) struct Keys {
     #[command(flatten)]
     pub(crate) span: Span,
-    /// Every key
+    /// Select all keys
     #[arg(short, long, conflicts_with_all = ["prefix", "start", "end"], help_heading = "Filter")]
     pub(crate) all: bool,
 }
 
-/// A page of a range of keys.
+/// The options that select a range of keys, plus `--limit` and `--reverse`.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct Paged {
     #[command(flatten)]
@@ -92,7 +94,7 @@ pub(crate) struct Paged {
     /// The maximum number of results
     #[arg(short, long, value_name = "N", help_heading = "Filter")]
     pub(crate) limit: Option<u64>,
-    /// From the highest key down: --start is the highest, --end a lower one
+    /// List in descending order: --start is then the highest key, and --end a lower key
     #[arg(short, long, help_heading = "Filter")]
     pub(crate) reverse: bool,
 }
@@ -111,7 +113,8 @@ impl Paged {
     }
 }
 
-/// A page of the items in a range of keys.
+/// The options that select the items of a range read: the key range, limit and order, plus
+/// `--conflicts-only` and `--tombstones`.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct Filter {
     #[command(flatten)]

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use clap::builder::StyledStr;
 use clap::{Arg, ArgAction, Command};
 
-/// The commands, grouped by purpose.
+/// The headings of the top-level help, each with the names of the commands listed under it.
 const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Items",
@@ -47,7 +47,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ),
 ];
 
-/// Two examples for each command. A test runs them one after the other.
+/// Two example invocations for the help of each command. A test runs all examples in this order.
 const EXAMPLES: [(&str, [&str; 2]); 41] = [
     (
         "set",
@@ -357,7 +357,8 @@ pub(crate) fn with_groups(command: Command) -> Command {
         text.push('\n');
     }
 
-    // The parser's own list would have all commands under one heading.
+    // Render the options separately, because clap's `{all-args}` would also list all commands under
+    // a single heading.
     let flag = |name: &'static str, short, help| {
         Arg::new(name)
             .long(name)

@@ -63,7 +63,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Prints the usage error, or the requested help.
+/// Prints clap's usage error, or the requested help or version, and returns the exit code. A usage
+/// error is printed as JSON if the arguments request JSON output.
 fn refuse(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
     if error.use_stderr() && args::ask_for_json(arguments) {
         Terminal::new(false, true).failure(&Failure::usage(args::sentence(error)));

@@ -13,14 +13,15 @@ use crate::session::Session;
 
 const NAME: &str = "k2v-cli";
 
-/// The variable through which the script of [`Completions`] requests candidates from this program.
+/// The environment variable that the shell completion script sets to request completion candidates
+/// from `k2v-cli`.
 const COMPLETE: &str = "K2V_CLI_COMPLETE";
 
-/// Print the completions of a shell
+/// Print the completion script for a shell
 ///
 /// bash: `k2v-cli completions bash > ~/.local/share/bash-completion/completions/k2v-cli`
 ///
-/// The script asks k2v-cli itself at each Tab, so that it knows the profiles.
+/// The script runs k2v-cli each time you press Tab, so that it can also complete profile names.
 #[derive(Debug, Args)]
 pub(crate) struct Completions {
     /// The shell
@@ -43,7 +44,8 @@ impl Completions {
     }
 }
 
-/// If the script of [`Completions`] started this process, prints the candidates and exits.
+/// If the shell completion script started this process, prints the completion candidates and exits.
+/// Otherwise does nothing.
 pub(crate) fn complete(command: fn() -> Command) {
     CompleteEnv::with_factory(command)
         .var(COMPLETE)
@@ -64,7 +66,8 @@ pub(crate) struct Man {
 
 impl Man {
     pub(crate) fn run(self, command: Command) -> Result<(), Failure> {
-        // Users may type `man get` to read a page, as in other programs.
+        // Users may type `k2v-cli man get` expecting to read a page. Do not create a directory
+        // named `get`.
         if !self.directory.exists()
             && let Some(name) = self.directory.to_str()
             && command.find_subcommand(name).is_some()

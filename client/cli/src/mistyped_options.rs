@@ -1,17 +1,18 @@
 //! Detects mistyped options that the parser would accept as data.
 //!
 //! A value may start with a dash: `put temps oslo -5`. But a mistyped option must not become a
-//! value and overwrite the item: `put carts ann --blnd`. So a word that looks like an option is
-//! data only after `--`, or after the `=` of an option.
+//! value and overwrite the item: `put carts ann --blnd`. A word that looks like an option is
+//! therefore accepted as data only after `--`, or after the `=` of an option.
 //!
-//! Before the command, `-e` is the endpoint and `-s` the secret. After it they are bounds, and a
-//! command that deletes must not take a misplaced endpoint or secret for one.
+//! Before the subcommand, `-e` is the endpoint and `-s` the secret. After the subcommand, they are
+//! the end and start of a key range. A command that deletes must not use a misplaced endpoint or
+//! secret as a range bound.
 
 use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Error};
 use std::ffi::OsString;
 
-/// The arguments that hold a value to write.
+/// The clap ids of the arguments that contain a value to write to an item.
 const VALUES: [&str; 4] = ["value", "text", "b64", "base64"];
 
 /// The commands that delete a range.
@@ -20,7 +21,9 @@ const DELETING: [&str; 3] = ["delete-range", "rm", "take"];
 /// The dashes that word processors and web pages substitute for `-`.
 const TYPOGRAPHIC_DASHES: [char; 3] = ['\u{2013}', '\u{2014}', '\u{2212}'];
 
-/// Refuses the arguments if one that was parsed as data looks like an option.
+/// Returns a usage error if an argument that was parsed as data looks like an option, or if a
+/// command that deletes seems to have received an endpoint or a secret as a range bound. Arguments
+/// after `--` are not checked.
 pub(crate) fn check(
     command: &clap::Command,
     matches: &ArgMatches,
@@ -78,8 +81,9 @@ pub(crate) fn explain(error: Error, command: clap::Command, arguments: &[OsStrin
         .unwrap_or(error)
 }
 
-/// The reason to refuse a bound that was given in its short form, if any. It does not repeat the
-/// value: that may be a secret.
+/// Returns an error message if the range bound given with `-e` looks like an endpoint URL, or the
+/// bound given with `-s` looks like a secret key. The message omits the value, because the value
+/// may be a secret.
 fn misplaced_connection_option(matches: &ArgMatches, words: &[OsString]) -> Option<&'static str> {
     let short = |id: &str| {
         let is_long =
@@ -89,7 +93,8 @@ fn misplaced_connection_option(matches: &ArgMatches, words: &[OsString]) -> Opti
             .filter(|_| !words.iter().any(is_long))
     };
     let is_secret = |key: &String| {
-        // An imported secret may look like any sort key.
+        // An imported secret need not be 64 hex digits, so also compare with the secret in the
+        // environment.
         let is_own = std::env::var("AWS_SECRET_ACCESS_KEY").is_ok_and(|secret| secret == *key);
         is_own || (key.len() == 64 && key.bytes().all(|byte| byte.is_ascii_hexdigit()))
     };
@@ -107,7 +112,8 @@ fn misplaced_connection_option(matches: &ArgMatches, words: &[OsString]) -> Opti
     }
 }
 
-/// The reason to refuse `word` as this argument's value, if any.
+/// Returns an error message if `word`, which was parsed as the value of `arg`, is probably a
+/// mistyped option or a `-` meant as standard input.
 fn complaint(arg: &Arg, word: &str) -> Option<String> {
     let id = arg.get_id().as_str();
     if arg.is_positional() && looks_like_option(word, &TYPOGRAPHIC_DASHES) {
@@ -146,7 +152,8 @@ fn looks_like_option(word: &str, dashes: &[char]) -> bool {
             .all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'))
 }
 
-/// The same command, but a word with a leading dash is always an option and never a value.
+/// Returns a variant of `command` whose value arguments do not accept words with a leading dash,
+/// except negative numbers. Parsing with this variant makes clap report a mistyped option by name.
 fn strict(command: clap::Command) -> clap::Command {
     let refuse = |arg: Arg| {
         // `--b64` holds a value in the commands that write, but is a flag in those that read.

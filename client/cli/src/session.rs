@@ -9,7 +9,8 @@ use crate::terminal::Terminal;
 use clap::Args;
 use k2v_client::Bucket;
 
-/// One run of the program.
+/// The context of one `k2v-cli` invocation: the global options, the standard error and the standard
+/// output.
 pub(crate) struct Session {
     pub(crate) globals: Globals,
     pub(crate) terminal: Terminal,
@@ -46,8 +47,11 @@ impl Session {
         Ok(connection.client()?.bucket(name))
     }
 
-    /// The bucket, with a client that waits out server downtime and retries every write. For
-    /// commands that compare before they write, where a retry is harmless.
+    /// Returns the configured bucket, with a client that keeps retrying while the server is down,
+    /// and retries every write.
+    ///
+    /// Use this only where a retry is harmless: `export` only reads, and `import` compares the
+    /// stored value before it writes.
     pub(crate) fn persistent_bucket(&self) -> Result<Bucket, Failure> {
         let connection = self.connection()?;
         let name = connection.bucket_name()?;
@@ -76,8 +80,11 @@ impl Session {
     }
 }
 
-/// An empty variable counts as unset, but must not send a command to the default profile's server
-/// or bucket: in `K2V_BUCKET=$name k2v-cli rm …`, another one was meant.
+/// Fails if an environment variable for the profile, URL, endpoint or bucket is empty and the
+/// setting has fallen back to the default profile.
+///
+/// An empty variable normally counts as unset. But with an empty `$name`,
+/// `K2V_BUCKET=$name k2v-cli rm …` must not delete from the default profile's bucket.
 fn refuse_empty_variables(resolved: &Connection) -> Result<(), Failure> {
     let endpoint = Some(resolved.endpoint.origin);
     let bucket = resolved.bucket.as_ref().map(|bucket| bucket.origin);
@@ -115,7 +122,7 @@ pub(crate) struct Globals {
         help_heading = "Output"
     )]
     pub(crate) output: Option<Format>,
-    /// When to use colours; NO_COLOR is honoured
+    /// When to use colours; respects `NO_COLOR`
     #[arg(
         long,
         global = true,
@@ -125,7 +132,7 @@ pub(crate) struct Globals {
         help_heading = "Output"
     )]
     color: ColorChoice,
-    /// No progress bar, no remarks; errors are still printed
+    /// Hide progress bars and informational messages; errors are still printed
     #[arg(short, long, global = true, help_heading = "Output")]
     quiet: bool,
     /// Print the source of each setting, and all causes of an error; secrets stay hidden

@@ -1,12 +1,16 @@
-//! Runs what the user has written in the system's shell: `sh`, or `cmd.exe` on Windows.
+//! Runs user-supplied command lines in the system shell: `sh`, or `cmd.exe` on Windows.
 
 use std::path::Path;
 use std::process::Command;
 
-/// The variable that gives the shell the file to edit, so that its path needs no quoting.
+/// The environment variable that passes the path of the file to edit to the shell, so that the path
+/// needs no escaping.
 const FILE_VARIABLE: &str = "K2V_EDITED_FILE";
 
-/// Parses an option whose command gets keys in variables.
+/// Validates an option value that is a shell command line, such as `--exec`.
+///
+/// On Windows, rejects a line that expands `%K2V_PARTITION_KEY%` or `%K2V_SORT_KEY%`, because
+/// `cmd.exe` could run part of the key as a command.
 pub(crate) fn parse_line(line: &str) -> Result<String, &'static str> {
     if cfg!(windows) && pastes_a_key(line) {
         return Err(
@@ -28,17 +32,18 @@ pub(crate) fn command(line: &str) -> Command {
 pub(crate) fn command(line: &str) -> Command {
     use std::os::windows::process::CommandExt;
 
-    // `/D` skips the user's start-up commands, which may print.
+    // `/D` skips the user's AutoRun commands, which could write to the output.
     let mut shell = Command::new("cmd.exe");
     shell.args(["/D", "/S", "/C"]);
 
-    // With `/S`, it takes off the outer quotes and leaves all others. It does not know `\"`, which
-    // `arg` would write.
+    // With `/S`, `cmd.exe` strips the outer quotes and keeps all inner quotes. Use `raw_arg`,
+    // because `arg` would escape quotes as `\"`, which `cmd.exe` does not understand.
     shell.raw_arg(format!("\"{line}\""));
     shell
 }
 
-/// `editor` may contain arguments, as the variables VISUAL and EDITOR do.
+/// Builds the shell command that opens `file` in `editor`. `editor` may contain arguments, as the
+/// variables `VISUAL` and `EDITOR` often do.
 pub(crate) fn editor_command(editor: &str, file: &Path) -> Command {
     let mut shell = if cfg!(windows) {
         command(&format!("{editor} \"%{FILE_VARIABLE}%\""))
@@ -49,7 +54,11 @@ pub(crate) fn editor_command(editor: &str, file: &Path) -> Command {
     shell
 }
 
-/// Unlike `sh`, `cmd.exe` replaces `%NAME%` before it parses a line, and other users may choose keys.
+/// Returns whether `line` expands the partition key or sort key variable with the `%NAME%` syntax
+/// of `cmd.exe`.
+///
+/// Unlike `sh`, `cmd.exe` expands variables before it parses a line, so anyone who can choose a key
+/// could inject a command.
 fn pastes_a_key(line: &str) -> bool {
     let line = line.to_ascii_uppercase();
     line.contains("%K2V_PARTITION_KEY") || line.contains("%K2V_SORT_KEY")

@@ -1,4 +1,5 @@
-//! Messages, progress bars and prompts. All go to the standard error, so that results stay clean.
+//! Messages, progress bars and prompts. They are written to the standard error, so that the
+//! standard output contains only results.
 
 use crate::failure::Failure;
 #[cfg(unix)]
@@ -12,12 +13,13 @@ use std::fs::File;
 use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::time::Duration;
 
-/// The standard error of a command, with its verbosity.
+/// Prints messages, prompts and progress bars to the standard error, respecting `--quiet` and JSON
+/// output.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Terminal {
     is_quiet: bool,
-    /// Whether a program reads the standard error. It then holds one JSON object if the command
-    /// fails, and nothing else.
+    /// Whether JSON output was requested. If so, the standard error contains one JSON object if the
+    /// command fails, and nothing else.
     is_json: bool,
     is_interactive: bool,
     has_colours: bool,
@@ -34,25 +36,27 @@ impl Terminal {
         }
     }
 
-    /// Whether a user can answer a prompt.
+    /// Returns whether a user can answer a prompt: both the standard input and the standard error
+    /// are terminals.
     pub(crate) fn is_interactive(self) -> bool {
         self.is_interactive
     }
 
-    /// Prints an informational line.
+    /// Prints an informational line, unless `--quiet` or JSON output is set.
     pub(crate) fn remark(self, text: &str) {
         if !self.is_quiet {
             self.print_line(text);
         }
     }
 
-    /// Prints the errors that a waiting command outlasts.
+    /// Returns a callback that prints each error after which a waiting command continues.
     #[cfg(unix)]
     pub(crate) fn interruptions(self) -> impl Fn(&Error) + Send + Sync + 'static {
         move |error| self.remark(&format!("going on after an error: {}", Sentence(error)))
     }
 
-    /// Prints why the command failed, and the next step.
+    /// Prints the error that ended the command, and a hint about what to do next if there is one.
+    /// With JSON output, prints one JSON object instead.
     pub(crate) fn failure(self, failure: &Failure) {
         if self.is_json {
             if let Ok(json) = serde_json::to_string(&failure.to_json()) {
@@ -73,7 +77,8 @@ impl Terminal {
         }
     }
 
-    /// Prints a text after its label, wrapped to the terminal's width.
+    /// Prints `label: text` to the standard error, with the label in `style`, wrapped to the
+    /// terminal's width.
     fn print_labelled(self, label: &str, style: anstyle::Style, text: &str) {
         let head = if self.has_colours {
             format!("{style}{label}{style:#}")
@@ -83,19 +88,20 @@ impl Terminal {
         let width = io::stderr().is_terminal().then(stderr_width);
         let text = format!("{label}: {text}");
 
-        // An indented line is a command, which would not survive being copied with line breaks.
+        // Do not wrap an indented line: it is a command for the user to copy, and line breaks would
+        // corrupt it.
         let wrapped = |line: &str| wrap(line, width.filter(|_| !line.starts_with("  ")));
         let text = Vec::from_iter(text.lines().flat_map(wrapped)).join("\n");
         self.print_line(&text.replacen(label, &head, 1));
     }
 
-    /// A closed standard error is not an error.
+    /// Writes a line to the standard error. Ignores write errors, such as a closed pipe.
     fn print_line(self, text: &str) {
         let _ = writeln!(io::stderr(), "{text}");
     }
 
-    /// Asks for confirmation of a destructive action. Only for a terminal that [is
-    /// interactive](Self::is_interactive).
+    /// Asks the user to confirm a destructive action, and fails unless the answer is `y` or `yes`.
+    /// Call this only if the terminal [is interactive](Self::is_interactive).
     pub(crate) fn confirm(self, question: &str) -> Result<(), Failure> {
         let answer = ask(&format!("{question} [y/N] "))?;
         match answer.to_ascii_lowercase().as_str() {
@@ -106,7 +112,8 @@ impl Terminal {
         }
     }
 
-    /// A progress bar of bytes, or a counter if their total is not known.
+    /// Creates a progress bar that counts bytes, or a spinner with a byte count if `total` is
+    /// `None`.
     pub(crate) fn byte_bar(self, total: Option<u64>) -> ProgressBar {
         let template = match total {
             Some(_) => {
@@ -117,7 +124,7 @@ impl Terminal {
         self.progress(total, template)
     }
 
-    /// A counter of items whose total is not known.
+    /// Creates a progress spinner that counts items, for when the total is unknown.
     pub(crate) fn counter(self) -> ProgressBar {
         self.progress(
             None,
@@ -137,7 +144,7 @@ impl Terminal {
         let bar = ProgressBar::with_draw_target(total, ProgressDrawTarget::stderr());
         bar.enable_steady_tick(Duration::from_millis(250));
         if let Ok(style) = ProgressStyle::with_template(template) {
-            // The library's own `per_sec` has four decimals.
+            // Define a `rate` key, because the `per_sec` key of `indicatif` prints four decimals.
             bar.set_style(style.with_key(
                 "rate",
                 |state: &ProgressState, out: &mut dyn fmt::Write| {
@@ -149,7 +156,8 @@ impl Terminal {
     }
 }
 
-/// Asks a question and waits for a line.
+/// Prints `question` to the standard error, and returns the next line of the standard input,
+/// trimmed.
 pub(crate) fn ask(question: &str) -> Result<String, Failure> {
     let mut stderr = io::stderr();
     write!(stderr, "{question}")
@@ -163,7 +171,8 @@ pub(crate) fn ask(question: &str) -> Result<String, Failure> {
     Ok(answer.trim().to_owned())
 }
 
-/// A progress bar sized by the bucket's item count. The index is read only if the bar is visible.
+/// Creates a progress bar whose total is the number of items in the partitions whose keys start
+/// with `prefix`. Reads the bucket's index only if the bar will be visible.
 pub(crate) async fn bar(
     terminal: Terminal,
     bucket: &Bucket,
@@ -184,11 +193,13 @@ pub(crate) async fn bar(
     ))
 }
 
-/// The largest value that is read into memory. It exceeds any server's limit, so that the server
-/// can report its own.
+/// The size limit for a value read from a file or the standard input. It is higher than any
+/// server's limit, so that an oversized value normally gets the server's error, which states the
+/// real limit.
 const VALUE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
-/// The content of a file, or of the standard input for `-`.
+/// Reads the file at `path`, or the standard input if `path` is `-`. Fails if the content exceeds
+/// `VALUE_BYTES_MAX`.
 pub(crate) fn read_input(path: &str) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     let doing = || {

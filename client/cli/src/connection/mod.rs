@@ -20,14 +20,14 @@ pub(crate) use profile::{
     set_default as set_default_profile,
 };
 
-/// A setting and where it came from.
+/// The value of a connection setting, together with its source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Setting<T> {
     pub(crate) value: T,
     pub(crate) origin: Origin,
 }
 
-/// Where a setting came from.
+/// The source of a connection setting. The variants are in order of precedence, highest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
     Option,
@@ -49,22 +49,23 @@ impl Origin {
     }
 }
 
-/// The resolved settings of a client. Only the bucket may be missing.
+/// The resolved connection settings, from which a client is built. The bucket is optional here,
+/// because only some commands need one.
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
     pub(crate) endpoint: Setting<String>,
     pub(crate) region: Setting<String>,
     pub(crate) key_id: Setting<String>,
     pub(crate) secret: Setting<Secret>,
-    /// Set if the credentials are temporary.
+    /// The session token, if the credentials are temporary.
     pub(crate) session_token: Option<Secret>,
     pub(crate) bucket: Option<Setting<String>>,
     pub(crate) ca_file: Option<PathBuf>,
     pub(crate) request_timeout: Option<Duration>,
 }
 
-/// The names of the environment variables of one connection. `copy` has two connections with
-/// different names.
+/// The names of the environment variables that configure one connection. `copy` uses a second set
+/// of names for its target.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Names {
     pub(crate) profile: &'static str,
@@ -77,7 +78,7 @@ pub(crate) struct Names {
     pub(crate) bucket: &'static str,
 }
 
-/// The variables that every command reads.
+/// The environment variables that configure the main connection of every command.
 pub(crate) const NAMES: Names = Names {
     profile: "K2V_PROFILE",
     url: "K2V_URL",
@@ -89,8 +90,8 @@ pub(crate) const NAMES: Names = Names {
     bucket: "K2V_BUCKET",
 };
 
-/// Reads an environment variable. A trailing line end is removed, and an empty variable counts as
-/// unset.
+/// Returns the value of an environment variable with surrounding whitespace trimmed, or `None` if
+/// the variable is unset, empty or not Unicode.
 pub(crate) fn environment(name: &str) -> Option<String> {
     std::env::var(name)
         .ok()
@@ -98,7 +99,7 @@ pub(crate) fn environment(name: &str) -> Option<String> {
         .filter(|value| !value.is_empty())
 }
 
-/// The names of the profiles, for Tab.
+/// Returns a completer that offers the names of the saved profiles in shell tab completion.
 pub(crate) fn profile_names() -> ArgValueCandidates {
     ArgValueCandidates::new(|| {
         let file = profile_path(&environment)
@@ -116,7 +117,11 @@ pub(crate) fn is_empty(name: &str) -> bool {
     std::env::var_os(name).is_some() && environment(name).is_none()
 }
 
-/// `env`, with the parts of the connection URL in place of the variables that it replaces.
+/// Returns an environment lookup function in which the parts of the connection URL (the variable
+/// `names.url`), if set, override the variables for the endpoint, region, credentials and bucket.
+///
+/// Fails if the URL is invalid, or if the endpoint variable is also set and has no node in common
+/// with the URL.
 pub(crate) fn with_url(
     names: Names,
     env: &dyn Fn(&str) -> Option<String>,
@@ -152,7 +157,8 @@ fn contradiction(names: Names, other: &'static str, what: &'static str) -> Failu
     )
 }
 
-/// Refuses a setting that holds a URL with a secret, because messages repeat settings.
+/// Fails if `setting` contains a URL with a secret, because settings are printed in messages and
+/// the secret would leak.
 fn refuse_secret(setting: &str, names: Names) -> Result<(), Failure> {
     if ConnectionUrl::is_secret_in(setting) {
         return Err(Failure::Settings(format!(
@@ -163,7 +169,10 @@ fn refuse_secret(setting: &str, names: Names) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Resolves the settings. `remark` is called with warnings.
+/// Resolves the connection settings from `options`, the profile file and the environment variables
+/// in `names`, which are read through `env`. Passes warnings to `remark`.
+///
+/// Fails if the endpoint, key id or secret is missing, or if the settings contradict each other.
 pub(crate) fn resolve(
     options: &ConnectionOptions,
     names: Names,
@@ -174,7 +183,8 @@ pub(crate) fn resolve(
     let meant_bucket =
         env(names.bucket).filter(|_| options.bucket.is_none() && named.bucket.is_none());
     let env = with_url(names, env)?;
-    // In `K2V_BUCKET=other k2v-cli rm …`, the URL's bucket was not meant.
+    // With `K2V_BUCKET=other k2v-cli rm …`, the user does not mean the bucket in the URL, so fail
+    // instead of silently using that bucket.
     if meant_bucket.is_some() && meant_bucket != env(names.bucket) {
         return Err(contradiction(names, names.bucket, "buckets"));
     }
@@ -190,7 +200,8 @@ pub(crate) fn resolve(
             "{what} is not known: give {option}, set {variable}, or save it with `k2v-cli profile add`"
         ))
     };
-    // A session token belongs to the secret beside it, and would spoil any other.
+    // The session token in the environment is only valid with the secret in the environment. Sent
+    // with any other secret, it would make authentication fail.
     let is_secret_from_environment =
         options.secret.is_none() && named_secret.is_none() && env(names.secret).is_some();
 
@@ -265,7 +276,8 @@ pub(crate) fn resolve(
     Ok(connection)
 }
 
-/// The value of the first of the four sources that has one, in order of precedence.
+/// Returns the first value that is set, together with its origin. The sources are in order of
+/// precedence: option, named profile, environment, default profile.
 fn first<T: Clone>([option, named, environment, default]: [&Option<T>; 4]) -> Option<Setting<T>> {
     [
         (option, Origin::Option),
@@ -282,7 +294,10 @@ fn first<T: Clone>([option, named, environment, default]: [&Option<T>; 4]) -> Op
     })
 }
 
-/// The named profile and the default profile. One of the two is empty.
+/// Loads the profile file and returns `(named profile, default profile)`.
+///
+/// At least one of the two is empty, because the default profile is ignored if the user names a
+/// profile. Calls `remark` with a warning if other users can read secrets in the file.
 fn profiles(
     options: &ConnectionOptions,
     names: Names,
@@ -321,7 +336,8 @@ fn profiles(
 }
 
 impl Connection {
-    /// One connection for each node in the endpoint list.
+    /// Returns a copy of these settings for each node in the comma-separated endpoint list, with
+    /// only that node as the endpoint.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = Self> {
         let Setting { value, origin } = &self.endpoint;
         value.split(',').map(|node| {
@@ -336,7 +352,8 @@ impl Connection {
         })
     }
 
-    /// A client with the library's defaults.
+    /// Builds a client with the library's default retry policy. If a request timeout is set, the
+    /// overall deadline of a call is `limits::COPIES_MIN` times that timeout.
     pub(crate) fn client(&self) -> Result<K2vClient, Failure> {
         let deadline = self
             .request_timeout
@@ -344,7 +361,8 @@ impl Connection {
         self.client_with(RetryPolicy::default().deadline(deadline))
     }
 
-    /// A client that retries every write, for commands that verify the result afterwards.
+    /// Builds a client that retries every write, with up to `PERSISTENT_ATTEMPTS_MAX` attempts.
+    /// Meant for long-running commands in which applying a write twice is harmless.
     pub(crate) fn persistent_client(&self) -> Result<K2vClient, Failure> {
         self.client_with(
             RetryPolicy::default()
@@ -354,7 +372,7 @@ impl Connection {
         )
     }
 
-    /// The bucket, or an error that says how to name one.
+    /// Returns the name of the bucket, or an error that explains how to specify a bucket.
     pub(crate) fn bucket_name(&self) -> Result<&str, Failure> {
         self.bucket.as_ref().map(|bucket| bucket.value.as_str()).ok_or_else(|| {
             Failure::Settings(
@@ -375,7 +393,8 @@ impl Connection {
         .traceparent(|| environment("TRACEPARENT"))
         .retry(retry);
 
-        // `AWS_REGION` may be meant for another service.
+        // `AWS_REGION` may have been set for another service, so let the client switch to the
+        // region that the server reports.
         if self.region.origin == Origin::Environment {
             builder = builder.auto_region();
         }
@@ -393,7 +412,8 @@ impl Connection {
     }
 }
 
-/// Attempts per request in a long job, which span about a minute of server downtime.
+/// The maximum number of attempts per request in a long-running command. With backoff, they cover
+/// about a minute of server downtime.
 const PERSISTENT_ATTEMPTS_MAX: u32 = 20;
 
 #[cfg(test)]
@@ -426,14 +446,15 @@ pub(crate) struct ConnectionOptions {
     /// Trust the certificate authorities in this PEM file instead of the system's
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) ca_file: Option<PathBuf>,
-    /// How long the server may be silent, in seconds [default: 30]; a write that is applied once,
-    /// or a call beyond a rate limit, has four times as long [default: 60]
+    /// How long to wait for an unresponsive server, in seconds [default: 30]; an exactly-once write
+    /// or a rate-limited call is retried for four times as long [default: 60]
     #[arg(long, global = true, value_name = "SECS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) request_timeout: Option<u64>,
 }
 
 impl ConnectionOptions {
-    /// Merges the long options with their short forms.
+    /// Returns a copy of these options in which each unset option takes the value of its short form
+    /// in `short`.
     pub(crate) fn or_short(&self, short: &ShortConnectionOptions) -> Self {
         Self {
             endpoint: self

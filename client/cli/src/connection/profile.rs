@@ -24,13 +24,15 @@ use toml_edit::{DocumentMut, Item, Table, value};
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ProfileFile {
-    /// The profile that supplies settings which are not given otherwise.
+    /// The name of the default profile. It is used if no profile is named, and has lower precedence
+    /// than options and environment variables.
     pub(crate) default: Option<String>,
     #[serde(default)]
     pub(crate) profile: BTreeMap<String, Profile>,
 }
 
-/// The settings for one server or bucket. Missing ones come from the environment or from options.
+/// A saved set of connection settings. Settings that the profile omits come from options or from
+/// the environment.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Profile {
@@ -38,16 +40,17 @@ pub(crate) struct Profile {
     pub(crate) region: Option<String>,
     pub(crate) key_id: Option<String>,
     pub(crate) secret: Option<Secret>,
-    /// A file that holds the secret and nothing else.
+    /// The path of a file that contains only the secret key. An alternative to `secret`.
     pub(crate) secret_file: Option<PathBuf>,
     pub(crate) bucket: Option<String>,
     pub(crate) ca_file: Option<PathBuf>,
-    /// How long the server may be silent, in seconds.
+    /// How long to wait for an unresponsive server, in seconds.
     pub(crate) request_timeout: Option<u64>,
 }
 
-/// Where the profiles are: `$XDG_CONFIG_HOME/k2v/config.toml`, by default under `~/.config`, or on
-/// Windows under `%APPDATA%`. `None` if the user has no home folder.
+/// Returns the path of the profile file, `$XDG_CONFIG_HOME/k2v/config.toml`. The base directory
+/// defaults to `~/.config`, or to `%APPDATA%` on Windows. Returns `None` if the variable is unset
+/// and the user has no home directory.
 pub(crate) fn path(env: &dyn Fn(&str) -> Option<String>) -> Option<PathBuf> {
     let config = match env("XDG_CONFIG_HOME").filter(|path| Path::new(path).is_absolute()) {
         Some(config) => PathBuf::from(config),
@@ -56,7 +59,7 @@ pub(crate) fn path(env: &dyn Fn(&str) -> Option<String>) -> Option<PathBuf> {
     Some(config.join("k2v").join("config.toml"))
 }
 
-/// Reads the file. A missing file counts as empty.
+/// Reads and parses the profile file at `path`. A missing file is treated as empty.
 pub(crate) fn load(path: &Path) -> Result<ProfileFile, Failure> {
     parse(path, &text_or_empty(path)?)
 }
@@ -72,7 +75,9 @@ fn unreadable(path: &Path, error: &io::Error) -> Failure {
     Failure::Settings(format!("cannot read {}: {error}", path.display()))
 }
 
-/// A parser's own display quotes the line, and the line may hold a secret.
+/// Builds the error for invalid content in the profile file, with only the line number and
+/// `message`. The TOML parser's `Display` output is avoided because it quotes the line, which may
+/// contain a secret.
 fn malformed(path: &Path, line: usize, message: &str) -> Failure {
     Failure::Settings(format!("{} line {line}: {message}", path.display()))
 }
@@ -112,7 +117,7 @@ impl ProfileFile {
 }
 
 impl Profile {
-    /// The secret, from the profile itself or from the file it names.
+    /// Returns the profile's secret key, reading it from `secret_file` if that is set.
     pub(crate) fn secret(&self) -> Result<Option<Secret>, Failure> {
         let Some(path) = &self.secret_file else {
             return Ok(self.secret.clone());
@@ -122,20 +127,24 @@ impl Profile {
     }
 }
 
-/// Whether other users of this machine can read a file that holds a secret.
+/// Returns whether the file at `path` grants any permission to its group or to other users.
 #[cfg(unix)]
 pub(crate) fn is_readable_by_others(path: &Path) -> bool {
     use std::os::unix::fs::PermissionsExt;
     fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o077 != 0)
 }
 
-/// Whether other users of this machine can read a file that holds a secret: not known here.
+/// Always returns `false`, because file permissions are only checked on Unix.
 #[cfg(not(unix))]
 pub(crate) fn is_readable_by_others(_path: &Path) -> bool {
     false
 }
 
-/// Adds a profile. The first one becomes the default. Returns whether it is the default now.
+/// Saves `profile` under `name` in the profile file at `path`, and returns whether the profile is
+/// now the default.
+///
+/// The first profile in the file becomes the default. Fails if the name already exists, unless
+/// `is_replacement` is set.
 pub(crate) fn add(
     path: &Path,
     name: &str,
@@ -153,7 +162,7 @@ pub(crate) fn add(
     let mut document = document(path)?;
     let profiles = document.entry("profile").or_insert_with(|| {
         let mut table = Table::new();
-        // Only the profiles in it get a heading.
+        // Write only `[profile.NAME]` headers, without an empty `[profile]` header.
         table.set_implicit(true);
         Item::Table(table)
     });
@@ -172,7 +181,8 @@ pub(crate) fn add(
     Ok(becomes_default || known.default.as_deref() == Some(name))
 }
 
-/// Makes a profile the default one.
+/// Makes the profile `name` the default in the profile file at `path`. Fails if there is no such
+/// profile.
 pub(crate) fn set_default(path: &Path, name: &str) -> Result<(), Failure> {
     load(path)?.get(name, path)?;
     let mut document = document(path)?;
@@ -219,13 +229,14 @@ fn table_of(profile: &Profile) -> Table {
     table
 }
 
-/// Replaces the file as a whole, readable by its owner only.
+/// Atomically replaces the profile file with `document`. The new file is readable only by its
+/// owner.
 fn write(path: &Path, document: &DocumentMut) -> Result<(), Failure> {
     let failed = |source| Failure::Io {
         doing: format!("write {}", path.display()),
         source,
     };
-    // A link to a file elsewhere stays a link.
+    // Resolve symbolic links, so that the link's target is replaced and the link is preserved.
     let target = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let directory = target.parent().unwrap_or(Path::new("."));
     fs::create_dir_all(directory).map_err(failed)?;
@@ -246,7 +257,7 @@ fn write(path: &Path, document: &DocumentMut) -> Result<(), Failure> {
 pub(crate) struct Secret(String);
 
 impl Secret {
-    /// The secret itself, to sign with.
+    /// Returns the secret in plaintext, for signing requests or saving a profile.
     pub(crate) fn reveal(&self) -> &str {
         &self.0
     }

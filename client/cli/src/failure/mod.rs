@@ -1,4 +1,4 @@
-//! The failure of a command: a message, the next step and an exit code.
+//! The error type of the commands, and its mapping to a message, a hint and an exit code.
 
 use k2v_client::{Error, FailureReason, TlsFailure};
 use serde::Serialize;
@@ -8,13 +8,15 @@ use std::{fmt, io};
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// An error of the library: from the server or from the transport.
+    /// An error from the client library, caused by the server or the transport. `kind` selects the
+    /// hint.
     #[error("{}", Sentence(.error))]
     K2v { error: Error, kind: CallKind },
     /// The arguments are contradictory or incomplete.
     #[error("{0}")]
     Usage(String),
-    /// The server, the key or the bucket is not known, or a profile cannot be used.
+    /// A connection setting (endpoint, access key or bucket) is missing or invalid, or a profile
+    /// cannot be used.
     #[error("{0}")]
     Settings(String),
     /// The requested item does not exist.
@@ -23,10 +25,11 @@ pub(crate) enum Failure {
     /// The item has concurrent values, but the command needs a single one.
     #[error("{message}")]
     Conflict { message: String, hint: String },
-    /// A lock is taken, or a rate limit is reached.
+    /// The request was denied because a lock is held by someone else or a rate limit was reached.
     #[error("{0}")]
     Refused(String),
-    /// The user's command failed with this exit code, which becomes that of the program.
+    /// A child command supplied by the user failed with this exit code. `k2v-cli` exits with the
+    /// same code.
     #[error("the command ended with exit code {0}")]
     #[cfg_attr(not(unix), expect(dead_code, reason = "`lock` and `work` need Unix"))]
     Command(u8),
@@ -37,21 +40,23 @@ pub(crate) enum Failure {
         #[source]
         source: io::Error,
     },
-    /// The reader of the output has closed it, as `head` does.
+    /// The process reading the standard output closed the pipe, as `head` does. `k2v-cli` then
+    /// exits successfully.
     #[error("the output is closed")]
     OutputClosed,
     /// Any other failure, with exit code 1.
     #[error("{0}")]
     Other(String),
-    /// A failure with a custom hint.
+    /// A failure together with a hint that replaces its default hint.
     #[error("{0}")]
     Advised(Box<Failure>, String),
-    /// A failure that was already reported. Only its exit code remains.
+    /// A failure with an explicit exit code and message, and no default hint.
     #[error("{}", .0.1)]
     Explained(Box<(Exit, String)>),
 }
 
-/// A library error counts as that of a read. Use [`Failure::write`] for writes.
+/// Converts a library error, assuming that the failed call was a read. Use [`Failure::write`] for
+/// writes.
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         Self::K2v {
@@ -61,10 +66,12 @@ impl From<Error> for Failure {
     }
 }
 
-/// A failure as `-o json` prints it.
+/// The JSON object that is printed to the standard error when a command fails with `-o json` or
+/// `-o jsonl`.
 #[derive(Debug, Serialize)]
 pub(crate) struct FailureJson {
-    /// The server's code, such as `NoSuchKey`, or the kind of failure.
+    /// The server's error code, such as `NoSuchKey`, or else the name of the exit code, such as
+    /// `Usage`.
     pub(crate) code: String,
     pub(crate) message: String,
     pub(crate) hint: Option<String>,
@@ -82,7 +89,8 @@ impl Failure {
         Self::Other(message.into())
     }
 
-    /// For `map_err`: the error of a call that may have changed something.
+    /// Wraps the library error of a write, so that the hint is the one for writes. For use with
+    /// `map_err`.
     pub(crate) fn write(error: Error) -> Self {
         Self::K2v {
             error,
@@ -90,13 +98,15 @@ impl Failure {
         }
     }
 
-    /// For `map_err`: adds the action that failed.
+    /// Returns a function for `map_err` that wraps an I/O error. `doing` is the action that failed,
+    /// and is printed as `cannot {doing}: {error}`.
     pub(crate) fn io(doing: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let doing = doing.into();
         move |source| Self::Io { doing, source }
     }
 
-    /// An error while printing results.
+    /// Wraps an I/O error from writing to the standard output. A broken pipe becomes
+    /// `OutputClosed`.
     pub(crate) fn output(source: io::Error) -> Self {
         if source.kind() == io::ErrorKind::BrokenPipe {
             Self::OutputClosed
@@ -132,7 +142,7 @@ impl Failure {
         matches!(self.exit(), Exit::Unavailable | Exit::Timeout) || matches!(self, Self::Io { .. })
     }
 
-    /// The next step to suggest, if any.
+    /// Returns advice on what the user should do next, if there is any for this failure.
     pub(crate) fn hint(&self) -> Option<String> {
         match self {
             Self::K2v { error, kind } => hint_of(error, *kind).map(str::to_owned),
@@ -150,7 +160,7 @@ impl Failure {
         }
     }
 
-    /// The failure for programs that read `-o json`.
+    /// Converts the failure to the object that is printed with `-o json`.
     pub(crate) fn to_json(&self) -> FailureJson {
         FailureJson {
             code: self.code().to_owned(),
@@ -180,7 +190,7 @@ impl Failure {
     }
 }
 
-/// An error with its causes, as one sentence.
+/// Displays a library error followed by its chain of causes, on one line and separated by colons.
 pub(crate) struct Sentence<'a>(pub(crate) &'a Error);
 
 impl fmt::Display for Sentence<'_> {
@@ -233,7 +243,8 @@ impl From<&Error> for Exit {
             | Error::StillWritten { .. }
             | Error::Conflict { .. } => Self::Conflict,
             Error::PreconditionFailed(_) => Self::PreconditionFailed,
-            // No other code may stand for a write that was perhaps applied.
+            // A write that may have been applied must exit with `Timeout` or `Unavailable`,
+            // whatever the cause, because the other codes suggest that it was not applied.
             Error::OutcomeUnknown(cause) if matches!(**cause, Error::Timeout { .. }) => {
                 Self::Timeout
             }
@@ -251,14 +262,15 @@ impl From<&Error> for Exit {
             | Error::Disconnected(..) => Self::Unavailable,
             Error::Timeout { .. } | Error::Busy => Self::Timeout,
             Error::InvalidArgument(_) | Error::InvalidToken(_) => Self::Usage,
-            // Errors that later versions of the library add.
+            // All other errors, including variants that later versions of the library add.
             _ => Self::Other,
         }
     }
 }
 
 impl Exit {
-    /// The name of the exit code, for errors without a server error code.
+    /// Returns the name of the exit code. JSON output uses this name as `code` if the failure has
+    /// no server error code.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Other => "Failed",
@@ -292,7 +304,8 @@ const REVOKED: &str = "The temporary credentials were revoked: ask their issuer 
 const SLOW_DOWN: &str =
     "Try again later, wait longer with --request-timeout, or have the limit raised.";
 
-/// The next step after an error, if there is one to name.
+/// Returns advice on what the user should do after the library error `error`, if there is any. The
+/// advice may differ between reads and writes.
 fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
     Some(match (error, kind) {
         (Error::NoSuchKey(_), _) => {

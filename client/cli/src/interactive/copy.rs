@@ -1,4 +1,4 @@
-//! `copy`: a bucket from one server to another.
+//! `copy`: copies a bucket to another bucket, on the same server or a different server.
 
 use crate::connection::{
     self, Connection, ConnectionOptions, Names, Secret, Setting, profile_names,
@@ -11,17 +11,18 @@ use clap::Args;
 use k2v_copy::{Copier, CopyError, Location, Options, Progress, Report, Side, retry_policy};
 use tokio::time::Instant;
 
-/// Copy a bucket to another one, of the same or another server
+/// Copy a bucket to another bucket, on the same or another server
 ///
 /// The source is given as usual (options, profile, environment). The target is given by --to-…
 /// options, a profile, K2V_TO_URL, or the variables K2V_TO_ENDPOINT, K2V_TO_REGION,
 /// K2V_TO_ACCESS_KEY_ID, K2V_TO_SECRET_ACCESS_KEY, K2V_TO_SESSION_TOKEN and K2V_TO_BUCKET; omitted
-/// settings are those of the source. Concurrent values, tombstones and times of expiry are kept.
+/// settings default to the source's settings. Concurrent values, tombstones and expiry times are
+/// preserved.
 ///
-/// A copy can be repeated, also in the other direction. It brings the source's writes and deletes,
-/// and keeps those of the target. To tell them apart it needs the records of the earlier copies, in
-/// the folder of --state. At the end both buckets are compared, item by item. The exit code is 0
-/// only if they are equal.
+/// A copy can be repeated, also in the opposite direction. It transfers the writes and deletes made
+/// at the source, and keeps the writes and deletes made at the target. To tell them apart, it needs
+/// the records of earlier copies, which are kept in the --state directory. At the end, both buckets
+/// are compared item by item. The exit code is 0 only if they are equal.
 #[derive(Debug, Args)]
 pub(crate) struct Copy {
     /// The target's profile [env: K2V_TO_PROFILE]
@@ -36,16 +37,18 @@ pub(crate) struct Copy {
     /// The id of the access key at the target [env: K2V_TO_ACCESS_KEY_ID]
     #[arg(long, value_name = "ID")]
     to_key_id: Option<String>,
-    /// Its secret; other users can see it in the process list [env: K2V_TO_SECRET_ACCESS_KEY]
+    /// The secret of the target's access key; other users can see it in the process list [env:
+    /// K2V_TO_SECRET_ACCESS_KEY]
     #[arg(long, value_name = "SECRET")]
     to_secret: Option<Secret>,
     /// The target bucket [env: K2V_TO_BUCKET]
     #[arg(long, value_name = "NAME")]
     to_bucket: Option<String>,
-    /// Only partitions whose key begins with this
+    /// Only partitions whose key begins with this prefix
     #[arg(short, long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     prefix: Option<String>,
-    /// Write nothing; list every item that would be refused or stay different, and then exit with 1
+    /// Write nothing; list every item that the target would reject or that would remain different,
+    /// and exit with 1 if there are any
     #[arg(short = 'n', long)]
     dry_run: bool,
     #[command(flatten)]
@@ -120,8 +123,8 @@ impl Copy {
     }
 
     fn target(&self, session: &Session, source: &Connection) -> Result<Connection, Failure> {
-        // An empty variable counts as unset, but must not make the source's server or bucket name
-        // the target.
+        // An empty variable normally counts as unset. Reject it here, because the target would
+        // otherwise silently fall back to the source's server or bucket name.
         for (option, name) in [
             (&self.to_profile, NAMES.profile),
             (&self.to_endpoint, NAMES.url),
@@ -143,8 +146,8 @@ impl Copy {
             && self.to_secret.is_none()
             && connection::environment(NAMES.secret).is_none();
 
-        // With a target profile or URL, only the bucket name falls back to the source, further
-        // below.
+        // If the target is given by a profile or URL, the endpoint, region and key id do not fall
+        // back to the source's. The bucket name still does, further below.
         let or_source = |value: &Option<String>, name: &str, source: &Setting<String>| {
             let fallback = || connection::environment(name).unwrap_or_else(|| source.value.clone());
             value.clone().or_else(|| (!has_profile).then(fallback))

@@ -1,7 +1,8 @@
 //! `doctor`: checks the setup and explains failures.
 //!
-//! Each check depends on the ones before it. The first failure is explained, and the remaining
-//! checks are skipped.
+//! Each check depends on the previous checks, so the first failure is explained and the remaining
+//! checks are skipped. The exception is the endpoint check: every node is tried, and the checks
+//! continue if any node responds.
 
 use crate::connection::Connection;
 use crate::failure::{Exit, Failure};
@@ -17,27 +18,29 @@ use std::time::{Duration, SystemTime};
 
 /// Check server, key and bucket, and explain what does not work
 ///
-/// It checks the endpoint (each node of a list), the clock, any proxy in between, the access key,
-/// the bucket, the permissions and a round trip. The round trip writes one item in the partition
-/// k2v-cli-doctor, reads it, and deletes it. With temporary credentials, the partition begins with
-/// their prefix.
+/// Checks the endpoint (each node, if it is a list), the clock, any proxy in between, the access
+/// key, the bucket, the permissions and a round trip. The round trip writes one item in the
+/// partition k2v-cli-doctor, reads it, and deletes it. With temporary credentials that are limited
+/// to a prefix, the partition key begins with that prefix.
 #[derive(Debug, Args)]
 pub(crate) struct Doctor {
-    /// Change nothing: skip the round trip
+    /// Do not write anything: skip the round trip
     #[arg(long)]
     read_only: bool,
 }
 
-/// The partition of the round trip.
+/// The partition key under which `doctor` writes, reads and deletes its test item.
 const PARTITION: &str = "k2v-cli-doctor";
 
-/// How long a node may take for its first answer.
+/// How long `doctor` waits for a node's first response, unless a request timeout is configured.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The clock skew from which a warning is printed. Servers refuse requests at 15 minutes.
+/// The clock skew at which `doctor` starts to warn. Servers reject requests at a skew of 15
+/// minutes.
 const SKEW_ODD: Duration = Duration::from_secs(60);
 
-/// The column at which messages start, after the verdict and the check.
+/// The column at which the message of a check starts, after the result (such as `ok`) and the
+/// check's name.
 const INDENT: usize = 18;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -48,7 +51,7 @@ enum CheckResult {
     Bad,
 }
 
-/// One check and its result.
+/// The outcome of one `doctor` check, with its message and optional advice.
 #[derive(Debug, Serialize)]
 struct Check {
     check: &'static str,
@@ -152,7 +155,8 @@ impl Doctor {
             return Ok(());
         }
 
-        // The remaining checks concern the key and the bucket, so any responsive node will do.
+        // The remaining checks concern the key and the bucket, so they can use any node that
+        // responded.
         let mut connection = connection;
         connection.endpoint.value = answering.join(",");
         let client = connection
@@ -170,7 +174,8 @@ impl Doctor {
     }
 }
 
-/// The prefix in the policy of temporary credentials.
+/// Returns the partition key prefix to which temporary credentials are limited, decoded from the
+/// policy in the session token. Returns `None` if there is no session token or no prefix.
 fn delegated_prefix(connection: &Connection) -> Option<String> {
     let policy = BASE64_URL_SAFE_NO_PAD
         .decode(connection.session_token.as_ref()?.reveal().trim())
@@ -191,7 +196,8 @@ fn describe(connection: &Connection, bucket: &str) -> String {
     )
 }
 
-/// Checks that the endpoint responds, and returns its time.
+/// Sends a request to one node to check that it responds. Returns the endpoint check, and also a
+/// clock check if the response has a valid `Date` header.
 async fn reach(connection: &Connection, bucket: &str) -> Result<(Check, Option<Check>), Failure> {
     let client = connection.client_with(RetryPolicy::none())?;
     let call = Call::read_index(bucket, &KeyRange::all().limit(1)).map_err(Error::from)?;
@@ -257,7 +263,7 @@ fn check_clock(here: SystemTime, there: SystemTime) -> Check {
         Ok(ahead) => (ahead, "ahead of"),
         Err(behind) => (behind.duration(), "behind"),
     };
-    // The server's date has whole seconds.
+    // The `Date` header has a resolution of one second, so ignore smaller differences.
     if skew < Duration::from_secs(2) {
         return Check::good("clock", "this machine's clock and the server's agree");
     }

@@ -1,4 +1,4 @@
-//! `du`: how much a bucket holds.
+//! `du`: reports how many items, values and bytes a bucket contains.
 
 use crate::failure::Failure;
 use crate::output::{Cell, Column, Format, Row, Table, bytes, key, style};
@@ -9,21 +9,21 @@ use k2v_client::{KeyRange, PartitionCounts};
 use serde::Serialize;
 use std::cmp::Reverse;
 
-/// Count items, values and value bytes, by partition and in all
+/// Count items, values and value bytes, per partition and in total
 ///
-/// The numbers come from the server's index, so no items are read. Value bytes are the
-/// lengths of the values alone. Quotas limit stored bytes, which include keys and overhead.
+/// The numbers come from the server's index, so no items are read. Value bytes are the lengths of
+/// the values alone. Quotas limit stored bytes, which include keys and overhead.
 #[derive(Debug, Args)]
 pub(crate) struct Du {
     /// Only this partition
     pk: Option<String>,
-    /// Only partitions whose key begins with this
+    /// Only partitions whose key begins with this prefix
     #[arg(short, long, value_name = "TEXT", conflicts_with = "pk")]
     prefix: Option<String>,
-    /// Only the total
+    /// Print only the total
     #[arg(short, long)]
     summarize: bool,
-    /// Sizes in bytes instead of KiB and MiB
+    /// Print sizes in bytes instead of KiB and MiB
     #[arg(short, long)]
     bytes: bool,
     /// Sort the partitions by this count, the largest first; this reads the whole index into memory

@@ -1,4 +1,5 @@
-//! `get`, `get-many`, `take` and `pop`: the values of items.
+//! `get`, `get-many`, `take` and `pop`: commands that print the values of items. `take` and `pop`
+//! also delete the items.
 
 use super::{conflict, parse_duration};
 use crate::failure::Failure;
@@ -14,10 +15,10 @@ use std::time::Duration;
 
 /// Print the value of an item, byte for byte
 ///
-/// At a terminal, control characters are escaped and binary values are shown in base64; `-o raw`
-/// prints the bytes unchanged. If the item holds concurrent values, they are listed with how to
-/// resolve them, and the exit code is 4; `-o json` prints them all. `-o table` and `-o json` also
-/// show the ETag and when the value expires.
+/// On a terminal, control characters are escaped and binary values are shown in base64; `-o raw`
+/// prints the bytes unchanged. If the item has concurrent values, they are listed with instructions
+/// for resolving them, and the exit code is 4; `-o json` prints them all. `-o table` and `-o json`
+/// also show the ETag and when the value expires.
 #[derive(Debug, Args)]
 pub(crate) struct Get {
     /// The partition key
@@ -39,9 +40,9 @@ impl Get {
     }
 }
 
-/// Read up to 1000 items of a partition at one instant
+/// Read up to 1000 items of a partition atomically
 ///
-/// The items are listed as `ls` lists them. The exit code is 3 if one of them is missing.
+/// The output format is the same as for `ls`. The exit code is 3 if any of the items is missing.
 #[derive(Debug, Args)]
 pub(crate) struct GetMany {
     /// The partition key
@@ -104,7 +105,8 @@ fn print_value(session: &mut Session, pk: &str, sk: &str, item: &Item) -> Result
     }
 }
 
-/// Prints a value byte for byte, unless a person reads it.
+/// Prints a value byte for byte. If the output is a terminal and no format was requested, prints an
+/// escaped or base64 form instead.
 fn print_data(session: &mut Session, data: &[u8]) -> Result<(), Failure> {
     if session.out.is_terminal() && session.out.format().is_none() {
         show_value(session, data)
@@ -113,8 +115,8 @@ fn print_data(session: &mut Session, data: &[u8]) -> Result<(), Failure> {
     }
 }
 
-/// Prints a value at a terminal: it must not move the cursor, and the next prompt must start on a
-/// new line.
+/// Prints a value safely to a terminal: escapes control characters, encodes binary data as base64,
+/// and ends with a newline. Tells the user if the printed text differs from the value.
 fn show_value(session: &mut Session, data: &[u8]) -> Result<(), Failure> {
     let text = readable(data).unwrap_or_else(|| STANDARD.encode(data));
     session.out.text(&text)?;
@@ -130,10 +132,10 @@ fn show_value(session: &mut Session, data: &[u8]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Print and delete an item in one step
+/// Print and delete an item atomically
 ///
-/// Of several callers, one gets the value, and the others exit with 3. It is printed as `take`
-/// prints it.
+/// If several callers pop the same item, one gets the value, and the rest exit with 3. The output
+/// format is the same as for `take`.
 #[derive(Debug, Args)]
 pub(crate) struct Pop {
     /// The partition key
@@ -157,28 +159,28 @@ impl Pop {
 
 /// Print and delete the first items of a range
 ///
-/// Each value goes to at most one taker, however many there are. The exit code is 3 if there is
-/// nothing to take. After exit code 6 or 7, or an interruption, an item may be deleted that no
-/// taker has received. `work` loses no job.
+/// Each value goes to at most one caller, even if many run concurrently. The exit code is 3 if
+/// there is nothing to take. After exit code 6 or 7, or an interruption, an item may have been
+/// deleted although no caller received it. Use `work` if no job may be lost.
 ///
-/// The value is printed as `get` prints it, and concurrent values with a line feed between them.
-/// With --limit, the items are printed as JSON lines, which `import` reads.
+/// A value is printed as `get` prints it, and concurrent values are separated by a line feed. With
+/// --limit, the items are printed as JSON lines, which `import` can read.
 #[derive(Debug, Args)]
 pub(crate) struct Take {
     /// The partition key
     pk: String,
     #[command(flatten)]
     span: Span,
-    /// Take the first item, whichever it is
+    /// Take the first item, whatever its key
     #[arg(long, conflicts_with = "limit", help_heading = "Filter")]
     first: bool,
     /// Take up to this many items, at most 1000
     #[arg(short, long, value_name = "N", help_heading = "Filter", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
-    /// From the highest key down: --start is then the highest key
+    /// Take in descending order: --start is then the highest key
     #[arg(short, long, help_heading = "Filter")]
     reverse: bool,
-    /// Wait this long for an item
+    /// If the range is empty, wait this long for an item
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "0")]
     wait: Duration,
 }

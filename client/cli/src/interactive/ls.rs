@@ -1,4 +1,4 @@
-//! `ls`: the partitions of a bucket, or the items of a partition.
+//! `ls`: lists the partitions of a bucket, or the items of a partition.
 
 use crate::failure::Failure;
 use crate::filter::Span;
@@ -10,7 +10,7 @@ use k2v_client::{BatchRead, Bucket, Items, KeyRange, PartitionCounts};
 
 /// List partitions, or the items of a partition
 ///
-/// `-o raw` prints only the keys, and Troupe then sends no values.
+/// `-o raw` prints only the keys. A Troupe server then does not send the values at all.
 #[derive(Debug, Args)]
 pub(crate) struct Ls {
     /// The partition key; without it, the partitions themselves are listed
@@ -20,7 +20,7 @@ pub(crate) struct Ls {
     /// The maximum number of results
     #[arg(short, long, value_name = "N", help_heading = "Filter")]
     limit: Option<u64>,
-    /// From the highest key down: --start is then the highest key
+    /// List in descending order: --start is then the highest key
     #[arg(short, long, help_heading = "Filter")]
     reverse: bool,
     /// Only items with concurrent values

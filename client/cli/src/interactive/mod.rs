@@ -29,10 +29,11 @@ use jiff::Timestamp;
 use k2v_client::{Expiry, Item, Seconds, Value};
 use std::time::{Duration, SystemTime};
 
-/// A longer life is a Unix time given by mistake.
+/// The maximum for `--ttl` and other positive durations: about 30 years. A larger value is probably
+/// a Unix timestamp given by mistake.
 const LIFE_MAX: Duration = Duration::from_secs(30 * 366 * 86_400);
 
-/// The longest delay of a job that a server accepts.
+/// The maximum delay that a server accepts for a queued job: 3,650 days.
 #[cfg(unix)]
 const DELAY_MAX: Duration = Duration::from_secs(3_650 * 86_400);
 
@@ -56,7 +57,8 @@ impl ExpiryOptions {
     }
 }
 
-/// Seconds with up to three decimals, or such a number with s, m, h or d.
+/// Parses a duration: a number with up to three decimals, optionally followed by the unit `s`, `m`,
+/// `h` or `d`. The default unit is seconds.
 fn parse_duration(text: &str) -> Result<Duration, &'static str> {
     let units = [("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400), ("", 1)];
     let in_unit = |(unit, seconds)| {
@@ -87,7 +89,10 @@ fn parse_delay(text: &str) -> Result<Duration, &'static str> {
         .ok_or("give at most 3650 days: it counts from now, so do not add the present time")
 }
 
-/// Refuses the past: a duration that is given here by mistake would delete the item.
+/// Parses an expiry time, given in Unix seconds or as a date and time with an offset.
+///
+/// Rejects times in the past, because a duration given here by mistake would expire the item
+/// immediately.
 fn parse_time(text: &str) -> Result<SystemTime, &'static str> {
     let time = Seconds::parse(text)
         .and_then(Seconds::time)
@@ -100,8 +105,8 @@ fn parse_time(text: &str) -> Result<SystemTime, &'static str> {
         .ok_or("this time has passed: --ttl takes a duration, and `rm` deletes")
 }
 
-/// The failure of a command that needs a single value. The siblings are numbered as
-/// `resolve --keep` counts them.
+/// Builds the error for a command that needs a single value but found concurrent values in `item`.
+/// The message lists the values with the numbers that `resolve --keep` accepts.
 pub(crate) fn conflict(pk: &str, sk: &str, item: &Item) -> Failure {
     let siblings = sorted(item.values.clone());
     let resolve = format!("k2v-cli resolve {} {}", quoted(pk), quoted(sk));
@@ -117,7 +122,8 @@ pub(crate) fn conflict(pk: &str, sk: &str, item: &Item) -> Failure {
     }
 }
 
-/// The failure of a write that would replace concurrent values which the user has not seen.
+/// Builds the error for a write that was not performed because it would have replaced concurrent
+/// values that the user has not seen.
 fn refused_write(pk: &str, sk: &str, item: &Item) -> Failure {
     let resolve = format!("k2v-cli resolve {} {}", quoted(pk), quoted(sk));
     Failure::Conflict {

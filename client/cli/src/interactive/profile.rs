@@ -1,4 +1,4 @@
-//! `profile`: named servers.
+//! `profile`: adds, lists and selects profiles, which are saved connection settings.
 
 use crate::connection::{self, NAMES, Profile, Secret, profile_names};
 use crate::encoding::text_of;
@@ -13,9 +13,8 @@ use std::path::{Path, PathBuf};
 /// Manage named profiles of servers and keys
 ///
 /// Profiles are stored in ~/.config/k2v/config.toml, which only its owner can read. On Windows, the
-/// file is k2v\config.toml in %APPDATA%.
-/// `--profile NAME` selects one for a command. The default profile supplies the settings that
-/// neither options nor the environment give.
+/// file is k2v\config.toml in %APPDATA%. `--profile NAME` selects a profile for one command. The
+/// default profile supplies the settings that are given neither as options nor in the environment.
 #[derive(Debug, Args)]
 #[command(name = "profile")]
 pub(crate) struct Profiles {
@@ -36,10 +35,10 @@ enum Command {
 /// becomes the default one.
 #[derive(Debug, Args)]
 struct Add {
-    /// The name
+    /// The name of the new profile
     name: String,
-    /// A file with the secret, which the profile then refers to instead of storing it; - reads the
-    /// secret from the standard input
+    /// A file that contains the secret; the profile stores the path instead of the secret. With -,
+    /// read the secret from the standard input and store it
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
     /// Replace an existing profile of this name
@@ -51,15 +50,15 @@ struct Add {
 #[derive(Debug, Args)]
 struct Ls {}
 
-/// Make a profile the default one
+/// Make a profile the default
 #[derive(Debug, Args)]
 struct Use {
-    /// The name
+    /// The name of the profile
     #[arg(add = profile_names())]
     name: String,
 }
 
-/// One profile, without its secret.
+/// One row of `profile ls`: a profile's name and settings, without its secret.
 #[derive(Serialize)]
 struct ProfileRow {
     name: String,
@@ -157,7 +156,8 @@ impl Add {
         let (secret, secret_file) = match &self.secret_file {
             Some(file) if file.as_os_str() == "-" => (Some(read_secret()?), None),
             Some(file) => {
-                // A relative path would mean another file in another directory.
+                // Store an absolute path, because the profile will be used from other working
+                // directories.
                 let file = std::path::absolute(file)
                     .map_err(Failure::io("find the file of the secret"))?;
                 (None, Some(file))
@@ -206,7 +206,7 @@ impl Add {
     }
 }
 
-/// The longest secret that is read.
+/// The maximum number of bytes that `profile add --secret-file -` reads from the standard input.
 const SECRET_BYTES_MAX: u64 = 4_096;
 
 fn read_secret() -> Result<Secret, Failure> {

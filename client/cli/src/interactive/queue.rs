@@ -1,4 +1,4 @@
-//! `enqueue` and `work`, the two ends of a job queue, and `queue`, which counts its jobs.
+//! Job queue commands: `enqueue` adds a job, `work` processes jobs, and `queue` counts them.
 
 use super::supervisor::{Supervisor, check_program};
 use super::value_source::ValueSource;
@@ -17,14 +17,14 @@ use tokio::sync::Notify;
 
 /// Add a job to a queue
 ///
-/// The job is the second argument, a file, or the standard input.
+/// The job's payload is the second argument, a file, or the standard input.
 #[derive(Debug, Args)]
 pub(crate) struct Enqueue {
     /// The partition key of the queue
     pk: String,
     #[command(flatten)]
     source: ValueSource,
-    /// The job is due after this time: seconds, or a number with s, m, h or d
+    /// Delay before a worker can take the job: seconds, or a number with s, m, h or d
     #[arg(long, value_name = "TIME", value_parser = parse_delay, default_value = "0")]
     delay: Duration,
 }
@@ -42,13 +42,13 @@ impl Enqueue {
 
 /// Count the jobs of a queue
 ///
-/// It prints how many are due, delayed, leased and dead, and for how many seconds the oldest has
-/// been due.
+/// Prints how many jobs are due, delayed, leased and dead, and for how many seconds the oldest due
+/// job has been waiting.
 #[derive(Debug, Args)]
 pub(crate) struct Stats {
     /// The partition key of the queue
     pk: String,
-    /// The queue of its dead letters; without it, they are not counted
+    /// The partition key of the dead-letter queue; without this option, dead jobs are not counted
     #[arg(long, value_name = "PK")]
     dead_letter: Option<String>,
 }
@@ -78,32 +78,34 @@ impl Stats {
 
 /// Run a command for each job of a queue
 ///
-/// The command reads the job from its standard input, and finds K2V_JOB (its name) and K2V_ATTEMPTS
-/// in the environment. The lease is extended while it or its descendants run. If it succeeds, the
-/// job is deleted, and otherwise tried again. So no job is lost, and one may run twice.
+/// The command reads the job from its standard input, and finds K2V_JOB (the job's name) and
+/// K2V_ATTEMPTS in the environment. The job's lease is extended while the command or its
+/// descendants run. If the command succeeds, the job is deleted; otherwise the job is retried. No
+/// job is lost, but a job may run twice.
 ///
-/// A signal ends the worker after the command. The first SIGTERM lets the command finish, and other
-/// signals are passed on to it. A job that is being taken at the first signal still runs, so it
-/// loses no attempt. The worker outlasts an outage of the cluster.
+/// After a signal, the worker exits once the running command has ended. The first SIGTERM lets the
+/// command finish, and other signals are forwarded to the command. A job that is being fetched when
+/// the first signal arrives still runs, so that it does not lose an attempt. The worker keeps
+/// running through an outage of the cluster.
 #[derive(Debug, Args)]
 pub(crate) struct Work {
     /// The partition key of the queue
     pk: String,
-    /// After this time, the job of a worker that has crashed goes to another. Below 10s, the fault
-    /// of one node can do that too
+    /// How long after a worker crashes its job goes to another worker. Below 10s, the failure of
+    /// one node can also cause this
     #[arg(long, value_name = "TIME", value_parser = parse_positive, default_value = "30s")]
     lease: Duration,
-    /// After this time, a job that has failed is due again
+    /// How long to wait before retrying a failed job
     #[arg(long, value_name = "TIME", value_parser = parse_delay, default_value = "30s")]
     retry_after: Duration,
-    /// End when no job was due for this time, or 10s later with 6 or 7 if no node answers [default:
-    /// keep waiting]
+    /// Exit if no job has been due for this long, or 10s later with 6 or 7 if no node responds
+    /// [default: keep waiting]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     wait: Option<Duration>,
     /// Move a job to --dead-letter after this many attempts
     #[arg(long, value_name = "N", requires = "dead_letter")]
     max_attempts: Option<u32>,
-    /// The queue for such jobs
+    /// The partition key of the queue that receives jobs after --max-attempts attempts
     #[arg(long, value_name = "PK", requires = "max_attempts")]
     dead_letter: Option<String>,
     /// The command and its arguments
@@ -120,7 +122,8 @@ impl Work {
         let mut queue = Queue::new(&bucket.partition(&self.pk))
             .lease(self.lease)
             .on_interruption(move |error| {
-                // The loop below reports a lost lease, without the advice for Rust programs.
+                // Skip `LeaseLost`: its message has advice for Rust callers, and the loop below
+                // reports a lost lease anyway.
                 if !matches!(error, Error::LeaseLost { .. }) {
                     report(error);
                 }
@@ -173,7 +176,8 @@ impl Work {
         }
     }
 
-    /// Returns the exit code of the command.
+    /// Runs the user's command for `job`, with the job's value as standard input, and returns the
+    /// command's exit code.
     async fn run_job(&self, supervisor: &mut Supervisor, job: &Job) -> Result<u8, Failure> {
         let input =
             input_file(&job.value).map_err(Failure::io("write the job to a temporary file"))?;
@@ -186,7 +190,8 @@ impl Work {
     }
 }
 
-/// Unlike a pipe, a file cannot block the worker if the command does not read it.
+/// Writes `value` to a temporary file, to be used as the command's standard input. Unlike a pipe, a
+/// file cannot block the worker if the command does not read its input.
 fn input_file(value: &[u8]) -> io::Result<File> {
     let mut file = tempfile::tempfile()?;
     file.write_all(value)?;

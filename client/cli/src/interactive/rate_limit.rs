@@ -1,4 +1,4 @@
-//! `rate-limit`: counts a hit.
+//! `rate-limit`: counts an event against a rate limit, and fails if the limit is exceeded.
 
 use super::parse_positive;
 use crate::failure::Failure;
@@ -9,7 +9,7 @@ use k2v_client::Seconds;
 use serde_json::json;
 use std::time::Duration;
 
-/// Count a hit, and fail if there were too many
+/// Count a hit against a rate limit, and fail if it is exceeded
 ///
 /// A window begins with its first hit. A hit beyond the limit is not counted, and the exit code
 /// is 8. `-o json` prints `allowed`, `remaining`, and `retry_after` in seconds.
@@ -17,7 +17,8 @@ use std::time::Duration;
 pub(crate) struct RateLimit {
     /// The partition key
     pk: String,
-    /// Whose hits are counted; each limit and window has its own counter
+    /// The key to limit, such as a user name; each combination of limit and window has its own
+    /// counter
     key: String,
     /// How many hits a window allows
     limit: u32,
@@ -27,7 +28,7 @@ pub(crate) struct RateLimit {
     /// Count this many hits, all or none
     #[arg(long, value_name = "N", default_value_t = 1)]
     cost: u32,
-    /// Forget the hits of the key instead
+    /// Reset the key's counter instead of counting a hit
     #[arg(long, conflicts_with = "cost")]
     reset: bool,
 }

@@ -1,4 +1,5 @@
-//! `conflicts` and `resolve`: list concurrent values, and merge them into one.
+//! `conflicts` lists the items that have concurrent values, and `resolve` replaces an item's
+//! concurrent values with a single value.
 
 use super::{ExpiryOptions, conflict};
 use crate::encoding::read_text;
@@ -20,14 +21,14 @@ use std::thread;
 
 /// Merge an item's concurrent values into one
 ///
-/// The siblings are numbered as `get` and `conflicts ls` print them. Without an option, at a
-/// terminal, all of them are opened in the editor that VISUAL or EDITOR names, and the edited text
-/// is written; an empty or unchanged file changes nothing. If neither variable is set, the command
-/// asks for a number. If all siblings expire, the result expires with the last of them, unless an
-/// option gives another expiry.
+/// The concurrent values (siblings) are numbered as `get` and `conflicts ls` print them. On a
+/// terminal and without an option, all siblings are opened in the editor that VISUAL or EDITOR
+/// names, and the edited text is written; an empty or unchanged file changes nothing. If neither
+/// variable is set, the command asks which sibling to keep. If every sibling has an expiry, the
+/// result gets the latest one, unless an option sets another expiry.
 ///
-/// An item without concurrent values is left unchanged; the exit code is 1 if it differs from the
-/// requested value.
+/// An item without concurrent values is left unchanged; the exit code is 1 if its value differs
+/// from the requested value.
 #[derive(Debug, Args)]
 pub(crate) struct Resolve {
     /// The partition key
@@ -46,7 +47,7 @@ pub(crate) struct Resolve {
     choice: Choice,
     #[command(flatten)]
     expiry: ExpiryOptions,
-    /// The value does not expire, even if all siblings would have
+    /// Write the value without an expiry, even if all the concurrent values have one
     #[arg(long, conflicts_with_all = ["ttl", "expires_at"])]
     never_expires: bool,
     /// Only report what would be written
@@ -54,22 +55,22 @@ pub(crate) struct Resolve {
     dry_run: bool,
 }
 
-/// The options that choose the replacement for the siblings.
+/// The mutually exclusive options of `resolve` that choose what replaces the concurrent values.
 #[derive(Debug, Args)]
 #[group(id = "decision", multiple = false)]
 struct Choice {
     /// Keep the Nth value, counted from 1
     #[arg(short, long, value_name = "N")]
     keep: Option<usize>,
-    /// Write this text instead
+    /// Replace the concurrent values with this text
     #[arg(short, long, value_name = "TEXT", allow_hyphen_values = true)]
     value: Option<String>,
-    /// Write what this shell command prints. It reads the siblings as JSON lines {"v":BASE64 or
-    /// null,"text":TEXT}; K2V_PARTITION_KEY and K2V_SORT_KEY are set. If it fails, nothing is
-    /// written
+    /// Write the output of this shell command. The command reads the concurrent values as JSON
+    /// lines {"v":BASE64 or null,"text":TEXT}; K2V_PARTITION_KEY and K2V_SORT_KEY are set. If the
+    /// command fails, nothing is written
     #[arg(short, long, value_name = "COMMAND", value_parser = shell::parse_line)]
     merge: Option<String>,
-    /// Open the editor, also without a terminal
+    /// Open the editor, even without a terminal
     #[arg(short, long)]
     edit: bool,
     /// Delete the item
@@ -77,10 +78,11 @@ struct Choice {
     delete: bool,
 }
 
-/// The editor if no variable names one.
+/// The editor that `resolve --edit` uses if neither `VISUAL` nor `EDITOR` is set.
 const EDITOR_DEFAULT: &str = if cfg!(windows) { "notepad" } else { "vi" };
 
-/// How often a merge is repeated because another writer added a value.
+/// The maximum number of times that `resolve --merge` merges one item, when other writers keep
+/// adding concurrent values.
 const MERGES_MAX: u32 = 16;
 
 impl Resolve {
@@ -115,7 +117,8 @@ impl Resolve {
         Ok(())
     }
 
-    /// Leaves an item with a single value unchanged. Fails if a different value was requested.
+    /// Handles `resolve` for an item that has only one value, without writing anything. Succeeds
+    /// with a message if that value matches what the options request, and fails otherwise.
     fn leave(&self, session: &Session, pk: &str, sk: &str, value: &Value) -> Result<(), Failure> {
         let is_as_wanted = match &self.choice {
             Choice {
@@ -182,8 +185,8 @@ impl Resolve {
             if !item.is_conflict() {
                 return Ok(());
             }
-            // Only a merge can include the new values. Any other choice was made without seeing
-            // them.
+            // Only `--merge` can be repeated to include the new values. With any other option, the
+            // user chose without seeing them.
             if self.choice.merge.is_none() {
                 break;
             }
@@ -268,7 +271,7 @@ fn ask_which(session: &Session, pk: &str, sk: &str, item: &Item) -> Result<usize
         .map_err(|_| Failure::other("nothing was done: the answer is not a number"))
 }
 
-/// Find the items that hold concurrent values
+/// Find the items that have concurrent values
 #[derive(Debug, Args)]
 pub(crate) struct Conflicts {
     #[command(subcommand)]
@@ -282,14 +285,15 @@ enum ConflictsCommand {
 
 /// List every item with concurrent values
 ///
-/// Only partitions whose index counts conflicts are read.
+/// Only reads the partitions for which the index reports conflicts.
 #[derive(Debug, Default, Args)]
 struct Ls {
     /// Only this partition
     pk: Option<String>,
 }
 
-/// A row that includes its partition key, which the command does not imply.
+/// A row of `conflicts ls`: an item with concurrent values. Its table row includes the partition
+/// key, because the listing can span partitions.
 #[derive(Serialize)]
 #[serde(transparent)]
 struct Conflict(Line);
@@ -336,7 +340,9 @@ impl Conflicts {
     }
 }
 
-/// The keys of the partitions with conflicts. They are few enough to collect in memory.
+/// Returns the keys of all partitions for which the index reports conflicts. If `only` is set,
+/// returns just that key without reading the index. The keys are expected to be few enough to fit
+/// in memory.
 async fn partitions_with_conflicts(
     bucket: &Bucket,
     only: Option<String>,
@@ -354,20 +360,21 @@ async fn partitions_with_conflicts(
     Ok(keys)
 }
 
-/// A sibling, as the command reads it on a line of its standard input.
+/// One concurrent value, serialized as a JSON line for the standard input of the `--merge` command.
 #[derive(Serialize)]
 struct SiblingLine<'a> {
     v: &'a Value,
-    /// The same as text, if it is text.
+    /// The value as a string, if it is valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     text: Option<&'a str>,
 }
 
-/// The largest value that a command may print.
+/// The maximum size of the merged value that the `--merge` command may print.
 const OUTPUT_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
-/// Runs the command in a shell: siblings as JSON lines on its standard input, the new value on its
-/// standard output.
+/// Runs the `--merge` command in a shell, with the concurrent values as JSON lines on its standard
+/// input. Returns the command's standard output, which is the merged value. Fails if the command
+/// exits with an error.
 pub(crate) fn run(
     command: &str,
     pk: &str,
@@ -415,8 +422,9 @@ fn input_of(siblings: &[Value]) -> Result<Vec<u8>, Failure> {
     Ok(input)
 }
 
-/// Writes and reads concurrently, or a command that prints before it has read everything would
-/// deadlock.
+/// Writes `input` to the child's standard input and returns its standard output. Writing and
+/// reading run concurrently, because a command that prints before it has read all its input would
+/// otherwise deadlock.
 fn pipe_through(child: &mut Child, input: &[u8]) -> io::Result<Vec<u8>> {
     let stdin = child.stdin.take();
     let stdout = child.stdout.take();
@@ -445,7 +453,8 @@ fn pipe_through(child: &mut Child, input: &[u8]) -> io::Result<Vec<u8>> {
     })
 }
 
-/// The candidate comment prefixes. The first one that starts no line of any value is used.
+/// The candidate prefixes for comment lines in the file to edit. The first prefix that does not
+/// start any line of any value is used.
 const COMMENTS: [&str; 4] = ["#", ";", "%", "#k2v#"];
 
 /// Opens the editor with all siblings, and returns the edited text as the item's new value.
@@ -461,7 +470,8 @@ fn edit(editor: &str, pk: &str, sk: &str, siblings: &[Value]) -> Result<Vec<u8>,
         .and_then(|()| file.flush());
     written.map_err(Failure::io("write the file to edit"))?;
 
-    // On Windows, an editor may be unable to save a file that is open here.
+    // Close the file, because on Windows an editor may be unable to save a file that this process
+    // has open.
     let path = file.into_temp_path();
     let status = shell::editor_command(editor, &path)
         .status()
@@ -478,11 +488,13 @@ fn edit(editor: &str, pk: &str, sk: &str, siblings: &[Value]) -> Result<Vec<u8>,
         .map_err(|why| Failure::other(format!("nothing was done: {why}")))
 }
 
-/// The text to edit.
+/// The initial content of the file in which the user merges concurrent values, and the information
+/// needed to parse the edited result.
 struct Buffer {
     text: String,
     comment: &'static str,
-    /// Editors end the last line with a line feed. It is kept only if the siblings had one.
+    /// Whether any of the concurrent values ends with a line feed. If not, the final line feed of
+    /// the edited file is stripped, because editors add one automatically.
     ends_in_line_feed: bool,
 }
 
@@ -501,7 +513,8 @@ impl Buffer {
             })
             .collect::<Result<Vec<_>, _>>()?;
 
-        // Comments are left out of the result, so no line of a value may look like one.
+        // Comment lines are removed from the result, so choose a comment prefix that starts no line
+        // of any value.
         let begins_a_line = |comment: &&str| {
             texts
                 .iter()
@@ -545,9 +558,11 @@ impl Buffer {
         })
     }
 
-    /// Extracts the value from the edited file, or returns the reason to refuse it.
+    /// Extracts the merged value from the edited text by removing the comment lines. Returns an
+    /// error message if the text is unchanged or the value is blank.
     fn value_of(&self, edited: &str) -> Result<Vec<u8>, &'static str> {
-        // Some editors on Windows convert every line end, also those of the comments.
+        // Some Windows editors convert all line endings to CRLF, including those of the comments.
+        // Undo that conversion.
         let is_converted = edited.matches("\r\n").count() == edited.matches('\n').count();
         let edited = if is_converted && !self.text.contains('\r') {
             &edited.replace("\r\n", "\n")

@@ -1,4 +1,5 @@
-//! `rm`: deletes items, ranges of them, the partitions under a prefix, or everything in a bucket.
+//! `rm`: deletes single items, a range of items, all partitions with a given prefix, or everything
+//! in a bucket.
 
 use crate::failure::Failure;
 use crate::filter::Span;
@@ -15,14 +16,14 @@ use k2v_client::{
 /// Delete items
 ///
 /// `rm PK SK…` deletes items; `rm PK --prefix X`, `--start`, `--end` or `--all` deletes a range;
-/// `rm --all-partitions` empties the bucket. A value that is written meanwhile may stay.
+/// `rm --all-partitions` empties the bucket. A value that is written concurrently may survive.
 ///
-/// `rm --partition-prefix X` deletes all partitions whose keys begin with X, such as those of an
-/// account. It ends only when a further pass, a second later, finds nothing. If others keep
-/// writing, the exit code is 4.
+/// `rm --partition-prefix X` deletes all partitions whose keys begin with X, such as the partitions
+/// of one account. It finishes only when another pass, one second later, finds nothing to delete.
+/// If other clients keep writing, the exit code is 4.
 ///
-/// At a terminal, deleting a range asks for confirmation. Without one, --all, --partition-prefix
-/// and --all-partitions need --yes.
+/// On a terminal, deleting a range asks for confirmation. Without a terminal, --all,
+/// --partition-prefix and --all-partitions require --yes.
 #[derive(Debug, Args)]
 pub(crate) struct Rm {
     /// The partition key
@@ -33,16 +34,17 @@ pub(crate) struct Rm {
     sk: Vec<String>,
     #[command(flatten)]
     span: Span,
-    /// Every item of the partition
+    /// Delete every item of the partition
     #[arg(short, long, conflicts_with_all = ["prefix", "start", "end"], help_heading = "Filter")]
     all: bool,
-    /// Every item of the partitions whose keys begin with this
+    /// Delete every item of the partitions whose keys begin with this prefix
     #[arg(long, value_name = "TEXT", conflicts_with_all = ["pk", "prefix", "start", "end", "all", "all_partitions", "if_match"], help_heading = "Filter")]
     partition_prefix: Option<String>,
-    /// Every item of every partition of the bucket
+    /// Delete every item of every partition of the bucket
     #[arg(long, conflicts_with_all = ["pk", "prefix", "start", "end", "all"], help_heading = "Filter")]
     all_partitions: bool,
-    /// Delete the one named item only if it has this ETag; the exit code is 8 otherwise
+    /// Delete the item only if it has this ETag, and exit with 8 otherwise; requires exactly one
+    /// sort key
     #[arg(long, value_name = "ETAG", conflicts_with_all = ["prefix", "start", "end", "all", "all_partitions", "dry_run"])]
     if_match: Option<ETag>,
     /// Only report what would be deleted
@@ -79,7 +81,8 @@ impl Rm {
         self.delete_items(session, pk).await
     }
 
-    /// Deletes the named items. A missing item does not stop the others from being deleted.
+    /// Deletes the items whose sort keys were given as arguments. If some items do not exist, still
+    /// deletes the rest and then fails with `NotFound`.
     async fn delete_items(&self, session: &mut Session, pk: &str) -> Result<(), Failure> {
         if self.sk.iter().any(String::is_empty) {
             return Err(Error::from(InvalidArgument::EmptySortKey).into());
@@ -179,7 +182,8 @@ impl Rm {
         report(session, deleted)
     }
 
-    /// How many items will be deleted. The index counts whole partitions; ranges are read.
+    /// Returns the number of items that a range deletion would delete, for the confirmation prompt.
+    /// With `--all` the number comes from the index. Otherwise the range is read and counted.
     async fn count(&self, bucket: &Bucket, pk: &str) -> Result<u64, Error> {
         if self.all {
             let page = bucket
@@ -213,7 +217,8 @@ impl Rm {
     }
 }
 
-/// Whether the item existed. At a server without transactions, it deletes what it reads.
+/// Deletes an item, and returns whether it existed. If the server does not support transactions,
+/// reads the item and deletes it with the causality token from that read.
 async fn delete(bucket: &Bucket, pk: &str, sk: &str) -> Result<bool, Error> {
     match bucket.partition(pk).delete(sk).if_exists().await {
         Err(Error::PreconditionFailed(_)) => Ok(false),
@@ -225,7 +230,8 @@ async fn delete(bucket: &Bucket, pk: &str, sk: &str) -> Result<bool, Error> {
     }
 }
 
-/// The token of the item, if it has a live value.
+/// Reads an item and returns its causality token, or `None` if the item does not exist or is
+/// deleted.
 async fn live_token(bucket: &Bucket, pk: &str, sk: &str) -> Result<Option<CausalityToken>, Error> {
     match bucket.read_item(pk, sk).await {
         Ok(item) if !item.is_tombstone() => Ok(Some(item.token)),
@@ -234,7 +240,10 @@ async fn live_token(bucket: &Bucket, pk: &str, sk: &str) -> Result<Option<Causal
     }
 }
 
-/// Empties the bucket, after asking for confirmation at a terminal.
+/// Implements `rm --all-partitions`: deletes every item in the bucket, or only lists the partitions
+/// if `is_dry_run` is set.
+///
+/// Unless `is_granted` (`--yes`) is set, asks for confirmation, and fails if there is no terminal.
 pub(super) async fn run(
     session: &mut Session,
     is_dry_run: bool,
@@ -280,7 +289,8 @@ async fn count_all(listing: Partitions) -> Result<(u64, u64), Failure> {
     Ok(listing.try_fold((0, 0), add).await?)
 }
 
-/// Returns the number of deleted items even if a request fails.
+/// Deletes every item in the bucket. Returns the number of items deleted so far together with the
+/// result, so that the count can be reported even after a failure.
 async fn delete_all(session: &Session, bucket: &Bucket) -> (u64, Result<(), Failure>) {
     let counter = session.terminal.counter();
     let mut chunks = bucket.partitions().try_chunks(DELETION_PARTITIONS_MAX);

@@ -1,5 +1,7 @@
-//! Runs the user's command under a lease. A signal that ended only this program would leave the
-//! command running without one, so such signals are caught and passed on.
+//! Runs the user's command for `lock` and `work`, while this process holds a lease.
+//!
+//! Termination signals are caught and forwarded to the command. Otherwise a signal could end only
+//! `k2v-cli`, and leave the command running with nobody renewing the lease.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -26,11 +28,12 @@ const PASSED_ON: [Signal; 6] = [
     Signal::USR2,
 ];
 
-/// How often the command's processes are checked. Only the end of a child of this program causes a
-/// signal.
+/// How often to check whether the command's processes have exited. Polling is needed because only
+/// direct children cause `SIGCHLD`.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Fails unless the first word names an executable file, by its path or in `PATH`.
+/// Checks that the first element of `words` names an executable file, either as a path or in
+/// `PATH`.
 pub(super) fn check_program(words: &[OsString]) -> Result<(), Failure> {
     let Some(program) = words.first() else {
         return Ok(());
@@ -58,9 +61,11 @@ pub(super) struct Supervisor {
 }
 
 impl Supervisor {
-    /// From now on, the signals no longer end this program.
+    /// Creates a supervisor and installs handlers for the signals in `PASSED_ON`. From then on,
+    /// these signals no longer terminate the process.
     pub(super) fn new() -> Result<Self, Failure> {
-        // Orphans become children of this program, so it can find them.
+        // Become a subreaper, so that orphaned descendants of the command are reparented to this
+        // process and can still be tracked.
         #[cfg(target_os = "linux")]
         let _ = process::set_child_subreaper(Some(process::getpid()));
         let listeners = PASSED_ON
@@ -73,7 +78,8 @@ impl Supervisor {
         })
     }
 
-    /// The first SIGTERM is not passed on.
+    /// Configures the supervisor not to forward the first SIGTERM, so that the running command can
+    /// finish.
     pub(super) fn letting_finish(self) -> Self {
         Self {
             lets_finish: true,
@@ -81,12 +87,14 @@ impl Supervisor {
         }
     }
 
-    /// The exit code that stands for the latest signal, if one has come.
+    /// Returns the exit code (128 plus the signal number) for the most recently received signal, or
+    /// `None` if no signal has arrived.
     pub(super) fn interruption(&self) -> Option<u8> {
         self.received.map(|signal| code_of_signal(signal.as_raw()))
     }
 
-    /// Calls `stop` once a signal has come, also an earlier one. Returns at the next signal.
+    /// Waits for a first signal, unless one was already received, and calls `stop`. Then waits for
+    /// a second signal and returns.
     pub(super) async fn interrupted_twice(&mut self, stop: impl FnOnce()) {
         if self.received.is_none() && self.next_signal().await == Signal::TERM {
             self.lets_finish = false;
@@ -95,8 +103,11 @@ impl Supervisor {
         self.next_signal().await;
     }
 
-    /// Runs a program with its arguments, and returns its exit code once the processes that it has
-    /// left behind have ended too. If the future is dropped, they are all killed.
+    /// Runs the program and arguments in `words`, with the extra environment `variables`, and
+    /// forwards signals to it.
+    ///
+    /// Returns the program's exit code once the program and all its descendants have exited. If the
+    /// future is dropped, they are all killed.
     pub(super) async fn run(
         &mut self,
         words: &[OsString],
@@ -108,7 +119,8 @@ impl Supervisor {
         };
 
         let mut command = Command::new(program);
-        // Only the foreground process group may read the terminal.
+        // Keep the command in this process group if its input is the terminal, because only the
+        // foreground process group may read from the terminal.
         let has_own_group = input.is_some() || !io::stdin().is_terminal();
         if has_own_group {
             command.process_group(0);
@@ -140,11 +152,12 @@ impl Supervisor {
                 signal = self.next_signal() => {
                     let is_withheld = signal == Signal::TERM && self.lets_finish;
                     if is_withheld {
-                        // A second one is passed on.
+                        // Forward any further SIGTERM.
                         self.lets_finish = false;
                     }
 
-                    // The terminal sends these two to the whole foreground group.
+                    // The terminal sends SIGINT and SIGQUIT to the whole foreground process group,
+                    // so its members have already received them.
                     let has_arrived = !has_own_group && [Signal::INT, Signal::QUIT].contains(&signal);
                     if !is_withheld {
                         running.signal(signal, has_arrived.then(process::getpgrp));
@@ -169,17 +182,19 @@ impl Supervisor {
 
 struct Running {
     pid: Pid,
-    /// The command's own process group, until that is empty and its id may be used again.
+    /// The command's process group, if the command has its own. Reset to `None` once the group is
+    /// empty, because its id may then be reused.
     group: Option<Pid>,
-    /// Children that are not the command's, such as a shell's `>(tee log)`.
+    /// The children that this process already had before it started the command, such as a shell's
+    /// `>(tee log)`. They are neither waited for nor signalled.
     inherited: Vec<Pid>,
-    /// Set when the command itself is reaped.
+    /// The command's exit code, set when its main process has been reaped.
     code: Option<u8>,
 }
 
 impl Running {
-    /// Reaps the children that have ended. Returns the command's exit code if none of its processes
-    /// is left.
+    /// Reaps the child processes that have exited. Returns the command's exit code if the command
+    /// and all its descendants have exited, and `None` otherwise.
     fn result(&mut self) -> Option<u8> {
         while let Ok(Some((pid, status))) = process::wait(WaitOptions::NOHANG) {
             if pid == self.pid && self.code.is_none() {
@@ -195,7 +210,7 @@ impl Running {
             .filter(|_| self.group.is_none() && self.processes().is_empty())
     }
 
-    /// The command and its descendants.
+    /// Returns the process ids of the command, if it is still running, and of its descendants.
     fn processes(&self) -> Vec<Pid> {
         let mut pending = children(process::getpid());
         pending.retain(|pid| !self.inherited.contains(pid));
@@ -210,8 +225,9 @@ impl Running {
         found
     }
 
-    /// Signals each process once, except those of the group `spared`. False if all have ended or
-    /// are another user's.
+    /// Sends `signal` once to the command and each of its descendants, skipping members of the
+    /// process group `spared`. Returns whether any process was signalled, which is false if all
+    /// have exited or belong to another user.
     fn signal(&self, signal: Signal, spared: Option<Pid>) -> bool {
         let mut others = self.processes();
         others.retain(|pid| process::getpgid(Some(*pid)).ok() != self.group.or(spared));
@@ -227,14 +243,16 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // A process may fork between the listing and the signal.
+        // Repeat, because a process may fork after the processes are listed and before it is
+        // killed.
         while self.result().is_none() && self.signal(Signal::KILL, None) {
             std::thread::sleep(CHECK_INTERVAL);
         }
     }
 }
 
-/// Only Linux lists them.
+/// Returns the child processes of `parent`, read from `/proc`. Returns an empty list on systems
+/// other than Linux.
 fn children(parent: Pid) -> Vec<Pid> {
     let threads = fs::read_dir(format!("/proc/{}/task", parent.as_raw_pid()))
         .into_iter()
@@ -252,7 +270,8 @@ fn listen(signal: Signal) -> Result<unix::Signal, Failure> {
     unix::signal(SignalKind::from_raw(signal.as_raw())).map_err(Failure::io("catch signals"))
 }
 
-/// As shells report it.
+/// Returns the exit code that shells report for a process killed by signal `number`: 128 plus the
+/// number.
 fn code_of_signal(number: i32) -> u8 {
     (128 + number).try_into().unwrap_or(u8::MAX)
 }

@@ -1,4 +1,4 @@
-//! The value of a write: an argument, a file, or the standard input.
+//! Reads the value to write from an argument, a file or the standard input.
 
 use crate::failure::Failure;
 use crate::output::quoted;
@@ -15,7 +15,7 @@ pub(super) struct ValueSource {
     /// The value, as text
     #[arg(allow_hyphen_values = true)]
     value: Option<String>,
-    /// The value is the content of a file; - is the standard input
+    /// Read the value from this file; - is the standard input
     #[arg(short, long, value_name = "FILE", conflicts_with_all = ["value", "base64"])]
     file: Option<String>,
     /// The value, in base64
@@ -65,8 +65,8 @@ impl ValueSource {
     }
 }
 
-/// The existing file that a value seems to name, including in the notations that other programs use
-/// for file input.
+/// Returns the path if `value` names an existing file, either directly or as `@PATH` or
+/// `file://PATH`. Used to warn a user who probably meant `--file`.
 fn named_file(value: &str) -> Option<&str> {
     let path = ["@", "file://"]
         .into_iter()

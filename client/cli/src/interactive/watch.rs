@@ -1,4 +1,4 @@
-//! `watch`: a partition as it is, then every change.
+//! `watch`: prints the current content of a partition, and then every change.
 
 use crate::failure::{Failure, Sentence};
 use crate::filter::Span;
@@ -14,16 +14,17 @@ use serde_json::json;
 use std::io::{self, Write};
 use std::process::Stdio;
 
-/// Show what a partition holds, then every change
+/// Show the content of a partition, then every change
 ///
-/// The output is a table at a terminal, and otherwise JSON lines with the fields pk, sk, ct
-/// (causality token), v (values in base64, null for a deleted one) and `event`: "snapshot" for the
-/// initial content, "change" for later changes. `-o` overrides the format.
+/// The output is a table on a terminal. Otherwise it is JSON lines with the fields pk, sk, ct
+/// (causality token), v (values in base64, null for a deleted value) and `event`: "snapshot" for
+/// the initial content, "change" for later changes. `-o` overrides the format.
 ///
-/// The watch resumes after lost connections and server restarts. A change may then come twice, but
-/// none is missed. It ends only on a permanent error. If it has to start over,
-/// {"event":"reset","reason":…} precedes a new snapshot. With "expired", what the snapshot lacks
-/// was deleted. With "lost", the store may have lost it, as by a restore.
+/// The watch resumes after lost connections and server restarts. A change may then be reported
+/// twice, but no change is missed. The watch ends only on a permanent error. If it has to start
+/// over, {"event":"reset","reason":…} precedes a new snapshot. With the reason "expired", items
+/// that are missing from the new snapshot were deleted. With "lost", the server may have lost them,
+/// for example in a restore.
 #[derive(Debug, Args)]
 pub(crate) struct Watch {
     /// The partition key
@@ -109,7 +110,8 @@ impl Watch {
                     }
                 }
                 Received::Ready => event = "change",
-                // A later watch could not tell a part of the snapshot from a change.
+                // Print markers only after the snapshot is complete. A watch that resumed in the
+                // middle of the snapshot would report the rest of it as changes.
                 Received::Cursor(marker) if event == "change" => {
                     if self.markers {
                         session
@@ -125,8 +127,12 @@ impl Watch {
         Ok(())
     }
 
-    /// The server's events, which also resume a listing. Polls serve a part of a partition, and
-    /// Garage.
+    /// Opens the stream of watch events, resuming from `--since` if given. Calls `remark` for each
+    /// error after which the stream reconnects.
+    ///
+    /// For a whole partition, uses Troupe's event stream, which can also resume an interrupted
+    /// snapshot. Falls back to polling for a key range, or if the server does not support the event
+    /// stream (as with Garage) or denies access to it.
     async fn events(
         &self,
         bucket: &Bucket,
@@ -152,7 +158,8 @@ impl Watch {
         open(bucket.watch(&self.pk, self.span.poll_range())).boxed()
     }
 
-    /// `None` if events are not printed.
+    /// Returns the format in which to print events, or `None` if they are only passed to `--exec`.
+    /// Fails if `--markers` is combined with a format other than JSON.
     fn format(&self, out: &Out) -> Result<Option<Format>, Failure> {
         let suited = if out.is_terminal() && !self.markers {
             Format::Table
@@ -181,7 +188,7 @@ fn explain(error: Error, is_continued: bool) -> Failure {
     failure
 }
 
-/// The current state of an item, and whether it is part of the initial snapshot.
+/// One output line of `watch`: the current state of an item, labelled `snapshot` or `change`.
 #[derive(Serialize)]
 pub(super) struct Event {
     event: &'static str,
@@ -200,8 +207,8 @@ impl Event {
     }
 }
 
-/// Runs the command in a shell, with the event as a JSON line on its standard input, and waits for
-/// its end.
+/// Runs the `--exec` command in a shell, with the event as a JSON line on its standard input, and
+/// waits for the command to exit.
 pub(super) fn run(command: &str, event: &Event) -> Result<(), Failure> {
     let mut input =
         serde_json::to_vec(event).map_err(|error| Failure::io("write JSON")(error.into()))?;

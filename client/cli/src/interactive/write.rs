@@ -1,4 +1,4 @@
-//! `set`, `set-many`, `put`, `incr`, `touch` and `transact`.
+//! The commands that write items: `set`, `set-many`, `put`, `incr`, `touch` and `transact`.
 
 use super::value_source::ValueSource;
 use super::{ExpiryOptions, refused_write};
@@ -16,7 +16,8 @@ use serde_json::json;
 /// item, and their expiry. Put a value that looks like an option after `--`. `-o json` prints the
 /// new causality token and ETag.
 ///
-/// With a condition (--if-…), one of several racing writers succeeds, and the others exit with 8.
+/// With a condition (--if-…), only one of several racing writers succeeds, and the rest exit
+/// with 8.
 #[derive(Debug, Args)]
 pub(crate) struct Set {
     /// The partition key
@@ -56,7 +57,7 @@ impl Set {
     }
 }
 
-/// Write up to 1000 items of a partition, all or none
+/// Write up to 1000 items of a partition atomically
 #[derive(Debug, Args)]
 pub(crate) struct SetMany {
     /// The partition key
@@ -89,12 +90,13 @@ impl SetMany {
     }
 }
 
-/// Write a value, and keep those of concurrent writers
+/// Write a value, preserving values from concurrent writers
 ///
 /// The value is the third argument, a file, or the standard input. It replaces the current value:
-/// the item is read first, and its causality token is sent with the write. A value that is written
-/// in between stays as a concurrent one. If the item already holds concurrent values, nothing is
-/// written, and the exit code is 4. Put a value that looks like an option after `--`.
+/// the item is read first, and its causality token is sent with the write. A value that another
+/// client writes between the read and the write is kept as a concurrent value. If the item already
+/// has concurrent values, nothing is written, and the exit code is 4. Put a value that looks like
+/// an option after `--`.
 ///
 /// Unlike `set`, this works with every K2V server. After exit code 6 or 7, the value may have been
 /// written.
@@ -106,10 +108,10 @@ pub(crate) struct Put {
     sk: String,
     #[command(flatten)]
     source: ValueSource,
-    /// Write without reading: the value is added as a concurrent one
+    /// Write without reading first: existing values are kept as concurrent values
     #[arg(long, group = "mode")]
     blind: bool,
-    /// Replace what this causality token covers, instead of reading the item first
+    /// Replace the values that this causality token covers, instead of reading the item first
     #[arg(
         short,
         long,
@@ -118,7 +120,7 @@ pub(crate) struct Put {
         group = "mode"
     )]
     causality: Option<CausalityToken>,
-    /// Replace concurrent values too
+    /// Write even if the item has concurrent values, and replace them all
     #[arg(long, group = "mode")]
     force: bool,
     #[command(flatten)]
@@ -147,7 +149,8 @@ impl Put {
         insert.await.map(drop).map_err(Failure::write)
     }
 
-    /// The token of the item's values; `None` if the item was never written.
+    /// Reads the item and returns its causality token, or `None` if the item does not exist. Fails
+    /// if the item has concurrent values, unless `--force` is set.
     async fn current_token(&self, bucket: &Bucket) -> Result<Option<CausalityToken>, Failure> {
         match bucket.read_item(&self.pk, &self.sk).await {
             Ok(item) if item.is_conflict() && !self.force => {
@@ -162,8 +165,8 @@ impl Put {
 
 /// Add to an integer, and print the sum
 ///
-/// A missing item counts as 0, and only then does an expiry apply. If the item is not an integer,
-/// or the sum would leave its bounds, nothing changes and the exit code is 8.
+/// A missing item counts as 0. An expiry option applies only if the item was missing. If the item
+/// is not an integer, or the sum would be out of bounds, nothing changes and the exit code is 8.
 #[derive(Debug, Args)]
 #[command(allow_negative_numbers = true)]
 pub(crate) struct Incr {
@@ -171,7 +174,7 @@ pub(crate) struct Incr {
     pk: String,
     /// The sort key
     sk: String,
-    /// What to add; a negative number subtracts
+    /// The amount to add; a negative number subtracts
     #[arg(long, value_name = "N", default_value_t = 1)]
     by: i64,
     /// The lowest sum allowed
@@ -200,7 +203,7 @@ impl Incr {
 
 /// Change when an item expires
 ///
-/// The value stays. If the item has none, the exit code is 3.
+/// The value is not changed. If the item has no value, the exit code is 3.
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("when").required(true).args(["ttl", "expires_at", "never_expires"])))]
 pub(crate) struct Touch {
@@ -210,7 +213,7 @@ pub(crate) struct Touch {
     sk: String,
     #[command(flatten)]
     expiry: ExpiryOptions,
-    /// The value no longer expires
+    /// Remove the expiry
     #[arg(long)]
     never_expires: bool,
 }
@@ -231,7 +234,7 @@ impl Touch {
     }
 }
 
-/// Read, check and write items of a partition, all or none
+/// Read, check and write items of a partition atomically
 ///
 /// An operation is an object as in the K2V API. It has "sk", optionally "if" ("absent", "exists" or
 /// an ETag) and "get":true, and at most one action: "set":BASE64, "delete":true, "add":N (with
@@ -265,7 +268,8 @@ impl Transact {
     }
 }
 
-/// The server's message names no keys.
+/// Converts the error of a transaction to a failure. If conditions failed, adds the sort keys of
+/// those items to the hint, because the server's message does not name them.
 fn naming_items(error: Error) -> Failure {
     let Error::PreconditionFailed(refusal) = &error else {
         return Failure::write(error);

@@ -17,9 +17,11 @@ use k2v_client::{Entry, Error, Item, Seconds, Value};
 use k2v_copy::{TimedValue, with_expiry};
 use serde::{Deserialize, Serialize};
 
-/// An item with its address: a row of `ls` and `conflicts ls`, and a line of `export` and `watch`.
-/// Its fields have the protocol's names: partition key, sort key, causality token, ETag, values in
-/// base64 (`null` for a tombstone), times of expiry.
+/// An item together with its keys, as the CLI prints it: a row of `ls` and `conflicts ls`, or a
+/// line of `export` and `watch`.
+///
+/// The fields use the K2V protocol's names: `pk` (partition key), `sk` (sort key), `ct` (causality
+/// token), `etag`, `v` (values in base64, `null` for a tombstone) and `expires`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Line {
@@ -30,7 +32,7 @@ pub(crate) struct Line {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) etag: Option<String>,
     pub(crate) v: Vec<Value>,
-    /// When each value expires, in Unix seconds; empty if none does.
+    /// The expiry time of each value in `v`, in Unix seconds. Empty if no value expires.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) expires: Vec<Option<Seconds>>,
 }
@@ -45,7 +47,8 @@ impl Line {
         }
     }
 
-    /// A line without token and ETag. The values are [`sorted`].
+    /// Creates a line from keys and values, without a causality token or ETag. The values are put
+    /// in the same order as by [`sorted`].
     pub(crate) fn of_values(pk: &str, sk: String, mut values: Vec<TimedValue>) -> Self {
         values.sort();
         let (v, mut expires): (Vec<_>, Vec<_>) = values.into_iter().unzip();
@@ -74,7 +77,8 @@ impl Line {
     }
 }
 
-/// A time of expiry in UTC, or in Unix seconds if it lies beyond the calendar.
+/// Formats an expiry time as a UTC timestamp, or as Unix seconds if it is outside the supported
+/// range of dates.
 fn date(seconds: Seconds) -> String {
     let time = seconds
         .time()
@@ -101,7 +105,7 @@ impl Row for Line {
             [single] => Cell::plain(preview(single)),
             several => Cell::styled(conflict_preview(several), style::ODD),
         };
-        // It comes first, because the end of a long value is cut.
+        // Put the expiry before the value, because the end of a long cell is truncated.
         if let Some(seconds) = self.expires.iter().flatten().min() {
             value.text = format!("(expires {}) {}", date(*seconds), value.text);
         }
@@ -122,7 +126,8 @@ pub(crate) fn conflict_preview(siblings: &[Value]) -> String {
     format!("{} siblings: {}", siblings.len(), previews.join(" | "))
 }
 
-/// Sorts siblings, so that `--keep 2` means the same whichever server responds.
+/// Sorts an item's concurrent values, so that `--keep 2` selects the same value whichever server
+/// responds.
 pub(crate) fn sorted(mut values: Vec<Value>) -> Vec<Value> {
     values.sort();
     values
@@ -173,8 +178,8 @@ pub(crate) fn describe(out: &mut Out, item: &Item) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The text with all control characters escaped except line feeds and tabs; `None` if it is not
-/// UTF-8.
+/// Returns `data` as text, with all control characters escaped except line feeds and tabs. Returns
+/// `None` if `data` is not UTF-8.
 pub(crate) fn readable(data: &[u8]) -> Option<String> {
     let text = std::str::from_utf8(data).ok()?;
     let line = |line: &str| {
@@ -186,12 +191,13 @@ pub(crate) fn readable(data: &[u8]) -> Option<String> {
     Some(text.split('\n').map(line).collect::<Vec<_>>().join("\n"))
 }
 
-/// A row of a listing. Its JSON form is its serialisation.
+/// A value that can be printed as one row of a listing, in every output format. The JSON formats
+/// use its `Serialize` implementation.
 pub(crate) trait Row: Serialize {
     const COLUMNS: &'static [Column];
-    /// One cell per column.
+    /// Returns the row's table cells, one for each entry of `COLUMNS`.
     fn cells(&self) -> Vec<Cell>;
-    /// The line in the raw format: usually the key.
+    /// Returns the line to print with `-o raw`, usually the row's key.
     fn raw(&self) -> String;
 }
 
@@ -208,7 +214,7 @@ pub(crate) async fn list<R: Row>(
     listing.finish(out).map(|()| count)
 }
 
-/// A list that is being printed, row by row.
+/// Prints a list incrementally, row by row, in one of the output formats.
 pub(crate) struct Listing {
     format: Format,
     table: Table,

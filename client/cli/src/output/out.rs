@@ -7,10 +7,10 @@ use serde::Serialize;
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 use terminal_size::{Height, Width};
 
-/// The standard output, as a command sees it.
+/// The buffered standard output of a command, with the requested format and colour setting.
 ///
-/// It writes bytes unchanged. Unwanted colours are never emitted in the first place, so escape
-/// sequences inside a value are not filtered out.
+/// Bytes are written unchanged. If colours are off, styles are never emitted, so no filter is
+/// needed that would also strip escape sequences from stored values.
 pub(crate) struct Out {
     writer: BufWriter<Stdout>,
     format: Option<Format>,
@@ -21,12 +21,14 @@ pub(crate) struct Out {
 /// The assumed width of a terminal that does not report one.
 const WIDTH_UNKNOWN: usize = 80;
 
-/// The width of the terminal behind the standard error.
+/// Returns the width of the terminal attached to the standard error, or `WIDTH_UNKNOWN` if the
+/// width is not available.
 pub(crate) fn stderr_width() -> usize {
     columns(terminal_size::terminal_size_of(io::stderr()))
 }
 
-/// Some terminals report a size of 0.
+/// Returns the number of columns in a terminal size. Falls back to `WIDTH_UNKNOWN` if the size is
+/// missing or 0, as some terminals report.
 fn columns(size: Option<(Width, Height)>) -> usize {
     match size {
         Some((Width(columns), _)) if columns > 0 => usize::from(columns),
@@ -46,7 +48,7 @@ impl Out {
         }
     }
 
-    /// The requested format, or else the command's default.
+    /// Returns the format requested with `--output`, or `default` if none was requested.
     pub(crate) fn format_or(&self, default: Format) -> Format {
         self.format.unwrap_or(default)
     }
@@ -59,7 +61,8 @@ impl Out {
         self.is_terminal
     }
 
-    /// The width of the terminal; `None` without a terminal, so that nothing is truncated.
+    /// Returns the width of the terminal. Returns `None` if the standard output is not a terminal,
+    /// so that nothing is truncated.
     pub(crate) fn width(&self) -> Option<usize> {
         if !self.is_terminal {
             return None;
@@ -72,7 +75,7 @@ impl Out {
         wrap(text, self.width().map(|width| width.saturating_sub(indent)))
     }
 
-    /// The text in a style, if colours are wanted.
+    /// Returns `text` wrapped in the escape sequences for `style`, or unchanged if colours are off.
     pub(crate) fn styled(&self, style: anstyle::Style, text: &str) -> String {
         if self.has_colours {
             format!("{style}{text}{style:#}")
@@ -94,20 +97,20 @@ impl Out {
         self.text("\n")
     }
 
-    /// One JSON value, without a line end.
+    /// Writes `value` as compact JSON, without a trailing newline.
     pub(crate) fn json(&mut self, value: &impl Serialize) -> Result<(), Failure> {
         let text = serde_json::to_string(value).map_err(|error| Failure::output(error.into()))?;
         self.text(&printable_json(&text))
     }
 
-    /// One JSON value on a line of its own.
+    /// Writes `value` as compact JSON, followed by a newline.
     pub(crate) fn json_line(&mut self, value: &impl Serialize) -> Result<(), Failure> {
         self.json(value)?;
         self.text("\n")
     }
 
-    /// One JSON value over several lines, all but the first indented by `spaces`, without a line
-    /// end.
+    /// Writes `value` as pretty-printed JSON, without a trailing newline. Every line except the
+    /// first is indented by `spaces` additional spaces.
     pub(crate) fn json_indented(
         &mut self,
         value: &impl Serialize,
@@ -115,11 +118,12 @@ impl Out {
     ) -> Result<(), Failure> {
         let text =
             serde_json::to_string_pretty(value).map_err(|error| Failure::output(error.into()))?;
-        // Within strings, line feeds are escaped.
+        // This replacement cannot alter JSON strings, because their line feeds are escaped.
         self.text(&printable_json(&text).replace('\n', &format!("\n{}", " ".repeat(spaces))))
     }
 
-    /// One JSON value, indented if a person reads it.
+    /// Writes `value` as JSON followed by a newline: pretty-printed on a terminal, and otherwise on
+    /// one line.
     pub(crate) fn json_document(&mut self, value: &impl Serialize) -> Result<(), Failure> {
         if self.is_terminal {
             self.json_indented(value, 0)?;
@@ -128,8 +132,9 @@ impl Out {
         self.json_line(value)
     }
 
-    /// A writer of stored text. At a terminal it escapes control characters except line feeds, so
-    /// each write must hold whole characters.
+    /// Returns a writer for untrusted text, such as stored values. On a terminal, the writer
+    /// escapes control characters except line feeds, so each write must contain whole UTF-8
+    /// characters.
     pub(crate) fn untrusted(&mut self) -> impl Write {
         Untrusted(self)
     }
@@ -164,9 +169,9 @@ pub(crate) enum Format {
     Table,
     /// One JSON document
     Json,
-    /// One JSON object a line
+    /// One JSON object per line
     Jsonl,
-    /// Nothing but the values, or the keys
+    /// Only the values, or only the keys
     Raw,
 }
 
@@ -180,7 +185,7 @@ impl Format {
 /// When colours are used.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ColorChoice {
-    /// At a terminal, unless NO_COLOR is set
+    /// On a terminal, unless NO_COLOR is set
     #[default]
     Auto,
     /// Always
@@ -190,7 +195,7 @@ pub(crate) enum ColorChoice {
 }
 
 impl ColorChoice {
-    /// Applies the choice to the libraries that print on their own.
+    /// Sets this choice as the process-wide colour setting of `anstream`.
     pub(crate) fn apply(self) {
         let choice = match self {
             Self::Auto => anstream::ColorChoice::Auto,

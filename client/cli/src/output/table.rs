@@ -1,7 +1,8 @@
-//! Tables. The first rows determine the column widths and later rows are streamed, so memory does
-//! not grow with a listing.
+//! Prints tables. The first rows determine the column widths and later rows are streamed, so memory
+//! use does not grow with the listing.
 //!
-//! That rules out `comfy-table`, which needs all rows at once. Nor can it cut a key in the middle.
+//! `comfy-table` is not used because it needs all rows at once, and cannot truncate a key in the
+//! middle.
 
 use super::out::Out;
 use super::style;
@@ -14,7 +15,7 @@ pub(crate) struct Column {
     pub(crate) shape: Shape,
 }
 
-/// How a column behaves.
+/// How the cells of a table column are aligned and truncated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shape {
     /// Numbers: right-aligned, never truncated.
@@ -48,7 +49,7 @@ impl Column {
     }
 }
 
-/// One field of a row: printable text, perhaps in a style.
+/// One cell of a table row: text that is already safe to print, and its style.
 #[derive(Clone, Debug)]
 pub(crate) struct Cell {
     pub(crate) text: String,
@@ -75,19 +76,21 @@ impl Cell {
     }
 }
 
-/// How many rows decide the widths.
+/// The number of rows that a table buffers to compute its column widths before it starts printing.
 const ROWS_MEASURED: usize = 500;
 
-/// The same for a [plain](Table::plain) table, in which a later text that is longer shifts the rest
-/// of its line.
+/// The number of rows that a [plain](Table::plain) table buffers to compute its column widths. It
+/// is larger than `ROWS_MEASURED` because a plain table never truncates, so a wider cell in a later
+/// row misaligns that row.
 const PLAIN_ROWS_MEASURED: usize = 10_000;
 
-/// No text column gets narrower than this.
+/// The minimum width to which a text or key column is narrowed to fit the terminal.
 const TEXT_WIDTH_MIN: usize = 8;
 
 const GAP: &str = "  ";
 
-/// A table that is being printed.
+/// A table printer that buffers the first rows to compute column widths, and then prints later rows
+/// as they arrive.
 pub(crate) struct Table {
     columns: &'static [Column],
     /// The minimum width of each column.
@@ -109,8 +112,8 @@ impl Table {
         }
     }
 
-    /// A table for scripts: nothing is truncated or coloured, and the header is printed even
-    /// without rows.
+    /// Creates a table for scripts: nothing is truncated or coloured, and the header is printed
+    /// even if there are no rows.
     pub(crate) fn plain(columns: &'static [Column]) -> Self {
         Self {
             is_plain: true,
@@ -126,7 +129,8 @@ impl Table {
         self
     }
 
-    /// Prints the buffered rows, and fixes the widths for later ones.
+    /// Prints the buffered rows now, if there are any. This fixes the column widths for all later
+    /// rows.
     pub(crate) fn print_so_far(&mut self, out: &mut Out) -> Result<(), Failure> {
         if self.waiting.is_empty() {
             Ok(())
@@ -152,7 +156,8 @@ impl Table {
         }
     }
 
-    /// Prints the buffered rows. Without rows, only a plain table prints its header.
+    /// Prints any rows that are still buffered. An empty table prints nothing, except that a table
+    /// created with `plain` prints its header.
     pub(crate) fn finish(mut self, out: &mut Out) -> Result<(), Failure> {
         if self.is_plain && self.widths.is_none() {
             self.print_waiting(out)
@@ -161,7 +166,8 @@ impl Table {
         }
     }
 
-    /// The width at which lines are truncated.
+    /// Returns the width at which lines are truncated, or `None` for a plain table or if the output
+    /// is not a terminal.
     fn available(&self, out: &Out) -> Option<usize> {
         if self.is_plain { None } else { out.width() }
     }
@@ -197,7 +203,8 @@ impl Table {
     }
 }
 
-/// Narrows the columns that may be cut, the widest first, until a line fits.
+/// Narrows the text and key columns in `widths`, widest first, until a row fits in `available`
+/// characters or they have all reached `TEXT_WIDTH_MIN`.
 fn fit(columns: &[Column], widths: &mut [usize], available: usize) {
     let gaps = GAP.len() * columns.len().saturating_sub(1);
     loop {
@@ -259,8 +266,9 @@ fn print_row(
     out.line(&line)
 }
 
-/// Truncates a line that is still too wide because of its numbers. A wrapped line would be harder
-/// to read.
+/// Truncates a row, given as its cells and padding, to the width `available`. A row can still be
+/// too wide after `fit`, which never narrows number columns, and a wrapped row would be harder to
+/// read.
 fn cut_line(pieces: &mut Vec<Cell>, available: usize) {
     let mut room = available;
     for index in 0..pieces.len() {
@@ -270,7 +278,8 @@ fn cut_line(pieces: &mut Vec<Cell>, available: usize) {
             return;
         }
         if width >= room {
-            // A text that just fits has to make room for the ellipsis.
+            // Append a space so that `cut` adds an ellipsis even if this piece fits exactly,
+            // because later pieces are dropped.
             pieces[index].text.push(' ');
             pieces[index].text = cut(&pieces[index].text, room);
             pieces.truncate(index + 1);
@@ -280,7 +289,8 @@ fn cut_line(pieces: &mut Vec<Cell>, available: usize) {
     }
 }
 
-/// The start and the end of a text that does not fit, with an ellipsis between them.
+/// Shortens `text` to `width` columns by replacing its middle with an ellipsis. Returns `text`
+/// unchanged if it fits.
 fn cut_in_the_middle(text: &str, width: usize) -> String {
     if text.width() <= width {
         return text.to_owned();
@@ -299,7 +309,8 @@ fn cut_in_the_middle(text: &str, width: usize) -> String {
     cut(text, width - tail.width()) + &tail
 }
 
-/// As much of a text as fits, with an ellipsis where something is missing.
+/// Shortens `text` to `width` columns by replacing its end with an ellipsis. Returns `text`
+/// unchanged if it fits.
 fn cut(text: &str, width: usize) -> String {
     if text.width() <= width {
         return text.to_owned();

@@ -19,22 +19,24 @@ pub(crate) fn printable(text: &str) -> String {
     out
 }
 
-/// The same JSON, with escapes for the control characters that its strings may hold raw.
+/// Returns equivalent JSON that is safe to print to a terminal. Replaces the control and text
+/// direction characters that JSON allows unescaped in strings with `\uXXXX` escapes.
 pub(crate) fn printable_json(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
     for character in json.chars() {
         if character <= '~' || is_harmless(character) {
             out.push(character);
         } else {
-            // A string takes every write.
+            // Writing to a `String` cannot fail.
             let _ = write!(out, "\\u{:04x}", u32::from(character));
         }
     }
     out
 }
 
-/// Whether a terminal only prints the character. Unicode's line separators and directional
-/// overrides are not control characters, but they break or reorder the displayed text.
+/// Returns whether a character is safe to print to a terminal. Control characters are not safe, and
+/// neither are Unicode's line separators and directional marks, which break or reorder the
+/// displayed text.
 fn is_harmless(character: char) -> bool {
     !character.is_control()
         && !matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
@@ -54,7 +56,7 @@ pub(crate) fn key(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// The longest key that a message quotes in full.
+/// The number of characters after which `short_key` truncates a key in a message.
 const KEY_CHARS_MAX: usize = 60;
 
 /// Like [`key`], but truncates a long key.
@@ -73,7 +75,8 @@ fn is_unmistakable(text: &str) -> bool {
         && can_be_typed(text)
 }
 
-/// Whether every character of a text is visible and unambiguous.
+/// Returns whether `text` consists only of visible characters and ordinary spaces, so that a user
+/// could retype it from the screen.
 fn can_be_typed(text: &str) -> bool {
     text.chars()
         .all(|character| character == ' ' || is_visible(character))
@@ -114,11 +117,14 @@ fn is_visible(character: char) -> bool {
     }
 }
 
-/// The longest preview in a table without a width limit.
+/// The maximum number of characters of a value that `preview` shows, even if the table has no width
+/// limit.
 const PREVIEW_CHARS_MAX: usize = 200;
 
-/// A one-line preview of a value. Text in parentheses is always a description, because a value that
-/// starts with one is quoted.
+/// Returns a one-line preview of a value, for tables and messages.
+///
+/// Deleted, empty and binary values are labelled in parentheses, as in `(deleted)`. A value that
+/// itself starts with a parenthesis is quoted, so it cannot be mistaken for a label.
 pub(crate) fn preview(value: &Value) -> String {
     let Some(data) = value.data() else {
         return "(deleted)".into();
@@ -127,7 +133,7 @@ pub(crate) fn preview(value: &Value) -> String {
         return "(empty)".into();
     }
 
-    // The cut may fall inside a character. The bytes before it are still text.
+    // Truncating may split a multi-byte character. In that case, treat the preceding bytes as text.
     let head = &data[..data.len().min(PREVIEW_CHARS_MAX * 4)];
     let text = match std::str::from_utf8(head) {
         Ok(text) => text,
@@ -151,7 +157,7 @@ pub(crate) fn preview(value: &Value) -> String {
 
 /// Wraps a text between words to at most `width` columns, keeping its line breaks.
 pub(crate) fn wrap(text: &str, width: Option<usize>) -> Vec<String> {
-    // An option or a URL stays whole, so that it can be copied.
+    // Do not break inside words or at hyphens, so that options and URLs can be copied.
     let options = textwrap::Options::new(width.unwrap_or(usize::MAX))
         .break_words(false)
         .word_splitter(textwrap::WordSplitter::NoHyphenation);
@@ -176,7 +182,7 @@ pub(crate) fn bytes(count: u64) -> String {
     format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit])
 }
 
-/// A number and its noun: `1 item`, `2 items`.
+/// Formats a count with its noun in the singular or plural: `1 item`, `2 items`.
 pub(crate) fn count(number: u64, noun: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
     format!("{number} {noun}{plural}")

@@ -1,9 +1,10 @@
 //! Reads CSV or TSV whose first row names the fields. Every cell is text.
 //!
-//! The `csv` crate accepts any input: a stray quote is dropped, or swallows the rows after it. And
-//! its line numbers are too low after CRLF or a blank line. So each row is compared with the bytes
-//! that it was parsed from, and the lines are counted in those. It also drops blank lines,
-//! which in a table of one column are rows.
+//! The `csv` crate accepts any input: it drops a stray quote, or treats the following rows as part
+//! of the quoted cell. Its line numbers are also too low after CRLF or a blank line. This reader
+//! therefore compares each row with the bytes that it was parsed from, and counts the lines in
+//! those bytes. It also recovers blank lines, which the crate drops but which are rows in a
+//! single-column table.
 
 use super::dialect::{Dialect, Quotes, ReadOptions, has_regular_quotes};
 use super::fault::Fault;
@@ -21,14 +22,16 @@ pub(crate) struct CsvReader {
     parser: csv::Reader<Tee>,
     dialect: Dialect,
     names: Vec<String>,
-    /// The fewest cells that a row may have.
+    /// The minimum number of cells in a valid row. Zero with `--allow-short-rows`.
     cells_min: usize,
     row: ByteRecord,
     lines: LineCounter,
     has_blank_rows: bool,
-    /// The blank lines before `row` that are not returned yet.
+    /// The line numbers of the blank lines before `row` that have not been returned yet. In a
+    /// single-column table, each of them is a record.
     blank_lines: Range<u64>,
-    /// The result of reading `row`, while it waits for the blank lines.
+    /// The result of reading `row`, held back until the blank lines before that row have been
+    /// returned as records.
     waiting: Option<Result<Option<Place>, ReadError>>,
     is_at_first_row: bool,
 }
@@ -59,7 +62,7 @@ impl CsvReader {
         }
         reader.has_blank_rows = reader.names.len() == 1 && !options.skips_blank_lines;
         if !options.allows_short_rows {
-            // Nothing is missing if a row omits the columns at the end that have no name.
+            // A row may omit trailing columns whose header cell is empty.
             let last_named = (0..reader.row.len()).rfind(|index| !reader.row[*index].is_empty());
             reader.cells_min = last_named.map_or(0, |index| index + 1);
         }
@@ -74,7 +77,8 @@ impl CsvReader {
             return row?.map(locate).transpose();
         };
 
-        // This is more likely a title above a table, and then the blank lines must not be imported.
+        // If the first data row is wider than the single-column header, the header is probably a
+        // title above the real table. Fail now, before the blank lines are imported as records.
         if is_first
             && let Ok(Some(place)) = row
             && let Err(fault @ Fault::RowLength { .. }) = self.record(&self.row)
@@ -128,7 +132,8 @@ impl CsvReader {
         Ok(is_row.then_some(place))
     }
 
-    /// `text` is what the row was parsed from.
+    /// Checks the row that was just parsed for stray quotes, and for quotes whose meaning is
+    /// ambiguous. `text` is the raw input from which the row was parsed.
     fn check_quotes(&self, text: &[u8], place: Place) -> Result<(), ReadError> {
         let Dialect { delimiter, quotes } = self.dialect;
         if quotes == Quotes::Unknown && self.row.iter().any(|cell| cell.starts_with(b"\"")) {
@@ -137,7 +142,8 @@ impl CsvReader {
         } else if quotes != Quotes::Enclose || has_regular_quotes(text, &self.row) {
             Ok(())
         } else if self.row.as_slice().iter().any(is_line_end) {
-            // Skipping it would skip the rows that it has swallowed.
+            // This error is fatal, because skipping the row would also skip the later lines that
+            // were parsed as part of its unclosed cell.
             let why = format!("{STRAY_QUOTE}, and so swallows the lines after it");
             Err(ReadError::Broken(place, why.into()))
         } else {
@@ -187,7 +193,9 @@ impl LineCounter {
     }
 }
 
-/// Keeps a copy of what the parser reads. It ends the input within a row that is too long.
+/// A reader that keeps a copy of the bytes passed to the CSV parser, so that each row can be
+/// checked against its raw text. Reports end of input once `RECORD_BYTES_MAX` bytes are unchecked,
+/// which bounds the memory used by an overlong row.
 struct Tee {
     stream: Stream,
     unchecked: VecDeque<u8>,

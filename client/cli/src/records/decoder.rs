@@ -3,22 +3,25 @@
 use encoding_rs::{DecoderResult, Encoding};
 use std::io::{self, BufRead, Cursor, Read};
 
-/// How much is converted at a time.
+/// The maximum number of UTF-8 bytes that one decoding step produces.
 const CHUNK_BYTES: usize = 8 * 1024;
 
-/// Stands for bytes that are invalid in their encoding. It is invalid in UTF-8 too, so exactly the
-/// record that holds it is refused. The usual U+FFFD would be stored as if it were text.
+/// The byte that the decoder emits in place of input that is invalid in the source encoding.
+///
+/// This byte is also invalid in UTF-8, so exactly the record that contains it is rejected. The
+/// usual replacement character U+FFFD would be stored as if it were valid text.
 const MALFORMED: u8 = 0xff;
 
 pub(super) struct Decoder<R> {
     source: R,
-    /// `None` after the end of the source.
+    /// The decoder for the source encoding. `None` once the whole source has been decoded.
     decoder: Option<encoding_rs::Decoder>,
     decoded: Cursor<Vec<u8>>,
 }
 
 impl<R: BufRead> Decoder<R> {
-    /// The source must not begin with a byte order mark.
+    /// Creates a reader that converts `source` from `encoding` to UTF-8. The caller must already
+    /// have removed any byte order mark.
     pub(super) fn new(source: R, encoding: &'static Encoding) -> Self {
         Self {
             source,

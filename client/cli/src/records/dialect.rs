@@ -1,27 +1,32 @@
-//! How a table separates and quotes its cells, as far as its start and the user tell.
+//! Determines the delimiter and quoting rules of a CSV or TSV file, from the user's options and the
+//! start of the file.
 
 use super::fault::Fault;
 use super::record::RecordFormat;
 use csv::ByteRecord;
 use std::io::Read;
 
-/// The delimiters that are recognised. Of those that fit equally badly, the last is taken.
+/// The cell delimiters that are detected automatically. If several match a file equally badly, the
+/// last of them in this list is chosen.
 pub(super) const DELIMITERS: [u8; 4] = *b"\t|;,";
 
-/// How many rows are compared with the header to choose a delimiter.
+/// The number of rows after the header that are examined to detect the delimiter.
 const ROWS_COMPARED: usize = 10;
 
-/// What the user has said about a file.
+/// The user's options for parsing a file of records.
 #[derive(Default)]
 pub(crate) struct ReadOptions<'a> {
-    /// Without it and without a delimiter, the first character decides.
+    /// The file format, if the user specified it. If neither a format nor a delimiter is given, the
+    /// format is detected from the first non-whitespace character.
     pub(crate) format: Option<RecordFormat>,
-    /// Only for CSV.
+    /// The cell delimiter, if the user specified it. Only applies to CSV.
     pub(crate) delimiter: Option<u8>,
     pub(crate) allows_short_rows: bool,
-    /// Otherwise, a blank line in a table of one column is a row with an empty cell.
+    /// Whether blank lines are always skipped. If false, a blank line in a single-column table is a
+    /// row with an empty cell.
     pub(crate) skips_blank_lines: bool,
-    /// A table's header must name them.
+    /// The fields from which the keys are taken. The header of a CSV or TSV file must contain all
+    /// of them.
     pub(crate) key_fields: Vec<&'a str>,
 }
 
@@ -31,14 +36,16 @@ pub(super) struct Dialect {
     pub(super) quotes: Quotes,
 }
 
-/// What a quote at the start of a cell means.
+/// How a double quote at the start of a CSV or TSV cell is interpreted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Quotes {
-    /// It encloses the cell, as in all CSV, and between the tabs of a spreadsheet.
+    /// Quotes enclose the cell. This applies to all CSV, and to TSV written by spreadsheets.
     Enclose,
-    /// It is text, as between the tabs of most other programs.
+    /// Quotes are part of the cell's text, as in the TSV that most tools other than spreadsheets
+    /// write.
     AreText,
-    /// It could be either. Up to the first such cell, both readings agree.
+    /// The meaning of quotes is not known. Reading fails at the first cell that starts with a
+    /// quote; until then, both interpretations give the same result.
     Unknown,
 }
 
@@ -63,7 +70,8 @@ impl Dialect {
             check_no_comments(head)?;
         }
 
-        // A single column shows no delimiter, so it may be of a table with tabs.
+        // A single-column file contains no delimiter, so it could be TSV, in which the meaning of
+        // quotes is unknown.
         if best.columns < 2 && options.format.is_none() {
             return dialect(best.delimiter, Quotes::Unknown);
         }
@@ -74,7 +82,8 @@ impl Dialect {
             return dialect(b'\t', Quotes::Unknown);
         }
 
-        // If no delimiter gives the header the key fields, that is the fault to report.
+        // If no delimiter yields a header with the key fields, let the caller report the missing
+        // field instead of an ambiguous delimiter.
         let has_keys = best.names_keys || options.key_fields.is_empty();
         if best.columns > 1 && competitors.len() > 1 && has_keys {
             return Err(Fault::UnclearDelimiter(competitors));
@@ -92,7 +101,9 @@ impl Dialect {
     }
 }
 
-/// Whether each cell that begins with a quote ends with one, and doubles those in between.
+/// Returns whether `row` is correctly quoted in `text`, the raw input from which it was parsed:
+/// each cell that begins with a quote must end with a quote, and any quotes inside that cell must
+/// be doubled.
 pub(super) fn has_regular_quotes(text: &[u8], row: &ByteRecord) -> bool {
     let mut text = text.iter().copied().peekable();
     row.iter().all(|cell| {
@@ -108,17 +119,23 @@ pub(super) fn has_regular_quotes(text: &[u8], row: &ByteRecord) -> bool {
     })
 }
 
-/// What a delimiter makes of the first rows.
+/// How well one candidate delimiter matches the first rows of a file. Used to detect the delimiter.
 #[derive(Clone, Copy)]
 struct Fit {
     delimiter: u8,
-    /// Whether there are key fields, and the header names them all.
+    /// Whether key fields were requested and the header, split at this delimiter, contains all of
+    /// them.
     names_keys: bool,
-    /// False if the first cell is quoted, and another delimiter follows it.
+    /// Whether the header's first cell is well-formed with this delimiter. False if that cell is
+    /// quoted and its closing quote is followed by another character, such as a different
+    /// delimiter.
     ends_first_cell: bool,
     columns: usize,
-    /// Whether it splits the header and some row. That the rows are even would prove nothing: one
-    /// short row spoils that for the real delimiter, and decimal commas achieve it for a false one.
+    /// Whether this delimiter splits both the header and at least one of the first rows into
+    /// several cells.
+    ///
+    /// Equal row lengths would be a poor test: one short row would rule out the real delimiter, and
+    /// decimal commas can give equal lengths for a wrong delimiter.
     splits_rows: bool,
 }
 
@@ -153,7 +170,9 @@ impl Fit {
     }
 }
 
-/// A comment would pass for the header of a single column. `#id` and `#,name` are real headers.
+/// Fails with `Fault::Comments` if the file starts with `#` comment lines, which would otherwise be
+/// mistaken for the header of a single-column table. Headers such as `#id` and `#,name` are not
+/// treated as comments.
 fn check_no_comments(head: &[u8]) -> Result<(), Fault> {
     if !matches!(head, [b'#', b' ' | b'#' | b'\r' | b'\n', ..]) {
         return Ok(());

@@ -1,13 +1,16 @@
-//! What is wrong with a file or with one of its records.
+//! The errors that can be found in an input file or in one of its records.
 
 use crate::output::count;
 use encoding_rs::Encoding;
 
-/// Each text completes a sentence about a line, or about the file. A fault has a variant of its own
-/// if another command can read the file.
+/// An error in the content of an input file.
+///
+/// Each message is a predicate that follows a subject such as "line 3" or "the file". Errors for
+/// which a corrected command can be suggested have their own variants, and the rest use `Other`.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum Fault {
-    /// With the command that turns its standard input into text.
+    /// The file is compressed or in UTF-32. `form` describes the format, and `filter` is a shell
+    /// command that converts the file to text.
     #[error("is {form}")]
     Packed {
         form: &'static str,
@@ -21,7 +24,7 @@ pub(crate) enum Fault {
     NotUtf16,
     #[error("has bytes that are not text in its encoding")]
     NotText,
-    /// With the number of their lines.
+    /// The file begins with this many lines that look like `#` comments.
     #[error("begins with comments, or with a header that looks like one")]
     Comments(usize),
     #[error("begins with Excel's line `sep=`, which is no header")]
@@ -32,7 +35,8 @@ pub(crate) enum Fault {
     UnclearQuote { has_tabs: bool },
     #[error("has {}, but the header has {names}", count(*.cells as u64, "cell"))]
     RowLength { cells: usize, names: usize },
-    /// With the path to each array of objects in it.
+    /// The file is a single JSON object whose records are in nested arrays. Contains the field path
+    /// to each array of objects.
     #[error("is one JSON object, with its records in an array")]
     Wrapped(Vec<Vec<String>>),
     #[error("ends within its JSON: each object must be on one line")]
@@ -42,9 +46,10 @@ pub(crate) enum Fault {
     #[error("{why}")]
     NoKey {
         why: String,
-        /// The field that was asked for.
+        /// The name or path of the key field that the user requested.
         field: String,
-        /// A path that leads through that field to a key.
+        /// The path of a usable key nested inside the requested field, if there is one. Suggested
+        /// to the user as a correction.
         nested: Option<String>,
     },
     #[error("repeats the key {key} of {first}")]

@@ -1,7 +1,8 @@
-//! The first row of a table, and the names that it gives to the fields.
+//! Converts between the header row of a CSV or TSV file and the field names of its records.
 //!
-//! A header may repeat a name, most often the empty one, as in `id,name,,`. The fields of a record
-//! must differ, so each repetition gets the number of its column. An export takes it off again.
+//! A header may repeat a name, most often the empty name, as in `id,name,,`. Field names must be
+//! unique, so each duplicate gets its column number as a suffix, such as `(column 4)`. An export
+//! removes the suffix again.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,8 @@ pub(super) fn field_names<'a>(header: impl IntoIterator<Item = &'a str>) -> Vec<
     header.into_iter().enumerate().map(name).collect()
 }
 
-/// The inverse of [`field_names`].
+/// Converts field names back to header cells, by removing the `(column N)` suffixes that
+/// [`field_names`] adds to duplicate names.
 pub(super) fn header_cells(names: &[String]) -> Vec<String> {
     let mut seen = BTreeSet::new();
     let mut cells = Vec::new();

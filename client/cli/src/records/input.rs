@@ -1,4 +1,5 @@
-//! A file that is read once from start to end, and the places of its faults.
+//! The input of an import: encoding detection, sequential reading, and the positions reported in
+//! errors.
 
 use super::decoder::Decoder;
 use super::fault::Fault;
@@ -8,13 +9,16 @@ use std::fmt;
 use std::io::{self, BufRead, BufReader, Cursor, Read, Seek, Write};
 use tempfile::SpooledTempFile;
 
-/// The longest record that is read into memory: longer than the largest item that a server allows.
+/// The size limit for one input record, which is read into memory. It is higher than the largest
+/// item that a server allows.
 pub(super) const RECORD_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
-/// How much of a file is read ahead to recognise its form: a header of some thousand columns.
+/// The number of bytes that are read ahead to detect a file's format and encoding. This is enough
+/// for a header with a few thousand columns.
 const HEAD_BYTES_MAX: u64 = 64 * 1024;
 
-/// If more than this is read ahead to check an encoding, it waits in a temporary file.
+/// The maximum number of bytes kept in memory while reading ahead to check an encoding. Beyond this
+/// size, the data is buffered in a temporary file.
 const MEMORY_BYTES_MAX: usize = 1024 * 1024;
 
 pub(super) type Stream = BufReader<Box<dyn Read>>;
@@ -22,7 +26,7 @@ pub(super) type Stream = BufReader<Box<dyn Read>>;
 /// A file or a pipe, converted to UTF-8, whose start can be inspected before it is read.
 pub(crate) struct Input {
     head: Vec<u8>,
-    /// `None` if the head is the whole file.
+    /// The unread input after `head`. `None` if `head` contains the whole file.
     rest: Option<Box<dyn Read>>,
     encoding: TextEncoding,
 }
@@ -30,15 +34,18 @@ pub(crate) struct Input {
 /// The encoding in which an input is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TextEncoding {
-    /// UTF-8, although the start of the file does not show it.
+    /// UTF-8 by default: the start of the file is plain ASCII, or is not mostly valid UTF-8.
     Assumed,
-    /// UTF-8, as most of the start of the file is.
+    /// UTF-8, because most of the non-ASCII text at the start of the file is valid UTF-8.
     Apparent,
     Known(&'static Encoding),
 }
 
 impl Input {
-    /// A byte order mark outranks the encoding that the user has `named`.
+    /// Reads the start of `file`, determines its encoding, and sets up conversion to UTF-8. A byte
+    /// order mark takes precedence over `named`, the encoding that the user specified.
+    ///
+    /// Fails if the file is compressed, or is evidently in a different encoding.
     pub(crate) fn new(
         file: Box<dyn Read>,
         named: Option<&'static Encoding>,
@@ -52,7 +59,8 @@ impl Input {
             && is_mostly_utf_8(&input.head)
             && input.is_all_utf_8()?
         {
-            // Such an encoding accepts any bytes, so no later check would notice.
+            // A single-byte encoding accepts any bytes, so no later check would notice that the
+            // text is garbled.
             return Err(ReadError::Unreadable(Fault::WrongEncoding(named)));
         }
 
@@ -69,7 +77,8 @@ impl Input {
         let mut head = Vec::new();
         file.by_ref().take(HEAD_BYTES_MAX).read_to_end(&mut head)?;
 
-        // A terminal reports its end only once, so it is not read again.
+        // Do not read again after end of input, because a terminal reports it only once and would
+        // block.
         let rest = (head.len() as u64 == HEAD_BYTES_MAX).then_some(file);
         Ok(Self {
             head,
@@ -78,8 +87,11 @@ impl Input {
         })
     }
 
-    /// Reads ahead to the first byte that is not UTF-8, and keeps what it has read. The head cannot
-    /// tell: a file with a later such byte could then be read neither with its encoding nor without.
+    /// Returns whether the entire input is valid UTF-8. Reads ahead until the first invalid byte,
+    /// and buffers the data so that it can still be read afterwards.
+    ///
+    /// Checking only `head` is not enough: a file whose first non-UTF-8 byte comes later would be
+    /// rejected both with and without `--encoding`.
     fn is_all_utf_8(&mut self) -> io::Result<bool> {
         let Some(mut rest) = self.rest.take() else {
             return Ok(str::from_utf8(&self.head).is_ok());
@@ -108,12 +120,12 @@ impl Input {
         Ok(is_valid)
     }
 
-    /// The start, without a byte order mark.
+    /// Returns the buffered start of the input, as UTF-8 and without a byte order mark.
     pub(crate) fn head(&self) -> &[u8] {
         &self.head
     }
 
-    /// Whether the head is all there is.
+    /// Returns whether `head` contains the entire input.
     pub(super) fn is_whole(&self) -> bool {
         self.rest.is_none()
     }
@@ -122,7 +134,9 @@ impl Input {
         self.encoding
     }
 
-    /// An input that ends with the last whole line of the head, if that has one.
+    /// Returns a separate `Input` that contains only the buffered start of this input, so that it
+    /// can be parsed without consuming anything. If the input is longer, the copy is cut after its
+    /// last complete line, if it has one.
     pub(crate) fn preview(&self) -> Self {
         let mut head = self.head.clone();
         let mut rest: Option<Box<dyn Read>> = None;
@@ -169,22 +183,26 @@ fn encoding_of(head: &[u8], named: Option<&'static Encoding>) -> Result<TextEnco
             }
         }
         (Some(encoding), _) | (None, Some(encoding)) => Ok(TextEncoding::Known(encoding)),
-        // No other encoding would help a file with zero bytes, which is binary.
+        // A file with zero bytes is binary. Mark its encoding as known, so that no other encoding
+        // is suggested.
         (None, None) if head.contains(&0) => Ok(TextEncoding::Known(UTF_8)),
         (None, None) if is_mostly_utf_8(head) => Ok(TextEncoding::Apparent),
         (None, None) => Ok(TextEncoding::Assumed),
     }
 }
 
-/// Whether the file, in this kind of UTF-16, has a line end or begins with ASCII, as JSON does.
-/// Almost any bytes are valid UTF-16. Those of another encoding give one long line, which would pass
-/// for a header without rows.
+/// Returns whether `head` is plausibly in the UTF-16 variant `encoding`: when decoded, it contains
+/// a line ending or begins with an ASCII character, as JSON does.
+///
+/// Almost any bytes are valid UTF-16. Text in another encoding decodes to one long line, which
+/// would be mistaken for a header without rows.
 fn has_utf_16_lines(head: &[u8], encoding: &'static Encoding) -> bool {
     let (text, _) = encoding.decode_without_bom_handling(head);
     text.chars().next().is_none_or(|first| first.is_ascii()) || text.contains(['\r', '\n'])
 }
 
-/// Whether most of what is not ASCII is valid UTF-8, as it hardly ever is in another encoding.
+/// Returns whether `bytes` contains more valid non-ASCII UTF-8 characters than invalid bytes. This
+/// is very rarely true of text in another encoding.
 fn is_mostly_utf_8(bytes: &[u8]) -> bool {
     let mut valid = 0;
     let mut invalid = 0;
@@ -195,7 +213,7 @@ fn is_mostly_utf_8(bytes: &[u8]) -> bool {
     valid > invalid
 }
 
-/// The lines that are not blank.
+/// A reader that yields the non-blank lines of an input, with their line numbers.
 pub(crate) struct Lines {
     stream: Stream,
     text: Vec<u8>,
@@ -211,7 +229,8 @@ impl Lines {
         }
     }
 
-    /// Parses the next line.
+    /// Reads the next non-blank line and parses it with `parse`. Returns the line's position and
+    /// the parsed value, or `None` at the end of the input.
     pub(crate) fn read<T>(
         &mut self,
         parse: impl FnOnce(&[u8]) -> Result<T, Fault>,
@@ -236,11 +255,12 @@ impl Lines {
     }
 }
 
-/// Where a record begins. Both numbers count from 1.
+/// The position at which a record begins in the input, for error messages. Both numbers start at 1.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Place {
     pub(crate) line: u64,
-    /// Its number in a JSON array, which may be a single line.
+    /// The record's element number, if the input is a JSON array. The line number is not enough,
+    /// because the whole array may be on one line.
     pub(crate) element: Option<u64>,
 }
 
@@ -252,12 +272,14 @@ impl Place {
         }
     }
 
-    /// What identifies the record among its kind: see [`Self::unit`].
+    /// Returns the number that identifies the record in messages: its element number in a JSON
+    /// array, and otherwise its line number. See [`Self::unit`].
     pub(crate) fn number(self) -> u64 {
         self.element.unwrap_or(self.line)
     }
 
-    /// What [`Self::number`] counts.
+    /// Returns the word for what [`Self::number`] counts: "record" in a JSON array, and otherwise
+    /// "line".
     pub(crate) fn unit(self) -> &'static str {
         match self.element {
             Some(_) => "record",
@@ -265,7 +287,8 @@ impl Place {
         }
     }
 
-    /// Adds this place to a record, or to the reason why it is invalid.
+    /// Attaches this position to the result of parsing a record. A parse error becomes
+    /// `ReadError::Invalid`.
     pub(crate) fn locate<T>(self, parsed: Result<T, Fault>) -> Result<(Self, T), ReadError> {
         match parsed {
             Ok(record) => Ok((self, record)),
@@ -283,15 +306,18 @@ impl fmt::Display for Place {
     }
 }
 
-/// Why the next record cannot be read. Reading can go on only after `Invalid`.
+/// An error from reading the next record. Reading can continue after `Invalid`, and all other
+/// variants are fatal.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReadError {
     #[error("{0} {1}")]
     Invalid(Place, Fault),
-    /// The fault is in the header, or hides where the next record begins.
+    /// A fatal error at this position: the header is invalid, or the start of the next record
+    /// cannot be found.
     #[error("{0} {1}")]
     Broken(Place, Fault),
-    /// The fault is that of the whole file.
+    /// The file as a whole cannot be read, for example because it is compressed or has the wrong
+    /// encoding.
     #[error("the file {0}")]
     Unreadable(Fault),
     #[error("{0} is longer than {RECORD_BYTES_MAX} bytes")]

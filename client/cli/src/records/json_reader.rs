@@ -1,4 +1,4 @@
-//! Reads a JSON array one element at a time, because it may be larger than the memory.
+//! Reads a JSON array one element at a time, because the array may not fit in memory.
 
 use super::input::{Input, Place, RECORD_BYTES_MAX, ReadError, Stream};
 use super::record::{Record, not_an_object};
@@ -43,7 +43,8 @@ impl ArrayReader {
             element: Some(self.elements),
         };
 
-        // To find the end of a number, the parser would consume the comma after it.
+        // Skip a number by hand, because the JSON parser would consume the following comma to find
+        // the number's end.
         if matches!(first, Some(b'-' | b'0'..=b'9')) {
             self.skip_while(|byte| b"0123456789+-.eE".contains(byte))?;
             return Err(ReadError::Invalid(place, "is not a JSON object".into()));
@@ -68,7 +69,8 @@ impl ArrayReader {
         }
     }
 
-    /// Skips white space, and then `sign` if that comes next.
+    /// Skips whitespace, then consumes the byte `sign` if it comes next. Returns whether `sign` was
+    /// consumed.
     fn accept(&mut self, sign: u8) -> io::Result<bool> {
         let is_next = self.skip_while(u8::is_ascii_whitespace)? == Some(sign);
         if is_next {
@@ -77,7 +79,8 @@ impl ArrayReader {
         Ok(is_next)
     }
 
-    /// Returns the first other byte, which stays unread.
+    /// Consumes bytes while `is_skipped` is true, counting lines. Returns the next byte without
+    /// consuming it, or `None` at the end of the input.
     fn skip_while(&mut self, is_skipped: impl Fn(&u8) -> bool) -> io::Result<Option<u8>> {
         loop {
             match self.stream.fill_buf()?.first() {
@@ -93,7 +96,8 @@ impl ArrayReader {
     }
 }
 
-/// Keeps a copy of what is read.
+/// A reader that keeps a copy of all bytes read through it. Used to capture the raw text of one
+/// JSON array element.
 struct Recording<R> {
     source: R,
     bytes: Vec<u8>,

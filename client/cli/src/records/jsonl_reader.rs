@@ -1,4 +1,5 @@
-//! Reads JSON lines. A line within pretty-printed JSON can look like a record, and is none.
+//! Reads JSON lines. Detects pretty-printed JSON, in which a single line can look like a record
+//! although it is only part of a larger object.
 
 use super::fault::Fault;
 use super::input::{Input, Lines, Place, ReadError};
@@ -7,7 +8,7 @@ use serde::de::IgnoredAny;
 
 pub(crate) struct JsonlReader {
     lines: Lines,
-    /// The previous line, if it ended within its JSON.
+    /// The previous line, if it ended in the middle of a JSON value.
     unclosed: Option<Vec<u8>>,
 }
 
@@ -38,7 +39,10 @@ impl JsonlReader {
     }
 }
 
-/// An unclosed line was merely cut off if the next one begins an object where none can be nested.
+/// Returns whether the line `next` could continue the incomplete JSON on the line `unclosed`.
+///
+/// Returns false only if `next` starts with `{` and an object cannot appear at that point of
+/// `unclosed`. The earlier line was then just truncated.
 fn may_continue(mut unclosed: Vec<u8>, next: &[u8]) -> bool {
     unclosed.push(b'{');
     !next.trim_ascii_start().starts_with(b"{") || is_unclosed(&unclosed)

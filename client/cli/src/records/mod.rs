@@ -1,7 +1,8 @@
-//! Ordinary records, as other programs read and write them: CSV, TSV, JSON lines and JSON arrays.
+//! Reads and writes ordinary records, in the formats that other applications use: CSV, TSV, JSON
+//! lines and JSON arrays.
 //!
-//! A record is stored as a JSON object. Its values stay JSON text and are never parsed into
-//! numbers, so no digit is lost.
+//! A record is stored as a JSON object. Its field values are kept as JSON text and never parsed
+//! into numbers, so no precision is lost.
 
 mod csv_reader;
 mod decoder;

@@ -1,4 +1,4 @@
-//! Reads records of any form, one at a time.
+//! Reads records one at a time, in any of the supported formats.
 
 use super::csv_reader::CsvReader;
 use super::dialect::ReadOptions;
@@ -35,7 +35,8 @@ impl RecordReader {
         })
     }
 
-    /// `None` at the end, after which it must not be called again.
+    /// Returns the next record and its position, or `None` at the end of the input. Must not be
+    /// called again after it has returned `None`.
     pub(crate) fn read(&mut self) -> Result<Option<(Place, Record)>, ReadError> {
         match self {
             Self::Csv(rows) => rows.read(),

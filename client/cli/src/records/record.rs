@@ -1,4 +1,4 @@
-//! One record: named fields, in their order.
+//! A single record, which is an ordered list of named fields, and the file formats for records.
 
 use super::fault::Fault;
 use crate::output::short_key;
@@ -7,34 +7,37 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many fields a message lists.
+/// The maximum number of field names that an error message lists, and of fields that are considered
+/// when suggesting a key.
 const FIELDS_LISTED_MAX: usize = 100;
 
-/// How many objects may enclose a field that is suggested as a key.
+/// The maximum nesting depth of a field that an error hint suggests as a key.
 const SUGGESTED_DEPTH_MAX: usize = 3;
 
-/// The form of a file of records.
+/// The file format for importing or exporting records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum RecordFormat {
     /// A row of field names, then a row for each record
     Csv,
-    /// The same with tabs, where quotes are text and no cell holds a tab or a line end
+    /// Like csv, but tab-separated; quotes are ordinary text, and a cell cannot contain a tab or a
+    /// line break
     TsvPlain,
-    /// The same with tabs, where quotes enclose cells, as spreadsheets write it
+    /// Like csv, but tab-separated; quotes enclose cells, as spreadsheets write them
     TsvQuoted,
-    /// One JSON object a line
+    /// One JSON object per line
     Jsonl,
     /// One JSON array of objects
     Json,
 }
 
 impl RecordFormat {
-    /// Whether it has only cells, and so no nested fields.
+    /// Returns whether the format is CSV or TSV, which have flat cells and no nested fields.
     pub(crate) fn is_table(self) -> bool {
         !matches!(self, Self::Jsonl | Self::Json)
     }
 
-    /// Fails if a record would not be read back as it is. The error completes a sentence about it.
+    /// Checks that `record` can be written in this format and read back unchanged. Only `TsvPlain`
+    /// has restrictions. The error text is a predicate, to be printed after the item's keys.
     pub(crate) fn check(self, record: &Record) -> Result<(), String> {
         if self != Self::TsvPlain {
             return Ok(());
@@ -56,19 +59,21 @@ impl RecordFormat {
     }
 }
 
-/// Fields with distinct names.
+/// One imported or exported record: an ordered list of fields with unique names.
 ///
-/// An error that is a `String` completes a sentence about the record's line or item.
+/// The `String` errors of its methods are predicates, to be printed after the record's line number
+/// or item keys.
 #[derive(Debug, Default)]
 pub(crate) struct Record {
-    /// Each name, and the JSON text of its value. That is no `RawValue`, which refuses an object
-    /// that has the library's private field name.
+    /// Each field's name and the JSON text of its value. `RawValue` is not used, because it rejects
+    /// an object that contains the private field name which `serde_json` reserves for it.
     fields: Vec<(String, String)>,
 }
 
 impl Record {
     pub(crate) fn parse(json: &[u8]) -> Result<Self, Fault> {
-        // This only checks the syntax, since a map loses the order of the fields and repeated names.
+        // Parse into a map only to check the syntax, because a map loses the field order and
+        // duplicate names.
         serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(json)
             .map_err(|error| not_an_object(&error))?;
 
@@ -87,11 +92,13 @@ impl Record {
         self.fields.iter().map(|(name, _)| name.as_str())
     }
 
-    /// A field as a key: its text, or its number as it is written. Unless a field has the whole
-    /// `path` as its name, a dot leads into a nested object.
+    /// Returns the value of the field at `path` for use as a key: a string's content, or a number
+    /// exactly as written. Dots in `path` select nested fields, unless a field has the whole `path`
+    /// as its name.
     ///
-    /// MongoDB wraps a value in the name of its type, as in `{"$oid":…}`, and the records of one
-    /// file may have different types. So a last step with `$` also accepts another type, or none.
+    /// MongoDB wraps a value in an object that names its type, as in `{"$oid":…}`, and the records
+    /// of one file may have different types. A last path segment that starts with `$` therefore
+    /// also matches another type name, or an unwrapped value.
     pub(crate) fn key(&self, path: &str) -> Result<String, Fault> {
         let why = match self.find(path).as_deref().map(key_of) {
             Some(Ok(key)) => return Ok(key),
@@ -99,7 +106,7 @@ impl Record {
             None => no_such_field(path, self.names()),
         };
 
-        // A shell turns `_id.$oid` into `_id.`.
+        // Ignore a trailing dot, because a shell expands an unquoted `_id.$oid` to `_id.`.
         let parent = format!("{}.", path.trim_end_matches('.'));
         let mut paths = self.key_paths().into_iter();
         Err(Fault::NoKey {
@@ -109,15 +116,19 @@ impl Record {
         })
     }
 
-    /// The paths of the first fields that can be keys.
+    /// Returns the dotted paths of up to `FIELDS_LISTED_MAX` fields whose values can be used as
+    /// keys, that is, non-empty strings and numbers.
     pub(crate) fn key_paths(&self) -> Vec<String> {
         let mut paths = Vec::new();
         self.collect_key_paths("", 0, &mut paths);
         paths
     }
 
-    /// Adds a key as the first field, unless the record has it already. A table can hold no path,
-    /// so there a nested key gets a column of its own.
+    /// Adds `key` as the record's first field, named `path`, unless the record already has the key
+    /// at that path. Fails if the record has a different value there.
+    ///
+    /// CSV and TSV have no nested fields, so in those formats a nested key is also added as a
+    /// separate column.
     pub(crate) fn add_key(
         &mut self,
         path: &str,
@@ -175,14 +186,15 @@ impl Record {
         }
     }
 
-    /// The object on one line. Without white space, a record is the same value in every layout.
+    /// Serializes the record as a compact JSON object. Whitespace is removed, so that the stored
+    /// value does not depend on how the input was formatted.
     pub(crate) fn to_json(&self) -> Vec<u8> {
         let mut json = vec![b'{'];
         for (name, value) in &self.fields {
             if json.len() > 1 {
                 json.push(b',');
             }
-            // A vector takes every write.
+            // Writing to a `Vec` cannot fail.
             let _ = serde_json::to_writer(&mut json, name);
             json.push(b':');
             json.extend_from_slice(compact(value).as_bytes());
@@ -191,20 +203,22 @@ impl Record {
         json
     }
 
-    /// Adds a field, whose name must be new.
+    /// Appends a field with the string value `text`. The caller must ensure that the record has no
+    /// field called `name` yet.
     pub(super) fn push_text(&mut self, name: &str, text: &str) -> Result<(), String> {
         let value = serde_json::to_string(text).map_err(|error| error.to_string())?;
         self.fields.push((name.to_owned(), value));
         Ok(())
     }
 
-    /// The values as cells of a table, in the order of the [names](Self::names).
+    /// Returns the field values as CSV or TSV cells, in the same order as the [names](Self::names).
     pub(super) fn cells(&self) -> Result<Vec<String>, String> {
         self.fields.iter().map(|(_, value)| cell(value)).collect()
     }
 }
 
-/// Names of fields, for a message.
+/// Formats field names as a comma-separated list for an error message, truncated after
+/// `FIELDS_LISTED_MAX` names.
 pub(crate) fn field_list<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let mut names = names.into_iter();
     let mut listed: Vec<_> = names
@@ -224,7 +238,8 @@ pub(super) fn no_such_field<'a>(name: &str, names: impl IntoIterator<Item = &'a 
     )
 }
 
-/// Of two fields with one name, most readers of JSON would drop one.
+/// Fails if a field name occurs twice, because most JSON parsers would silently drop one of the two
+/// fields.
 pub(super) fn check_distinct<'a>(names: impl IntoIterator<Item = &'a str>) -> Result<(), String> {
     let mut seen = BTreeSet::new();
     match names.into_iter().find(|name| !seen.insert(*name)) {
@@ -233,20 +248,22 @@ pub(super) fn check_distinct<'a>(names: impl IntoIterator<Item = &'a str>) -> Re
     }
 }
 
-/// Leaves out the parser's position, which counts from the record and not from the file's start.
+/// Converts a JSON parse error of a record to a `Fault`. Omits the parser's line and column, which
+/// are relative to the record and not to the file.
 pub(super) fn not_an_object(error: &serde_json::Error) -> Fault {
     if error.is_data() {
         return "is not a JSON object".into();
     }
     let message = error.to_string();
     match message.split(" at line ").next().unwrap_or_default() {
-        // The parser has no other way to tell.
+        // `serde_json` exposes this kind of error only through its message.
         "invalid unicode code point" => Fault::NotText,
         cause => format!("is not a JSON object ({cause})").into(),
     }
 }
 
-/// The error completes a sentence about the field.
+/// Converts the JSON text of a field's value to a key. Fails unless the value is a non-empty string
+/// or a number. The error text is a predicate, to be printed after the field's name.
 fn key_of(value: &str) -> Result<String, String> {
     match value.as_bytes() {
         b"null" | b"\"\"" => Err("is empty".to_owned()),
@@ -255,7 +272,8 @@ fn key_of(value: &str) -> Result<String, String> {
     }
 }
 
-/// A string's text, nothing for `null`, and the JSON of any other value.
+/// Converts the JSON text of a value to a CSV or TSV cell: a string's content, an empty cell for
+/// `null`, and compact JSON for any other value.
 fn cell(value: &str) -> Result<String, String> {
     match value {
         "null" => Ok(String::new()),
@@ -266,7 +284,7 @@ fn cell(value: &str) -> Result<String, String> {
     }
 }
 
-/// The JSON without white space outside of strings.
+/// Removes all whitespace outside of strings from a JSON value.
 fn compact(json: &str) -> Cow<'_, str> {
     if !json.starts_with(['{', '[']) {
         return json.into();
@@ -284,7 +302,8 @@ fn compact(json: &str) -> Cow<'_, str> {
     kept.collect()
 }
 
-/// The name of the field at the start of `json`, the text of its value, and what follows.
+/// Parses the `"name": value` pair at the start of `json`. Returns the name, the JSON text of the
+/// value, and the remaining input.
 fn split_field(json: &[u8]) -> Option<(String, &[u8], &[u8])> {
     let (name, rest) = split_value(json)?;
     let value = after(b':', rest)?.trim_ascii_start();
@@ -292,12 +311,14 @@ fn split_field(json: &[u8]) -> Option<(String, &[u8], &[u8])> {
     Some((name, &value[..value.len() - following.len()], following))
 }
 
-/// What follows `sign`, if only white space precedes it.
+/// Skips leading whitespace and the byte `sign`, and returns the rest of `json`. Returns `None` if
+/// `sign` does not come next.
 pub(super) fn after(sign: u8, json: &[u8]) -> Option<&[u8]> {
     json.trim_ascii_start().strip_prefix(&[sign])
 }
 
-/// The value at the start of `json`, and what follows it.
+/// Parses the JSON value at the start of `json`. Returns the value and the remaining input, or
+/// `None` if the value is invalid or incomplete.
 pub(super) fn split_value<T: DeserializeOwned>(json: &[u8]) -> Option<(T, &[u8])> {
     let mut values = serde_json::Deserializer::from_slice(json).into_iter();
     let value = values.next()?.ok()?;

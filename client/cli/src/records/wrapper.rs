@@ -1,16 +1,20 @@
 //! Recognises JSON such as `{"rows":[…]}`, which would otherwise be read as a single record.
 //!
-//! Only the start of the file is at hand, so the object is walked as far as it goes.
+//! Only the start of the file is available, so the object is scanned up to the point where the data
+//! is cut off.
 
 use super::fault::Fault;
 use super::input::Input;
 use super::record::{after, split_value};
 use serde::de::IgnoredAny;
 
-/// How many objects may enclose an array, as two do in `{"data":{"rows":[…]}}`.
+/// The maximum number of nested objects in which an array of records is searched for. In
+/// `{"data":{"rows":[…]}}`, the depth is 2.
 const DEPTH_MAX: usize = 3;
 
-/// Fails if the file is one object that has arrays of objects, and is no record with these keys.
+/// Fails with `Fault::Wrapped` if the file is a single JSON object that contains arrays of objects,
+/// because those are probably the intended records. Accepts such an object if it has all the
+/// `key_fields` itself.
 pub(super) fn check_unwrapped(input: &Input, key_fields: &[&str]) -> Result<(), Fault> {
     let is_one_value = match serde_json::from_slice::<IgnoredAny>(input.head()) {
         Ok(_) => true,
@@ -28,7 +32,8 @@ pub(super) fn check_unwrapped(input: &Input, key_fields: &[&str]) -> Result<(), 
         return Ok(());
     }
 
-    // `jq` would replace such bytes without a word.
+    // Report invalid UTF-8 instead, because the `jq` command suggested for `Wrapped` would silently
+    // replace such bytes.
     if str::from_utf8(input.head()).is_err_and(|error| error.error_len().is_some()) {
         return Err(Fault::NotText);
     }
@@ -37,14 +42,15 @@ pub(super) fn check_unwrapped(input: &Input, key_fields: &[&str]) -> Result<(), 
 
 #[derive(Default)]
 struct Outline {
-    /// The paths of the arrays that begin with an object.
+    /// The field paths of the arrays whose first element is an object.
     arrays: Vec<Vec<String>>,
-    /// The paths of the other fields, with dots.
+    /// The dotted paths of all fields that are not arrays of objects.
     fields: Vec<String>,
 }
 
 impl Outline {
-    /// Notes the fields of the object at the start of `json`, until it ends or is cut off.
+    /// Records the fields of the JSON object at the start of `json`, including nested objects,
+    /// until the object ends or the data is cut off. `parents` is the path to this object.
     fn walk(&mut self, json: &[u8], parents: &[String]) -> Option<()> {
         let mut json = after(b'{', json)?;
         loop {

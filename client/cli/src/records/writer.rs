@@ -1,4 +1,4 @@
-//! Writes records of any form, one at a time.
+//! Writes records one at a time, in any of the supported formats.
 
 use super::dialect::DELIMITERS;
 use super::header::header_cells;
@@ -8,10 +8,12 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, BufWriter, Seek, Write};
 use tempfile::SpooledTempFile;
 
-/// As many as spreadsheets open. Records whose field names are data could have millions.
+/// The maximum number of columns in exported CSV or TSV, which matches the limit of spreadsheets.
+/// Without a limit, records that use data as field names could produce millions of columns.
 const COLUMNS_MAX: usize = 16_384;
 
-/// More rows than fit into this wait in a temporary file.
+/// The maximum number of bytes of CSV or TSV rows that are buffered in memory. Beyond this size,
+/// the rows are buffered in a temporary file.
 const MEMORY_BYTES_MAX: usize = 1024 * 1024;
 
 pub(crate) enum RecordWriter {
@@ -39,7 +41,8 @@ impl RecordWriter {
         }
     }
 
-    /// The record must have passed [`RecordFormat::check`].
+    /// Writes one record to `out`. CSV and TSV rows are buffered until `finish`. The record must
+    /// have passed [`RecordFormat::check`].
     pub(crate) fn write(&mut self, record: &Record, out: &mut dyn Write) -> Result<(), WriteError> {
         match self {
             Self::Csv(table) => table.push(record)?,
@@ -68,20 +71,23 @@ impl RecordWriter {
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WriteError {
-    /// The form cannot hold the record. The text completes a sentence about its item.
+    /// The output format cannot represent the record. The text is a predicate, to be printed after
+    /// the item's keys.
     #[error("{0}")]
     Unfit(String),
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-/// Any record may add a column, so the rows wait until the header is known.
+/// A CSV or TSV table that is being exported. Any record may add a column, so all rows are buffered
+/// until the header is known at the end.
 pub(crate) struct CsvTable {
     delimiter: u8,
     quotes: QuoteStyle,
     /// The position of each column, by its name.
     columns: BTreeMap<String, usize>,
-    /// A line for each row, with a JSON array of its cells. It lacks the columns that came later.
+    /// The buffered rows, one per line, each as a JSON array of cells. A row lacks the columns that
+    /// later records added.
     rows: BufWriter<SpooledTempFile>,
 }
 
@@ -113,7 +119,8 @@ impl CsvTable {
             return Ok(());
         }
 
-        // An import recognises the form of a file by its header.
+        // `import` detects the format and delimiter from the header, so quote the header if a name
+        // could mislead that detection.
         let is_misleading = |name: &String| {
             name.trim_start().starts_with(['{', '[', '#', '\u{feff}'])
                 || name.bytes().any(|byte| DELIMITERS.contains(&byte))
@@ -135,7 +142,8 @@ impl CsvTable {
     }
 }
 
-/// Each row is one write, so that the output can escape whole characters for a terminal.
+/// Encodes one CSV or TSV row. The caller writes the row with a single call, because the writer
+/// that escapes text for a terminal needs whole characters.
 fn csv_row(cells: &[String], delimiter: u8, quotes: QuoteStyle) -> io::Result<Vec<u8>> {
     let mut writer = csv::WriterBuilder::new()
         .delimiter(delimiter)

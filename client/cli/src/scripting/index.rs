@@ -1,4 +1,5 @@
-//! `read-index` and `list`.
+//! The scripting commands `read-index`, which lists partitions, and `list`, which lists the items
+//! of a partition.
 
 use super::json_list::{Head, JsonList};
 use super::range::print_head;
@@ -40,7 +41,8 @@ impl ReadIndex {
             return print(out, format, Head::NextKey(None), partitions).await;
         }
 
-        // These are buffered, as in `read-range`.
+        // With `--limit` or `--reverse`, buffer the results, because the next key is printed first
+        // and the output must be in ascending order.
         let Page {
             mut items,
             next_start,
@@ -62,7 +64,8 @@ impl ReadIndex {
     }
 }
 
-/// The counts are left-aligned, as the older `k2v-cli` prints them.
+/// The columns of `read-index`. The counts are text columns so that they are left-aligned, as in
+/// Garage's older `k2v-cli`.
 const COLUMNS: &[Column] = &[
     Column::text("partition_key"),
     Column::text("entries"),

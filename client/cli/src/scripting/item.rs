@@ -15,7 +15,7 @@ use std::time::Duration;
 
 /// Read one item
 ///
-/// Fails with 3 if the item was never written. An item that was deleted exists: it reads as a
+/// Exits with 3 if the item was never written. A deleted item still exists, and is printed as a
 /// tombstone.
 #[derive(Debug, Args)]
 pub(crate) struct Read {
@@ -37,8 +37,8 @@ impl Read {
 
 /// Wait until an item changes, then print it
 ///
-/// Returns as soon as the item has a value that the token does not cover, or at once if it already
-/// has one. On a timeout it prints a notice (with --json: null), and the exit code is 0.
+/// Returns as soon as the item has a value that the causality token does not cover, which may be
+/// immediately. On a timeout, prints a notice (with --json: null) and exits with 0.
 #[derive(Debug, Args)]
 pub(crate) struct PollItem {
     #[command(flatten)]
@@ -70,8 +70,9 @@ impl PollItem {
 
 /// Write one value
 ///
-/// Without a causality token, the value is added as a concurrent one. With the token of a read, it
-/// replaces the values that were read. (`put` reads and passes the token automatically.)
+/// Without a causality token, the value is added alongside any existing values. With the token from
+/// a read, it replaces the values that the read returned. (`put` reads the item and passes the
+/// token automatically.)
 #[derive(Debug, Args)]
 pub(crate) struct Insert {
     #[command(flatten)]
@@ -98,7 +99,7 @@ impl Insert {
 
 /// Delete one item
 ///
-/// Without a causality token the item is read first, and what was read is deleted.
+/// Without a causality token, the item is read first, and the values that were read are deleted.
 #[derive(Debug, Args)]
 pub(crate) struct Delete {
     #[command(flatten)]
@@ -124,15 +125,16 @@ impl Delete {
     }
 }
 
-/// The four output forms of an item. The default is human-readable.
+/// The mutually exclusive flags that select the output format of `read` and `poll-item`. The
+/// default is human-readable.
 #[derive(Clone, Copy, Debug, Args)]
 #[group(multiple = false)]
 struct ItemOutput {
-    /// The causality token on the first line, then each value in base64 on a line; the line of a
-    /// tombstone is empty
+    /// Print the causality token on the first line, then each value in base64 on its own line; a
+    /// tombstone is an empty line
     #[arg(short, long, conflicts_with = "output")]
     b64: bool,
-    /// The bytes of the value, and nothing else; fails with 4 if there are several, with 2 if the
+    /// Print only the bytes of the value; exit with 4 if there are several values, or with 2 if the
     /// item is deleted
     #[arg(short, long, conflicts_with = "output")]
     raw: bool,
@@ -174,7 +176,8 @@ impl ItemOutput {
         }
     }
 
-    /// The format that a flag selects, or else that of `--output`.
+    /// Returns the format selected by `--raw`, `--json`, `--human` or `--b64`. Without any of these
+    /// flags, returns the `--output` format, which defaults to human-readable text.
     fn format(self, out: &Out) -> Format {
         match out.format() {
             _ if self.raw => Format::Raw,
@@ -207,7 +210,8 @@ fn print_base64(out: &mut Out, causality: &str, values: &[Value]) -> Result<(), 
     Ok(())
 }
 
-/// The bytes of the only value.
+/// Prints the bytes of an item's single value. Fails if the item is deleted or has concurrent
+/// values.
 fn print_raw(out: &mut Out, values: &[Value]) -> Result<(), Failure> {
     match values {
         [Value::Data(data)] => out.bytes(data),
@@ -227,26 +231,26 @@ fn print_raw(out: &mut Out, values: &[Value]) -> Result<(), Failure> {
     }
 }
 
-/// The value, in one of its forms.
+/// The options that supply the value for `insert`. Exactly one of them is required.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct ValueInput {
-    /// The content of a file; - is the standard input
+    /// Read the value from this file; - is the standard input
     #[arg(short, long, value_name = "FILE")]
     file: Option<String>,
-    /// Bytes in base64
+    /// The value, in base64
     #[arg(short, long, value_name = "BASE64", allow_hyphen_values = true)]
     b64: Option<String>,
-    /// A text
+    /// The value, as text
     #[arg(short, long, value_name = "TEXT", allow_hyphen_values = true)]
     text: Option<String>,
-    /// A text, as --text
+    /// The value, as text (same as --text)
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     value: Option<String>,
 }
 
 impl ValueInput {
-    /// The bytes of the value.
+    /// Returns the bytes of the value to insert, reading the file or decoding base64 as needed.
     fn read(self) -> Result<Vec<u8>, Failure> {
         if let Some(path) = self.file {
             return read_input(&path);

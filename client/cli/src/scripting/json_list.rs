@@ -1,4 +1,5 @@
-//! JSON lists as the older `k2v-cli` prints them, streamed: a range may be larger than the memory.
+//! Prints JSON lists in the format of Garage's older `k2v-cli`. The output is streamed, because a
+//! range may not fit in memory.
 //!
 //! ```json
 //! {
@@ -13,22 +14,23 @@
 //! }
 //! ```
 //!
-//! Fields are in alphabetical order, each nested value is indented by two spaces, and no line feed
-//! follows.
+//! Fields are in alphabetical order, each nesting level is indented by two spaces, and there is no
+//! trailing line feed.
 
 use crate::failure::Failure;
 use crate::output::{Out, sorted};
 use k2v_client::{Entry, Value};
 use serde::Serialize;
 
-/// The fields that precede the values of a list.
+/// The field printed before the values of a list: the start key of the next page, or the seen
+/// marker of a poll.
 #[derive(Clone, Debug)]
 pub(super) enum Head {
     NextKey(Option<String>),
     SeenMarker(String),
 }
 
-/// An item within a list.
+/// The JSON form of one item in the output of `read-range` and `poll-range`.
 #[derive(Debug, Serialize)]
 pub(super) struct EntryJson {
     causality: String,
@@ -47,7 +49,7 @@ impl From<Entry> for EntryJson {
     }
 }
 
-/// A list that is being printed.
+/// Prints a JSON list incrementally, in the format of Garage's older `k2v-cli`.
 pub(super) struct JsonList {
     is_empty: bool,
 }

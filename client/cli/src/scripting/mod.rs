@@ -1,6 +1,6 @@
 //! The commands for scripts. Their names, options and output must not change: `list` follows
-//! Garage's public guide, and the others match the older `k2v-cli`. `tests/rust_client/recorded`
-//! holds its output and replays it.
+//! Garage's public guide, and the other commands match Garage's older `k2v-cli`. The tests replay
+//! that tool's output, which is recorded in `tests/rust_client/recorded`.
 
 pub(crate) mod index;
 pub(crate) mod item;
@@ -14,7 +14,8 @@ use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use k2v_client::Value;
 
-/// The two output forms of a list. The default is human-readable.
+/// The `--human` and `--json` flags of the scripting commands that print lists. The default is
+/// human-readable.
 #[derive(Clone, Copy, Debug, Args)]
 #[group(multiple = false)]
 struct ListOutput {
@@ -27,7 +28,8 @@ struct ListOutput {
 }
 
 impl ListOutput {
-    /// The format that a flag selects, or else that of `--output`.
+    /// Returns the format selected by `--human` or `--json`. Without either flag, returns the
+    /// `--output` format, which defaults to a table.
     fn format(self, out: &Out) -> Format {
         match (self.human, self.json) {
             (true, _) => Format::Table,
@@ -45,15 +47,17 @@ fn print_unchanged(out: &mut Out, format: Format) -> Result<(), Failure> {
     }
 }
 
-/// The label before a value. For an item that is printed alone, it names only the encoding.
+/// Selects the label printed before a value: `utf-8:` for a single item, or `value(utf-8):` in a
+/// list. Binary values use `base64` in place of `utf-8`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Heading {
     Item,
     List,
 }
 
-/// The line of a value, without its line end. Text is printed unchanged, line feeds included, but
-/// control characters are escaped at a terminal.
+/// Formats a value with its label for human-readable output, without a trailing newline. Binary
+/// data is encoded as base64. Text is left unchanged, including line feeds, except that control
+/// characters are escaped on a terminal.
 fn value_line(value: &Value, heading: Heading, is_terminal: bool) -> String {
     let Some(data) = value.data() else {
         return "  tombstone".to_owned();
@@ -69,7 +73,8 @@ fn value_line(value: &Value, heading: Heading, is_terminal: bool) -> String {
     }
 }
 
-/// A key, with control characters escaped at a terminal.
+/// Returns `key` for printing: with control characters escaped if the output is a terminal, and
+/// otherwise unchanged.
 fn key_text(out: &Out, key: &str) -> String {
     if out.is_terminal() {
         printable(key)

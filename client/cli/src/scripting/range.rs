@@ -43,8 +43,9 @@ impl ReadRange {
             return print_entries(out, format, Head::NextKey(None), items).await;
         }
 
-        // These are buffered: one page, because only the server knows where the next one starts, or
-        // a whole range in reverse order.
+        // Buffer the results in two cases. With `--limit`, read a single page, because the next key
+        // is printed first and only the server knows it. With `--reverse`, read the whole range, to
+        // sort it in ascending order.
         let Page {
             mut items,
             next_start,
@@ -66,7 +67,8 @@ impl ReadRange {
     }
 }
 
-/// Prints items, as text for people or as JSON.
+/// Prints `head` and then the items: as human-readable text for `Format::Table`, and otherwise as a
+/// JSON list.
 async fn print_entries(
     out: &mut Out,
     format: Format,
@@ -92,7 +94,8 @@ async fn print_entries(
     Ok(())
 }
 
-/// Prints the line that precedes the values of a list, if there is one.
+/// Prints the next key or the seen marker that precedes a human-readable list. Prints nothing if
+/// there is no next key.
 pub(super) fn print_head(out: &mut Out, head: &Head) -> Result<(), Failure> {
     match head {
         Head::NextKey(None) => Ok(()),
@@ -103,9 +106,9 @@ pub(super) fn print_head(out: &mut Out, head: &Head) -> Result<(), Failure> {
 
 /// Wait until items of a partition change, then print them
 ///
-/// Without a seen marker, it prints the whole range at once, with a marker. With one, it prints the
-/// changes since that marker as soon as there are any. On a timeout it prints a notice (with
-/// --json: null), and the exit code is 0. (`watch` does this in a loop.)
+/// Without a seen marker, prints the whole range immediately, together with a marker. With a seen
+/// marker, prints the changes since that marker as soon as there are any. On a timeout, prints a
+/// notice (with --json: null) and exits with 0. (`watch` does this in a loop.)
 #[derive(Debug, Args)]
 pub(crate) struct PollRange {
     #[command(flatten)]
@@ -160,9 +163,9 @@ async fn print(out: &mut Out, format: Format, changes: Changes) -> Result<(), Fa
 
 /// Delete the items of a partition that a filter selects
 ///
-/// --prefix, --start and --end select a range, and --all the whole partition. Prints how many items
-/// were deleted. It never asks for confirmation, because scripts also run at terminals. (`rm`
-/// asks.)
+/// --prefix, --start and --end select a range, and --all selects the whole partition. Prints how
+/// many items were deleted. Never asks for confirmation, because scripts can also run on a
+/// terminal. (`rm` does ask.)
 #[derive(Debug, Args)]
 pub(crate) struct DeleteRange {
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! Turns exported items into ordinary records.
+//! Converts exported items to ordinary JSON, CSV or TSV records, for `export --format`.
 
 use crate::failure::Failure;
 use crate::output::{Line, count, short_key};
@@ -11,7 +11,7 @@ use std::io::Write;
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Records")]
 pub(super) struct RecordOptions {
-    /// Write the values, which must be JSON objects, as records of this form
+    /// Write the values, which must be JSON objects, as records in this format
     #[arg(long, value_enum, conflicts_with = "tombstones")]
     format: Option<RecordFormat>,
     /// Add the partition key to each record, as this field
@@ -26,12 +26,14 @@ pub(super) struct Conversion<'a> {
     options: &'a RecordOptions,
     format: RecordFormat,
     writer: RecordWriter,
-    /// How many of the items have a time of expiry.
+    /// The number of converted items that have an expiry time. Records omit the expiry, so the user
+    /// is warned.
     expiring: u64,
 }
 
 impl<'a> Conversion<'a> {
-    /// `None` for the lossless form.
+    /// Creates a converter for the format given with `--format`. Returns `None` without that
+    /// option, because the lossless format needs no conversion.
     pub(super) fn new(options: &'a RecordOptions) -> Option<Self> {
         let format = options.format?;
         Some(Self {
@@ -42,7 +44,9 @@ impl<'a> Conversion<'a> {
         })
     }
 
-    /// Fails if the item is no record.
+    /// Converts an exported item to a record, adding the key fields that the options request. Fails
+    /// unless the item has exactly one value, which is a JSON object that the output format can
+    /// represent.
     pub(super) fn record(&self, line: &Line) -> Result<Record, Failure> {
         let parsed = match line.v.as_slice() {
             [Value::Data(data)] if str::from_utf8(data).is_ok() => {

@@ -1,10 +1,11 @@
-//! The output file of an export, and the partial files that allow resuming it.
+//! The output file of an export, and the temporary files that allow an interrupted export to
+//! resume.
 //!
 //! ```text
 //! NAME.partial.run   the source, run id and start time; locked while an export runs
-//! NAME.partial       the lines so far, in the lossless form, which has the keys to resume from
-//! NAME.partial.out   with --format, the records that are made of these lines at the end
-//! NAME               renamed from the last of these; the others are removed after that
+//! NAME.partial       the items so far, in the lossless format, which has the keys to resume from
+//! NAME.partial.out   with --format, the records converted from NAME.partial at the end
+//! NAME               renamed from NAME.partial or NAME.partial.out; the rest are then removed
 //! ```
 
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -19,18 +20,21 @@ use crate::failure::Failure;
 use crate::output::{Line, count};
 use crate::terminal::Terminal;
 
-/// The source and selection of an export. An export can resume another one only if they are equal.
+/// The server, bucket and selection of items that an export reads. An interrupted export can only
+/// be resumed with an equal `ExportSource`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ExportSource {
     pub(super) endpoint: String,
     pub(super) bucket: String,
-    /// Sorted; empty means all partitions.
+    /// The requested partition keys, sorted. Empty if the export is not limited to named
+    /// partitions.
     pub(super) partitions: Vec<String>,
     pub(super) prefix: Option<String>,
     pub(super) tombstones: bool,
 }
 
-/// Identifies one export across its interruptions.
+/// The content of `NAME.partial.run`: the random id, start time and source of an export. These stay
+/// the same when the export is resumed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Run {
     run: String,
@@ -45,17 +49,21 @@ pub(super) struct ExportFile {
     partial: PathBuf,
     run_path: PathBuf,
     run: Run,
-    /// Its lock keeps a second export from using the same files.
+    /// The open `NAME.partial.run`. Its file lock prevents a second export from using the same
+    /// files.
     _run_file: File,
     lines: BufWriter<File>,
-    /// How many lines earlier attempts have written.
+    /// The number of lines that interrupted earlier attempts wrote to `NAME.partial`.
     pub(super) lines_before: u64,
-    /// The last line that earlier attempts wrote.
+    /// The last complete line that earlier attempts wrote. The export resumes after this item.
     pub(super) last: Option<Line>,
 }
 
 impl ExportFile {
-    /// Starts an export, or resumes an interrupted one.
+    /// Opens the temporary files for an export to `path`, and takes the export's file lock.
+    ///
+    /// Resumes an interrupted export of the same source, unless `is_restart` is set. Fails if the
+    /// interrupted export has a different source, or if another export holds the lock.
     pub(super) fn open(
         path: &Path,
         subject: ExportSource,
@@ -73,7 +81,7 @@ impl ExportFile {
         let has_lines = fs::metadata(&partial).is_ok_and(|partial| partial.len() > 0);
         let run = if has_lines {
             same_run(&mut run_file, &partial, &subject).inspect_err(|_| {
-                // A run file that was just created does not describe any existing lines.
+                // If the run file is empty, `lock` has just created it, so do not leave it behind.
                 if run_file.metadata().is_ok_and(|file| file.len() == 0) {
                     let _ = fs::remove_file(&run_path);
                 }
@@ -82,7 +90,8 @@ impl ExportFile {
             new_run(&mut run_file, subject).map_err(doing(&run_path))?
         };
 
-        // An interrupted export may have left half a line, which is cut off.
+        // An interrupted export may have left an incomplete last line. Truncate the file to remove
+        // it.
         let open = || -> io::Result<_> {
             let mut file = target::open_partial(&partial, &path)?;
             let kept = complete_lines(&mut BufReader::new(&file))?;
@@ -104,7 +113,7 @@ impl ExportFile {
         })
     }
 
-    /// A notice for the user if this export resumes an earlier one.
+    /// Returns a notice for the user if this export resumes an interrupted export.
     pub(super) fn resumed(&self) -> Option<String> {
         let Run { run, started, .. } = &self.run;
         let items = count(self.lines_before, "item");
@@ -120,7 +129,7 @@ impl ExportFile {
             .map_err(Failure::io(format!("write {}", self.partial.display())))
     }
 
-    /// Makes the lines written so far durable.
+    /// Flushes the lines written so far to `NAME.partial`, and syncs the file to disk.
     pub(super) fn save(&mut self) -> Result<(), Failure> {
         let saved = self
             .lines
@@ -129,8 +138,11 @@ impl ExportFile {
         saved.map_err(Failure::io(format!("write {}", self.partial.display())))
     }
 
-    /// Renames the saved file to its final name. An export without items, as of a mistyped
-    /// partition, replaces no content.
+    /// Finishes the export: converts the saved lines if `conversion` is set, renames the result to
+    /// its final name, and removes the temporary files.
+    ///
+    /// Fails instead of replacing a non-empty file with an empty export, which may be caused by a
+    /// mistyped partition key.
     pub(super) fn complete(
         self,
         conversion: Option<Conversion<'_>>,
@@ -138,7 +150,7 @@ impl ExportFile {
     ) -> Result<(), Failure> {
         let has_content = |path: &Path| fs::metadata(path).is_ok_and(|file| file.len() > 0);
         if !has_content(&self.partial) && has_content(&self.path) {
-            // Neither holds anything.
+            // There are no exported lines to resume from, so the temporary files are not needed.
             let _ = (remove(&self.partial), remove(&self.run_path));
             let path = self.path.display();
             return Err(Failure::other(format!(
@@ -162,7 +174,8 @@ impl ExportFile {
         rename().map_err(Failure::io(format!("write {}", self.path.display())))
     }
 
-    /// Writes the saved lines to `path` as records, durably.
+    /// Converts the lines in `NAME.partial` to records, writes them to `path`, and syncs that file
+    /// to disk.
     fn convert(
         &self,
         mut conversion: Conversion<'_>,
@@ -188,7 +201,8 @@ impl ExportFile {
     }
 }
 
-/// Opens the file of the run and locks it.
+/// Opens or creates the run file (`NAME.partial.run`) at `path`, and locks it exclusively. Fails if
+/// another export holds the lock.
 fn lock(path: &Path) -> Result<File, Failure> {
     let doing = || Failure::io(format!("write {}", path.display()));
     loop {
@@ -202,7 +216,8 @@ fn lock(path: &Path) -> Result<File, Failure> {
             .map_err(doing())?;
 
         match file.try_lock() {
-            // An export that finished meanwhile has removed the file.
+            // Another export has finished and removed the file since it was opened here, so create
+            // it again.
             Ok(()) if !path.exists() => {}
             Ok(()) => return Ok(file),
             Err(TryLockError::WouldBlock) => {
@@ -217,7 +232,8 @@ fn lock(path: &Path) -> Result<File, Failure> {
     }
 }
 
-/// The run that wrote the existing lines, if it has the same source and selection.
+/// Reads the description of the interrupted export from the run file `file`. Fails if the
+/// description is invalid, or if its source and selection differ from `subject`.
 fn same_run(file: &mut File, partial: &Path, subject: &ExportSource) -> Result<Run, Failure> {
     let mut text = String::new();
     file.read_to_string(&mut text)
@@ -279,7 +295,8 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// A rename is durable only once its directory is synced.
+/// Syncs the directory that contains `path`, which makes a rename durable. Does nothing on systems
+/// other than Unix.
 fn sync_directory_of(path: &Path) -> io::Result<()> {
     let directory = path
         .parent()
@@ -291,7 +308,8 @@ fn sync_directory_of(path: &Path) -> io::Result<()> {
     }
 }
 
-/// The intact part of an interrupted export.
+/// The valid prefix of an interrupted export's file: its length in bytes and in lines, and its last
+/// item.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct IntactPart {
     bytes: u64,
@@ -299,7 +317,8 @@ struct IntactPart {
     last: Option<Line>,
 }
 
-/// Reads up to the first truncated line: one that does not end in a line feed or is not an item.
+/// Reads an interrupted export up to the first damaged line, and returns the extent of the valid
+/// part. A line is damaged if it lacks the final line feed or cannot be parsed as an item.
 fn complete_lines(reader: &mut dyn BufRead) -> io::Result<IntactPart> {
     let mut text = Vec::new();
     let mut whole = IntactPart::default();

@@ -1,4 +1,5 @@
-//! `export`: a bucket in the lossless form, or as ordinary records.
+//! `export`: writes a bucket's items as lossless JSON lines, or as ordinary JSON, CSV or TSV
+//! records.
 
 mod conversion;
 mod file;
@@ -18,28 +19,30 @@ use std::path::{Path, PathBuf};
 
 /// Export a bucket, or some partitions, as JSON, CSV or TSV
 ///
-/// By default the form is lossless. Each line is an item: {"pk":…,"sk":…,"v":[BASE64 or null,…]},
-/// in the order of the keys, with all concurrent values.
+/// The default format is lossless. Each line is an item: {"pk":…,"sk":…,"v":[BASE64 or null,…]}, in
+/// key order, with all concurrent values.
 ///
-/// --format writes records for jq and spreadsheets instead: only the values, without times of
-/// expiry. An item that is not one JSON object is an error. A table has a column for every field,
-/// with nothing for null and JSON for nested values. All forms are UTF-8.
+/// --format writes records for jq and spreadsheets instead: only the values, without expiry times.
+/// An item whose value is not a single JSON object is an error. CSV and TSV have a column for every
+/// field, with an empty cell for null and JSON for nested values. All formats are UTF-8.
 ///
 /// With --file NAME, the export is written to NAME.partial and renamed when it is complete.
 /// NAME.partial.run records its source. An interrupted export resumes when the same command is run
-/// again. With another bucket, server or selection it is refused, so that no file mixes two
-/// exports. Items that were exported before the interruption are not read again: --restart starts
-/// over.
+/// again. Resuming with a different bucket, server or selection is rejected, so that a file never
+/// mixes two exports. Items that were exported before the interruption are not read again; use
+/// --restart to start over.
 ///
-/// An existing NAME must be a regular file, or a symbolic link to one. It keeps its mode.
+/// An existing NAME must be a regular file, or a symbolic link to a regular file. Its permissions
+/// are preserved.
 #[derive(Debug, Args)]
 pub(crate) struct Export {
     /// Only these partitions
     pk: Vec<String>,
-    /// Only partitions whose key begins with this
+    /// Only partitions whose key begins with this prefix
     #[arg(short, long, value_name = "TEXT", conflicts_with = "pk", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     prefix: Option<String>,
-    /// Include deleted items (only of partitions with at least one value: K2V lists no others)
+    /// Include deleted items (only in partitions with at least one value, because K2V does not list
+    /// other partitions)
     #[arg(short, long)]
     tombstones: bool,
     /// Write into this file instead of the standard output
@@ -52,7 +55,7 @@ pub(crate) struct Export {
     records: RecordOptions,
 }
 
-/// Where the lines go.
+/// A callback that receives each exported item and writes it to the output.
 type Sink<'a> = dyn FnMut(&Line) -> Result<(), Failure> + 'a;
 
 impl Export {
@@ -108,7 +111,8 @@ impl Export {
         let last = file.last.take();
         let conversion = Conversion::new(&self.records);
         let mut sink = |line: &Line| {
-            // An item that is no record is not kept, so the export can resume once it is corrected.
+            // Check the conversion before saving the line. An item that cannot be converted is then
+            // not saved, and a resumed export reads it again after the user has corrected it.
             if let Some(conversion) = &conversion {
                 conversion.record(line)?;
             }
@@ -146,7 +150,7 @@ impl Export {
         Ok(session.terminal.counter())
     }
 
-    /// The requested partitions, sorted and without duplicates.
+    /// Returns the partition keys given as arguments, sorted and without duplicates.
     fn partitions(&self) -> Vec<String> {
         let mut keys = self.pk.clone();
         keys.sort();
@@ -154,7 +158,9 @@ impl Export {
         keys
     }
 
-    /// Exports the items after the line `last`.
+    /// Passes the selected items to `sink` in key order, and returns how many were exported. To
+    /// resume an interrupted export, `last` is the last item already written, and only later items
+    /// are exported.
     async fn export(
         &self,
         terminal: Terminal,
@@ -209,14 +215,15 @@ impl Export {
             items = items.tombstones();
         }
         if let Some(last) = last.filter(|line| line.pk == pk) {
-            // The smallest key that is greater than the last one.
+            // Appending a zero byte gives the smallest key that is greater than the last exported
+            // key.
             items = items.start(format!("{}\0", last.sk));
         }
 
         let mut exported = 0;
         while let Some(entry) = items.try_next().await? {
-            // Tokens are omitted: they are useless elsewhere, and without them equal buckets give
-            // equal exports.
+            // Omit causality tokens: they are useless in another bucket, and without them equal
+            // buckets give identical exports.
             sink(&Line {
                 ct: None,
                 ..Line::new(pk, entry)

@@ -1,4 +1,5 @@
-//! The commands that errors suggest: the user's own, changed so that it reads the file.
+//! Builds the commands that import errors suggest. Each suggestion is the user's own command line,
+//! changed so that it can read the file.
 
 use super::{Existing, Import};
 use crate::connection::ConnectionOptions;
@@ -12,33 +13,41 @@ use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::path::Path;
 
-/// For how many arrays of a JSON object a command is shown.
+/// If the input is a JSON object that contains arrays, the maximum number of arrays for which an
+/// import command is suggested.
 const ARRAYS_LISTED_MAX: usize = 5;
 
-/// How many existing partitions a suggested name is compared with.
+/// The maximum number of existing partition keys that are listed in order to suggest an unused
+/// partition name.
 const PARTITIONS_COMPARED_MAX: usize = 10_000;
 
 const JQ_ROUNDS: &str = "Before version 1.7, jq rounds numbers of more than 15 digits.";
 
-/// What the bucket holds of the file already.
+/// What part of the file was imported before an error. Determines whether a suggested command that
+/// reads the file differently could conflict with items already in the bucket.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Imported {
     Nothing,
-    /// Records that another encoding would read the same.
+    /// Only ASCII records were imported, so reading the file with another encoding would give the
+    /// same items.
     Ascii,
     OtherText,
 }
 
-/// A command of `import`, from which others are derived.
+/// The user's `import` command line, from which corrected command lines are derived for error
+/// hints.
 #[derive(Clone)]
 pub(super) struct Advice {
     import: Import,
-    /// Without them, a suggested command would write to another bucket.
+    /// The connection options that the user gave. Suggested commands repeat them, because they
+    /// could otherwise write to a different bucket.
     connection: ConnectionOptions,
     encoding: TextEncoding,
-    /// The commands through which the file is piped.
+    /// Shell commands, such as `gunzip -c`, through which the suggested command pipes the file
+    /// before importing it.
     filters: Vec<String>,
-    /// Existing partitions, which no command may suggest as a place apart.
+    /// The keys of existing partitions, which must not be suggested as a new partition to import
+    /// into.
     taken: BTreeSet<String>,
 }
 
@@ -57,16 +66,18 @@ impl Advice {
         Self { encoding, ..self }
     }
 
-    /// Learns which of the names that a command might suggest for another partition are in use.
+    /// Lists the existing partitions whose keys start with the target partition's name and a dash,
+    /// so that suggested partition names can avoid them.
     pub(super) async fn avoid_partitions_of(&mut self, bucket: &Bucket) {
         let similar = bucket.partitions().prefix(format!("{}-", self.partition()));
         let names = similar.map_ok(|partition| partition.partition_key);
         let taken = names.take(PARTITIONS_COMPARED_MAX).try_collect().await;
-        // A failure of this listing must not hide the fault of the file.
+        // Ignore a failure of this listing, so that it does not hide the error in the file.
         self.taken = taken.unwrap_or_default();
     }
 
-    /// The commands that avoid a fault, if there are any.
+    /// Returns a hint with commands that would avoid the input error `fault`, or `None` if there is
+    /// nothing to suggest. `imported` says what has already been imported from the file.
     pub(super) fn remedy(&self, fault: &Fault, imported: Imported) -> Option<String> {
         let has_items = imported != Imported::Nothing;
         Some(match fault {
@@ -109,13 +120,14 @@ impl Advice {
         })
     }
 
-    /// The command that goes on after invalid records.
+    /// Returns a hint that suggests the same command with `--skip-errors`.
     pub(super) fn skipping(&self) -> String {
         self.changed(|import| import.skip_errors = true)
             .offer("Correct the line, or skip what is invalid")
     }
 
-    /// With the numbers of the records as their sort keys.
+    /// Returns a variant of the command that uses row numbers as sort keys (`--sk-row-number`), in
+    /// a single partition.
     pub(super) fn numbered(&self) -> Self {
         let partition = self.partition();
         self.changed(|import| {
@@ -133,7 +145,7 @@ impl Advice {
         })
     }
 
-    /// A sentence, and below it the command.
+    /// Formats a hint: the sentence `purpose`, followed by this command on an indented line.
     pub(super) fn offer(&self, purpose: &str) -> String {
         let input = match self.import.file.as_str() {
             "-" => " (pipe the same input into it)",
@@ -142,15 +154,20 @@ impl Advice {
         format!("{purpose}{input}:\n  {}", self.command())
     }
 
-    /// The same for a command that reads the earlier records differently, or gives them other
-    /// numbers. If the bucket `has_items` of the first reading, it must not collide with those.
+    /// Like `offer`, but for a command that would parse or number the already imported records
+    /// differently.
+    ///
+    /// If `has_items` is set, the bucket contains items from the first attempt. The suggested
+    /// command then imports into an unused partition, or uses `--existing replace` if the partition
+    /// keys come from the records.
     fn offer_rereading(&self, purpose: &str, has_items: bool) -> String {
         if !has_items {
             return self.offer(purpose);
         }
 
         let Some(partition) = &self.import.records.pk else {
-            // The records choose their partitions, so there is no way around the earlier ones.
+            // The partition keys come from the records, so another partition cannot be suggested.
+            // Overwrite the earlier items instead.
             let replacing = self.changed(|import| import.existing = Some(Existing::Replace));
             return replacing.offer(&format!(
                 "{purpose} (this replaces every item that has a key of the file, because the \
@@ -159,7 +176,8 @@ impl Advice {
         };
         let apart = self.changed(|import| {
             import.records.pk = Some(self.unused(partition));
-            // Repeated keys still need a merge, but nothing may overwrite another partition.
+            // Keep `--existing merge`, which repeated keys still need. Drop `--existing replace`,
+            // so that the command cannot overwrite data in the other partition.
             import.existing.take_if(|how| *how == Existing::Replace);
         });
         apart.offer(&format!(
@@ -174,7 +192,7 @@ impl Advice {
                 "Most of it is UTF-8, which another encoding would garble. If that is only chance,"
             }
             TextEncoding::Known(_) if self.import.encoding.is_some() => "If --encoding is wrong,",
-            // A byte order mark leaves no doubt.
+            // The encoding came from a byte order mark, so there is no other encoding to suggest.
             TextEncoding::Known(_) => return None,
         };
         let purpose = format!(
@@ -196,7 +214,8 @@ impl Advice {
     }
 
     fn for_single_name(&self, has_items: bool) -> String {
-        // Only with one of these options can an earlier row have lost its quotes.
+        // Earlier rows can only have been parsed with CSV quoting, and so have lost their quotes,
+        // if one of these options was given.
         let records = &self.import.records;
         let is_quoted = records.format.is_some() || records.delimiter.is_some();
         [
@@ -257,13 +276,15 @@ impl Advice {
     }
 
     fn for_numbers(&self, has_items: bool) -> String {
-        // No option that was meant for the other keys may overwrite or merge under these.
+        // Drop `--existing`: the user chose it for different keys, and it must not overwrite or
+        // merge items under the row numbers.
         let numbered = self.numbered().changed(|import| import.existing = None);
         if !has_items {
             return numbered.offer("To number the records instead");
         }
 
-        // In the same partition, the records so far would be there twice.
+        // Suggest another partition, because the same partition would contain the already imported
+        // records twice.
         let mut partition = format!("{}-rows", self.partition());
         if self.taken.contains(&partition) {
             partition = self.unused(&partition);
@@ -273,7 +294,8 @@ impl Advice {
             .offer("To number the records instead, apart from those that are imported already")
     }
 
-    /// The partition that the user has named, or else one that is named after the file.
+    /// Returns the partition key for suggested commands: the value of `--pk`, or else the file name
+    /// without its extension (`records` for the standard input).
     fn partition(&self) -> String {
         let path = &self.import.file;
         let stem = Path::new(path).file_stem().filter(|_| path != "-");
@@ -281,7 +303,8 @@ impl Advice {
         self.import.records.pk.clone().unwrap_or(stem.into_owned())
     }
 
-    /// The first of `NAME-2`, `NAME-3` and so on that is not taken.
+    /// Returns the first of `NAME-2`, `NAME-3` and so on that is not the key of an existing
+    /// partition.
     fn unused(&self, name: &str) -> String {
         let mut number = 2;
         while self.taken.contains(&format!("{name}-{number}")) {
@@ -299,7 +322,7 @@ impl Advice {
     fn in_format(&self, format: RecordFormat) -> Self {
         self.changed(|import| {
             import.records.format = Some(format);
-            // Only CSV takes one.
+            // `--delimiter` is only valid with CSV.
             import
                 .records
                 .delimiter
@@ -317,7 +340,8 @@ impl Advice {
         piped
     }
 
-    /// For a filter that understands only UTF-8.
+    /// Returns a variant of the command that pipes the file through `filter`, a shell command that
+    /// needs UTF-8. Inserts `iconv` before the filter if the file has another encoding.
     fn piped_as_text(&self, filter: &str) -> Self {
         match self.encoding {
             TextEncoding::Known(encoding) if encoding != UTF_8 => self
@@ -350,9 +374,10 @@ impl Advice {
         format!("{} | k2v-cli import{options}", commands.join(" | "))
     }
 
-    /// The options, each after a space.
+    /// Formats the options of the command as shell text, each preceded by a space. A secret is
+    /// replaced by the placeholder `SECRET`.
     fn options(&self) -> String {
-        // Without `..`, a new option cannot be forgotten here.
+        // Destructure without `..`, so that adding an option causes a compile error here.
         let Import {
             file: _,
             existing,
@@ -412,7 +437,7 @@ fn name_of(value: &impl ValueEnum) -> Option<String> {
     Some(value.to_possible_value()?.get_name().to_owned())
 }
 
-/// The step of a `jq` program that selects a field.
+/// Returns the `jq` expression that selects the field `name`, such as `.name` or `."first name"`.
 fn jq_step(name: &str) -> String {
     let is_word = |character: char| character.is_ascii_alphabetic() || character == '_';
     if !name.is_empty() && name.chars().all(is_word) {

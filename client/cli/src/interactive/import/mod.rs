@@ -1,4 +1,4 @@
-//! `import`: an export, or ordinary records, into a bucket.
+//! `import`: writes the items of an export, or ordinary CSV, TSV or JSON records, to a bucket.
 
 mod advice;
 mod seen_keys;
@@ -26,39 +26,40 @@ use std::io::{self, IsTerminal, Read};
 
 /// Import an export, or records from CSV, TSV or JSON
 ///
-/// In an export, each line is an item: {"pk":…,"sk":…,"v":[BASE64 or null,…]}. A key that occurs in
-/// several lines is imported once for each, in their order.
+/// In an export, each line is an item: {"pk":…,"sk":…,"v":[BASE64 or null,…]}. If a key occurs in
+/// several lines, each line is imported, in order.
 ///
-/// With --sk-field or --sk-row-number, the file holds records: CSV, TSV, JSON lines or a JSON
-/// array. Each is stored as a JSON object. A table's first row names the fields, and every cell
-/// stays text. Between tabs, a cell that begins with a quote needs --format tsv-plain or
-/// tsv-quoted. A record that repeats a key is invalid, unless --existing is merge.
+/// With --sk-field or --sk-row-number, the file contains records: CSV, TSV, JSON lines or a JSON
+/// array. Each record is stored as a JSON object. In CSV and TSV, the first row names the fields,
+/// and every cell is stored as text. In TSV, a cell that begins with a quote requires --format
+/// tsv-plain or tsv-quoted. A record that repeats a key is invalid, unless --existing is merge.
 ///
-/// Existing items are compared first and skipped if they are equal. So an import is idempotent, and
-/// an interrupted one resumes when it is run again.
+/// Existing items are compared first and skipped if they are equal. An import is therefore
+/// idempotent, and an interrupted import resumes when it is run again.
 ///
 /// Only acknowledged writes are counted as written. A line that is invalid, or that the server
-/// refuses, is reported and ends the import, or is skipped with --skip-errors; the exit code is 1
-/// in both cases. With `-o json` or `jsonl`, the output is a line {"skipped":LINE,…} for each such
-/// line and one with the counts. In a JSON array, "record" is the number of the skipped element.
+/// rejects, is reported and ends the import, or is skipped with --skip-errors; the exit code is 1
+/// in both cases. With `-o json` or `jsonl`, the output is a line {"skipped":LINE,…} for each
+/// skipped line, and a final line with the counts. For a JSON array, "record" is the number of the
+/// skipped element.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Import {
     /// The file; - is the standard input
     #[arg(default_value = "-")]
     file: String,
-    /// What to do with existing items that differ. Without this option, those that hold a value are
+    /// What to do with existing items that differ. Without this option, items that have a value are
     /// kept, and the exit code is 1
     #[arg(long, value_enum, value_name = "HOW")]
     existing: Option<Existing>,
-    /// Continue after invalid lines and after items that the server refuses
+    /// Continue after invalid lines and after items that the server rejects
     #[arg(long)]
     skip_errors: bool,
-    /// Only report what would be written. It checks the sizes of keys and values, but not the
-    /// permission to write, quotas or the limits on concurrent values
+    /// Only report what would be written. Checks the sizes of keys and values, but not write
+    /// permission, quotas or the limits on concurrent values
     #[arg(short = 'n', long)]
     dry_run: bool,
-    /// The file's encoding, such as windows-1252, shift_jis or utf-16le. A byte order mark outranks
-    /// it [default: utf-8]
+    /// The file's encoding, such as windows-1252, shift_jis or utf-16le. A byte order mark takes
+    /// precedence [default: utf-8]
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     encoding: Option<&'static Encoding>,
     #[command(flatten)]
@@ -71,23 +72,26 @@ fn encoding(name: &str) -> Result<&'static Encoding, &'static str> {
     )
 }
 
-/// How many numbers of skipped lines a message lists.
+/// The maximum number of skipped lines whose line numbers are listed in the final message.
 const LINES_LISTED_MAX: usize = 20;
 
-/// The hint for a line that is refused.
+/// The hint shown when the import stops at a line that the server rejects or would reject.
 const SKIP: &str = "`import --skip-errors` skips such lines and continues.";
 
-/// The hint for a fault that hides where the next record begins.
+/// The hint shown when the input cannot be read any further, for example because the start of the
+/// next record cannot be found.
 const REST_UNREAD: &str = "The rest of the input is not imported, even with --skip-errors.";
 
-/// The hint for items that differ from those in the bucket.
+/// The hint shown when items were not imported because the bucket already has different values for
+/// them.
 const KEPT: &str = "Start the import again with --existing replace, missing, keep or merge.";
 
-/// The same for numbered records, whose keys are those of any other file.
+/// Replaces the `KEPT` hint with `--sk-row-number`, where the likely cause is that a different file
+/// was imported with the same row numbers.
 const KEPT_NUMBERS: &str = "The numbers of every file begin at 1, so another file needs another partition. \
     For a newer version of the same file, add --existing replace.";
 
-/// The hint for a file that is not found.
+/// The hint shown when the input file does not exist.
 const NOT_FOUND: &str = "If k2v-cli runs in a container, it sees only the container's files. \
     Pass the file as the standard input instead: `k2v-cli import < FILE`.";
 
@@ -99,31 +103,36 @@ struct Run<'a> {
     bucket: Bucket,
     bar: ProgressBar,
     writer: Writer,
-    /// Only in a dry run, and if the server states them.
+    /// The server's size limits for items. Set only in a dry run, and only if the server reports
+    /// its limits.
     limits: Option<ItemLimits>,
-    /// `None` if keys may repeat.
+    /// The keys read so far, used to reject duplicates. `None` if keys need not be checked for
+    /// duplicates.
     seen: Option<SeenKeys>,
     group: Group,
-    /// The places of the group that was applied last. The writer numbers its items by their index.
+    /// The input positions of the items in the most recently applied group. `writer` identifies an
+    /// item by its index in this list.
     places: Vec<Place>,
-    /// Whether all valid records so far are ASCII.
+    /// Whether the values of all valid records read so far are ASCII.
     is_ascii: bool,
     tally: Tally,
     skipped: Skipped,
 }
 
-/// The lines that were skipped. There may be millions.
+/// A summary of the input lines that were skipped. Keeps only a count and the first few positions,
+/// because there may be millions.
 #[derive(Default)]
 struct Skipped {
     count: u64,
-    /// The first few, in their order.
+    /// The positions of the first `LINES_LISTED_MAX` skipped lines, in input order.
     listed: Vec<Place>,
     first_fault: Option<Fault>,
 }
 
 impl Skipped {
     fn add(&mut self, place: Place) {
-        // The server's refusals arrive after the faults of later lines.
+        // Keep the list sorted, because the server may reject a line after later lines were already
+        // skipped as invalid.
         self.count += 1;
         self.listed.push(place);
         self.listed.sort_by_key(|place| place.number());
@@ -173,7 +182,8 @@ impl Import {
         let source = Source::open(input, &self.records)
             .map_err(|error| self.unreadable(error, &advice, Imported::Nothing))?;
 
-        // A merge replaces nothing, and numbers do not repeat.
+        // Only `--sk-field` needs a duplicate check, because row numbers are unique. With
+        // `--existing merge`, duplicates are allowed because they overwrite nothing.
         let needs_distinct_keys =
             self.records.sk_field.is_some() && self.existing != Some(Existing::Merge);
         let on_refusal = if self.skip_errors {
@@ -245,7 +255,8 @@ impl Run<'_> {
         }
     }
 
-    /// Skips an invalid line, or ends the import after the lines before it.
+    /// Handles an invalid input line. With `--skip-errors`, reports and skips the line. Otherwise
+    /// imports the preceding lines that are still buffered, and returns an error with advice.
     async fn reject(&mut self, place: Place, fault: Fault) -> Result<(), Failure> {
         let message = format!("{place} {fault}");
         if self.skipped.first_fault.is_none() {
@@ -262,7 +273,8 @@ impl Run<'_> {
             let purpose = "If the file holds ordinary records, and is no export";
             hints.push(self.advice.numbered().offer(purpose));
         }
-        // Some faults are those of all records, of which skipping would leave none.
+        // If no record has been imported yet, these errors probably affect every record, so do not
+        // suggest `--skip-errors`.
         let is_general =
             matches!(fault, Fault::NoKey { .. } | Fault::Unclosed) && self.places.is_empty();
         if !is_general {
@@ -295,7 +307,8 @@ impl Run<'_> {
             }
         }
 
-        // A repeated key must be compared with the result of its earlier line.
+        // If the group already contains this key, apply the group first, so that this line is
+        // compared with the result of the earlier line.
         if self.group.is_full() || self.group.holds(&line) {
             self.apply().await?;
         }
@@ -305,7 +318,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Compares the group with the stored items, and writes those that differ.
+    /// Reads the stored items for the buffered group of lines, compares them, and writes the items
+    /// that need to change according to `--existing`. A dry run only counts the writes.
     async fn apply(&mut self) -> Result<(), Failure> {
         let Group { lines, places, .. } = std::mem::take(&mut self.group);
         if lines.is_empty() {
@@ -330,7 +344,8 @@ impl Run<'_> {
                         error,
                     };
                     if !self.import.skip_errors {
-                        // The import ends here, after the lines before this one.
+                        // The import ends at this line, so first send the writes for the preceding
+                        // lines.
                         self.flush().await?;
                     }
                     let refused = self.writer.refuse(refusal);
@@ -364,12 +379,14 @@ impl Run<'_> {
         flushed.map_err(|failure| self.explain(failure))
     }
 
-    /// The place of an item, by the number that the writer has for it.
+    /// Returns the input position of the item with index `number` in the most recently applied
+    /// group.
     fn place(&self, number: u64) -> Place {
         self.places[number as usize]
     }
 
-    /// Describes a refused item and the reason, as part of a sentence.
+    /// Formats an item that the server rejected, for an error message: its input position, its keys
+    /// and the error.
     fn describe(&self, refusal: &Refusal) -> String {
         format!(
             "{}, item {} / {}: {}",
@@ -394,7 +411,8 @@ impl Run<'_> {
         }
     }
 
-    /// Counts a line of a dry run as written, unless a value is too large for the server.
+    /// In a dry run, counts item `number` as written. If one of its values exceeds the server's
+    /// size limit, skips the item or fails instead, depending on `--skip-errors`.
     fn foresee(&mut self, number: u64, writes: &[BatchInsert]) -> Result<(), Failure> {
         let max = self
             .limits
@@ -472,7 +490,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Prints what was imported, and fails if anything was not.
+    /// Prints the final counts of the import. Returns an error if the import failed (`done`), if
+    /// lines were skipped, or if differing items were kept although `--existing` was not given.
     fn report(mut self, done: Result<(), Failure>) -> Result<(), Failure> {
         self.skip_refused()?;
         self.tally.written += self.writer.acknowledged;
@@ -519,7 +538,8 @@ impl Run<'_> {
     }
 }
 
-/// Opens the input, and returns its length if it is a file.
+/// Opens the file at `path`, or the standard input for `-`. Also returns the length in bytes if the
+/// input is a regular file.
 fn open(path: &str) -> Result<(Box<dyn Read>, Option<u64>), Failure> {
     if path == "-" {
         return Ok((Box::new(io::stdin()), None));
@@ -539,17 +559,18 @@ fn open(path: &str) -> Result<(Box<dyn Read>, Option<u64>), Failure> {
     Ok((Box::new(file), length))
 }
 
-/// How many items are compared at a time.
+/// The maximum number of items in a `Group`, which is compared with the bucket as one batch.
 const ITEMS_MAX: usize = 500;
 
-/// How many bytes of values are compared at a time.
+/// The total size of values at which a `Group` is full and is compared with the bucket.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Items with distinct keys.
+/// A batch of input items with distinct keys, which are compared with the bucket and written
+/// together.
 #[derive(Default)]
 struct Group {
     lines: Vec<Line>,
-    /// The place of each line.
+    /// The input position of each element of `lines`.
     places: Vec<Place>,
     keys: BTreeSet<(String, String)>,
     bytes: usize,
@@ -568,7 +589,8 @@ impl Group {
         self.places.push(place);
     }
 
-    /// Whether there is an item of the same key.
+    /// Returns whether the group already contains an item with the same partition key and sort key
+    /// as `line`.
     fn holds(&self, line: &Line) -> bool {
         self.keys.contains(&(line.pk.clone(), line.sk.clone()))
     }
@@ -578,38 +600,41 @@ impl Group {
     }
 }
 
-/// What to do with an existing item that differs.
+/// The values of `import --existing`: what to do if an item already exists and differs from the
+/// imported item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Existing {
-    /// Replace it with the imported item
+    /// Replace the existing item with the imported item
     Replace,
-    /// Replace it only if it is deleted
+    /// Replace the existing item only if it is deleted
     Missing,
-    /// Keep it unchanged, also if it is deleted
+    /// Keep the existing item unchanged, even if it is deleted
     Keep,
-    /// Add the imported values as concurrent ones, to resolve later; replace it if it is deleted
+    /// Add the imported values as concurrent values, to resolve later; replace a deleted item
     Merge,
 }
 
-/// The action for one item.
+/// What `import` does with one item, after comparing it with the stored item.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Plan {
-    /// These writes make the item equal to the wanted one.
+    /// Perform these writes to import the item.
     Write(Vec<BatchInsert>),
-    /// The item is already equal.
+    /// Write nothing, because the stored item already has the imported values.
     Unchanged,
-    /// The item differs, but [`Existing::Keep`] or [`Existing::Missing`] applies.
+    /// Write nothing although the stored item differs, because [`Existing::Keep`] or
+    /// [`Existing::Missing`] applies.
     Kept,
 }
 
-/// The number of items by outcome.
+/// The counts of imported items, by result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Tally {
-    /// Written, and acknowledged by the server.
+    /// Items that were written and acknowledged by the server. In a dry run, items that would be
+    /// written.
     written: u64,
-    /// Already equal.
+    /// Items that already had the imported values.
     unchanged: u64,
-    /// Different, but kept.
+    /// Items that differed from the imported values, but were left unchanged.
     kept: u64,
 }
 
@@ -619,7 +644,8 @@ impl Tally {
     }
 }
 
-/// Plans the writes that make an item equal to `wanted`.
+/// Decides which writes are needed to import `wanted`, given the stored item `held` (`None` if it
+/// does not exist) and the `--existing` policy.
 pub(crate) fn plan(wanted: &Line, held: Option<&Item>, existing: Existing) -> Plan {
     let goal = ValueSet::from_iter(wanted.timed_values());
     let have = ValueSet::of(held);

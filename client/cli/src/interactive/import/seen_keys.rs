@@ -1,10 +1,11 @@
-//! The keys that a file has had so far, to notice one that is repeated.
+//! The set of keys that an import has read so far, used to detect duplicate keys in the file.
 //!
-//! The bucket cannot tell: a dry run writes nothing, and an item may be from an earlier import. A
-//! set in memory would grow with the file. So this is a hash table in a temporary file. A resumed
-//! import reads its file from the start, and so builds the same set again.
+//! The bucket cannot be used for this, because a dry run writes nothing and an item may come from
+//! an earlier import. An in-memory set would grow with the file, so the set is a hash table in a
+//! temporary file. A resumed import reads its file from the start, and so builds the same set
+//! again.
 //!
-//! The low bits of a key's hash choose a page. A page is a row of slots, filled from its start:
+//! The low bits of a key's hash select a page. A page is an array of slots, filled from the start:
 //!
 //! ```text
 //! | hash: 16 bytes | line: 8 bytes |
@@ -14,17 +15,21 @@ use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use tempfile::SpooledTempFile;
 
-/// A larger table moves to the disk. This holds about 30,000 keys.
+/// The size up to which the hash table of keys stays in memory, enough for about 30,000 keys. A
+/// larger table is moved to a temporary file.
 const MEMORY_BYTES_MAX: usize = 1024 * 1024;
 
-/// A page of the operating system's cache.
+/// The size of one page of the hash table, chosen to match a page of the operating system's page
+/// cache.
 const PAGE_BYTES: usize = 4096;
 
-/// Two halves of a hash, and a line.
+/// One hash table entry: the low and high halves of a key's 128-bit hash, and the line number at
+/// which the key first occurred. All three are little-endian.
 type Slot = [[u8; 8]; 3];
 
 pub(super) struct SeenKeys {
-    /// Random, so that no file can be made to collide. By chance, 128 bits do not.
+    /// The hashers for the two halves of a key's 128-bit hash. They are randomly seeded, so that a
+    /// file cannot be crafted to cause collisions. Accidental collisions are negligible.
     hashers: [RandomState; 2],
     file: SpooledTempFile,
     /// The number of slots in use on each page. The number of pages is a power of two.
@@ -40,8 +45,9 @@ impl SeenKeys {
         }
     }
 
-    /// Adds a key, or returns the line on which it was first seen. In a JSON array, the number of
-    /// a record stands for its line.
+    /// Records that a key occurs on `line`, and returns `None`. If the key was already recorded,
+    /// returns the line of its first occurrence instead. For a JSON array, `line` is the number of
+    /// the element.
     pub(super) fn insert(&mut self, pk: &str, sk: &str, line: u64) -> io::Result<Option<u64>> {
         let [low, high] = self
             .hashers
@@ -57,13 +63,14 @@ impl SeenKeys {
             return Ok(Some(u64::from_le_bytes(*first)));
         }
 
-        // The read has ended at the first free slot.
+        // The read above left the file position at the page's first free slot.
         self.file.write_all(slot.as_flattened())?;
         self.lengths[page] += 1;
         Ok(None)
     }
 
-    /// Splits each page in two, by the next bit of the hashes.
+    /// Doubles the number of pages, splitting the slots of each page by the next bit of their
+    /// hashes.
     fn double(&mut self) -> io::Result<()> {
         let pages = self.lengths.len();
         self.lengths.resize(2 * pages, 0);

@@ -1,4 +1,5 @@
-//! The items of an import: the lines of an export, or records with the keys that the user names.
+//! Reads the items to import: either the lines of an export, or records whose keys are chosen by
+//! the user's options.
 
 use crate::failure::Failure;
 use crate::output::{Line, printable};
@@ -9,7 +10,8 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args};
 use k2v_client::Value;
 
-/// Keys sort as text, so a record's number is padded with zeros to this length.
+/// The width to which `--sk-row-number` pads row numbers with zeros, so that the keys, which sort
+/// as text, are in numeric order.
 const NUMBER_DIGITS: usize = 10;
 
 #[derive(Clone, Debug, Args)]
@@ -20,23 +22,23 @@ pub(super) struct RecordOptions {
     /// The partition key of all records
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pub(super) pk: Option<String>,
-    /// The field that holds a record's partition key, or a path as for --sk-field
+    /// The field that contains a record's partition key, or a path as for --sk-field
     #[arg(long, value_name = "FIELD")]
     pub(super) pk_field: Option<String>,
-    /// The field that holds a record's sort key, or a path to it, such as '_id.$oid'
+    /// The field that contains a record's sort key, or a path to it, such as '_id.$oid'
     #[arg(long, value_name = "FIELD")]
     pub(super) sk_field: Option<String>,
-    /// Take each record's number in the file as its sort key, from 0000000001
+    /// Use each record's number in the file as its sort key, starting at 0000000001
     #[arg(long)]
     pub(super) sk_row_number: bool,
-    /// The form of the file [default: jsonl if it begins with a brace, json with a bracket, or else
-    /// a table]
+    /// The format of the file [default: jsonl if it begins with a brace, json with a bracket,
+    /// otherwise CSV or TSV]
     #[arg(long, value_enum, requires = "sort")]
     pub(super) format: Option<RecordFormat>,
     /// The character between the cells of CSV [default: a comma, semicolon or |, whichever fits]
     #[arg(long, value_name = "CHARACTER", requires = "sort", value_parser = delimiter)]
     pub(super) delimiter: Option<u8>,
-    /// Fill up a row that is shorter than the header with empty cells
+    /// Pad rows that are shorter than the header with empty cells
     #[arg(long, requires = "sort")]
     pub(super) allow_short_rows: bool,
 }
@@ -80,7 +82,8 @@ pub(super) enum Source<'a> {
     Records {
         reader: RecordReader,
         options: &'a RecordOptions,
-        /// Invalid records count too, so that correcting one changes no other record's number.
+        /// The number of records read so far. Invalid records are counted too, so that correcting a
+        /// record does not renumber the later records.
         count: u64,
     },
 }
@@ -95,7 +98,8 @@ impl<'a> Source<'a> {
             format: options.format,
             delimiter: options.delimiter,
             allows_short_rows: options.allow_short_rows,
-            // They have no key, and no record's number depends on them.
+            // With `--sk-field`, blank lines can be skipped: they have no key, and no key depends
+            // on row numbers.
             skips_blank_lines: options.sk_field.is_some(),
             key_fields: fields.map(String::as_str).collect(),
         };
@@ -126,7 +130,8 @@ impl<'a> Source<'a> {
 
 fn parse(text: &[u8]) -> Result<Line, Fault> {
     let line: Line = serde_json::from_slice(text).map_err(|error| {
-        // The parser quotes the names of unknown fields as they are.
+        // Escape the message, because the parser copies the names of unknown fields from the input
+        // verbatim.
         let cause = printable(&error.to_string());
         format!("is not an exported item ({cause})")
     })?;

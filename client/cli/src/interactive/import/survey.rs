@@ -1,4 +1,5 @@
-//! What to say about a file that was given without keys, and is no export.
+//! Builds the error for an import without key options whose input is not an export. Inspects the
+//! start of the input to suggest commands that would import it.
 
 use super::advice::{Advice, Imported};
 use crate::encoding::without_mark;
@@ -9,9 +10,12 @@ use std::collections::BTreeSet;
 const OTHER_KEYS: &str = "`--sk-field FIELD` takes the sort key from any field that differs in each record, \
     and `--pk-field FIELD` the partition key.";
 
-/// Fails if the input holds records, with commands that import them.
+/// Checks that the input is an export, for an import without key options. If the start of the input
+/// looks like ordinary records instead, returns a usage error that suggests commands for importing
+/// them.
 pub(super) fn expect_export(input: &Input, advice: &Advice) -> Result<(), Failure> {
-    // An export may begin with damaged lines.
+    // Accept the input if any line near the start is an exported item, because an export may begin
+    // with damaged lines.
     if input.head().split(|byte| *byte == b'\n').any(is_exported) {
         return Ok(());
     }
@@ -49,13 +53,15 @@ fn is_exported(line: &[u8]) -> bool {
     })
 }
 
-/// A fault that keys alone would not get past, and the commands that do.
+/// A problem in the input that adding key options would not fix: its description, and a hint with
+/// commands that work around it.
 struct Obstacle {
     why: String,
     remedy: String,
 }
 
-/// Collects the valid records near the start of the input.
+/// Parses the start of the input, and appends the valid records to `records`. Returns an `Obstacle`
+/// at the first error for which a corrected command can be suggested.
 fn read_start(input: &Input, advice: &Advice, records: &mut Vec<Record>) -> Result<(), Obstacle> {
     let remedy_for = |error: &ReadError| advice.remedy(error.fault()?, Imported::Nothing);
     let check = |error: &ReadError| match remedy_for(error) {
@@ -74,7 +80,7 @@ fn read_start(input: &Input, advice: &Advice, records: &mut Vec<Record>) -> Resu
         match reader.read() {
             Ok(Some((_, record))) => records.push(record),
             Ok(None) => return Ok(()),
-            // It may be a line of an export that is longer than the preview.
+            // Ignore an unclosed object: it may be an export line that is longer than the preview.
             Err(ReadError::Invalid(_, Fault::Unclosed)) => {}
             Err(error @ ReadError::Invalid(..)) => check(&error)?,
             Err(error) => return check(&error),
@@ -82,7 +88,8 @@ fn read_start(input: &Input, advice: &Advice, records: &mut Vec<Record>) -> Resu
     }
 }
 
-/// The first field that gives each record a key of its own.
+/// Returns the path of the first field that has a different, valid key in every record, and so
+/// could serve as `--sk-field`.
 fn distinct_field(records: &[Record]) -> Option<String> {
     records.first()?.key_paths().into_iter().find(|path| {
         let mut seen = BTreeSet::new();
