@@ -1,19 +1,19 @@
-//! The bytes of an item, as they are stored and sent.
+//! The binary encoding of an item, which is used both on disk and between nodes.
 //!
 //! ```text
-//! item    = branches varint ‖ branch* ‖ (writer varint ‖ time varint)*   the latter are single overwritten dots
+//! item    = branches varint ‖ branch* ‖ (writer varint ‖ time varint)*   the pairs are single overwritten dots
 //! branch  = writer u64 LE ‖ seen varint ‖ siblings varint ‖ sibling*
 //! sibling = time varint ‖ value
 //! value   = 0                                          a tombstone
 //!         | 1 ‖ length varint ‖ bytes
 //!         | 2 ‖ length varint ‖ bytes ‖ expiry varint   bytes that expire
-//!         | 3 ‖ expiry varint                           the tombstone that they become
-//! expiry  = Unix milliseconds + 2^48 × the time to live in seconds, or 0 for a date
+//!         | 3 ‖ expiry varint                           the tombstone of an expired value
+//! expiry  = Unix milliseconds + 2^48 × the time to live in seconds, or 0 for an absolute time
 //!         + 2^80 × the milliseconds by which an untrusted clock was ahead, nearly always 0
 //! ```
 //!
 //! `seen` is encoded as 0 if it equals the newest sibling's time, as in nearly every item.
-//! Otherwise it is larger than that time.
+//! Otherwise `seen` is larger than that time.
 
 use super::Dot;
 use super::item::{Branch, Item, Sibling};
@@ -78,24 +78,26 @@ impl<'a> Item<'a> {
         postcard::to_slice(self, bytes).expect("the buffer is as long as the item");
     }
 
-    /// The length of the encoding, computed without copying values.
+    /// Returns the length of the encoded item in bytes, without copying the values.
     pub fn encoded_bytes(&self) -> usize {
         postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default())
             .expect("an item is made of what postcard knows")
     }
 
-    /// An upper bound on the encoding of `values` siblings with `bytes` bytes in total, and as many
-    /// writer ids as a token can name.
+    /// Returns an upper bound on the encoded size of an item that has `values` siblings, whose
+    /// values have `bytes` bytes in total. The bound assumes as many writer ids as a causality
+    /// token can contain.
     pub const fn encoded_bytes_max(values: u64, bytes: u64) -> u64 {
-        // Numbers of 64 bits take up to 10 bytes each, a length 5 and an expiry 19. Writer ids take
-        // 8, and a value's kind takes 1.
+        // A 64-bit varint takes up to 10 bytes, a length up to 5 and an expiry up to 19. A writer
+        // id takes 8 bytes, and a value's kind takes 1.
         const WRITER: u64 = 8 + 10 + 10;
         const SIBLING: u64 = 10 + 1 + 5 + 19;
         let siblings = values.saturating_mul(SIBLING).saturating_add(bytes);
         siblings.saturating_add(10 + TOKEN_WRITERS_MAX as u64 * WRITER)
     }
 
-    /// Decodes an item, borrowing its values; `None` if the bytes are malformed.
+    /// Decodes an item that borrows its values from `bytes`. Returns `None` if the bytes are
+    /// malformed.
     pub fn decode(bytes: &'a [u8]) -> Option<Item<'a>> {
         let (branches, mut rest) = postcard::take_from_bytes::<Vec<Branch<'a>>>(bytes).ok()?;
         let mut item = Item {
@@ -106,7 +108,7 @@ impl<'a> Item<'a> {
             return None;
         }
 
-        // The overwritten dots ascend, and no branch covers them.
+        // The overwritten dots must be sorted, and must not be covered by a branch.
         while !rest.is_empty() {
             let ((writer, time), after) = postcard::take_from_bytes(rest).ok()?;
             rest = after;

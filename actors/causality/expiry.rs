@@ -1,5 +1,5 @@
-//! Values that end. An expired value is its own tombstone: it keeps its dot, so no message
-//! announces the deletion, and tokens stay valid.
+//! Expiry of values. An expired value becomes a tombstone with the same dot, so replicas need no
+//! message to agree on the deletion, and causality tokens stay valid.
 
 use super::item::{Item, Value};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -7,27 +7,33 @@ use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::{ClusterTime, TimeUnknown};
 use troupe_base::limits::{CLOCK_JUMP_MS_MIN, CLOCK_OFF_MS, EXPIRY_UNIX_MS_MAX};
 
-/// The low bits of an encoded [`Expiry`], which hold its millisecond.
+/// The number of low bits in an encoded [`Expiry`] that contain the expiry time in Unix
+/// milliseconds.
 const MOMENT_BITS: u32 = 48;
 const _: () = assert!(EXPIRY_UNIX_MS_MAX < 1 << MOMENT_BITS);
 
-/// The time to live follows the moment, and the untrusted milliseconds begin at this bit.
+/// The bit at which `untrusted_ms` starts in an encoded [`Expiry`]. The bits below contain the
+/// expiry time and the 32-bit time to live.
 const UNTRUSTED_SHIFT: u32 = MOMENT_BITS + u32::BITS;
 
-/// The first millisecond in which a value no longer exists, counted from the Unix epoch.
+/// The time at which a value expires: the first millisecond, counted from the Unix epoch, in which
+/// the value no longer exists.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Expiry {
     unix_ms: u64,
-    /// [`ClusterTime::untrusted_ms`] when the value's time to live began. By the earliest time, the
-    /// value has lived for that time so much sooner. At most `unix_ms`.
+    /// The value of [`ClusterTime::untrusted_ms`] when the time to live started: how far the start
+    /// was ahead of the cluster's earliest time because of an untrusted clock. Measured by the
+    /// earliest time, the time to live therefore ends this much before `unix_ms`. At most
+    /// `unix_ms`.
     untrusted_ms: u64,
-    /// The time to live in seconds, rounded up. Zero if the client has named the moment itself, or
-    /// has asked for more than the 136 years that fit.
+    /// The time to live in seconds, rounded up. Zero if the client gave an absolute expiry time, or
+    /// a time to live above the 136 years that fit into this field.
     ttl_s: u32,
 }
 
 impl Expiry {
-    /// `None` above [`EXPIRY_UNIX_MS_MAX`].
+    /// Creates an expiry at the absolute time `unix_ms`. Returns `None` if that is after
+    /// [`EXPIRY_UNIX_MS_MAX`].
     pub fn at_ms(unix_ms: u64) -> Option<Expiry> {
         (unix_ms <= EXPIRY_UNIX_MS_MAX).then_some(Expiry {
             unix_ms,
@@ -36,8 +42,11 @@ impl Expiry {
         })
     }
 
-    /// The moment at which `ttl_ms` have certainly passed. `None` above [`EXPIRY_UNIX_MS_MAX`], or
-    /// if the time is unknown.
+    /// Creates an expiry for a time to live of `ttl_ms`. The time to live starts at `now.latest`,
+    /// the upper bound of the cluster time, so that the value does not expire early.
+    ///
+    /// Returns `None` if the result is after [`EXPIRY_UNIX_MS_MAX`], or if the cluster time is
+    /// unknown.
     pub fn after(now: ClusterTime, ttl_ms: u64) -> Option<Expiry> {
         let start = now.latest.ok()?;
         let expiry = Expiry::at_ms(start.0.checked_add(ttl_ms)?)?;
@@ -48,25 +57,28 @@ impl Expiry {
         })
     }
 
-    /// The same time to live from `now` on, if its start is dated in the future.
+    /// Returns an expiry with the same time to live, but starting at `now`. Returns `None` unless
+    /// this expiry is a time to live whose start is more than [`CLOCK_OFF_MS`] after `now`.
     fn restarted(self, now: WallMs) -> Option<Expiry> {
         let restarted = Expiry::after(now.into(), u64::from(self.ttl_s) * 1000)?;
         let starts_ahead = restarted.unix_ms + CLOCK_OFF_MS < self.unix_ms;
         (self.ttl_s > 0 && starts_ahead).then_some(restarted)
     }
 
-    /// Whether it is a time to live that began more than [`CLOCK_OFF_MS`] before `now`.
+    /// Returns whether this expiry was given as a time to live that started more than
+    /// [`CLOCK_OFF_MS`] before `now`.
     pub fn began_long_before(self, now: WallMs) -> bool {
         let start_ms = self.unix_ms.saturating_sub(u64::from(self.ttl_s) * 1000);
         self.ttl_s > 0 && start_ms + CLOCK_OFF_MS < now.0
     }
 
-    /// Milliseconds since the Unix epoch.
+    /// Returns the expiry time in milliseconds since the Unix epoch.
     pub fn unix_ms(self) -> u64 {
         self.unix_ms
     }
 
-    /// The moment alone, as the schedule of deletions keeps it.
+    /// Returns a copy that contains only the expiry time, without the time to live and the
+    /// untrusted clock offset. The store's schedule of deletions uses this form.
     #[must_use]
     pub fn scheduled(self) -> Expiry {
         Expiry {
@@ -76,23 +88,28 @@ impl Expiry {
         }
     }
 
-    /// The moment at which the value ends.
+    /// Returns the wall-clock time at which the value expires.
     pub fn moment(self) -> WallMs {
         WallMs(self.unix_ms)
     }
 
-    /// How long the value is still shown; zero if it is hidden.
+    /// Returns the milliseconds for which reads still return the value. Returns zero if the value
+    /// has expired and is hidden from reads.
     pub fn left_ms(self, time: ClusterTime) -> u64 {
         self.moment()
             .0
             .saturating_sub(self.certainly_reached(time).0)
     }
 
-    /// The time that has come for this value whichever of the clocks is right. If its time to live
-    /// began at the later of two times, as after a clock was set back, both must have advanced by
-    /// it.
+    /// Returns the time to compare this expiry with: a time that has been reached no matter which
+    /// of the cluster's clocks is right.
+    ///
+    /// This is normally `time.earliest`. If the clocks disagreed when the time to live started, for
+    /// example because one had moved backwards, then both the earliest and the latest time must
+    /// advance by the time to live before the value expires.
     fn certainly_reached(self, time: ClusterTime) -> WallMs {
-        // Without a jump, the latest time is ahead only by the transit of the clocks.
+        // Unless a clock has jumped, `latest` is ahead of `earliest` only by the network delay of
+        // the clock readings.
         let after_jump = time
             .latest
             .ok()
@@ -101,7 +118,7 @@ impl Expiry {
             .min(after_jump.unwrap_or(time.earliest))
     }
 
-    /// Whether the value has ended at `now`.
+    /// Returns whether the expiry time is at or before `now`.
     pub fn is_due(self, now: WallMs) -> bool {
         self.moment() <= now
     }
@@ -135,8 +152,9 @@ fn unpack(packed: u128) -> Option<Expiry> {
 }
 
 impl Value<'_> {
-    /// Merges another replica's copy of the same dot. The copies differ only if one has expired, or
-    /// has had its time to live restarted. The earlier end wins.
+    /// Merges another replica's value for the same dot into this value. The two differ only if one
+    /// has expired, or if its time to live was restarted. The result has the earlier expiry, and is
+    /// expired if either value is.
     pub(super) fn join(&mut self, theirs: &Value<'_>) {
         let Some(own) = self.written_expiry_mut() else {
             return;
@@ -148,7 +166,7 @@ impl Value<'_> {
         }
     }
 
-    /// Whether `other` expires while this value still exists.
+    /// Returns whether `other` has an expiry, and this value expires later or never.
     pub(super) fn outlasts(&self, other: &Value<'_>) -> bool {
         other
             .expiry()
@@ -157,11 +175,12 @@ impl Value<'_> {
 }
 
 impl Item<'_> {
-    /// Turns the values that are due at `now` into tombstones, and returns whether there were any.
+    /// Replaces the values that have expired at `now` with tombstones. Returns whether any value
+    /// was replaced.
     ///
-    /// A tombstone wins every merge with its value. So a state that was expired only to be shown or
-    /// to decide a condition must not be stored or sent as a repair: deletion goes by
-    /// [`ClusterTime::deletes_upto`].
+    /// When replicas merge, such a tombstone always wins over the original value. So if an item was
+    /// expired only to serve a read or to evaluate a condition, it must not be stored or sent as a
+    /// repair. Permanent deletion uses the more conservative time [`ClusterTime::deletes_upto`].
     pub fn expire(&mut self, now: impl Into<ClusterTime>) -> bool {
         let now = now.into();
         let mut has_changed = false;
@@ -174,10 +193,12 @@ impl Item<'_> {
         has_changed
     }
 
-    /// Lets each time to live whose start is dated in the future start at `now`, and returns
-    /// whether there was any. The values keep their dots, so tokens and tags stay valid.
+    /// Restarts at `now` each time to live whose start lies in the future, as after a write with a
+    /// clock that was ahead. Returns whether any value changed. The values keep their dots, so
+    /// causality tokens and `ETag`s stay valid.
     ///
-    /// No merge undoes this. If `now` is before the true time, the values may end early.
+    /// A merge never undoes this, because the earlier expiry wins. If `now` is before the true
+    /// time, the values may expire early.
     pub fn restart_future_ttls(&mut self, now: WallMs) -> bool {
         let mut has_changed = false;
         for (_, value) in self.siblings_mut() {
@@ -192,7 +213,10 @@ impl Item<'_> {
         has_changed
     }
 
-    /// After [`Item::expire`]: fails if a value that is left may have expired at any time.
+    /// Checks that the item's remaining values have not expired. Call this after [`Item::expire`].
+    ///
+    /// Fails with [`TimeUnknown`] if the cluster time is unknown and a remaining value has an
+    /// expiry, because that value may have expired already.
     pub fn check_unexpired(&self, now: ClusterTime) -> Result<(), TimeUnknown> {
         match now.latest {
             Err(unknown) if self.next_expiry().is_some() => Err(unknown),
@@ -200,9 +224,11 @@ impl Item<'_> {
         }
     }
 
-    /// Discards the siblings that have certainly expired, as a write does. The context still covers
-    /// their dots, so they are dead at every replica that merges this state. A value that is only
-    /// hidden stays.
+    /// Removes the siblings that have expired by `now.agreed`, the time that a majority of the
+    /// nodes has reached, and the tombstones of expired values. Every write does this.
+    ///
+    /// The context still covers the removed dots, so every replica that merges this state drops
+    /// them too. A value that is hidden from reads but has not expired by `now.agreed` is kept.
     pub fn discard_expired(&mut self, now: ClusterTime) {
         self.discard(|value| match value {
             Value::Expiring(_, expiry) => expiry.is_due(now.agreed),
@@ -211,8 +237,8 @@ impl Item<'_> {
         });
     }
 
-    /// Discards the expiring values that `new` repeats and outlasts or equals. Reads show only
-    /// `new` in any case.
+    /// Removes the expiring values that have the same bytes as `new` and expire no later than
+    /// `new`. Reads would return only `new` in any case.
     pub fn discard_repeated(&mut self, new: &Value<'_>) {
         self.discard(|old| {
             old.expiry().is_some() && old.bytes() == new.bytes() && !old.outlasts(new)
@@ -227,14 +253,14 @@ impl Item<'_> {
         }
     }
 
-    /// The earliest expiry among the values; `None` if none expires.
+    /// Returns the earliest expiry among the item's values, or `None` if no value expires.
     pub fn next_expiry(&self) -> Option<Expiry> {
         self.siblings()
             .filter_map(|(_, value)| value.expiry())
             .min()
     }
 
-    /// How many siblings are tombstones of expired values.
+    /// Returns the number of siblings that are tombstones of expired values.
     pub fn expired_count(&self) -> usize {
         self.siblings()
             .filter(|(_, value)| matches!(value, Value::Expired(_)))

@@ -4,24 +4,26 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::WriterId;
 
-/// The value of one write. [`Value::bytes`] tells a value from a deletion.
+/// The value of one write, which may be a tombstone. Use [`Value::bytes`] to distinguish data from
+/// a deletion.
 ///
-/// A later format version adds a field as a further variant. So that the compiler finds each place
-/// that must keep such a field, change a value only through methods that match all variants.
+/// A later format version adds a field by adding a variant. Modify a value only through methods
+/// that match on all variants, so that the compiler finds each place that must preserve such a
+/// field.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Value<'a> {
     /// The item was deleted.
     Tombstone,
-    /// Opaque bytes, perhaps none.
+    /// Opaque bytes that never expire. They may be empty.
     Bytes(#[serde(borrow, with = "serde_bytes")] Cow<'a, [u8]>),
-    /// Opaque bytes until a time.
+    /// Opaque bytes that expire at the given time.
     Expiring(#[serde(borrow, with = "serde_bytes")] Cow<'a, [u8]>, Expiry),
-    /// The tombstone that [`Value::Expiring`] becomes at its time, under the same dot.
+    /// The tombstone that replaces a [`Value::Expiring`] when it expires. The dot stays the same.
     Expired(Expiry),
 }
 
 impl<'a> Value<'a> {
-    /// Bytes that last until `expiry`, or for ever.
+    /// Creates a value that expires at `expiry`, or never if `expiry` is `None`.
     pub fn until(bytes: Cow<'a, [u8]>, expiry: Option<Expiry>) -> Value<'a> {
         match expiry {
             Some(expiry) => Value::Expiring(bytes, expiry),
@@ -29,7 +31,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// A copy that owns its bytes.
+    /// Converts the value into one that owns its bytes.
     pub fn into_owned(self) -> Value<'static> {
         match self {
             Value::Tombstone => Value::Tombstone,
@@ -41,7 +43,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The same value, borrowing its bytes.
+    /// Returns a copy of the value that borrows its bytes from `self`.
     pub fn borrowed(&self) -> Value<'_> {
         match self {
             Value::Tombstone => Value::Tombstone,
@@ -51,7 +53,8 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The same value, but it lasts until `expiry`, or for ever. A tombstone stays as it is.
+    /// Returns the value with its expiry replaced by `expiry`, where `None` means that it never
+    /// expires. A tombstone is returned unchanged.
     #[must_use]
     pub fn with_expiry(self, expiry: Option<Expiry>) -> Value<'a> {
         match self {
@@ -60,7 +63,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The bytes; `None` for a tombstone.
+    /// Returns the value's bytes, or `None` for a tombstone.
     pub fn bytes(&self) -> Option<&[u8]> {
         match self {
             Value::Tombstone | Value::Expired(_) => None,
@@ -68,7 +71,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Like [`Value::bytes`], for replacing them.
+    /// Returns a mutable reference to the value's bytes, or `None` for a tombstone.
     pub fn bytes_mut(&mut self) -> Option<&mut Cow<'a, [u8]>> {
         match self {
             Value::Tombstone | Value::Expired(_) => None,
@@ -76,7 +79,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// When the bytes expire; `None` if they never do, and for a tombstone.
+    /// Returns when the value expires. Returns `None` if it never expires or is a tombstone.
     pub fn expiry(&self) -> Option<Expiry> {
         match self {
             Value::Expiring(_, expiry) => Some(*expiry),
@@ -84,7 +87,8 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// When the bytes expire, or when they did; `None` if the value was written without an expiry.
+    /// Returns the expiry that the value was written with, even if the value has already expired.
+    /// Returns `None` if the value was written without an expiry.
     pub(super) fn written_expiry_mut(&mut self) -> Option<&mut Expiry> {
         match self {
             Value::Expiring(_, expiry) | Value::Expired(expiry) => Some(expiry),
@@ -93,30 +97,31 @@ impl<'a> Value<'a> {
     }
 }
 
-/// A live value and the time of its dot.
+/// One of an item's current values (possibly a tombstone), with the time of its dot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Sibling<'a> {
-    /// The dot's time; its writer id is the branch's.
+    /// The time of the value's dot. The dot's writer id is that of the enclosing [`Branch`].
     pub time: u64,
     #[serde(borrow)]
     pub value: Value<'a>,
 }
 
-/// One writer id's part of an item. It covers every dot up to `seen`; the siblings are the live
-/// ones.
+/// The part of an item that belongs to one writer id: the current values that this writer id wrote,
+/// and the time up to which the item's context covers its dots.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Branch<'a> {
     /// The writer id that minted the dots.
     pub writer: WriterId,
-    /// Every dot of the writer id up to this time is a sibling here, was overwritten, or belongs to
-    /// another item. Never below the newest sibling's time.
+    /// The item's context entry for this writer id. Every dot of the writer id up to this time is
+    /// in `siblings`, was overwritten, or belongs to another item. Never below the newest sibling's
+    /// time.
     pub seen: u64,
-    /// Ascending by time.
+    /// The writer id's values that have not been overwritten, in ascending order of time.
     pub siblings: Vec<Sibling<'a>>,
 }
 
 impl<'a> Branch<'a> {
-    /// The time of the newest sibling; `None` without one.
+    /// Returns the time of the newest sibling, or `None` if the branch has no siblings.
     pub fn newest_time(&self) -> Option<u64> {
         self.siblings.last().map(|last| last.time)
     }
@@ -143,37 +148,40 @@ impl<'a> Branch<'a> {
     }
 }
 
-/// An item: its live values, and a context that determines which other dots are dead.
+/// The state of one key: its current values (siblings), and a causal context that records which
+/// writes the state has seen.
 ///
-/// A covered dot that is not a sibling is dead. A dot that is not covered is unknown. Stored states
-/// omit part of the context: see [`Item::strip`] and [`Item::fill`].
+/// A dot that the context covers but that is not a sibling is *dead*: the value was overwritten or
+/// discarded. A dot that is not covered is unknown. Stored states omit part of the context: see
+/// [`Item::strip`] and [`Item::fill`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Item<'a> {
-    /// Ascending by writer id, each writer id once.
+    /// One branch per writer id, sorted by writer id.
     pub(super) branches: Vec<Branch<'a>>,
-    /// Dots above their branch's `seen` that a write has overwritten before they arrived. Raising
-    /// `seen` would also declare the dots below them dead, which that write's client may not have
-    /// seen.
+    /// Individual dots that a write has overwritten before they reached this replica. Each is above
+    /// the `seen` time of its branch. Raising `seen` instead would also mark the earlier dots as
+    /// overwritten, although the writing client may not have seen them.
     pub(super) overwritten: BTreeSet<Dot>,
 }
 
 impl<'a> Item<'a> {
-    /// An item that was never written.
+    /// Returns the state of an item that was never written.
     pub fn empty() -> Item<'a> {
         Item::default()
     }
 
-    /// The branches, ascending by writer id.
+    /// Returns the item's branches, one per writer id, sorted by writer id.
     pub fn branches(&self) -> &[Branch<'a>] {
         &self.branches
     }
 
-    /// Whether it was never written.
+    /// Returns whether the item has neither values nor a context, like an item that was never
+    /// written.
     pub fn is_empty(&self) -> bool {
         self.branches.is_empty() && self.overwritten.is_empty()
     }
 
-    /// The writer ids that its context names, some perhaps twice.
+    /// Returns the writer ids in the item's context. A writer id may appear more than once.
     pub fn writers(&self) -> impl Iterator<Item = WriterId> {
         self.branches
             .iter()
@@ -181,7 +189,8 @@ impl<'a> Item<'a> {
             .chain(self.overwritten.iter().map(|dot| dot.writer))
     }
 
-    /// Whether its context covers `dot`, which is then a sibling, or dead.
+    /// Returns whether the item's context covers `dot`. A covered dot is either a current sibling
+    /// or has been overwritten.
     pub fn covers(&self, dot: Dot) -> bool {
         dot.time <= self.seen(dot.writer) || self.overwritten.contains(&dot)
     }
@@ -197,15 +206,17 @@ impl<'a> Item<'a> {
         self.branch(writer).map_or(0, |branch| branch.seen)
     }
 
-    /// The context of a causality token for this item: the newest live dot of each writer id. It
-    /// covers every value that a read returns, and omits writer ids without a live value.
+    /// Returns the context for this item's causality token: the dot of the newest sibling of each
+    /// writer id. The context covers every value that a read returns, and omits writer ids that
+    /// have no sibling.
     pub fn token_context(&self) -> Context {
         let newest = |branch: &Branch<'_>| Some((branch.writer, branch.newest_time()?));
         let pairs = self.branches.iter().filter_map(newest).collect();
         Context::from_ascending(pairs).expect("branches ascend by writer, each of them once")
     }
 
-    /// How many writer ids have a live value: as many as the item's token names.
+    /// Returns the number of writer ids that have at least one sibling. This is the number of
+    /// writer ids in the item's causality token.
     pub fn live_writer_count(&self) -> usize {
         self.branches
             .iter()
@@ -213,7 +224,7 @@ impl<'a> Item<'a> {
             .count()
     }
 
-    /// The writer ids whose live values differ from those in `old`.
+    /// Returns the writer ids of this item whose siblings have different dots than in `old`.
     pub fn writers_of_other_values(&self, old: &Item<'_>) -> impl Iterator<Item = WriterId> {
         self.branches
             .iter()
@@ -221,7 +232,7 @@ impl<'a> Item<'a> {
             .filter(move |writer| !self.times(*writer).eq(old.times(*writer)))
     }
 
-    /// The times of a writer id's live values.
+    /// Returns the dot times of the siblings that `writer` wrote.
     fn times(&self, writer: WriterId) -> impl Iterator<Item = u64> {
         self.branch(writer)
             .into_iter()
@@ -229,12 +240,14 @@ impl<'a> Item<'a> {
             .map(|sibling| sibling.time)
     }
 
-    /// Whether a reader who holds `context` has seen every live value.
+    /// Returns whether `context` covers every sibling, so that a reader with this context has seen
+    /// all current values.
     pub fn is_covered_by(&self, context: &Context) -> bool {
         self.siblings_not_covered_by(context).next().is_none()
     }
 
-    /// All live values, duplicates included, by writer id and time.
+    /// Returns all siblings with their dots, ordered by writer id and time. Tombstones and equal
+    /// values are included.
     pub fn siblings(&self) -> impl Iterator<Item = (Dot, &Value<'a>)> {
         self.branches.iter().flat_map(|branch| {
             branch.siblings.iter().map(|sibling| {
@@ -249,7 +262,8 @@ impl<'a> Item<'a> {
         })
     }
 
-    /// Like [`Item::siblings`], mutably, for splitting off and loading out-of-line values.
+    /// Like [`Item::siblings`], but returns mutable values. Used to split off and load values that
+    /// are stored out of line.
     pub fn siblings_mut(&mut self) -> impl Iterator<Item = (Dot, &mut Value<'a>)> {
         self.branches.iter_mut().flat_map(|branch| {
             let writer = branch.writer;
@@ -265,7 +279,8 @@ impl<'a> Item<'a> {
         })
     }
 
-    /// The live values that survive a write with `context`.
+    /// Returns the siblings that `context` does not cover. A write with that context would keep
+    /// them.
     pub fn siblings_not_covered_by(
         &self,
         context: &Context,
@@ -273,16 +288,18 @@ impl<'a> Item<'a> {
         self.siblings().filter(|(dot, _)| !context.covers(*dot))
     }
 
-    /// The siblings that a reader is shown. An expired value is left out beside one that exists, so
-    /// it makes no difference whether a write has discarded it.
+    /// Returns the siblings that are visible to a reader. Tombstones of expired values are omitted
+    /// if the item has any value that is not a tombstone, so the result is the same whether or not
+    /// a write has already discarded them.
     pub(super) fn shown_siblings(&self) -> impl Iterator<Item = (Dot, &Value<'a>)> {
         let is_tombstone = self.is_tombstone();
         self.siblings()
             .filter(move |(_, value)| is_tombstone || !matches!(value, Value::Expired(_)))
     }
 
-    /// The live values as a reader sees them, without duplicates, and without expired ones beside
-    /// one that exists. Of equal values, the one that lasts longest stands for all.
+    /// Returns the values that a read returns. Equal values are returned once, as the copy that
+    /// expires last. Tombstones of expired values are omitted if the item has any value that is not
+    /// a tombstone.
     pub fn values(&self) -> Vec<&Value<'a>> {
         if self.sibling_count() <= 1 {
             return self.siblings().map(|(_, value)| value).collect();
@@ -301,12 +318,12 @@ impl<'a> Item<'a> {
         values
     }
 
-    /// Whether every live value is a tombstone.
+    /// Returns whether all siblings are tombstones. This is also true for an item without siblings.
     pub fn is_tombstone(&self) -> bool {
         self.siblings().all(|(_, value)| value.bytes().is_none())
     }
 
-    /// How many values are alive, duplicates included.
+    /// Returns the number of siblings, including tombstones and equal values.
     pub fn sibling_count(&self) -> usize {
         self.branches
             .iter()
@@ -314,7 +331,7 @@ impl<'a> Item<'a> {
             .sum()
     }
 
-    /// The bytes of the values whose dots `is_counted` accepts.
+    /// Returns the total size in bytes of the values for whose dots `is_counted` returns true.
     pub fn value_bytes_of(&self, is_counted: impl Fn(Dot) -> bool) -> u64 {
         self.siblings()
             .filter(|(dot, _)| is_counted(*dot))
@@ -323,9 +340,11 @@ impl<'a> Item<'a> {
             .sum()
     }
 
-    /// Applies one client write: what `context` covers is discarded, `value` is added as `dot`.
+    /// Applies one client write: discards the values that `context` covers, and adds `value` as a
+    /// sibling with the version `dot`.
     ///
-    /// `dot.time` must exceed every time that its writer id ever minted, here or elsewhere.
+    /// `dot.time` must be greater than every time that its writer id has minted before, for this
+    /// item or any other.
     pub fn write(&mut self, dot: Dot, context: &Context, value: Value<'a>) {
         if let Some(only) = context.only_dot() {
             self.overwritten.insert(only);
@@ -359,7 +378,8 @@ impl<'a> Item<'a> {
         self.assert_invariants();
     }
 
-    /// An item that breaks one of these could be stored, but not decoded again.
+    /// Checks the item's invariants in debug builds. An item that violates them could be stored,
+    /// but not decoded again.
     fn assert_invariants(&self) {
         if !cfg!(debug_assertions) {
             return;
@@ -381,7 +401,8 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Discards the siblings in `overwritten`, and keeps there only the dots that no branch covers.
+    /// Removes from `overwritten` each dot that a branch now covers, and discards the sibling with
+    /// that dot if there is one.
     fn discard_overwritten(&mut self) {
         self.overwritten.retain(|dot| {
             let mut branches = self.branches.iter_mut();
@@ -393,13 +414,14 @@ impl<'a> Item<'a> {
         });
     }
 
-    /// The newest time of `writer` that the item's context covers; 0 if none.
+    /// Returns the newest time of `writer` that the item's context covers, or 0 if it covers no dot
+    /// of `writer`.
     pub fn newest_time_of(&self, writer: WriterId) -> u64 {
         let overwritten = self.overwritten.iter().rfind(|dot| dot.writer == writer);
         overwritten.map_or(self.seen(writer), |dot| dot.time)
     }
 
-    /// The same item with other values under the same dots.
+    /// Applies `map` to each value. The dots and the context stay the same.
     #[must_use]
     pub fn map_values<'b>(self, mut map: impl FnMut(Value<'a>) -> Value<'b>) -> Item<'b> {
         let branches = self.branches.into_iter().map(|branch| Branch {
@@ -420,7 +442,7 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// The same item, borrowing its values.
+    /// Returns a copy of the item that borrows its values from `self`.
     pub fn borrowed(&self) -> Item<'_> {
         let branches = self.branches.iter().map(|branch| Branch {
             writer: branch.writer,
@@ -440,7 +462,7 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// A copy that borrows nothing.
+    /// Converts the item into one that owns its values.
     pub fn into_owned(self) -> Item<'static> {
         self.map_values(Value::into_owned)
     }
@@ -469,16 +491,19 @@ impl<'a> Item<'a> {
 
 /// Merging the states of an item, and keeping stored contexts small.
 ///
-/// A replica's *shard clock* covers every dot that it has received for any item of the shard, so
-/// items need not repeat it. A state is *stripped* of the clock when it is stored. It is *filled*
-/// with the clock before it is sent or merged (Gonçalves, Almeida, Baquero, Fonte: "Concise
+/// A replica's *shard clock* is a version vector that covers dots which the replica has received
+/// for any item of the shard, so items need not repeat that information. Before a state is stored,
+/// it is *stripped*: the context entries that the clock covers are removed. Before a state is
+/// merged, it is *filled*: the clock is added back (Gonçalves, Almeida, Baquero, Fonte: "Concise
 /// server-wide causality management for eventually consistent data stores", DAIS 2015). An item
-/// without a row is the empty item: once filled, it declares every dot up to the clock dead.
+/// without a row is the empty item. Once filled, the empty item marks every dot up to the clock as
+/// overwritten.
 impl<'a> Item<'a> {
-    /// Merges another replica's state of the same item. Both states must be filled.
+    /// Merges another replica's state of the same item into this state. Both states must first be
+    /// filled with their replica's shard clock (see [`Item::fill`]).
     ///
-    /// This is the join of causal CRDTs: a value on only one side survives unless the other side's
-    /// context covers it, and the contexts are joined.
+    /// This is the join of causal CRDTs: a value that only one side has is kept unless the other
+    /// side's context covers it, and the contexts are joined.
     pub fn merge(&mut self, other: &Item<'a>) {
         for theirs in &other.branches {
             self.branch_mut(theirs.writer).join(theirs);
@@ -493,9 +518,11 @@ impl<'a> Item<'a> {
         self.assert_invariants();
     }
 
-    /// Merges `other`, from a replica with clock `theirs`, into this state, from a replica with
-    /// clock `ours`. The values are those of merging the filled states, but the result is stripped
-    /// by `stripped_by`, which `ours` must cover.
+    /// Merges two stripped states without filling them completely. `ours` is the shard clock of
+    /// this state's replica, and `theirs` is the shard clock of the replica that sent `other`.
+    ///
+    /// The resulting values are the same as from [`Item::merge`] on the filled states. The result
+    /// is stripped by `stripped_by`, which `ours` must cover.
     pub fn merge_stripped(
         &mut self,
         ours: &Context,
@@ -503,8 +530,9 @@ impl<'a> Item<'a> {
         theirs: &Context,
         stripped_by: &Context,
     ) {
-        // Filling both states would add a branch for each writer id of the clocks. Of their clock,
-        // only those entries matter that can discard a value here, or that survive the stripping.
+        // Filling both states would add a branch for each writer id in the clocks. From their
+        // clock, we only need the entries that can discard one of our values, or that remain after
+        // stripping.
         for branch in &self.branches {
             other.cover(branch.writer, theirs.time_of(branch.writer));
         }
@@ -514,7 +542,7 @@ impl<'a> Item<'a> {
             }
         }
 
-        // Of our clock, only those entries matter that can discard one of their values.
+        // From our clock, we only need the entries that can discard one of their values.
         for branch in &other.branches {
             if let Some(newest) = branch.newest_time() {
                 self.cover(branch.writer, ours.time_of(branch.writer).min(newest));
@@ -525,8 +553,8 @@ impl<'a> Item<'a> {
         self.strip(stripped_by);
     }
 
-    /// Adds `clock` to the context. States must be filled before they are compared between
-    /// replicas.
+    /// Adds the shard clock `clock` to the item's context, which reverses [`Item::strip`]. States
+    /// of different replicas must be filled before they are compared or merged.
     pub fn fill(&mut self, clock: &Context) {
         for &(writer, time) in clock.pairs() {
             self.cover(writer, time);
@@ -535,9 +563,11 @@ impl<'a> Item<'a> {
         self.assert_invariants();
     }
 
-    /// Removes from the context what `clock` covers, for storing the state. The clock must be
-    /// stored in the same record or earlier. Otherwise a crash loses the knowledge of what was
-    /// overwritten, and a late message revives it.
+    /// Removes the context entries that the shard clock `clock` covers, so that the item takes less
+    /// space when stored.
+    ///
+    /// The clock must be stored together with the item or earlier. Otherwise a crash loses the
+    /// record of which values were overwritten, and a delayed message can bring them back.
     pub fn strip(&mut self, clock: &Context) {
         self.branches.retain_mut(|branch| {
             if clock.covers(Dot {
@@ -559,8 +589,9 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Whether `clock` covers the item's whole context. If so, the replica can collect the
-    /// tombstone, because its clock still declares those dots dead.
+    /// Returns whether the shard clock `clock` covers the item's whole context. If so, the replica
+    /// can garbage-collect the item's tombstone, because the clock still marks those dots as
+    /// overwritten.
     pub fn is_known_to(&self, clock: &Context) -> bool {
         self.branches.iter().all(|branch| {
             clock.covers(Dot {

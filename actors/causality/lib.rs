@@ -1,22 +1,23 @@
 //! Causality tracking: which values a write replaces, and which it must keep.
 //!
-//! Each value has a unique version, its *dot*. A *context* is a set of dots that somebody has seen.
-//! A read returns its context as a token, which is *sealed*: it carries a MAC, so a client cannot
-//! forge one. A write that brings the token back replaces the values whose dots are in that
-//! context. Any other value was written concurrently, and stays as a *sibling*.
+//! Each value has a unique version, its *dot*. A *context* is a set of dots that a client or a
+//! replica has seen. A read returns its context as a causality token, which is *sealed*: the token
+//! carries a MAC, so a client cannot forge it. A write that passes the token back replaces the
+//! values whose dots are in that context. Any other value was written concurrently, and is kept as
+//! a *sibling*.
 //!
 //! The method is the dotted version vector set of Preguiça, Baquero, Almeida, Fonte and Gonçalves
 //! ("Dotted Version Vectors: Logical Clocks for Optimistic Replication", 2010; Almeida et al.,
 //! "Scalable and Accurate Causality Tracking for Eventually Consistent Stores", 2014).
 //!
-//! Laws, each a property test in this module:
+//! Property tests in this crate check the following laws:
 //!
-//! * merging is commutative, associative and idempotent;
-//! * a write discards exactly the values that its context covers, and no concurrent one;
-//! * a read's token covers the values that the read returned, and no value that it missed;
-//! * to save space, a replica leaves out of a stored context what its shard clock already covers
-//!   (*stripping*), and adds that again when it reads (*filling*); neither a reader nor a merge can
-//!   tell.
+//! * Merging is commutative, associative and idempotent.
+//! * A write discards exactly the values that its context covers, and no concurrent value.
+//! * A read's token covers the values that the read returned, and no value that the read missed.
+//! * To save space, a replica omits from a stored context what its shard clock (a version vector
+//!   for the whole shard) already covers. This is called *stripping*. The replica adds the clock
+//!   back when it reads the item (*filling*). Neither step changes the result of a read or a merge.
 
 mod context;
 mod encoding;
@@ -41,11 +42,13 @@ pub use token::{SeenItem, TokenError};
 
 use troupe_base::ids::WriterId;
 
-/// The unique identity of one write.
+/// The unique version of one write: a writer id and a time on that writer id's clock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Dot {
-    /// The writer id that minted it.
+    /// The writer id that minted (generated) the dot. A replica of a shard uses one writer id at a
+    /// time.
     pub writer: WriterId,
-    /// The writer id's clock, larger than in each of its earlier dots.
+    /// The time on the writer id's clock. It is larger than in every earlier dot of the same writer
+    /// id.
     pub time: u64,
 }

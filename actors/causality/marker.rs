@@ -1,4 +1,5 @@
-//! Seen markers: how far a range poller has come in a shard's history.
+//! Seen markers: the cursors that record which changes of a shard a range poller has already
+//! received.
 
 use super::seal::{Binding, MarkerKeys, SealError, SealPurpose, TokenKey, open};
 use super::stamp::{HistoryStamp, STAMPED};
@@ -6,28 +7,32 @@ use troupe_base::clock::WallMs;
 use troupe_base::ids::{PartitionHash, WriterId};
 use troupe_base::limits::MARKER_BYTES_MAX;
 
-/// The changes of a partition that a reader has seen.
+/// A cursor that records which changes of a partition a reader has seen.
 ///
 /// A pair `(writer, sequence_number)` means that the reader has seen every change up to
-/// `sequence_number` at the replica that owns `writer`, both its own writes and merged ones. A marker
-/// therefore has one pair for each contributing replica, regardless of the number of items and
-/// epochs. A replica that does not find the writer id in its history treats nothing as seen: the
-/// reader may get duplicates, but misses nothing.
+/// `sequence_number` at the replica that owns the writer id `writer`, including the writes that the
+/// replica merged from its peers. A marker therefore has one pair per contributing replica,
+/// regardless of the number of items and epochs. A replica that does not find the writer id in its
+/// history treats all changes as unseen, so the reader may get duplicates but misses nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SeenMarker {
-    /// The pairs, in any order. Two of them may hold the time of issue and a flag instead of a
-    /// serial number. The pairs of a [`HistoryStamp`] may follow.
+    /// The `(writer id, sequence number)` pairs, in any order. Two pairs with reserved writer ids
+    /// may instead contain the time of issue and the "does not expire" flag. The pairs of a
+    /// [`HistoryStamp`] may follow at the end.
     pub seen: Vec<(WriterId, u64)>,
 }
 
-/// The pair of this writer id holds the time of issue. Writer ids are random, so no shard has it.
+/// A reserved writer id whose pair contains the time at which the marker was issued. Real writer
+/// ids are random, so they do not collide with it.
 const ISSUED: WriterId = WriterId(u64::from_be_bytes(*b"issued!!"));
 
-/// The pair of this writer id is present in a marker that does not expire.
+/// A reserved writer id whose pair marks a seen marker as never expiring.
 const LASTING: WriterId = WriterId(u64::from_be_bytes(*b"lasting!"));
 
 impl SeenMarker {
-    /// The same serial numbers, with the time at which the read that found them began.
+    /// Returns a copy of the marker with its time of issue set to `time`, which is when the read
+    /// that produced the marker began. The sequence numbers and the history stamp are kept, but the
+    /// flag of [`SeenMarker::lasting`] is not.
     #[must_use]
     pub fn issued_at(&self, time: WallMs) -> SeenMarker {
         let stamp = self.seen[self.stamp_start()..].iter().copied();
@@ -40,8 +45,8 @@ impl SeenMarker {
         }
     }
 
-    /// The time of issue, if the marker has one. Serial numbers cannot tell it, because those of a
-    /// quiet shard stand still.
+    /// Returns the time at which the marker was issued, if it has one. The time cannot be derived
+    /// from the sequence numbers, because they do not advance while a shard is idle.
     pub fn issued(&self) -> Option<WallMs> {
         self.seen
             .iter()
@@ -49,8 +54,8 @@ impl SeenMarker {
             .map(|(_, time)| WallMs(*time))
     }
 
-    /// The same marker for a reader that learns of collected deletions in another way. It does not
-    /// expire.
+    /// Returns a copy of the marker that never expires. This is for a reader that has another way
+    /// to learn of deletions whose tombstones were garbage-collected.
     #[must_use]
     pub fn lasting(&self) -> SeenMarker {
         SeenMarker {
@@ -58,13 +63,16 @@ impl SeenMarker {
         }
     }
 
-    /// Whether it was made by [`SeenMarker::lasting`].
+    /// Returns whether the marker never expires, because it was created by [`SeenMarker::lasting`].
     pub fn is_lasting(&self) -> bool {
         self.seen.contains(&(LASTING, 0))
     }
 
-    /// The marker of a reader that has seen one part of a range up to this one, and the rest up to
-    /// `later`.
+    /// Returns the minimum of two markers: the writer ids that both contain, each with the lower
+    /// sequence number.
+    ///
+    /// The result is the marker for a whole range if a reader has seen one part of the range up to
+    /// `self`, and the rest up to `later`.
     #[must_use]
     pub fn meet(&self, later: &SeenMarker) -> SeenMarker {
         let lower = |&(writer, time): &(WriterId, u64)| {
@@ -79,7 +87,8 @@ impl SeenMarker {
         }
     }
 
-    /// The pairs of replicas.
+    /// Returns the `(writer id, sequence number)` pair of each replica, without the time of issue,
+    /// the "does not expire" flag and the history stamp.
     pub fn sequence_numbers(&self) -> impl Iterator<Item = (WriterId, u64)> {
         self.seen[..self.stamp_start()]
             .iter()
@@ -87,7 +96,8 @@ impl SeenMarker {
             .filter(|(writer, _)| ![ISSUED, LASTING].contains(writer))
     }
 
-    /// The same marker with this stamp, as a client of PollRange holds it.
+    /// Returns a copy of the marker with `stamp` attached, replacing any earlier history stamp.
+    /// `PollRange` clients receive markers in this form.
     #[must_use]
     pub fn stamped(&self, stamp: &HistoryStamp) -> SeenMarker {
         SeenMarker {
@@ -95,7 +105,8 @@ impl SeenMarker {
         }
     }
 
-    /// Removes the stamp, if the marker has one.
+    /// Removes the history stamp from the marker and returns it. Returns `None` if the marker has
+    /// no stamp.
     pub fn take_stamp(&mut self) -> Option<HistoryStamp> {
         let start = self.stamp_start();
         HistoryStamp::from_pairs(&self.seen.split_off(start))
@@ -107,16 +118,16 @@ impl SeenMarker {
     }
 }
 
-/// A seen marker that this cluster did not issue for this partition.
+/// The reason why a seen marker from a client is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum MarkerError {
-    /// More bytes than any marker has.
+    /// The marker is longer than any marker that the cluster issues.
     #[error("the seen marker is longer than {MARKER_BYTES_MAX} bytes")]
     TooLong,
-    /// Not base64url without padding, or not a whole number of fields.
+    /// The marker is not unpadded base64url, or does not decode to a whole number of fields.
     #[error("the seen marker is malformed: pass it back exactly as it was received")]
     Malformed,
-    /// The seal does not match.
+    /// The MAC does not match: this cluster did not issue the marker for this partition.
     #[error("the seen marker was not issued by this cluster for this partition")]
     Forged,
 }
@@ -132,7 +143,8 @@ impl From<SealError> for MarkerError {
 }
 
 impl TokenKey {
-    /// Seals a marker. It is valid for any range of `partition` and for no other partition.
+    /// Encrypts and authenticates `marker`, and returns the text for the client. The text is valid
+    /// for any range of `partition`, and for no other partition.
     pub fn seal_marker(&self, partition: PartitionHash, marker: &SeenMarker) -> String {
         self.seal(
             SealPurpose::Marker,
@@ -144,10 +156,10 @@ impl TokenKey {
         )
     }
 
-    /// Verifies and decodes a marker of `partition`.
+    /// Verifies and decodes a seen marker of `partition`.
     ///
     /// # Errors
-    /// [`MarkerError`] if this cluster did not issue it for this partition.
+    /// [`MarkerError`] if this cluster did not issue the marker for this partition.
     pub fn open_marker(
         &self,
         partition: PartitionHash,
@@ -158,10 +170,11 @@ impl TokenKey {
 }
 
 impl MarkerKeys {
-    /// As [`TokenKey::open_marker`].
+    /// Verifies and decodes a seen marker of `partition`, like [`TokenKey::open_marker`].
     ///
     /// # Errors
-    /// [`MarkerError`].
+    /// [`MarkerError`] if the marker is malformed, or was not sealed for this partition with one of
+    /// these keys.
     pub fn open(&self, partition: PartitionHash, text: &str) -> Result<SeenMarker, MarkerError> {
         let binding = Binding {
             partition,

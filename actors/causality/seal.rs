@@ -9,30 +9,33 @@ use std::sync::Arc;
 use subtle::ConstantTimeEq;
 use troupe_base::ids::{PartitionHash, WriterId};
 
-/// The cluster's key for authenticating causality tokens and seen markers. Clients can only return
-/// what this cluster issued, so their input never advances a clock or adds invented writer ids to
-/// an item.
+/// The cluster's key for *sealing* (authenticating) causality tokens and seen markers. Clients can
+/// only pass back what this cluster issued, so their input never advances a clock or adds invented
+/// writer ids to an item.
 ///
-/// Sealed bytes are `mac u64, (writer u64, time u64)*`, big-endian with ascending writers, sent as
-/// base64url without padding. The MAC is SipHash-2-4 (Aumasson, Bernstein: "SipHash: a fast
-/// short-input PRF", INDOCRYPT 2012). A forger's only oracle is this server, and a forgery takes
-/// about 2^63 requests. A listing seals every item, and an HMAC was a third of its cost.
+/// The sealed format is `mac u64, (writer u64, time u64)*`, big-endian with ascending writer ids,
+/// sent as base64url without padding. The MAC is SipHash-2-4 (Aumasson, Bernstein: "SipHash: a fast
+/// short-input PRF", INDOCRYPT 2012). An attacker can test a guess only by sending it to the
+/// server, so a forgery takes about 2^63 requests. An HMAC is not used because a listing seals a
+/// token for every item, and the HMAC took a third of the listing's cost.
 ///
-/// The pairs of a marker are then encrypted, because its serial numbers are the times of writes to
-/// other partitions. The MAC serves as the nonce (SIV: Rogaway, Shrimpton, "Deterministic
+/// The pairs of a seen marker are also encrypted, because its sequence numbers reveal the times of
+/// writes to other partitions. The MAC serves as the nonce (SIV: Rogaway, Shrimpton, "Deterministic
 /// Authenticated-Encryption", EUROCRYPT 2006).
 #[derive(Clone)]
 pub struct TokenKey(Arc<DerivedKeys>);
 
-/// The first key of each list seals. The others are of the same cluster, and are also accepted.
+/// The `SipHash` keys for causality tokens and for seen markers. The first key of each list seals
+/// new tokens or markers. The remaining keys belong to the same cluster, and are only used for
+/// verification.
 #[derive(Clone, Default)]
 struct DerivedKeys {
     tokens: Vec<SipKey>,
     markers: MarkerKeys,
 }
 
-/// The part of a [`TokenKey`] that opens seen markers and event ids. A backup holds it as a secret.
-/// It is of no use for causality tokens.
+/// The part of a [`TokenKey`] that verifies and decrypts seen markers and event ids. A backup
+/// stores these keys as a secret. They cannot create or verify causality tokens.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct MarkerKeys(pub(super) Vec<SipKey>);
 
@@ -43,24 +46,24 @@ type SipKey = [u8; 16];
 pub(super) enum SealPurpose {
     Token,
     Marker,
-    /// The key stream that encrypts a marker.
+    /// Generates the key stream that encrypts a seen marker.
     KeyStream,
 }
 
-/// The item or partition that sealed text is valid for.
+/// The item or partition that a causality token or seen marker is valid for.
 ///
 /// The MAC covers `partition hash [16]`, for an item also `length u64 ‖ sort key`, and then the
-/// body. The length keeps the sort key from running into the body. Binding to the bucket and
-/// partition key instead of their hash would add nothing, because partitions with the same hash
-/// share their rows.
+/// body. The length makes the boundary between the sort key and the body unambiguous. Binding to
+/// the bucket and partition key instead of their hash would add nothing, because partitions with
+/// the same hash share their rows.
 #[derive(Clone, Copy)]
 pub(super) struct Binding<'a> {
     pub(super) partition: PartitionHash,
-    /// `None`: all items of the partition.
+    /// The item's sort key, or `None` if the text is valid for the whole partition.
     pub(super) sort_key: Option<&'a str>,
 }
 
-/// Sealed text that this cluster did not issue.
+/// The reason why a sealed causality token or seen marker fails verification.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum SealError {
     TooLong,
@@ -73,12 +76,14 @@ const MAC_BYTES: usize = 8;
 const PAIR_BYTES: usize = 16;
 
 impl TokenKey {
-    /// Takes the key of the control plane.
+    /// Derives the keys for tokens and markers from the cluster's `key`, which the control plane
+    /// stores.
     pub fn new(key: &[u8; 32]) -> TokenKey {
         TokenKey(Arc::default()).opening(std::iter::once(key))
     }
 
-    /// Also accepts text sealed with these keys.
+    /// Adds the keys in `others`, so that tokens and markers sealed with them are accepted too. The
+    /// key used for sealing does not change.
     #[must_use]
     pub fn opening<'k>(mut self, others: impl Iterator<Item = &'k [u8; 32]>) -> TokenKey {
         let derived = Arc::make_mut(&mut self.0);
@@ -151,7 +156,7 @@ pub(super) fn open(
             let (pairs, _) = body.as_chunks::<PAIR_BYTES>();
             return Ok(pairs.iter().map(read_pair).collect());
         }
-        // Restores the bytes for the next key.
+        // Undo the decryption, so that the next key can be tried.
         apply_key_stream(key, purpose, binding, mac, body);
     }
     Err(SealError::Mac)
@@ -179,8 +184,8 @@ fn mac(
     mac.finish().to_be_bytes()
 }
 
-/// Encrypts or decrypts a marker, and leaves a token as it is. Word `i` of the stream is the MAC of
-/// `nonce ‖ i u64`.
+/// Encrypts or decrypts `body` in place if it is a seen marker. A causality token is left
+/// unchanged. Word `i` of the key stream is the MAC of `nonce ‖ i u64`.
 fn apply_key_stream(
     key: &SipHasher24,
     purpose: SealPurpose,

@@ -1,7 +1,10 @@
-//! Stamps: how far the stores had come when a subscriber last read, and last received something.
+//! History stamps, which let the cluster detect that it has lost data that a subscriber (a client
+//! that polls or watches) has seen. A stamp records the last commit of each replica's store when
+//! the subscriber last read, and when it last received an item.
 //!
-//! A seen marker says "I have everything up to here", and a stamp "I have nothing beyond here".
-//! See `docs/design/history.md`. A stamp is sealed like a marker, as pairs of 64 bits:
+//! A seen marker says "I have everything up to here", and a stamp says "I have nothing beyond
+//! here". See `docs/design/history.md`. A stamp is sealed like a seen marker, as pairs of 64-bit
+//! numbers:
 //!
 //! ```text
 //! stamp      head, node*, [received, node*]
@@ -14,21 +17,23 @@ use serde::{Deserialize, Serialize};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{NodeId, WriterId};
 
-/// Begins a stamp. Writer ids are random, so no shard has it.
+/// A reserved writer id that marks the first pair of an encoded history stamp. Real writer ids are
+/// random, so they do not collide with it.
 pub(crate) const STAMPED: WriterId = WriterId(u64::from_be_bytes(*b"stamped!"));
 
-/// Begins the second frontier of a stamp.
+/// A reserved writer id that marks the start of the second frontier (`idle_since`) in an encoded
+/// history stamp.
 const RECEIVED: WriterId = WriterId(u64::from_be_bytes(*b"received"));
 
 const LOW_48_BITS: u64 = (1 << 48) - 1;
 
-/// The random name of one store's changes from a start to a stop or a sleep. It is never used
-/// again.
+/// A random id for one uninterrupted run of a node's store, from its start until the node stops or
+/// is suspended. Each commit belongs to one timeline, and an id is never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Timeline(u64);
 
 impl Timeline {
-    /// Takes the low 48 bits of a random number.
+    /// Creates a timeline id from the low 48 bits of `random`.
     pub const fn new(random: u64) -> Timeline {
         Timeline(random & LOW_48_BITS)
     }
@@ -38,22 +43,24 @@ impl Timeline {
     }
 }
 
-/// One commit that changed the items of a store.
+/// Identifies one commit that changed items in a node's store.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct StoreChange {
     pub timeline: Timeline,
-    /// Counts the store's changes from 1, through all its timelines.
+    /// The position of the commit among the store's changes. It starts at 1, and keeps counting
+    /// across timelines.
     pub commit_number: u64,
 }
 
 impl StoreChange {
-    /// Whether a store whose last change is this one certainly has `earlier`.
+    /// Returns whether this commit is in the same timeline as `earlier`, and not before it. If so,
+    /// a store that has this commit certainly has `earlier` too.
     pub fn continues(self, earlier: StoreChange) -> bool {
         self.timeline == earlier.timeline && self.commit_number >= earlier.commit_number
     }
 }
 
-/// Enough of a node's id to tell it from the other nodes of a stamp.
+/// The first 32 bits of a node id, which are enough to distinguish the nodes in a history stamp.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct NodeTag(u32);
 
@@ -64,34 +71,38 @@ impl NodeTag {
     }
 }
 
-/// The last change of each of a subscriber's replicas, at some moment.
+/// The last commit of each replica that a subscriber reads from, at one point in time.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Frontier {
     pub changes: Vec<(NodeTag, StoreChange)>,
-    /// If a shard's replicas still have this many of `changes`, they have all that a subscriber
-    /// could see of the shard at that moment.
+    /// The number of commits in `changes` that must survive. If a shard's replicas still have this
+    /// many of them, they have everything that a subscriber could have seen of the shard when the
+    /// frontier was taken.
     pub needed: u8,
 }
 
 impl Frontier {
-    /// No history contains it.
+    /// A frontier that always counts as lost, because it needs one surviving commit and lists none.
     pub const GONE: Frontier = Frontier {
         changes: Vec::new(),
         needed: 1,
     };
 
-    /// The change that it names for `node`.
+    /// Returns the commit that the frontier records for `node`, if any.
     pub fn change_at(&self, node: NodeId) -> Option<StoreChange> {
         self.change_of(NodeTag::of(node))
     }
 
-    /// How many more of its changes would have to be vouched for; 0 if it is contained.
+    /// Returns by how many commits the frontier falls short of `needed`. `is_covered` tells whether
+    /// a commit is confirmed to have survived. A result of 0 means that the replicas still contain
+    /// the frontier.
     pub fn missing(&self, is_covered: impl Fn(StoreChange) -> bool) -> usize {
         let covered = self.changes.iter().filter(|(_, it)| is_covered(*it));
         usize::from(self.needed).saturating_sub(covered.count())
     }
 
-    /// Whether it certainly lies at or after `earlier`, at each node of that.
+    /// Returns whether this frontier is certainly at or after `earlier`: for each node in
+    /// `earlier`, it has the same or a later commit of the same timeline.
     pub fn continues(&self, earlier: &Frontier) -> bool {
         let is_continued = |&(tag, change): &(NodeTag, StoreChange)| {
             self.change_of(tag).is_some_and(|it| it.continues(change))
@@ -113,7 +124,8 @@ impl Frontier {
         })
     }
 
-    /// The first pair ends with `needed`.
+    /// Decodes a frontier. The low byte of the first pair is `needed`, and each further pair is the
+    /// commit of one node. Returns `None` if `pairs` is empty.
     fn from_pairs(pairs: &[(WriterId, u64)]) -> Option<Frontier> {
         let ((_, head), nodes) = pairs.split_first()?;
         let unpack = |&(WriterId(high), low): &(WriterId, u64)| {
@@ -130,32 +142,37 @@ impl Frontier {
     }
 }
 
-/// What a subscriber's cursor and its items rely on.
+/// The replica commits that a subscriber's cursor and its received items depend on. The cluster
+/// checks them when the subscriber resumes, to detect that data was rolled back.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HistoryStamp {
-    /// As of its last read. If the store lacks that, its cursor has expired.
+    /// The replicas' last commits at the subscriber's last read. If the cluster no longer contains
+    /// this frontier, the subscriber's cursor has expired.
     pub read: Frontier,
-    /// As of its last item, listing or write, if it has received nothing in later reads.
+    /// The replicas' last commits when the subscriber last received an item or a listing, or made a
+    /// write. Set only if the subscriber's later reads have returned nothing.
     pub idle_since: Option<Frontier>,
-    /// Never decides whether something was lost, only whether that loss is news, and whether the
-    /// subscriber was served by a clock that was ahead.
+    /// When the stamp was issued. This time is never used to decide whether data was lost. It only
+    /// tells whether a loss is newly discovered, and whether the subscriber was served by a node
+    /// whose clock was ahead.
     pub issued: WallMs,
 }
 
 impl HistoryStamp {
-    /// Covers all that the subscriber holds.
+    /// Returns the frontier that covers everything the subscriber has received: `idle_since` if it
+    /// is set, and otherwise `read`.
     pub fn received(&self) -> &Frontier {
         self.idle_since.as_ref().unwrap_or(&self.read)
     }
 
-    /// The changes of both frontiers.
+    /// Returns the commits in `read` and in `idle_since`.
     pub fn changes(&self) -> impl Iterator<Item = StoreChange> {
         let frontiers = std::iter::once(&self.read).chain(&self.idle_since);
         let named = frontiers.flat_map(|frontier| &frontier.changes);
         named.map(|(_, change)| *change)
     }
 
-    /// The pairs that are sealed.
+    /// Encodes the stamp as pairs of 64-bit numbers, ready to be sealed.
     pub fn to_pairs(&self) -> Vec<(WriterId, u64)> {
         let mut pairs = vec![(STAMPED, (self.issued.0 << 8) | u64::from(self.read.needed))];
         pairs.extend(self.read.pairs());
@@ -166,7 +183,8 @@ impl HistoryStamp {
         pairs
     }
 
-    /// The inverse of [`HistoryStamp::to_pairs`]; `None` if the pairs are no stamp.
+    /// Decodes the result of [`HistoryStamp::to_pairs`]. Returns `None` if the pairs are not a
+    /// stamp.
     pub fn from_pairs(pairs: &[(WriterId, u64)]) -> Option<HistoryStamp> {
         let [(STAMPED, head), ..] = pairs else {
             return None;

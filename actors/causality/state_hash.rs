@@ -1,5 +1,5 @@
-//! The hashes of an item: the one by which two replicas compare their states, and the tag that
-//! clients see.
+//! The hashes of an item: the state hashes with which replicas compare their states, and the `ETag`
+//! that clients see.
 
 use super::Dot;
 use super::item::{Item, Value};
@@ -8,28 +8,28 @@ use std::fmt;
 use std::str::FromStr;
 
 impl Item<'_> {
-    /// A hash of the live dots and of which of them are tombstones; 0 without any, as for an item
-    /// without a row.
+    /// Returns a hash of the siblings' dots, and of which siblings are tombstones. Returns 0 for an
+    /// item without siblings, such as an item that has no row.
     ///
-    /// Contexts are omitted: equal contexts do not imply equal states, and equal states may have
-    /// different contexts because clocks differ. Values are omitted because a dot identifies its
-    /// value. Nodes exchange this hash, so it must never change. It is unkeyed because clients do
-    /// not choose dots.
+    /// The context is not hashed: equal contexts do not imply equal states, and equal states may
+    /// have different contexts because shard clocks differ. The values are not hashed because a dot
+    /// identifies its value. Nodes exchange this hash, so the algorithm must never change. The hash
+    /// needs no key because clients cannot choose dots.
     ///
-    /// Reads compare this hash. It tells an expired value from one that is still stored, as it
-    /// tells any deletion from the value before it.
+    /// Reads compare this hash between replicas. The hash changes when a value is replaced by its
+    /// expiry tombstone, as it does for any other deletion.
     pub fn state_hash(&self) -> u64 {
         self.hash_with(self.siblings(), is_deleted)
     }
 
-    /// Like [`Item::state_hash`], of the siblings that a reader is shown.
+    /// Like [`Item::state_hash`], but hashes only the siblings that are visible to a reader.
     fn shown_hash(&self) -> u64 {
         self.hash_with(self.shown_siblings(), is_deleted)
     }
 
-    /// Like [`Item::state_hash`], but of each value as it was written, with its time of expiry. It
-    /// does not change when a value expires, so anti-entropy finds no difference between replicas
-    /// that delete it at different moments.
+    /// Like [`Item::state_hash`], but hashes each value's kind as it was originally written,
+    /// including its expiry time. This hash does not change when a value expires, so anti-entropy
+    /// finds no difference between replicas that delete the value at different times.
     pub fn written_hash(&self) -> u64 {
         self.hash_with(self.siblings(), |value| match value {
             Value::Bytes(_) => 0,
@@ -66,25 +66,26 @@ fn mixed(hash: u64, word: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// Identifies a version of an item, the same at every replica. Its text is 16 hexadecimal digits in
-/// double quotes.
+/// An entity tag that identifies a version of an item, and is the same on every replica. Its text
+/// form is 16 hexadecimal digits in double quotes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct ETag(#[serde(with = "postcard::fixint::le")] pub u64);
 
-/// The text is not an [`ETag`] that this store issues.
+/// The error for text that does not have the format of Troupe's [`ETag`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("an ETag is 16 lower-case hexadecimal digits in double quotes")]
 pub struct MalformedETag;
 
 impl ETag {
-    /// The tag of every item without a value. Deleted items share it with items that were never
-    /// written, so collecting a tombstone changes no tag.
+    /// The tag of every item that has no value. Deleted items share it with items that were never
+    /// written, so garbage-collecting a tombstone does not change an item's tag.
     pub const ABSENT: ETag = ETag(0);
 
-    /// The tag of no item. It stands for a tag that this store cannot have issued.
+    /// A tag that matches no item. It replaces a client-supplied tag that Troupe cannot have
+    /// issued.
     pub const UNMATCHED: ETag = ETag(u64::MAX);
 
-    /// Parses the digits without their quotes.
+    /// Parses a tag from 16 lower-case hexadecimal digits without quotes.
     pub fn from_digits(digits: &str) -> Result<ETag, MalformedETag> {
         let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
         if digits.len() != 16 || !digits.bytes().all(is_digit) {
@@ -95,7 +96,8 @@ impl ETag {
             .map_err(|_| MalformedETag)
     }
 
-    /// The text, with its quotes. Every read needs it, so it does not allocate.
+    /// Returns the tag as text, including the quotes. This does not allocate, because every read
+    /// calls it.
     pub fn to_ascii(self) -> [u8; 18] {
         let mut text = [b'"'; 18];
         hex::encode_to_slice(self.0.to_be_bytes(), &mut text[1..17])
@@ -122,9 +124,9 @@ impl FromStr for ETag {
 }
 
 impl Item<'_> {
-    /// [`ETag::ABSENT`] if the item holds nothing but tombstones, and otherwise a hash of the dots
-    /// that a reader is shown. Dots are never reused, so writing the same bytes again gives another
-    /// tag.
+    /// Returns the item's entity tag: [`ETag::ABSENT`] if the item has only tombstones, and
+    /// otherwise a hash of the dots that are visible to a reader. Dots are never reused, so writing
+    /// the same bytes again results in a different tag.
     pub fn etag(&self) -> ETag {
         if self.is_tombstone() {
             ETag::ABSENT

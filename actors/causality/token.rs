@@ -5,29 +5,32 @@ use super::{Context, Item};
 use troupe_base::ids::{PartitionHash, WriterId};
 use troupe_base::limits::{TOKEN_BYTES_MAX, TOKEN_WRITERS_MAX};
 
-/// In a token, the pair of this writer id holds the number of expired values that the reader saw.
-/// Writer ids are random, so no shard has it.
+/// A reserved writer id whose pair in a causality token contains the number of expired values that
+/// the reader saw. Real writer ids are random, so they do not collide with it.
 const EXPIRED: WriterId = WriterId(u64::from_be_bytes(*b"expired!"));
 
-/// What the holder of a causality token has seen of an item.
+/// A decoded causality token: what the client that holds the token has seen of an item.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SeenItem {
-    /// Covers the values.
+    /// The context that covers the values which the client has seen.
     pub context: Context,
-    /// How many of them had expired. The context cannot tell, because a value keeps its dot when it
-    /// expires.
+    /// The number of values that had already expired when the client read the item. The context
+    /// cannot show this, because a value keeps its dot when it expires.
     expired: u64,
 }
 
 impl SeenItem {
-    /// Whether the item has a value or a deletion that the holder has not seen, or lacks one that
-    /// the holder has seen, as after a restore.
+    /// Returns whether `item` has changed since the token was issued: it has a value, deletion or
+    /// expiry that the client has not seen, or it lacks a value that the client has seen, as after
+    /// a restore.
     pub fn has_missed(&self, item: &Item<'_>) -> bool {
         item.token_context() != self.context || expired_in_token(item) > self.expired
     }
 }
 
-/// A token with as many writer ids as it may have has no room for the count.
+/// Returns the number of expired values to record in the causality token of `item`. Returns 0 if
+/// the token already has the maximum number of writer ids, because there is then no room for the
+/// count.
 fn expired_in_token(item: &Item<'_>) -> u64 {
     if item.live_writer_count() < TOKEN_WRITERS_MAX {
         item.expired_count() as u64
@@ -36,16 +39,16 @@ fn expired_in_token(item: &Item<'_>) -> u64 {
     }
 }
 
-/// A causality token that this cluster did not issue for this item.
+/// The reason why a causality token from a client is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// More bytes than any token has.
+    /// The token is longer than any token that the cluster issues.
     #[error("the causality token is longer than {TOKEN_BYTES_MAX} bytes")]
     TooLong,
-    /// Not base64url without padding, or not a whole number of fields.
+    /// The token is not unpadded base64url, or does not decode to a whole number of fields.
     #[error("the causality token is malformed: pass it back exactly as it was received")]
     Malformed,
-    /// The seal does not match.
+    /// The MAC does not match: this cluster did not issue the token for this item.
     #[error(
         "the causality token was not issued by this cluster for this item: read the item, and pass on the token of that read"
     )]
@@ -63,8 +66,8 @@ impl From<SealError> for TokenError {
 }
 
 impl TokenKey {
-    /// The causality token of an item with this context: `mac u64, (writer u64, time u64)*` in
-    /// base64url.
+    /// Returns a causality token for `context` that is valid only for the given item. The format is
+    /// `mac u64, (writer u64, time u64)*` in base64url.
     pub fn seal_token(
         &self,
         partition: PartitionHash,
@@ -78,8 +81,9 @@ impl TokenKey {
         self.seal(SealPurpose::Token, binding, context.pairs())
     }
 
-    /// The causality token for a reader of `item`. Unlike a token of its context alone, it tells a
-    /// poll which values had expired.
+    /// Returns the causality token that a read of `item` gives to the client. Besides the item's
+    /// context, the token records how many values had expired, so that a later poll can detect
+    /// further expiries.
     pub fn seal_item(&self, partition: PartitionHash, sort_key: &str, item: &Item<'_>) -> String {
         let mut context = item.token_context();
         context.raise(EXPIRED, expired_in_token(item));
@@ -89,7 +93,7 @@ impl TokenKey {
     /// Verifies an item's causality token, and returns the context for a write.
     ///
     /// # Errors
-    /// [`TokenError`] if this cluster did not issue it for this item.
+    /// [`TokenError`] if this cluster did not issue the token for this item.
     pub fn open_token(
         &self,
         partition: PartitionHash,
@@ -99,10 +103,11 @@ impl TokenKey {
         Ok(self.open_seen(partition, sort_key, token)?.context)
     }
 
-    /// Verifies an item's causality token, and returns what a poll compares the item with.
+    /// Verifies an item's causality token, and returns what the client has seen of the item. A poll
+    /// compares the result with the current item.
     ///
     /// # Errors
-    /// As [`TokenKey::open_token`].
+    /// The same as for [`TokenKey::open_token`].
     pub fn open_seen(
         &self,
         partition: PartitionHash,
@@ -121,7 +126,7 @@ impl TokenKey {
             token,
         )?;
 
-        // The count of expired values travels as a pair, but is no part of the context.
+        // The number of expired values is encoded as a pair, but is not part of the context.
         let expired = match pairs.iter().position(|(writer, _)| *writer == EXPIRED) {
             Some(at) => pairs.remove(at).1,
             None => 0,

@@ -1,8 +1,10 @@
-//! Lets the batches and transactions of users into a node's shards.
+//! Admission control for the batch writes and transactions of users, before they reach a node's
+//! shards.
 //!
-//! A shard cannot interrupt a write, and the committer and the other replicas take writes of many
-//! accounts in one message. So users' batches wait here, in a fair order, and the queues behind
-//! stay short. A key's own credentials never wait here.
+//! A shard cannot interrupt a write, and the committer and the other replicas receive the writes of
+//! many tenants in one message. So users' writes wait here in a fair order, which keeps the later
+//! queues short. Small writes, and requests made with an access key's own credentials, never wait
+//! here.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,26 +18,30 @@ use troupe_base::lock;
 use troupe_base::tenant::{FairPermit, FairSemaphore, Tenant};
 use troupe_shard::{BatchPart, ItemWrite};
 
-/// The users' writes that run at one node.
+/// Limits how many medium and large writes of users run concurrently on one node.
 pub(crate) struct WriteAdmission {
     medium: FairSemaphore,
-    /// One at a time.
+    /// Admits one large write at a time.
     large: FairSemaphore,
-    /// When the next large write may begin while the node has other requests.
+    /// The earliest time at which the next large write may start, if the node is also serving other
+    /// requests.
     next_large: NextLarge,
 }
 
 type NextLarge = Arc<Mutex<Option<Instant>>>;
 
-/// Counts a write as running until it is dropped.
+/// A permit for a write that has passed admission control. The write counts as running until the
+/// permit is dropped.
 #[must_use]
 pub struct AdmittedWrite {
     _permit: FairPermit,
-    /// The pause after a large write. It counts from the end, so that a slow machine has one too.
+    /// For a large write, the shared start time of the next large write, and the delay to set there
+    /// on drop. The delay starts when this write ends, so that a slow machine also gets a gap
+    /// between large writes.
     backoff: Option<(NextLarge, Duration)>,
 }
 
-/// A write has waited for [`ADMISSION_TIMEOUT_S`].
+/// The error for a write that has waited too long for admission, at most [`ADMISSION_TIMEOUT_S`].
 #[derive(Debug)]
 pub(crate) struct NotAdmitted;
 
@@ -52,8 +58,11 @@ impl Default for WriteAdmission {
 }
 
 impl WriteAdmission {
-    /// Waits until a write is admitted. `requests` counts the requests that have reached the node's
-    /// shards.
+    /// Waits until a write is admitted, and returns its permit. Returns `None` at once if the write
+    /// is small or `tenant` is not a user.
+    ///
+    /// `cost` estimates the write's cost. `requests` returns the number of client requests that
+    /// have reached the node's shards so far.
     pub(crate) async fn enter(
         &self,
         tenant: Option<Tenant>,
@@ -72,7 +81,8 @@ impl WriteAdmission {
         let admitted = async move {
             if expected < LARGE_WRITE_COST_MIN {
                 let permit = self.medium.acquire(tenant, expected, expected as u64).await;
-                // The transactions before it may have shown that its items are large.
+                // Estimate again: earlier transactions may have shown meanwhile that the items are
+                // large.
                 if cost() < LARGE_WRITE_COST_MIN {
                     return AdmittedWrite {
                         _permit: permit,
@@ -91,15 +101,18 @@ impl WriteAdmission {
             }
         };
 
-        // Boxed, so that a small write carries no timer.
+        // Boxed, so that the future of a small write does not contain a timer.
         Box::pin(timeout(Duration::from_secs(ADMISSION_TIMEOUT_S), admitted))
             .await
             .map(Some)
             .map_err(|_| NotAdmitted)
     }
 
-    /// Leaves the shards to small requests between two large writes. A fair order is not enough: a
-    /// client that sends one request after the other would find a large write running each time.
+    /// Waits until the delay after the previous large write has passed, so that small requests can
+    /// use the shards in between. Returns early if no request arrives for [`LARGE_WRITE_QUIET_MS`].
+    ///
+    /// Fair queueing alone is not enough: a client that sends its requests one at a time would find
+    /// a large write running each time.
     async fn pace(&self, requests: impl Fn() -> u64) {
         let Some(until) = *lock(&self.next_large) else {
             return;
@@ -128,7 +141,8 @@ fn now() -> Instant {
     monotonic_now().into()
 }
 
-/// The cost of a batch without conditions.
+/// Returns the admission cost of an unconditional batch write: the size of its values, plus a fixed
+/// cost per part and per item.
 pub(crate) fn cost_of(parts: &[BatchPart]) -> usize {
     let of_write = |write: &ItemWrite| ITEM_COST + write.value.bytes().map_or(0, <[u8]>::len);
     parts

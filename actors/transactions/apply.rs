@@ -1,4 +1,4 @@
-//! What the operations of one transaction do to its items.
+//! Applies the operations of one transaction to its items.
 
 use std::collections::BTreeMap;
 use troupe_base::clock::WallMs;
@@ -15,21 +15,26 @@ use troupe_shard::{
 };
 use troupe_store::totals::Growth;
 
-/// The times with which a group is evaluated.
+/// The clock readings with which the leader evaluates a group of transactions.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaderTime {
-    /// The leader's wall clock, unless that is outvoted. Dots follow it, so that they are not used
-    /// again after all replicas were restored.
+    /// The leader's wall-clock time, or the cluster's estimate if the other nodes' clocks disagree
+    /// with it. The times of new dots are derived from it, so that dots are not reused after all
+    /// replicas were restored from a backup.
     pub wall: WallMs,
-    /// The cluster's time. Values that have expired by it count as deleted.
+    /// The cluster time. Values that have expired by this time are treated as deleted.
     pub cluster: ClusterTime,
-    /// The time by which jobs are due.
+    /// The time that decides which queued jobs are due.
     pub jobs: WallMs,
 }
 
 impl LeaderTime {
-    /// When a delay or a lease that begins now is over. `jobs` lags by the transit of the clocks,
-    /// which the next leader's may not.
+    /// Returns the Unix time in milliseconds at which a job delay or lease of `delay_ms` ends, if
+    /// it starts now.
+    ///
+    /// A non-zero delay starts at the latest cluster time (but not after `wall`) instead of at
+    /// `jobs`. `jobs` lags by the network delay of the clock readings, and the next leader's job
+    /// time may not, which would end the delay early.
     pub(super) fn due_after(&self, delay_ms: u64) -> u64 {
         let latest = self
             .cluster
@@ -43,19 +48,23 @@ impl LeaderTime {
     }
 }
 
-/// Items of one partition.
+/// The items of one partition, by sort key.
 pub(super) type ItemsByKey<'i> = BTreeMap<SortKey, Item<'i>>;
 
-/// Applies the transactions of a group.
+/// Applies the transactions of a group to their items, and mints the dots of the new values.
 pub(super) struct Applier {
     pub(super) now: LeaderTime,
     pub(super) limits: ShardLimits,
-    /// The newest time of the register that is used.
+    /// The highest logical time of the shard's Paxos register that has been used so far.
     pub(super) time: u64,
 }
 
 impl Applier {
-    /// The new states and the results of one transaction. `olds` has the items that it names.
+    /// Checks the conditions of one transaction and applies its operations. `olds` contains the
+    /// current state of the items that the operations refer to.
+    ///
+    /// Returns the new states of the changed items, and one result per operation. Fails if a
+    /// condition does not hold or `quota` is exceeded, for example.
     pub(super) fn apply<'i>(
         &mut self,
         partition: &Partition,
@@ -74,8 +83,8 @@ impl Applier {
                 .map_err(|_| WriteError::TimeUnknown)?;
         }
 
-        // A node that was paused has dated this. It would not acknowledge the outcome, but a
-        // repetition with the same id would.
+        // A time to live that started long ago was computed by a node that was suspended. That node
+        // would not acknowledge the result, but a retry with the same idempotency key would.
         let mut expiries = operations.iter().filter_map(ItemOperation::expiry);
         if expiries.any(|expiry| expiry.began_long_before(self.now.cluster.earliest)) {
             return Err(WriteError::TimeUnknown);
@@ -89,7 +98,7 @@ impl Applier {
             return Err(WriteError::ConditionFailed(failed));
         }
 
-        // Each action sees those before it.
+        // Each action sees the effects of the earlier actions.
         let mut news = ItemsByKey::new();
         let mut results = Vec::with_capacity(operations.len());
         for operation in operations {
@@ -119,14 +128,16 @@ impl Applier {
         Ok((news, results))
     }
 
-    /// The item as a reader sees it now. It must not be stored.
+    /// Returns `item` as a reader sees it now, with expired values replaced by tombstones. The
+    /// result must not be stored, because that would delete the values for good.
     pub(super) fn shown<'i>(&self, item: &'i Item<'_>) -> Item<'i> {
         let mut shown = item.borrowed();
         shown.expire(self.now.cluster);
         shown
     }
 
-    /// An unused time of the register.
+    /// Allocates the next logical time of the shard's register. The result is above all times used
+    /// so far, and keeps up with the wall clock.
     pub(super) fn next_time(&mut self) -> u64 {
         self.time = self
             .time
@@ -135,7 +146,8 @@ impl Applier {
         self.time
     }
 
-    /// Applies one operation to `item`, and adds what it changes to `news`.
+    /// Applies one operation to `item`, inserts the changed items into `news`, and returns the
+    /// operation's result.
     fn act<'i>(
         &mut self,
         partition: &Partition,
@@ -164,7 +176,8 @@ impl Applier {
         let mut replacement = Vec::new();
         match &operation.action {
             None => {}
-            // A value that is only hidden is deleted all the same.
+            // This tests the stored item, so a value that has expired but is still stored is
+            // deleted too.
             Some(ItemAction::Set(Value::Tombstone)) if item.is_tombstone() => {}
             Some(ItemAction::Set(value)) => replacement.push(value.borrowed()),
             Some(ItemAction::Insert(context, value)) => {
@@ -243,8 +256,8 @@ impl Applier {
             described = job;
         }
 
-        // A new value has its own tag even if it has expired already. With the tag of absent items,
-        // its writer could renew a lock that it does not hold.
+        // A new value gets its own `ETag` even if it has already expired. If the client got the tag
+        // of absent items instead, it could renew a lock that it does not hold.
         let shown = if is_written {
             described.borrowed()
         } else {
@@ -273,7 +286,9 @@ impl Applier {
             .for_each(|value| item.write(self.mint(&context), &context, value));
     }
 
-    /// After a restore of all replicas, a client's token may be ahead of the register.
+    /// Returns a new dot of the writer id `REGISTER` that `context` does not cover. The context
+    /// must be checked because a client's token may be ahead of the register after all replicas
+    /// were restored.
     fn mint(&mut self, context: &Context) -> Dot {
         self.time = self.time.max(context.time_of(WriterId::REGISTER));
         Dot {
@@ -282,7 +297,8 @@ impl Applier {
         }
     }
 
-    /// Fails only for a name that the gateway would have refused.
+    /// Builds a new, unique sort key for a job that becomes due after `delay_ms`. Fails only if
+    /// `name` is invalid, which the gateway has already checked.
     fn job_key(
         &mut self,
         name: &str,
@@ -303,7 +319,8 @@ impl Applier {
     }
 }
 
-/// Why the operation cannot be applied to the item that is `shown`, if it cannot.
+/// Checks the preconditions of `operation` against `shown`, the item as a reader sees it. Returns
+/// the failure, or `None` if the operation can be applied.
 fn failure(operation: &ItemOperation, shown: &Item<'_>) -> Option<FailedCondition> {
     let reason = match operation.action {
         _ if operation
@@ -354,7 +371,8 @@ fn sum(
     }
 }
 
-/// Accepts only the text that an addition writes. A postcode with a leading zero is no counter.
+/// Parses a counter value. Accepts only the canonical decimal form that an addition writes, so that
+/// a postcode with a leading zero, for example, is not treated as a counter.
 fn integer(bytes: &[u8]) -> Option<i64> {
     let number: i64 = str::from_utf8(bytes).ok()?.parse().ok()?;
     (number.to_string().as_bytes() == bytes).then_some(number)
@@ -367,7 +385,8 @@ fn live_values<'s, 'i>(shown: &'s Item<'i>) -> impl Iterator<Item = &'s Value<'i
         .filter(|value| value.bytes().is_some())
 }
 
-/// `None` if there is no value, or one that never expires.
+/// Returns the latest expiry among the item's values. Returns `None` if the item has no value, or
+/// if any value never expires.
 fn last_expiry(shown: &Item<'_>) -> Option<Expiry> {
     let mut values = shown
         .siblings()

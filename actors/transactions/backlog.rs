@@ -1,7 +1,8 @@
-//! The transactions that wait at a shard's leader, and the choice of the next group.
+//! The queue of transactions at a shard's leader, and the selection of the next group to decide.
 //!
-//! A transaction costs what it sends and what the replicas read for it. The latter is known only
-//! afterwards, so the backlog remembers the partitions in which items were large.
+//! The cost of a transaction includes both the bytes that it sends and the bytes that the replicas
+//! read for it. The bytes read are known only afterwards, so the backlog remembers the partitions
+//! in which large items were recently read.
 
 use crate::group::{QueuedTransaction, group_size};
 use std::collections::BTreeMap;
@@ -14,7 +15,8 @@ use troupe_base::limits::{
 use troupe_base::tenant::{FairQueue, Tenant};
 use troupe_quorum::message::transaction::{ItemOperation, Transaction};
 
-/// A transaction in the backlog. `client` is the shell's way to answer it.
+/// A transaction that is queued at the leader. `client` is the handle with which the caller sends
+/// the response.
 pub(super) struct BacklogEntry<C> {
     pub(super) tenant: Option<Tenant>,
     pub(super) request: QueuedTransaction,
@@ -26,7 +28,8 @@ pub(super) struct Backlog<C> {
     large_reads: BTreeMap<PartitionHash, LargeRead>,
 }
 
-/// The most that was read lately for a transaction of one partition.
+/// The largest recent read for a transaction in one partition. It is used to estimate the cost of
+/// later transactions in that partition.
 #[derive(Clone, Copy)]
 struct LargeRead {
     bytes: usize,
@@ -44,7 +47,8 @@ impl<C> Default for Backlog<C> {
 }
 
 impl<C> Backlog<C> {
-    /// Adds a transaction. If the backlog is full, returns one of the account that has the most.
+    /// Queues a transaction. If the backlog is then over its limit, evicts and returns a
+    /// transaction of the tenant that has the most queued.
     pub(super) fn push(&mut self, entry: BacklogEntry<C>) -> Option<BacklogEntry<C>> {
         self.queue.push(entry.tenant, entry);
         let is_full = self.queue.len() > Knob::ConditionalQueue.or(CONDITIONAL_QUEUE_MAX);
@@ -54,7 +58,8 @@ impl<C> Backlog<C> {
             .map(|(_, entry)| entry)
     }
 
-    /// Takes back the end of a group, which did not fit.
+    /// Returns `entries` to the front of the queue, in their original order. Used for the
+    /// transactions that did not fit into a group.
     pub(super) fn put_back(&mut self, entries: Vec<BacklogEntry<C>>) {
         entries
             .into_iter()
@@ -62,24 +67,28 @@ impl<C> Backlog<C> {
             .for_each(|entry| self.queue.push_front(entry.tenant, entry));
     }
 
-    /// Takes the transactions of the clients for which `is_taken` holds.
+    /// Removes and returns the transactions for whose client `is_taken` returns true.
     pub(super) fn extract(&mut self, is_taken: impl Fn(&C) -> bool) -> Vec<BacklogEntry<C>> {
         self.queue.extract(|entry| is_taken(&entry.client))
     }
 
-    /// The next group; empty if nothing waits. Only a key's own credentials get a large one, while
-    /// no other account waits. `complete` gives a take its candidates.
+    /// Removes and returns the next group of transactions to decide. The group is empty if nothing
+    /// is queued.
+    ///
+    /// The group's cost is limited by [`SHARED_GROUP_COST_MAX`], unless all queued transactions
+    /// belong to one tenant that is not a user. `complete` is called on each selected entry, to
+    /// attach the candidate keys of a take.
     pub(super) fn next_group(
         &mut self,
         complete: impl Fn(&mut BacklogEntry<C>),
     ) -> Vec<BacklogEntry<C>> {
         let Some((first, _)) = self.queue.peek() else {
-            // An idle shard keeps no memory for accounts.
+            // Free the per-tenant state while the shard is idle.
             self.queue = FairQueue::default();
             return Vec::new();
         };
 
-        // The accounts are served fairly, each charged for what it adds.
+        // Tenants are served fairly: each is charged for the cost that it adds to the group.
         let is_shared =
             first.is_some_and(Tenant::is_user) || self.queue.len_of(first) < self.queue.len();
         let mut group = Vec::new();
@@ -102,7 +111,7 @@ impl<C> Backlog<C> {
             }
         }
 
-        // Only with the candidates is it known how many items the group names.
+        // The number of items in the group is known only once the takes have their candidates.
         group.iter_mut().for_each(complete);
         let size = group_size(group.iter().map(|entry| &entry.request));
         self.put_back(group.split_off(size));
@@ -124,7 +133,8 @@ impl<C> Backlog<C> {
                 .sum::<usize>()
     }
 
-    /// Notes that a replica has read `bytes` for a transaction.
+    /// Records that a replica has read `bytes` for `transaction`. A large read raises the estimated
+    /// cost of later transactions in the same partition for [`LARGE_READ_KEPT_MS`].
     pub(super) fn has_read(&mut self, now_ms: u64, transaction: &Transaction, bytes: usize) {
         self.large_reads.retain(|_, large| now_ms < large.until_ms);
         let known = self

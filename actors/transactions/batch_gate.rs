@@ -1,21 +1,21 @@
-//! Holds back the batches of one bucket for a moment, so that a backup can read each of them whole
-//! or not at all.
+//! Briefly pauses the batch writes of one bucket, so that a backup captures each batch either
+//! completely or not at all.
 //!
-//! A batch counts at the node that received it, from before its first write until its answer. So
-//! while every node keeps a hold, each batch that is ever acknowledged has either ended or not
-//! begun. Writes of single items pass.
+//! A batch counts as running on the node that received it, from before its first write until its
+//! response. So while a pause is active on every node, each batch that is ever acknowledged has
+//! either ended or not yet started. Writes of single items are not paused.
 //!
-//! A transaction whose client has hung up, or whose outcome is unknown, may be committed after it
-//! has ceased to count. So a hold also reads through the leader of its shard, which answers only
-//! when all earlier proposals are decided.
+//! A transaction whose client has disconnected, or whose outcome is unknown, may still commit after
+//! it has stopped counting as running. So starting a pause also sends a read to the leader of that
+//! transaction's shard, which responds only when all earlier proposals are decided.
 //!
-//! A hold is relayed, so it reaches every node that has a path to the backup's node. A node without
-//! one has no write quorum. If it returns in the middle of a batch, it does not acknowledge that
-//! batch.
+//! Nodes relay a pause to each other, so it reaches every node that has a network path to the node
+//! that runs the backup. A node without such a path has no write quorum. If that node reconnects in
+//! the middle of a batch, it does not acknowledge the batch.
 //!
-//! A node that dies forgets its transactions, which the others may still finish. So any change of a
-//! link breaks the holds at its ends, and the next hold there takes all shards that have ever had a
-//! transaction for undecided.
+//! A node that crashes forgets its transactions, although other nodes may still finish them. So
+//! whenever a link goes up or down, the nodes at both ends cancel their pauses. The next pause on
+//! those nodes treats every shard that has ever had a transaction as undecided.
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
@@ -36,19 +36,20 @@ use troupe_quorum::message::{Message, decode};
 use troupe_quorum::router::Router;
 use troupe_shard::{Register, Shards, WriteError};
 
-/// How long a hold lasts unless it is released. It is below the deadline of a request between
-/// nodes. A backup whose hold has expired tries again later.
+/// How long a pause of batch writes lasts unless it is released earlier. This is shorter than the
+/// timeout of a request between nodes. If the pause expires, the backup tries again later.
 pub const BATCH_PAUSE: Duration = Duration::from_secs(3);
 
-/// How long holds wait for a transaction of unknown outcome. A shard that cannot decide must not
-/// stop backups for ever.
+/// How long after a transaction ended with an unknown outcome a pause still waits for it to be
+/// decided. The limit keeps a shard that cannot decide from blocking backups forever.
 const UNDECIDED_WAIT: Duration = Duration::from_secs(2 * COORDINATE_TIMEOUT_S);
 
-/// Undecided shards that a hold reads at the same time. They leave room in the committers for
-/// clients.
+/// The maximum number of shards with undecided transactions that a pause reads concurrently. The
+/// limit leaves committer capacity for client requests.
 const UNDECIDED_READS_MAX: usize = 128;
 
-/// The batches and the holds at one node.
+/// Tracks the running batch writes of one node, and blocks new batches of a bucket while a backup
+/// has paused them.
 #[derive(Default)]
 pub struct BatchGate {
     state: Mutex<State>,
@@ -57,21 +58,23 @@ pub struct BatchGate {
 
 #[derive(Default)]
 struct State {
-    /// Numbers batches, changes of links and unknown outcomes in their order.
+    /// A counter that orders the starts of batches, link changes and unknown outcomes.
     sequence: u64,
-    /// When each batch began, by its bucket and its number.
+    /// The start time of each running batch, by bucket and sequence number.
     running: BTreeMap<(BucketId, u64), Instant>,
-    /// The number of each link that is up.
+    /// For each connected peer, the sequence number at which its link came up.
     links: BTreeMap<NodeId, u64>,
-    /// When each hold expires.
+    /// The expiry time of each active pause, by bucket and pause id.
     holds: BTreeMap<(BucketId, u64), Instant>,
-    /// The number and the time of each shard's last transaction that ended without a known outcome.
+    /// For each shard, the sequence number and time of the last transaction that ended with an
+    /// unknown outcome.
     undecided: BTreeMap<ShardIndex, (u64, Instant)>,
-    /// The same of the last change of a link, until a hold has dealt with it.
+    /// The sequence number and time of the last link change. Cleared when the next pause has marked
+    /// the affected shards as undecided.
     relinked: Option<(u64, Instant)>,
 }
 
-/// Counts a batch as running until it is dropped.
+/// A guard that counts a batch write as running until it is dropped.
 #[must_use]
 pub struct RunningBatch {
     gate: Arc<BatchGate>,
@@ -81,21 +84,24 @@ pub struct RunningBatch {
 }
 
 impl BatchGate {
-    /// Waits until the bucket has no hold, but at most for [`BATCH_PAUSE`]: it then breaks the holds
-    /// that have followed.
+    /// Waits until batch writes to `bucket` are not paused, and registers a running batch.
+    ///
+    /// Waits for at most [`BATCH_PAUSE`]. Any pauses that are still active then are cancelled, so
+    /// that consecutive pauses cannot block the batch for longer.
     pub async fn enter(self: &Arc<BatchGate>, bucket: BucketId) -> RunningBatch {
         let of_bucket = (bucket, 0)..=(bucket, u64::MAX);
         let deadline = now() + BATCH_PAUSE;
 
         loop {
-            // Subscribing before the check ensures that no release is missed.
+            // Subscribe before the check, so that no release is missed.
             let changed = self.changed.notified();
             let expires = {
                 let mut state = self.state();
                 match state.holds.range(of_bucket.clone()).next() {
                     Some((_, expires)) if now() < deadline => deadline.min(*expires),
                     Some(_) | None => {
-                        // Removing an expired hold lets its release report that it has not lasted.
+                        // Remove any remaining pauses, so that releasing them reports that they
+                        // were interrupted.
                         state
                             .holds
                             .retain(|batch_pause, _| !of_bucket.contains(batch_pause));
@@ -116,13 +122,16 @@ impl BatchGate {
         }
     }
 
-    /// Whether the bucket's new batches wait.
+    /// Returns whether batch writes to `bucket` are currently paused.
     pub(crate) fn is_held(&self, bucket: BucketId) -> bool {
         self.state().holds.keys().any(|(held, _)| *held == bucket)
     }
 
-    /// With `is_held`, begins a hold and returns whether the running batches have ended in time.
-    /// Otherwise ends it, and returns whether it has lasted.
+    /// Starts or ends the pause with the id `batch_pause` on this node.
+    ///
+    /// If `is_held` is true, starts the pause and returns whether the bucket's running batches
+    /// ended in time. Otherwise ends the pause and returns whether it was still active, that is,
+    /// neither expired nor cancelled.
     async fn set(&self, bucket: BucketId, batch_pause: u64, is_held: bool) -> bool {
         if !is_held {
             let has_lasted = self.state().holds.remove(&(bucket, batch_pause)).is_some();
@@ -142,8 +151,8 @@ impl BatchGate {
                 return true;
             };
 
-            // The deletion of a range can take minutes. Other batches must not wait for it again
-            // and again.
+            // Deleting a range can take minutes. Fail at once if a batch is that old, so that
+            // repeated pauses do not keep blocking other batches.
             if timeout_at(expires.min(oldest + BATCH_PAUSE), changed)
                 .await
                 .is_err()
@@ -153,13 +162,15 @@ impl BatchGate {
         }
     }
 
-    /// The shards that may have a transaction of unknown outcome.
+    /// Returns the shards that may have a transaction whose outcome is unknown, each with the
+    /// sequence number and time at which that was recorded.
     fn undecided(&self, shards: &Shards) -> BTreeMap<ShardIndex, (u64, Instant)> {
         let mut state = self.state();
 
-        // A node whose link has changed may have left a proposal in any shard.
+        // A peer whose link went up or down may have left an open proposal in any shard.
         if let Some(relinked) = state.relinked.take() {
-            // No proposal is sent before a majority has promised its ballot.
+            // A shard with an empty register is skipped, because a proposal is only sent after a
+            // majority has promised its ballot.
             for shard in
                 ShardIndex::all().filter(|shard| shards.register(*shard) != Register::default())
             {
@@ -174,7 +185,9 @@ impl BatchGate {
         state.undecided.clone()
     }
 
-    /// Returns whether all transactions of unknown outcome are decided now.
+    /// Sends a read through the leader of each shard that may have a transaction with an unknown
+    /// outcome, which forces a decision. Returns whether all reads succeeded within
+    /// [`BATCH_PAUSE`].
     async fn await_undecided<F: Future<Output = RequestResult>>(
         &self,
         shards: &Shards,
@@ -185,8 +198,8 @@ impl BatchGate {
         let mut undecided = self.undecided(shards);
         let count = undecided.len();
 
-        // A read through a shard's leader settles its open proposal. Any partition of the shard
-        // will do, so keys are tried until each shard has one.
+        // A read through a shard's leader resolves the shard's open proposal. Any partition of the
+        // shard will do, so try partition keys until each shard has one.
         let keys = (0_u64..).filter_map(|number| PartitionKey::new(&number.to_string()).ok());
         let partitions = keys.map(|key| Partition::new(bucket, key));
         let one_of_each = partitions
@@ -212,8 +225,9 @@ impl BatchGate {
             .is_ok_and(|results| !results.contains(&false))
     }
 
-    /// [`BatchGate::set`] at those of `nodes` that can be reached, also through each other. Returns
-    /// whether it succeeded at all of them.
+    /// Starts or ends a pause, as [`BatchGate::set`] does, on all `nodes` that can be reached
+    /// directly or through another node. When starting a pause, each node also waits for its
+    /// undecided transactions. Returns whether all reached nodes succeeded.
     pub(crate) async fn set_at<F: Future<Output = RequestResult>>(
         &self,
         router: &Router,
@@ -233,14 +247,14 @@ impl BatchGate {
                             .await);
             }
 
-            // Each peer passes the hold on to the nodes that this one does not reach.
+            // Each peer relays the pause to the nodes that this node cannot reach.
             let nodes = nodes
                 .iter()
                 .copied()
                 .filter(|other| *other == node || !reached.contains(other))
                 .collect();
-            // A node that is reached by several paths has a hold for each, because each path
-            // releases one.
+            // A node that is reached over several paths gets a separate pause id for each path,
+            // because each path releases its own pause.
             let batch_pause = batch_pause.rotate_left(1)
                 ^ u64::from_be_bytes(std::array::from_fn(|at| node.0[at]));
             let answer = router
@@ -259,7 +273,7 @@ impl BatchGate {
         !join_all(set).await.contains(&false)
     }
 
-    /// The link to `peer` came up or went down.
+    /// Records that the link to `peer` came up or went down, and cancels all pauses on this node.
     pub fn link(&self, peer: NodeId, is_up: bool) {
         let mut state = self.state();
         let number = state.next_number();
@@ -271,14 +285,15 @@ impl BatchGate {
         self.changed.notify_waiters();
     }
 
-    /// A transaction of `shard` has ended here without a known outcome.
+    /// Records that a transaction on `shard` ended on this node with an unknown outcome, so that
+    /// the next pause waits for it to be decided.
     pub fn record_undecided(&self, shard: ShardIndex) {
         let mut state = self.state();
         let number = state.next_number();
         state.undecided.insert(shard, (number, now()));
     }
 
-    /// Without the holds that have expired.
+    /// Locks the state, and removes the pauses that have expired.
     fn state(&self) -> MutexGuard<'_, State> {
         let mut state = lock(&self.state);
         state.holds.retain(|_, expires| now() < *expires);
@@ -301,11 +316,12 @@ impl State {
 }
 
 impl RunningBatch {
-    /// Awaits the `result` of a transaction. If that is unknown, or if this future is dropped,
-    /// holds wait for the decision.
+    /// Awaits the `result` of `transaction`. If the outcome is unknown, or if this future is
+    /// dropped, the shard is recorded as undecided when the guard is dropped. Later pauses then
+    /// wait until the transaction is decided.
     ///
     /// # Errors
-    /// Those of `result`.
+    /// Returns the error of `result`.
     pub async fn decide(
         &mut self,
         transaction: &Transaction,
@@ -323,8 +339,12 @@ impl RunningBatch {
         result
     }
 
-    /// Whether a hold may have missed it. A backup reads a quorum of every shard. So its hold was
-    /// relayed to `node` if that has kept its links to a majority of any shard.
+    /// Returns whether a backup's pause may have missed this batch, because the local `node` was
+    /// disconnected while the batch ran. Such a batch must not be acknowledged.
+    ///
+    /// This is the case if a link came up after the batch started, and `node` has not stayed
+    /// connected to a majority of any shard's replicas. A backup reads a quorum of every shard, so
+    /// any such majority would have relayed the pause.
     pub fn was_cut_off(&self, node: NodeId, layout: &Layout) -> bool {
         let state = self.gate.state();
         let has_lasted = |peer: &&NodeId| {

@@ -1,10 +1,10 @@
-//! The candidates of a take: the keys at the head of its range that may have a value.
+//! The *candidates* of a take: the first keys of its range that may have a value.
 //!
-//! The leader first lists them from its own replica, and the other replicas of its majority check
-//! that they have no others. If that fails, a quorum read finds them while the leader decides other
-//! transactions. The leader adds the keys that those write, so a take sees all of an earlier
-//! transaction or nothing. It cannot do that for the proposals of another leader, and then the
-//! range is read again.
+//! The leader first lists the candidates from its local replica, and the other replicas in its
+//! majority check that they have no additional keys. If that check fails, a quorum read finds the
+//! candidates while the leader continues to decide other transactions. The leader adds the keys
+//! that those transactions write, so a take sees either all or none of an earlier transaction. The
+//! leader cannot do that for another leader's proposals, so in that case the range is read again.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -18,27 +18,30 @@ use troupe_shard::{HeadScan, RangeHead, Register};
 use troupe_store::Snapshot;
 use troupe_store::range::KeyRange;
 
-/// Every key that has a value in the first part of a take's range, and some that no longer have
-/// one.
+/// The keys that a take (a request that removes or leases the first items of a range) can choose
+/// from. The list contains every key that has a value in the first part of the range, and possibly
+/// keys that no longer have a value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TakeCandidates {
     partition: PartitionHash,
     kind: TakeKind,
-    /// That part.
+    /// The first part of the take's range, for which `keys` is complete.
     covered: KeyRange,
-    /// At most [`TAKE_ITEMS_MAX`], in the order of the range.
+    /// The candidate keys, in the order of the range. There are at most [`TAKE_ITEMS_MAX`].
     keys: VecDeque<SortKey>,
     /// Whether there may be items to take beyond `covered`.
     has_more: bool,
-    /// The time of the newest proposal whose keys are included.
+    /// The logical time of the newest finished proposal whose writes are reflected in `keys`.
     finished: u64,
-    /// [`RangeHead::omitted`], if only the leader's replica was read.
+    /// The value for [`RangeHead::omitted`], with which other replicas check the list. `None`
+    /// unless the keys were read from the leader's replica alone.
     omitted: Option<u64>,
 }
 
 impl TakeCandidates {
-    /// The candidates of a read that is about to begin. The proposals up to the time `finished`
-    /// must be finished.
+    /// Creates an empty candidate list for a read of the range that is about to start. All
+    /// proposals up to the logical time `finished` must already be finished, so that the read sees
+    /// their writes.
     pub fn new(
         partition: PartitionHash,
         kind: TakeKind,
@@ -57,8 +60,8 @@ impl TakeCandidates {
         }
     }
 
-    /// Adds the keys that the read has found, in the order of the range. If the range `has_more`,
-    /// there is at least one.
+    /// Adds the `keys` that a read has found, which must be in the order of the range. If
+    /// `has_more` is set, the range continues after the last key, and `keys` must not be empty.
     pub(crate) fn add_read(&mut self, keys: &[SortKey], has_more: bool) {
         debug_assert!(
             !has_more || !keys.is_empty(),
@@ -74,14 +77,17 @@ impl TakeCandidates {
         self.assert_invariants();
     }
 
-    /// Like `TakeCandidates::add_read`, for a read of the leader's replica alone.
+    /// Adds the `keys` that were read from the leader's replica alone, like
+    /// `TakeCandidates::add_read`. Also stores `omitted`, which the other replicas need to check
+    /// the list.
     pub fn add_local(&mut self, keys: &[SortKey], has_more: bool, omitted: u64) {
         self.omitted = Some(omitted);
         self.add_read(keys, has_more);
     }
 
-    /// Adds up to `wanted` keys of the leader's replica. `None` if the range begins with values
-    /// that cannot be taken, or the scan fails.
+    /// Scans the leader's replica, and returns the candidates with up to `wanted` keys added.
+    /// Returns `None` if the scan fails, or meets a value that cannot be taken, such as an expired
+    /// value.
     pub(super) fn scanned(
         mut self,
         scan: &mut HeadScan<'_, impl Snapshot>,
@@ -104,7 +110,8 @@ impl TakeCandidates {
         (are_offered && keys.len() <= wanted).then_some(self)
     }
 
-    /// What the other replicas have to check, if anything.
+    /// Returns the range and keys that the other replicas must check during Prepare. Returns `None`
+    /// if the keys came from a quorum read and need no check.
     pub(super) fn head(&self) -> Option<RangeHead> {
         self.omitted.map(|omitted| RangeHead {
             omitted,
@@ -114,8 +121,10 @@ impl TakeCandidates {
         })
     }
 
-    /// Adds the keys of the proposal in `register`, which is finished, unless a proposal before it
-    /// is missing.
+    /// Adds the keys that the proposal in `register` has written. The proposal must be finished.
+    ///
+    /// Does nothing unless the proposal is the direct successor of those that the candidates
+    /// already reflect.
     pub fn follow(&mut self, register: &Register, now: WallMs) {
         let Some(proposal) = &register.open else {
             return;
@@ -133,28 +142,31 @@ impl TakeCandidates {
         }
     }
 
-    /// The keys, in the order of the range.
+    /// Returns the candidate keys in the order of the range.
     pub fn keys(&self) -> impl ExactSizeIterator<Item = &SortKey> {
         self.keys.iter()
     }
 
-    /// Whether a take that finds them all gone needs a new read.
+    /// Returns whether the range may have more items after the candidates. If so, a take that finds
+    /// all candidates deleted must read the range again.
     pub(super) fn has_more(&self) -> bool {
         self.has_more
     }
 
-    /// Whether they include the keys of all proposals up to the time `finished`, and those of the
-    /// other replicas.
+    /// Returns whether the candidate list is still complete. It must reflect all proposals up to
+    /// the logical time `finished`. If it was read from the leader's replica alone, no other
+    /// replica may have reported additional keys (`others_have_more`).
     pub(super) fn are_current(&self, finished: u64, others_have_more: bool) -> bool {
         self.finished >= finished && !(self.omitted.is_some() && others_have_more)
     }
 
-    /// Notes that a transaction has left a value in an item.
+    /// Records that a transaction has written a value to `key`, and adds the key to the candidates
+    /// if it is in the covered range and can be taken.
     pub(super) fn add_written(&mut self, partition: PartitionHash, key: &SortKey, now: WallMs) {
         if partition != self.partition || !self.kind.offers(key.as_str()) {
             return;
         }
-        // A new job is due after those that the read has covered.
+        // A new job can already be due, but sort after the range that the read covered.
         self.has_more = self.has_more
             || (!self.covered.contains(key.as_str())
                 && self.kind.range_at(now).contains(key.as_str()));
@@ -162,7 +174,7 @@ impl TakeCandidates {
         self.assert_invariants();
     }
 
-    /// Drops the first keys, which have no value.
+    /// Removes the first `count` candidates, which the caller has found to have no value.
     pub(super) fn skip(&mut self, count: usize) {
         self.keys.drain(..count);
     }
@@ -184,7 +196,7 @@ impl TakeCandidates {
     }
 
     fn end_at(&mut self, last: &SortKey) {
-        // Beyond it there may be keys that no read has listed.
+        // The range must not grow, because there may be keys beyond it that no read has listed.
         debug_assert!(
             self.covered.contains(last.as_str()),
             "the covered range only shrinks"

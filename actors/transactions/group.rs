@@ -1,7 +1,8 @@
-//! A transaction group: the queued transactions of one shard that are decided together, one after
-//! the other, in one proposal.
+//! A transaction group: queued transactions of one shard that are evaluated in order and committed
+//! together in one Paxos proposal.
 //!
-//! The proposal also records the outcome of each transaction that has an id:
+//! The proposal also contains an idempotency record (the stored result) for each transaction that
+//! has an idempotency key:
 //!
 //! ```text
 //! record = postcard: a time of its proposal ‖ fingerprint[8] ‖ (0 ‖ [OperationResult] | 1 ‖ WriteError)
@@ -30,20 +31,23 @@ use troupe_shard::{
 use troupe_store::Snapshot;
 use troupe_store::idempotency::{IdempotencyRecords, IdempotencyState, TransactionId};
 
-/// A transaction in the leader's queue, with what the shell has found out for it.
+/// A transaction in the leader's queue, with the additional inputs that are needed to evaluate it.
 #[derive(Clone, Debug)]
 pub struct QueuedTransaction {
     /// The client's request.
     pub transaction: Arc<Transaction>,
-    /// For a take, the head of its range. Several takes may share it.
+    /// For a take, the first keys of its range that may have a value. Several takes may share one
+    /// list.
     pub candidates: Option<Arc<TakeCandidates>>,
-    /// The quotas of its bucket and its caller together.
+    /// The combined quota of the transaction's bucket and its caller.
     pub quota: Option<Quota>,
-    /// Whether there is room for its outcome. If not, only a repetition is answered.
+    /// Whether space is reserved for the transaction's idempotency record. If not, a transaction
+    /// with an idempotency key is rejected, unless it is a retry whose result is already stored.
     pub may_record: bool,
 }
 
-/// How many requests from the front of a queue form the next group. The first one always fits.
+/// Returns how many requests from the front of `queue` fit into the next group, given the limits on
+/// items and value bytes. The first request always fits.
 pub(crate) fn group_size<'r>(queue: impl Iterator<Item = &'r QueuedTransaction>) -> usize {
     let mut requests = 0;
     let mut items = 0;
@@ -53,7 +57,8 @@ pub(crate) fn group_size<'r>(queue: impl Iterator<Item = &'r QueuedTransaction>)
     for request in queue {
         let operations = request.transaction.operations();
         items += request.items(&mut seen);
-        // Takes that have no candidates yet share the room that is left.
+        // Takes without candidates share the remaining capacity, so only the largest one is
+        // counted.
         taken = taken.max(if request.candidates.is_none() {
             request.transaction.takes_max()
         } else {
@@ -74,17 +79,19 @@ pub(crate) fn group_size<'r>(queue: impl Iterator<Item = &'r QueuedTransaction>)
     requests
 }
 
-/// Gives the takes of a group that have no candidates those of the leader's `snapshot`, which must
-/// be of a complete replica. The proposals up to the time `finished` must have been finished before
-/// it was taken. A take is left without candidates if its range begins with values that it cannot
-/// take, or the group has no room for them.
+/// Lists candidate keys from the leader's `snapshot` for each take in `requests` that has none yet.
+///
+/// The snapshot must be of a replica that is in sync. All proposals up to the logical time
+/// `finished` must have been finished before the snapshot was taken. A take gets no candidates if
+/// its range begins with values that it cannot take, or if the group has reached its item limit.
 pub(crate) fn list_candidates(
     snapshot: &impl Snapshot,
     requests: &mut [QueuedTransaction],
     now: LeaderTime,
     finished: u64,
 ) {
-    // Takes of the same range share their candidates: the range, the items wanted, and the takes.
+    // Takes of the same range share their candidates. Each entry has the range, the total number of
+    // items wanted, and the indexes of the takes.
     let mut sources: Vec<(_, usize, Vec<usize>)> = Vec::new();
     for (at, request) in requests
         .iter()
@@ -94,7 +101,7 @@ pub(crate) fn list_candidates(
         let TransactionBody::Take(query) = &request.transaction.body else {
             continue;
         };
-        // The length of a lease does not matter.
+        // Takes that differ only in the lease duration have the same candidates.
         let kind = match &query.kind {
             TakeKind::Lease { .. } => TakeKind::Lease { lease_ms: 0 },
             TakeKind::Delete(_) => query.kind.clone(),
@@ -126,27 +133,31 @@ pub(crate) fn list_candidates(
     }
 }
 
-/// The requests of a group, and the items that they name.
+/// The transactions that are decided in one proposal, and the items that they refer to.
 #[derive(Clone, Debug)]
 pub(super) struct TransactionGroup {
     requests: Vec<QueuedTransaction>,
-    /// Each item with the request that first names it, in that order.
+    /// The distinct items in order of first use, each with the index of the first request that
+    /// refers to it.
     items: Vec<(usize, ItemKey)>,
-    /// The place of each item in `items`.
+    /// The index of each item in `items`.
     places: BTreeMap<ItemKey, usize>,
-    /// The requests whose clients have gone.
+    /// The indexes of the requests whose clients have disconnected.
     abandoned: BTreeSet<usize>,
 }
 
-/// The first items and outcomes of a group, merged over the replicas that have reported them.
+/// The items and idempotency records of a transaction group, merged from the replicas' Prepare
+/// responses. If a response was cut short by its size limit, only the first entries are present.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MergedItems {
-    /// Stripped by `own_clock`, unless the item differs.
+    /// The merged items, in the group's order. A state lacks the context entries that `own_clock`
+    /// covers, unless another replica has sent its state of that item.
     items: Vec<MergedItem>,
     own_clock: Context,
-    /// In the order of [`TransactionGroup::ids`].
+    /// The stored state of each idempotency key, in the order of [`TransactionGroup::ids`].
     idempotency_records: Vec<IdempotencyState>,
-    /// Whether a replica may have values that [`TransactionGroup::heads`] lack.
+    /// Whether a replica may have values that are missing from the take candidates in
+    /// [`TransactionGroup::heads`].
     has_unlisted_keys: bool,
 }
 
@@ -154,58 +165,67 @@ pub(super) struct MergedItems {
 struct MergedItem {
     state: Item<'static>,
     own_hash: u64,
-    /// Whether a replica has reported another state than the leader's own. `state` is filled then.
+    /// Whether a replica has reported a state that differs from the leader's. If so, `state` is
+    /// filled with the shard clocks, so it has its full context.
     differs: bool,
-    /// The replicas that have only confirmed `own_hash`.
+    /// The replicas that have only confirmed that their state matches `own_hash`, without sending
+    /// the state.
     confirmed_by: Vec<NodeId>,
 }
 
-/// What the leader knows of the proposals before a group.
+/// What the leader knows about the proposals that precede a transaction group.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Predecessor {
-    /// The time of the newest one, which is finished.
+    /// The logical time of the newest earlier proposal, which is finished.
     pub(super) time: u64,
-    /// The newest time that a replica has reported to be used.
+    /// The highest logical time that any replica has reported as used.
     pub(super) newest_time: u64,
-    /// Whether a replica that was not asked may hold an open proposal that outranks it.
+    /// Whether a replica that was not asked may have another leader's open proposal that outranks
+    /// the newest finished proposal.
     pub(super) may_have_competitor: bool,
 }
 
 /// The result of evaluating a group.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Evaluation {
-    /// The outcomes of the first requests. The others did not fit, and wait for the next group.
+    /// The results of the group's first requests. The remaining requests did not fit, and wait for
+    /// the next group.
     pub(super) results: Vec<RequestResult>,
-    /// The new states, and those on which the replicas differed. An answer may rest on the latter,
-    /// so they too are stored at a majority before it is given.
+    /// The item states to store: those that the group changed, and those on which the replicas
+    /// differed. A response may depend on a differing item, so that item must also be stored on a
+    /// majority before the response is sent.
     pub(super) states: Vec<ItemState>,
-    /// The outcomes of the new requests that have an id.
+    /// The idempotency records to store, one for each newly evaluated request that has an
+    /// idempotency key and a final result.
     pub(super) recorded: IdempotencyRecords,
-    /// The time of the group's proposal; `None` if it needs none.
+    /// The logical time of the group's proposal, or `None` if the group needs no proposal.
     pub(super) time: Option<u64>,
 }
 
-/// The state between two requests of a group.
+/// Evaluates the requests of a group in order, and accumulates their writes and idempotency
+/// records.
 struct Evaluator<'g> {
     group: &'g TransactionGroup,
     merged: &'g MergedItems,
     applier: Applier,
     written: BTreeMap<ItemKey, (&'g Partition, Item<'g>)>,
     recorded: BTreeMap<TransactionId, ByteBuf>,
-    /// The size of the new states and the answers so far.
+    /// The total size of the new item states and the responses so far.
     bytes: usize,
-    /// The candidates that are current, as the requests so far have left them.
+    /// The take candidate lists that are still complete, updated with the effects of the requests
+    /// evaluated so far.
     candidates: BTreeMap<CandidatesId, TakeCandidates>,
 }
 
-/// Equal for takes that share their candidates.
+/// Identifies a candidate list by its address. Takes that share a list have the same id.
 type CandidatesId = *const TakeCandidates;
 
-/// The new states and the results of one transaction, or its refusal.
+/// The new item states and the operation results of one transaction, or the error that rejected it.
 type Applied<'g> = Result<(ItemsByKey<'g>, Vec<OperationResult>), WriteError>;
 
 impl QueuedTransaction {
-    /// Its candidates, unless it shares them with a request that was `seen` before.
+    /// Returns the take's candidate list and adds its id to `seen`. Returns `None` if the request
+    /// has no candidates, or shares them with a request that is already in `seen`.
     fn new_candidates<'r>(
         &'r self,
         seen: &mut BTreeSet<CandidatesId>,
@@ -216,7 +236,8 @@ impl QueuedTransaction {
             .map(|shared| &**shared)
     }
 
-    /// How many items it adds to a group, at most.
+    /// Returns an upper bound on the number of items that this request adds to a group. A candidate
+    /// list that is already in `seen` is not counted again.
     pub(super) fn items(&self, seen: &mut BTreeSet<CandidatesId>) -> usize {
         self.transaction.operations().len()
             + self.new_candidates(seen).map_or(0, |new| new.keys().len())
@@ -231,7 +252,8 @@ impl QueuedTransaction {
 }
 
 impl MergedItems {
-    /// Starts with the leader's own replica. `None` if its promise is malformed.
+    /// Initializes the merged items from the promise of the leader's own replica. Returns `None` if
+    /// the promise is malformed.
     pub(super) fn new(own: &RegisterPromise) -> Option<MergedItems> {
         let item = |encoded: &Option<ByteBuf>| {
             let state = Item::decode(encoded.as_ref()?)?.into_owned();
@@ -252,7 +274,8 @@ impl MergedItems {
         })
     }
 
-    /// Merges another replica's reply, and drops what it had no room for. `None` if its promise is
+    /// Merges the promise of the replica `node`. Items and idempotency records that did not fit
+    /// into that promise are dropped from the merged result. Returns `None` if the promise is
     /// malformed.
     pub(super) fn merge(&mut self, node: NodeId, theirs: &RegisterPromise) -> Option<()> {
         if theirs.items.is_empty() != self.items.is_empty()
@@ -270,7 +293,7 @@ impl MergedItems {
             };
             let mut state = Item::decode(encoded)?.into_owned();
             item.differs |= state.state_hash() != item.own_hash;
-            // Each side has left out what its own clock covers.
+            // Each side has omitted the context entries that its own shard clock covers.
             state.fill(&theirs.clock);
             item.state.fill(&self.own_clock);
             item.state.merge(&state);
@@ -290,9 +313,9 @@ impl MergedItems {
         Some(())
     }
 
-    /// Takes the replicas that have to be asked again, because they have only confirmed the hash of
-    /// an item that differs. That does not show whether their clocks cover the value on which the
-    /// others differ.
+    /// Removes and returns the replicas that must be asked again, because they only confirmed the
+    /// hash of an item on which another replica differs. A matching hash does not show whether
+    /// their shard clocks cover the differing value.
     pub(super) fn take_unsure(&mut self) -> impl Iterator<Item = NodeId> {
         self.items
             .iter_mut()
@@ -300,7 +323,8 @@ impl MergedItems {
             .flat_map(|item| item.confirmed_by.drain(..))
     }
 
-    /// The newest time that a proposal has given to a dot or an outcome among them.
+    /// Returns the highest logical time that a proposal has assigned to a dot of these items or to
+    /// one of these idempotency records.
     fn newest_time(&self) -> u64 {
         let of_result = |known: &IdempotencyState| match known {
             IdempotencyState::Recorded(record) => postcard::from_bytes(record).unwrap_or(0),
@@ -333,7 +357,7 @@ impl TransactionGroup {
                 .into_iter()
                 .flat_map(TakeCandidates::keys);
 
-            // An item gets one place, also if several requests name it.
+            // An item is listed once, even if several requests refer to it.
             for sort_key in named.chain(candidates) {
                 places
                     .entry(request.key(sort_key))
@@ -352,7 +376,8 @@ impl TransactionGroup {
         }
     }
 
-    /// Leaves a request out of later evaluations.
+    /// Marks the request at index `request` as abandoned by its client, so that later evaluations
+    /// skip it.
     pub(super) fn abandon(&mut self, request: usize) {
         self.abandoned.insert(request);
     }
@@ -365,7 +390,8 @@ impl TransactionGroup {
         self.requests.is_empty()
     }
 
-    /// All items, for the leader's own replica.
+    /// Returns the Prepare queries for the leader's own replica, which ask for the full state of
+    /// every item in the group.
     pub(super) fn queries(&self) -> Vec<ItemQuery> {
         let query = |(_, key): &(_, ItemKey)| ItemQuery {
             key: key.clone(),
@@ -375,7 +401,10 @@ impl TransactionGroup {
         self.items.iter().map(query).collect()
     }
 
-    /// The items in `merged`, for another replica. Once an item differs, every replica has to send
+    /// Returns the Prepare queries for another replica, one for each item in `merged`.
+    ///
+    /// A query includes the leader's state hash, so that a replica with the same state need not
+    /// send it. Once an item is known to differ, the hash is omitted and every replica must send
     /// its state.
     pub(super) fn queries_of(&self, merged: &MergedItems) -> Vec<ItemQuery> {
         let query = |((_, key), item): (&(_, ItemKey), &MergedItem)| ItemQuery {
@@ -386,7 +415,8 @@ impl TransactionGroup {
         self.items.iter().zip(&merged.items).map(query).collect()
     }
 
-    /// The candidates that another replica has to check.
+    /// Returns the take candidate lists that were read from the leader's replica alone, which the
+    /// other replicas must check during Prepare.
     pub(super) fn heads(&self) -> Vec<RangeHead> {
         let mut seen = BTreeSet::new();
         self.requests
@@ -395,15 +425,15 @@ impl TransactionGroup {
             .collect()
     }
 
-    /// Whether a request may change an item.
+    /// Returns whether any request of the group may change an item.
     pub(super) fn writes(&self) -> bool {
         self.requests
             .iter()
             .any(|request| request.transaction.writes())
     }
 
-    /// The bytes of the items in a promise, for each request. An item counts for the first request
-    /// that names it.
+    /// Returns, for each request, the size in bytes of its items in `promise`. An item is counted
+    /// only for the first request that refers to it.
     pub(super) fn bytes_read(&self, promise: &RegisterPromise) -> Vec<usize> {
         let mut bytes = vec![0; self.len()];
         for ((at, _), item) in self.items.iter().zip(&promise.items) {
@@ -412,7 +442,8 @@ impl TransactionGroup {
         bytes
     }
 
-    /// The id of each request that has one.
+    /// Returns the idempotency keys of the group's requests, in order. Requests without a key are
+    /// skipped.
     pub(super) fn ids(&self) -> Vec<TransactionId> {
         self.requests
             .iter()
@@ -420,7 +451,8 @@ impl TransactionGroup {
             .collect()
     }
 
-    /// Decides the requests in order, each by the state that those before it left.
+    /// Evaluates the requests in order, starting from the items in `merged`. Each request sees the
+    /// writes of the requests before it.
     pub(super) fn evaluate(
         &self,
         merged: &MergedItems,
@@ -443,8 +475,8 @@ impl TransactionGroup {
             candidates: self.current_candidates(finished, merged),
         };
 
-        // The evaluation ends at the first request for which the replies or the proposal have no
-        // room.
+        // Evaluation stops at the first request that did not fit into the replicas' responses or
+        // does not fit into the proposal.
         let mut known = merged.idempotency_records.iter();
         let results = (0..self.len()).map_while(|at| match self.requests[at].transaction.once {
             Some(once) => evaluator.decide(at, Some((once, known.next()?))),
@@ -460,13 +492,15 @@ impl TransactionGroup {
             "the register's time never goes back"
         );
 
-        // A time above that of the last finished proposal may be a newer leader's. Repairs copy
-        // rows one by one, so the replies may show only a part of its proposal. The group is
-        // therefore proposed even if it only reads. If there is such a leader, that is rejected.
-        // If not, the finished time catches up, and the next read needs no proposal.
+        // A time above that of the last finished proposal may come from a newer leader. Repairs
+        // copy rows one by one, so the responses may show only part of that leader's proposal. The
+        // group is therefore proposed even if it only reads. If there is a newer leader, the
+        // proposal is rejected. If not, the finished time catches up, and the next read needs no
+        // proposal.
         let is_superseded = time > finished;
 
-        // A rival's open proposal must not take effect after an answer that did not see it.
+        // A competing leader's open proposal must not take effect after a response that did not
+        // reflect it.
         let has_answers = results.iter().any(|one| {
             !matches!(
                 one,
@@ -480,7 +514,8 @@ impl TransactionGroup {
         evaluator.conclude(results, needs_proposal)
     }
 
-    /// A copy of each list of candidates that is still complete.
+    /// Returns a copy of each take candidate list that is still complete, given the proposals
+    /// finished up to the logical time `finished` and the replicas' reports in `merged`.
     fn current_candidates(
         &self,
         finished: u64,
@@ -501,7 +536,11 @@ impl TransactionGroup {
 }
 
 impl<'g> Evaluator<'g> {
-    /// The outcome of the request at this place; `None` if it has to wait for the next group.
+    /// Evaluates the request at index `at`, and returns its result. Returns `None` if the request
+    /// does not fit and must wait for the next group.
+    ///
+    /// `once` is the request's idempotency key with its stored state. A retry gets the stored
+    /// result, and the final result of a new request is recorded.
     fn decide(
         &mut self,
         at: usize,
@@ -513,7 +552,8 @@ impl<'g> Evaluator<'g> {
             return Some(Err(WriteError::Abandoned));
         }
 
-        // The first request cannot wait for the next group, because it would be the first again.
+        // The first request cannot be deferred, because it would be first in the next group too and
+        // would never fit.
         let is_first = at == 0;
         let earlier = once.and_then(|(once, known)| self.without_evaluation(request, once, known));
         let is_new = earlier.is_none();
@@ -530,7 +570,8 @@ impl<'g> Evaluator<'g> {
             Err(refusal) => Err(refusal),
         };
 
-        // A refusal is recorded too, or a delayed copy of the request could take effect after it.
+        // A rejection is recorded too. Otherwise a delayed duplicate of the request could take
+        // effect after the client was told that it failed.
         if let Some((once, known)) = once
             && is_new
             && request.transaction.ends_with(&result)
@@ -549,8 +590,9 @@ impl<'g> Evaluator<'g> {
         Some(result)
     }
 
-    /// Adds the new states of a request to the proposal, unless they or its answer are too large.
-    /// `None` if they may fit into the next group.
+    /// Adds the new item states of a request to the proposal, and returns the request's result. The
+    /// result is an error if the states or the response exceed their size limits. Returns `None` if
+    /// the proposal is full, but the request may fit into the next group.
     fn include(
         &mut self,
         request: &'g QueuedTransaction,
@@ -565,7 +607,7 @@ impl<'g> Evaluator<'g> {
             return None;
         }
 
-        // A single item is never too large, nor is what a take has chosen.
+        // The limit does not apply to a single item, or to the items that a take has chosen.
         let can_be_split = news.len() > 1 && request.transaction.operations().len() > 1;
         if written > bytes_max && can_be_split {
             return Some(Err(self.too_large()));
@@ -588,7 +630,8 @@ impl<'g> Evaluator<'g> {
         !self.written.is_empty() || !self.recorded.is_empty()
     }
 
-    /// Adds the items on which the replicas differed, because an answer may rest on them.
+    /// Adds the items on which the replicas differed to the states to store, because a response may
+    /// depend on them.
     fn add_repairs(&mut self) {
         let group = self.group;
         let merged = self.merged;
@@ -624,7 +667,11 @@ impl<'g> Evaluator<'g> {
         }
     }
 
-    /// The answer to a request with an id, unless it is new and may be evaluated.
+    /// Returns the response to a request with an idempotency key if the request must not be
+    /// evaluated. A retry gets the stored result. The response is an error if the key was used for
+    /// a different request, if the key has expired, or if there is no space for the record.
+    ///
+    /// Returns `None` if the request is new and should be evaluated.
     fn without_evaluation(
         &self,
         request: &QueuedTransaction,
@@ -633,7 +680,7 @@ impl<'g> Evaluator<'g> {
     ) -> Option<RequestResult> {
         let in_group = self.recorded.get(&once.id);
 
-        // Its outcome would be purged at once.
+        // The idempotency record of such an old key would be purged immediately.
         let is_old =
             once.id.time_ms.saturating_add(IDEMPOTENCY_KEPT_MS) < self.applier.now.cluster.agreed.0;
         let refusal = match (in_group, known) {
@@ -654,7 +701,9 @@ impl<'g> Evaluator<'g> {
         Some(Err(refusal))
     }
 
-    /// `None` if the replies had no room for the request's items.
+    /// Applies one transaction or take to the current item states, without adding the changes to
+    /// the proposal. Returns `None` if the request's items did not fit into the replicas'
+    /// responses.
     fn apply(&mut self, request: &'g QueuedTransaction) -> Option<Applied<'g>> {
         let Transaction {
             partition, body, ..
@@ -679,7 +728,8 @@ impl<'g> Evaluator<'g> {
                         Err(refusal) => return Some(Err(refusal)),
                     };
 
-                // The client has not named the items, so the results do.
+                // The client did not specify the items of a take, so each result includes its sort
+                // key.
                 for (result, operation) in results.iter_mut().zip(&operations) {
                     result
                         .sort_key
@@ -691,8 +741,9 @@ impl<'g> Evaluator<'g> {
         })
     }
 
-    /// The operations of a take: one for each of its first candidates that still has a value.
-    /// `None` if it needs new ones.
+    /// Chooses the items for a take, and returns one operation for each of the first candidates
+    /// that still have a value. Returns `None` if the candidates are missing, outdated or
+    /// exhausted, so that the range must be read again.
     fn choose(
         &mut self,
         request: &QueuedTransaction,
@@ -738,13 +789,14 @@ impl<'g> Evaluator<'g> {
             "a take gets no more items than it asked for"
         );
 
-        // The next take need not pass the keys that were gone at the head.
+        // Drop the leading candidates that have no value, so that the next take need not skip them.
         self.candidates.get_mut(&id)?.skip(gone);
         let needs_new_candidates = operations.is_empty() && has_more;
         (!needs_new_candidates).then_some(operations)
     }
 
-    /// Makes the new states of a request visible to those after it.
+    /// Records the new item states of a request, so that later requests in the group see them, and
+    /// adds the written keys to the take candidates.
     fn write(&mut self, request: &'g QueuedTransaction, news: ItemsByKey<'g>) {
         let partition = &request.transaction.partition;
         for (key, new) in news {

@@ -1,38 +1,44 @@
-//! Transactions, which include conditional writes and takes.
+//! Transactions, including conditional writes and *takes* (requests that atomically remove or lease
+//! the first items of a range, as from a queue).
 //!
-//! The replicas of a shard agree on each result by Paxos. One of them leads. In *Prepare*, it has a
-//! majority promise to refuse earlier leaders, and reads the items from them. It then evaluates the
-//! transactions, and proposes the new states. In *Accept*, a majority records this proposal in the
-//! shard's *register*, a row of its own. In *Store*, the states are written like any others. If
-//! Prepare finds a proposal that an earlier leader has left unfinished (*open*), that one is
-//! finished first. To save a round trip, a leader can send its proposal along with Prepare, as an
-//! *offer*.
+//! The replicas of a shard agree on each result with Paxos, and one of them acts as the leader.
+//! There are three phases:
+//!
+//! 1. In *Prepare*, a majority promises to reject earlier leaders, and reports the items. The
+//!    leader then evaluates the transactions, and proposes the new item states.
+//! 2. In *Accept*, a majority records this proposal in the shard's *register*, a dedicated row.
+//! 3. In *Store*, the new states are written like those of any other write. The proposal is then
+//!    *finished*.
+//!
+//! If Prepare finds a proposal that an earlier leader has left unfinished (*open*), the leader
+//! finishes that proposal first. To save a round trip, a leader can send its proposal together with
+//! Prepare, as an *offer*.
 //!
 //! ```text
-//!                      ┌─▶ evaluate on the own replica ─▶ offer to another one ───┐
-//! route ─▶ queue ─▶ Prepare: promise; read items and outcomes ─▶ evaluate ─▶ Accept ─▶ Store ─▶ answers
+//!                      ┌─▶ evaluate on the local replica ─▶ offer to a peer ──────┐
+//! route ─▶ queue ─▶ Prepare: promise; read items and records ──▶ evaluate ─▶ Accept ─▶ Store ─▶ responses
 //!   │        ▲          ▲            │ another leader's proposal is open
 //!   └▶ take ─┘          └─ Store ◀─ Accept
 //! ```
 //!
-//! | file | part |
+//! | module | purpose |
 //! |---|---|
-//! | `route` | [`Transactions`], which brings a transaction to the shard's leader |
-//! | `leader_ranking` | ranks the replicas that could lead, and decides when the leader hands over |
+//! | `route` | [`Transactions`], which routes a transaction to the shard's leader |
+//! | `leader_selection` | ranks the replicas that could lead, and decides when the leader hands over |
 //! | `admission` | admits the large writes of users through a fair queue |
-//! | [`batch_gate`] | holds back a bucket's batches while a backup reads its last changes |
-//! | `take`, `candidates`, `take_waiter` | finds the candidates of takes, keeps them current, and waits until there are some |
-//! | `backlog` | the leader's queue, which is fair between accounts |
-//! | [`core`] | the leader's part in Paxos: begin to read here |
-//! | `shell` | the queues, tasks, timers and checks of links around `core` and `leader_ranking` |
-//! | `early` | lets a replica that has forwarded a transaction answer a round trip sooner |
-//! | `group` | evaluates queued transactions in turn, each of them once |
-//! | `apply` | what the operations do to items |
-//! | [`results`] | bounds the stored outcomes |
+//! | [`batch_gate`] | pauses a bucket's batch writes while a backup reads its last changes |
+//! | `take`, `candidates`, `take_waiter` | find the keys that a take may get, keep that list current, and wait until there are items |
+//! | `backlog` | the leader's queue, which is fair between tenants |
+//! | [`core`] | the leader's part in Paxos: start reading here |
+//! | `shell` | the queues, tasks, timers and link probes around `core` and `leader_selection` |
+//! | `early` | lets a replica that has forwarded a transaction respond one round trip sooner |
+//! | `group` | evaluates queued transactions in order, each at most once |
+//! | `apply` | applies the operations of a transaction to items |
+//! | [`idempotency`] | limits the disk space of idempotency records |
 //!
-//! The shards' actors do the voting: they are the *acceptors* of Paxos.
-//! `docs/design/conditional-writes.md` explains the protocol, and `docs/design/transactions.md`
-//! what runs on it.
+//! The shard actors vote on proposals: they are the *acceptors* of Paxos.
+//! `docs/design/conditional-writes.md` explains the protocol, and `docs/design/transactions.md` the
+//! features that are built on it.
 
 mod admission;
 mod apply;

@@ -1,6 +1,6 @@
-//! Brings a transaction to the leader of its shard. The next replica is asked only if the one
-//! before has certainly written nothing. A leader behind a cut link is reached through a third
-//! node.
+//! Routes a transaction to the leader of its shard. A write is sent to the next replica only if the
+//! previous replica has certainly not applied it. If the link to the leader is down, the
+//! transaction is relayed through a third node.
 
 use crate::admission::{AdmittedWrite, NotAdmitted, WriteAdmission, cost_of};
 use crate::batch_gate::BatchGate;
@@ -29,8 +29,8 @@ use troupe_quorum::write::has_write_quorum;
 use troupe_shard::{BatchPart, UnknownCause, WriteError};
 use troupe_transport::{RequestError, wait_for_peers};
 
-/// The transactions of one node. Dropping one of its futures withdraws a transaction that is not
-/// proposed yet.
+/// A node's entry point for running transactions. Dropping a future that one of its methods
+/// returned cancels the transaction, unless the transaction has already been proposed.
 pub struct Transactions {
     router: Arc<Router>,
     pub leaders: LeaderQueues,
@@ -83,8 +83,11 @@ impl Transactions {
         admitted.await.map_err(|NotAdmitted| WriteError::Overloaded)
     }
 
-    /// Begins or ends a hold of batches at `nodes`. It reads through leaders to settle unknown
-    /// outcomes.
+    /// Starts (if `is_held`) or ends a pause of batch writes to `bucket` on `nodes`. `hold` is the
+    /// id of the pause. Starting a pause also reads through shard leaders, to resolve transactions
+    /// whose outcome is unknown.
+    ///
+    /// Returns whether the call succeeded on all nodes that could be reached.
     pub async fn set_pause(
         &self,
         nodes: &[NodeId],
@@ -98,7 +101,8 @@ impl Transactions {
             .await
     }
 
-    /// Has the leader decide a transaction of this node.
+    /// Runs a transaction that a client has sent to this node: routes it to the shard's leader, and
+    /// returns the result.
     pub async fn run(&self, transaction: &Arc<Transaction>) -> RequestResult {
         let mut layout = self.router.layout();
         if !layout.is_assigned() {
@@ -109,8 +113,8 @@ impl Transactions {
         let mut lag = LayoutLag::default();
         loop {
             match self.ask_in_turn(&layout, transaction, waits_for_disk).await {
-                // The disks of all leaders may be slow, and then the transaction has to wait for
-                // one.
+                // Every replica that could lead may have a slow disk. Try again, and this time wait
+                // for the disk.
                 Err(WriteError::Overloaded) if !waits_for_disk => waits_for_disk = true,
                 Err(WriteError::NotHere) if lag.backoff().await => layout = self.router.layout(),
                 result => return result,
@@ -118,7 +122,8 @@ impl Transactions {
         }
     }
 
-    /// Decides the transaction of another node, or passes it on to the leader `relay_to`.
+    /// Handles a transaction that another node has forwarded. Runs the transaction with this node
+    /// as the leader, or relays it to the leader `relay_to` if that is set.
     pub async fn serve(
         &self,
         layout: &Layout,
@@ -143,8 +148,11 @@ impl Transactions {
         }
     }
 
-    /// Decides a transaction with this node as its leader. If it is [unfit](LeaderRole::Unfit), it
-    /// refuses with [`WriteError::Overloaded`], unless it `waits_for_disk`.
+    /// Runs a transaction with this node as the leader.
+    ///
+    /// If this node is [unhealthy](LeaderRole::Unhealthy) because its disk is slow or stalled, the
+    /// transaction fails with [`WriteError::Overloaded`]. With `waits_for_disk`, the transaction
+    /// first waits up to [`STALL_WAIT_S`] for a stalled disk.
     async fn run_here(
         &self,
         layout: &Layout,
@@ -165,9 +173,9 @@ impl Transactions {
         write_plan(layout, router.node(), shard)?;
 
         if waits_for_disk {
-            // A write that is handed to a stalled committer could take effect long after its client
-            // has gone. A sole replica cannot hand it over to another leader, so it does not wait
-            // to be sure of the stall.
+            // A write that is passed to a stalled committer could take effect long after its client
+            // has disconnected. A sole replica cannot hand the write over to another leader, so it
+            // treats a commit as stalled sooner.
             let late_ms = if router.is_sole(layout, shard) {
                 LATE_COMMIT_MS
             } else {
@@ -187,7 +195,8 @@ impl Transactions {
         result.unwrap_or(Err(WriteError::Unknown(UnknownCause::Replicas)))
     }
 
-    /// Queues a transaction at this node, and waits for its outcome.
+    /// Queues a transaction with this node as the leader, and waits for its result. A take that
+    /// fails because of contention is retried with candidates from a quorum read.
     async fn decide(
         &self,
         transaction: &Arc<Transaction>,
@@ -209,7 +218,7 @@ impl Transactions {
         );
 
         match (answered.await.unwrap_or_else(stopping), &transaction.body) {
-            // The candidates of the leader's own replica were not enough, or the leader is busy.
+            // The candidates from the leader's own replica were not enough, or the leader is busy.
             (Err(error), TransactionBody::Take(query)) if error.is_contention() => {
                 let answered =
                     self.takes
@@ -220,8 +229,8 @@ impl Transactions {
         }
     }
 
-    /// Waits until the transaction is admitted. It gives up early while a backup holds the bucket's
-    /// batches, because the hold waits for the transactions that are under way.
+    /// Waits until admission control lets the transaction run. Gives up early while a backup has
+    /// paused the bucket's batch writes, because the pause waits for all transactions in flight.
     async fn admit(&self, transaction: &Transaction) -> Result<Option<AdmittedWrite>, NotAdmitted> {
         let cost = || self.leaders.cost(transaction);
         let requests = || self.router.shards().client_requests();
@@ -240,8 +249,8 @@ impl Transactions {
         }
     }
 
-    /// Asks the replicas in the order of their ranks, until one decides the transaction or may
-    /// have.
+    /// Sends the transaction to the shard's replicas in ranking order, until one of them decides it
+    /// or may have applied it.
     async fn ask_in_turn(
         &self,
         layout: &Layout,
@@ -261,7 +270,7 @@ impl Transactions {
         loop {
             let leader = match effect {
                 Effect::Ask(leader) => leader,
-                // A read can be repeated whatever became of it.
+                // A read-only transaction is safe to retry even if its outcome is unknown.
                 Effect::Answer(Err(WriteError::Unknown(_))) if !transaction.writes() => {
                     effect =
                         coordination.step(WriteAttempt::Remote(Err(WriteError::NoCoordinator)));
@@ -279,7 +288,7 @@ impl Transactions {
                     self.changes.note(router, shard, leader, &leader_ranking);
                     return decided;
                 }
-                // The better leader may be one of a newer read set than `layout` has.
+                // The preferred leader may belong to a newer read set than the one in `layout`.
                 Ok(Err(WriteError::Yielded)) if layout.reads_by() < layout.version().number => {
                     return Err(WriteError::NotHere);
                 }
@@ -298,9 +307,11 @@ impl Transactions {
         }
     }
 
-    /// Waits until this node no longer ranks `yielded` first, or until the next pings must have
-    /// arrived. That replica knows of a better leader, and would compete with the better leader if
-    /// it were sent the transaction again.
+    /// Waits until this node no longer ranks the replica `yielded` first, or for one ping interval
+    /// at most.
+    ///
+    /// `yielded` has returned the transaction because it knows of a better leader. If it were sent
+    /// the transaction again at once, it would compete with that leader.
     async fn await_successor(&self, shard: ShardIndex, yielded: NodeId) {
         let router = &self.router;
         let finder = self.leaders.finder();
@@ -313,7 +324,8 @@ impl Transactions {
         wait_at_most(limit, || first() == Some(yielded)).await;
     }
 
-    /// Asks one leader: this node, another one, or another one through a relay.
+    /// Sends the transaction to `leader`, which is this node, a directly connected peer, or a peer
+    /// that is reached through a relay.
     async fn ask(
         &self,
         leader: NodeId,
@@ -334,7 +346,8 @@ impl Transactions {
             self.router.counts().relayed_transactions += 1;
             let answer = send(way.relay).await;
 
-            // A relay that only avoids a healed link must not cost the leader its turn.
+            // If the relay fails and was only used to avoid a link that has recently recovered, try
+            // the direct link before moving on to the next replica.
             let has_failed = match &answer {
                 Ok(result) => matches!(result, Err(WriteError::NoCoordinator)),
                 Err(error) => !error.may_be_executed(),
@@ -347,8 +360,8 @@ impl Transactions {
         send(None).await
     }
 
-    /// Sends a transaction to another leader. Returns its early outcome or its answer, whichever is
-    /// ready first.
+    /// Sends a transaction to the remote `leader`, through `relay` if set. Returns the leader's
+    /// regular response or its early result (see the `early` module), whichever is usable first.
     async fn run_at(
         &self,
         leader: NodeId,

@@ -1,9 +1,10 @@
-//! Finds the candidates of takes at a quorum if those of the leader's replica were not enough.
+//! Finds the candidate keys of takes with a quorum read, if the candidates from the leader's own
+//! replica were not enough.
 //!
-//! The takes of one range wait in line. A task reads the head of the range once for all that are
-//! waiting, and queues them for the leader with these keys. So the cost of a take does not grow
-//! with the number of takers, and a slow read holds up no other transaction. Only the leader's
-//! evaluation decides which take gets an item.
+//! The takes of one range wait in a queue. A task reads the start of the range once for all waiting
+//! takes, and submits them to the leader with the keys that it found. So the cost of a take does
+//! not grow with the number of clients, and a slow read does not delay other transactions. Only the
+//! leader's evaluation decides which take gets an item.
 
 use crate::shell::{self, LeaderQueues};
 use futures_util::future::join_all;
@@ -29,18 +30,19 @@ use troupe_quorum::router::Router;
 use troupe_quorum::{ReadError, range_read};
 use troupe_shard::{UnknownCause, Watched, WriteError};
 
-/// What takes compete for.
+/// The range of items that concurrent takes compete for: a partition and the kind of take.
 #[derive(Clone)]
 pub(super) struct TakeSource {
     partition: Partition,
-    /// The length of a lease does not matter.
+    /// Determines the range, and which keys can be taken. The duration of a lease is ignored.
     kind: TakeKind,
 }
 
-/// Equal for takes of the same source.
+/// Identifies a [`TakeSource`]: its full key range, and whether it is for takes that lease jobs.
 pub(super) type SourceKey = (WireWatched<'static>, bool);
 
-/// The takes that wait for candidates at this node. Each entry has a task. Clones share them.
+/// The takes on this node that wait for a quorum read of their candidates, in one queue per range.
+/// Each queue is served by its own task. Clones share the queues.
 #[derive(Clone, Default)]
 pub(crate) struct TakeQueues(Arc<Mutex<BTreeMap<SourceKey, VecDeque<WaitingTake>>>>);
 
@@ -49,7 +51,8 @@ struct WaitingTake {
     transaction: Arc<Transaction>,
     items_max: usize,
     waits_for_disk: bool,
-    /// How often it was the first of a batch.
+    /// The number of attempts in which this take was the first of its batch. Retries stop at
+    /// [`TAKE_ATTEMPTS_MAX`].
     attempts: usize,
     answer: oneshot::Sender<RequestResult>,
 }
@@ -70,13 +73,14 @@ impl TakeSource {
         matches!(self.kind, TakeKind::Lease { .. })
     }
 
-    /// Every key that a take may ever get.
+    /// Returns the range of all keys that a take from this source can ever get, including jobs that
+    /// are not due yet.
     pub(super) fn watched(&self) -> Watched {
         Watched::Range(self.partition.hash, self.kind.range_at(WallMs(u64::MAX)))
     }
 
-    /// Reads up to `wanted` keys that can be taken at `now`, and whether there are more. It ends
-    /// with the first page that has one.
+    /// Reads from a quorum up to `wanted` keys that can be taken at `now`. Stops after the first
+    /// page that contains such a key. Returns the keys, and whether the range may have more.
     pub(super) async fn read(
         &self,
         router: &Router,
@@ -119,7 +123,8 @@ impl TakeSource {
                     keys.truncate(wanted);
                     return Ok((keys, true));
                 }
-                // Items that are not offered are passed in whole pages.
+                // None of these keys can be taken. Continue with full pages, to skip such keys
+                // faster.
                 ReadProgress::Limit(next) => {
                     range.begin_at(&next);
                     reader = reader_of(range.clone(), TAKE_ITEMS_MAX);
@@ -132,7 +137,9 @@ impl TakeSource {
 }
 
 impl TakeQueues {
-    /// Puts a take in line. Dropping the receiver withdraws it, unless it is proposed already.
+    /// Adds a take to the queue of its range, and starts the queue's task if necessary. Returns a
+    /// receiver for the result. Dropping the receiver cancels the take, unless it has already been
+    /// proposed.
     pub(super) fn enqueue(
         &self,
         router: &Arc<Router>,
@@ -169,12 +176,13 @@ impl TakeQueues {
         Ok(answered)
     }
 
-    /// The task of one line. It ends when the line is empty.
+    /// Serves the queue of `source` until it is empty: reads candidates for a batch of waiting
+    /// takes, and submits the takes to the leader.
     async fn serve(self, router: Arc<Router>, leaders: LeaderQueues, source: TakeSource) {
         let key = source.key();
         let mut batch = Vec::new();
         while let Some(wanted) = self.fill(&key, &mut batch) {
-            // The read runs on the account of the take that has waited longest.
+            // The read is charged to the tenant of the take that has waited longest.
             let tenant = batch[0].origin.tenant;
             let ids = batch
                 .iter()
@@ -182,7 +190,8 @@ impl TakeQueues {
                 .collect();
             let context = RequestContext::from(RequestOrigin { tenant, ids });
 
-            // The candidates follow the leader's proposals from before the read, and so miss none.
+            // Register the candidates before the read, so that they include every proposal that the
+            // leader finishes during the read.
             let now = leaders.job_time(&router);
             let shared =
                 leaders.begin_candidates(&router, &source.partition, source.kind.clone(), now);
@@ -197,7 +206,7 @@ impl TakeQueues {
                 Ok(Err(_)) | Err(_) => Err(WriteError::NoCoordinator),
             };
 
-            // The takes that find all candidates gone stay in the batch for the next read.
+            // The takes that find all candidates already taken stay in the batch for the next read.
             let attempts = batch.into_iter().map(|take| {
                 let queued = candidates.clone().map(|candidates| {
                     shell::enqueue(
@@ -219,8 +228,9 @@ impl TakeQueues {
         }
     }
 
-    /// Adds waiting takes to `batch`, and returns how many items they want. If there is no take,
-    /// the task has to end.
+    /// Moves waiting takes from the queue `key` into `batch`, and returns how many items the batch
+    /// wants in total, at most [`TAKE_ITEMS_MAX`]. If there are no takes, removes the queue and
+    /// returns `None`, and the queue's task must end.
     fn fill(&self, key: &SourceKey, batch: &mut Vec<WaitingTake>) -> Option<usize> {
         let mut lines = lock(&self.0);
         let line = lines.get_mut(key)?;
@@ -243,7 +253,8 @@ impl TakeQueues {
 }
 
 impl WaitingTake {
-    /// Passes the leader's outcome on. Returns the take if it is to be tried again.
+    /// Waits for the leader's result, and sends it to the take's client. Returns the take instead
+    /// if it failed because of contention and should be retried.
     async fn finish(
         mut self,
         queued: Result<oneshot::Receiver<RequestResult>, WriteError>,
@@ -263,7 +274,7 @@ impl WaitingTake {
         {
             return Some(self);
         }
-        // The client may have hung up.
+        // The client may have disconnected.
         let _ = self.answer.send(result);
         None
     }

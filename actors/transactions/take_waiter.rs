@@ -1,7 +1,7 @@
-//! Waiting for an item to take, at the node of the client.
+//! Lets a take that found nothing wait for a new item, on the node that its client is connected to.
 //!
-//! The waiters of one range stand in line, and only the first one watches it. A new item therefore
-//! wakes one waiter at each node, however many there are.
+//! The waiters of one range form a queue, and only the first waiter watches the range. A new item
+//! therefore wakes one waiter per node, however many are waiting.
 
 use crate::shell::LeaderQueues;
 use crate::take::{SourceKey, TakeSource};
@@ -19,21 +19,24 @@ use troupe_quorum::message::transaction::{JobKey, TakeKind};
 use troupe_quorum::router::Router;
 use troupe_quorum::subscription::{QuorumSubscription, WakeReason};
 
-/// A line of waiters. The first one holds the lock, and leaves the subscription to the next.
+/// The queue of takes that wait on one range, implemented as a fair mutex. The first waiter holds
+/// the lock, and leaves the subscription to the range in the mutex for the next waiter.
 type WaitQueue = Arc<FairMutex<Option<QuorumSubscription>>>;
 
-/// The lines of one node, each with the number of its waiters. Clones share them.
+/// The queues of waiting takes on one node: one queue per range, each with its number of waiters.
+/// Clones share the queues.
 #[derive(Clone, Default)]
 pub(crate) struct WaiterLines(Arc<Mutex<BTreeMap<SourceKey, (usize, WaitQueue)>>>);
 
-/// A take that has found nothing. Dropping it makes way for the next one.
+/// A take that has found no item and waits for one. Dropping the waiter removes it from the range's
+/// queue, and lets the next waiter move up.
 pub struct TakeWaiter {
     router: Arc<Router>,
     leaders: LeaderQueues,
     lines: WaiterLines,
     source: TakeSource,
     line: WaitQueue,
-    /// Set once this waiter is the first in line.
+    /// The queue's lock, which guards the subscription. Set once this waiter is first in the queue.
     front: Option<OwnedMutexGuard<Option<QuorumSubscription>>>,
 }
 
@@ -61,19 +64,19 @@ impl WaiterLines {
 }
 
 impl TakeWaiter {
-    /// Returns when another attempt may find an item. Call it after each attempt that found none.
-    /// Cancelling it loses only the place in line.
+    /// Waits until another attempt of the take may find an item. Call this after each attempt that
+    /// found nothing. Cancelling the future only loses the waiter's position in the queue.
     ///
     /// # Errors
-    /// As [`QuorumSubscription::new`].
+    /// The same as for [`QuorumSubscription::new`].
     pub async fn ready(&mut self) -> Result<(), ReadError> {
         let was_first = self.front.is_some();
         let subscription = match &mut self.front {
             Some(front) => &mut **front,
             front => &mut **front.insert(Arc::clone(&self.line).lock_owned().await),
         };
-        // A waiter that has just moved up tries at once, because the one before it may have left
-        // items.
+        // A waiter that has just become first tries immediately, because the previous waiter may
+        // have left items.
         if let Some(subscribed) = subscription.as_mut().filter(|_| was_first) {
             let backoff = Box::pin(until_due(&self.router, &self.leaders, &self.source)).await?;
             if timeout(backoff, subscribed.wait()).await == Ok(WakeReason::Lost) {
@@ -99,7 +102,8 @@ impl Drop for TakeWaiter {
     }
 }
 
-/// The time until the next job is due, within [`TAKE_BACKOFF_MS`].
+/// Returns how long a waiting take should sleep: the time until the next job is due, clamped to the
+/// bounds in [`TAKE_BACKOFF_MS`]. Returns the upper bound if the take does not lease jobs.
 async fn until_due(
     router: &Router,
     leaders: &LeaderQueues,

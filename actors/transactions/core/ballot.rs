@@ -1,16 +1,17 @@
-//! Whether a leader's ballot may carry a new proposal.
+//! Tracks whether a leader's ballot may be used for a new proposal.
 //!
-//! A term begins in `NotPromised`. A decision that begins in `Free` keeps the ballot, and any other
-//! takes a higher one. The last column names the method of `Decision` that makes the transition.
+//! A term starts in `NotPromised`. A decision that starts in `Free` keeps the ballot, and any other
+//! decision takes a higher ballot. The last column names the method of `Decision` that makes the
+//! transition.
 //!
 //! | from | when | to | in |
 //! |---|---|---|---|
 //! | `NotPromised` | a majority has promised the ballot | `Free` | `prepared` |
-//! | `Free` | a proposal is sent under it | `UsedUp` | `propose`, `offer_if_possible` |
+//! | `Free` | a proposal is sent under the ballot | `UsedUp` | `propose`, `offer_if_possible` |
 //! | `UsedUp` | that proposal is finished | `Free` | `stored` |
-//! | `UsedUp` | it was an offer, and its only receiver declines it | `Free` | `offer_replied` |
-//! | `Free` | a proposal of a higher ballot is to be settled | `NotPromised` | `resolve` |
-//! | any | the leader starts over, or makes way for another | `NotPromised` | `next_ballot`, `backoff`, `fail` |
+//! | `UsedUp` | the proposal was an offer, and its only receiver declines it | `Free` | `offer_replied` |
+//! | `Free` | a proposal of a higher ballot must be resolved | `NotPromised` | `resolve` |
+//! | any | the leader starts over, backs off or hands over | `NotPromised` | `next_ballot`, `backoff`, `fail` |
 
 use troupe_shard::RegisterBallot;
 
@@ -21,7 +22,8 @@ pub(super) enum BallotState {
     NotPromised,
     /// A majority has promised this ballot, and no proposal is open under it.
     Free(RegisterBallot),
-    /// A proposal may be open under the ballot, and could outrank a second one.
+    /// A proposal may still be open under the ballot. The ballot must not be used for a second
+    /// proposal, because the first could outrank it.
     UsedUp,
 }
 

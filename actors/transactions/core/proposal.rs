@@ -1,20 +1,21 @@
-//! The proposal that a decision is responsible for, and the outcomes that depend on it.
+//! The state of the proposal that a decision is responsible for, and the results that depend on
+//! that proposal.
 //!
-//! A decision of a group begins in `None`, and a settlement in `Foreign`. The last column names the
-//! method of `Decision` that makes the transition.
+//! A decision of a group starts in `None`. A decision that resolves another node's proposal starts
+//! in `Foreign`. The last column names the method of `Decision` that makes the transition.
 //!
 //! | from | when | to | in |
 //! |---|---|---|---|
-//! | `None` | the group is evaluated on this node's promise | `Offered` | `offer_if_possible` |
-//! | `None` | it is evaluated on the promises of a majority | `Sent` | `decide_group` |
-//! | `None` | the same, and it needs only a read repair | `Repairing` | `decide_group` |
-//! | `Offered` | its only receiver declines it | `None` | `offer_replied` |
-//! | `Offered` | its Prepare phase ends, for whatever reason | `Sent` | `enter` |
-//! | `Sent` | its only receiver, this node, declines it | `None` | `cancel_if_declined` |
-//! | `Sent` | a later Prepare shows that it is void | `None` | `close_pending` |
-//! | `Sent` | another leader has finished or voided it | `None` | `resolved` |
+//! | `None` | the group is evaluated on the local replica's promise | `Offered` | `offer_if_possible` |
+//! | `None` | the group is evaluated on the promises of a majority | `Sent` | `decide_group` |
+//! | `None` | the same, but the group needs only a read repair | `Repairing` | `decide_group` |
+//! | `Offered` | the only receiver declines the offer | `None` | `offer_replied` |
+//! | `Offered` | the Prepare phase ends for any reason | `Sent` | `enter` |
+//! | `Sent` | the only receiver, this node, declines the proposal | `None` | `cancel_if_declined` |
+//! | `Sent` | a later Prepare shows that the proposal is aborted | `None` | `close_pending` |
+//! | `Sent` | another leader has finished or aborted the proposal | `None` | `resolved` |
 //! | `Sent`, `Repairing` | a majority has stored the states | `None` | `stored` |
-//! | `Foreign` | it is finished, void or forgotten | `None` | `close_pending` |
+//! | `Foreign` | the proposal is finished, aborted or forgotten | `None` | `close_pending` |
 //! | any | the decision fails | `None` | `give_up` |
 
 use troupe_quorum::message::transaction::RequestResult;
@@ -22,16 +23,19 @@ use troupe_shard::Register;
 
 #[derive(Clone, Debug, Default)]
 pub(super) enum ProposalState {
-    /// Nothing of the group can take effect, so it may be evaluated or refused.
+    /// No proposal of the group can take effect, so the group may safely be evaluated or rejected.
     #[default]
     None,
-    /// The Prepare of the present phase carries the group's proposal to peers, which check it.
+    /// The group's proposal is being sent to peers as an offer, together with the current Prepare.
+    /// The peers check it before they accept it.
     Offered(GroupProposal),
     /// A replica may have accepted the group's proposal.
     Sent(GroupProposal),
-    /// The group changes nothing, but these outcomes rest on rows that a majority may lack.
+    /// The group changes nothing, but its results depend on rows that a majority may not have yet.
+    /// The results are sent once those rows are stored.
     Repairing(Vec<RequestResult>),
-    /// Another node wants the open proposal of this register settled. The group is empty.
+    /// Another node has asked this leader to resolve (finish or abort) the open proposal in this
+    /// register. The group is empty.
     Foreign(Register),
 }
 
@@ -39,12 +43,13 @@ pub(super) enum ProposalState {
 pub(super) struct GroupProposal {
     /// The proposal, under the ballot with which it was first sent.
     pub(super) register: Register,
-    /// What the group's first requests are answered once it is finished.
+    /// The results to send to the group's first requests once the proposal is finished.
     pub(super) results: Vec<RequestResult>,
 }
 
 impl ProposalState {
-    /// The proposal whose fate the decision has to find out.
+    /// Returns the proposal whose outcome the decision must determine: the group's own proposal, or
+    /// the proposal that another node wants resolved.
     pub(super) fn pending(&self) -> Option<&Register> {
         match self {
             Self::Offered(own) | Self::Sent(own) => Some(&own.register),
@@ -53,7 +58,7 @@ impl ProposalState {
         }
     }
 
-    /// The group's proposal, if a replica may have accepted it.
+    /// Returns the group's own proposal if a replica may have accepted it.
     pub(super) fn in_doubt(&self) -> Option<&GroupProposal> {
         match self {
             Self::Offered(own) | Self::Sent(own) => Some(own),
@@ -76,7 +81,7 @@ impl ProposalState {
         }
     }
 
-    /// Goes from `Offered` to `Sent`. Any other state stays.
+    /// Changes the state from `Offered` to `Sent`. Does nothing in any other state.
     pub(super) fn end_offer(&mut self) {
         *self = match std::mem::take(self) {
             Self::Offered(own) => Self::Sent(own),
@@ -84,7 +89,7 @@ impl ProposalState {
         };
     }
 
-    /// Goes to `None`, and returns the outcomes.
+    /// Resets the state to `None`, and returns the group's results if there were any.
     pub(super) fn close(&mut self) -> Option<Vec<RequestResult>> {
         match std::mem::take(self) {
             Self::Offered(own) | Self::Sent(own) => Some(own.results),

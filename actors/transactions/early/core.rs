@@ -1,4 +1,4 @@
-//! Which requests of a group get an early outcome.
+//! Selects the requests of a group whose forwarding nodes get an early result.
 
 use std::collections::BTreeMap;
 use troupe_base::ids::NodeId;
@@ -7,18 +7,21 @@ use troupe_control::layout::ReplicaSet;
 use troupe_quorum::message::transaction::RequestResult;
 use troupe_shard::WriteError;
 
-/// The node that has sent a request to the leader, and its number for that call.
+/// The node that has forwarded a transaction to the leader, and that node's number for the call.
 #[derive(Clone, Copy, Debug)]
 pub struct Forwarder {
     pub node: NodeId,
     pub call: u64,
 }
 
-/// The outcomes that each node is sent, with the numbers of their calls.
+/// The early results to send to each forwarding node, each with its call number.
 pub(super) type ResultsByNode = BTreeMap<NodeId, Vec<(u64, RequestResult)>>;
 
-/// Selects among the `forwarded` requests of a chosen proposal. `sets` are the replica sets of all
-/// live layout versions.
+/// Selects the `forwarded` requests of a chosen proposal whose results can be sent early. `sets`
+/// are the replica sets of all live layout versions.
+///
+/// A result qualifies if it is final, and if the leader and the forwarder together are a quorum of
+/// every set. The total size is limited to [`EARLY_RESULT_BYTES_MAX`].
 pub(super) fn select<'o>(
     leader: NodeId,
     sets: &[ReplicaSet],
@@ -27,7 +30,7 @@ pub(super) fn select<'o>(
     let mut selected = ResultsByNode::new();
     let mut room = EARLY_RESULT_BYTES_MAX;
     for (Forwarder { node, call }, result) in forwarded {
-        // After any other error, the leader or the forwarder may try the request again.
+        // After any other error, the leader or the forwarder may retry the request.
         let is_final = matches!(result, Ok(_) | Err(WriteError::ConditionFailed(_)));
         if !is_final || !sets.iter().all(|set| are_enough(set, [leader, node])) {
             continue;
@@ -55,7 +58,8 @@ pub(super) fn select<'o>(
     selected
 }
 
-/// Whether the commits of `pair` are all that the Store phase needs of `set`.
+/// Returns whether the two nodes in `pair` are both a majority and a write quorum of `set`, so that
+/// their commits alone complete the Store phase for that set.
 fn are_enough(set: &ReplicaSet, pair: [NodeId; 2]) -> bool {
     let members = set.nodes.iter().filter(|node| pair.contains(node));
     members.count() >= set.majority().max(set.write_quorum)

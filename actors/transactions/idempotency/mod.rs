@@ -1,12 +1,14 @@
-//! Bounds the disk space of the outcomes that one node has recorded as a leader.
+//! Limits the disk space of the idempotency records (the stored results of transactions) that one
+//! node has written as a leader.
 //!
-//! A request reserves room for its largest possible outcome when it is queued. Its real outcome
-//! then replaces the reservation, and counts until it is old enough to be purged.
+//! When a request is queued, it reserves space for its largest possible record. The actual record
+//! then replaces the reservation, and is counted until it is old enough to be purged.
 //!
-//! An outcome counts in three *pools*: those of its bucket, its key and the node. A [`Ledger`]
-//! divides each among its accounts. The counts are kept in memory, because a stored outcome does
-//! not name its owner, so a restart resets them. Restarts still cannot fill the disk: the node's
-//! pool shrinks with all outcomes in its store, whichever process recorded them.
+//! A record counts against three *pools*: those of its bucket, its access key and the node. A
+//! [`Ledger`] divides each pool among its tenants. The counts are kept in memory, because a stored
+//! record does not identify its owner, so a restart resets them. Restarts still cannot fill the
+//! disk, because the node's pool shrinks with the total size of the records in its store, including
+//! those from before the restart.
 
 mod purge;
 
@@ -28,17 +30,20 @@ use troupe_quorum::message::transaction::{
 };
 use troupe_shard::{IdempotencyLimits, Quota, WriteError};
 
-/// The outcomes that are recorded within this time are released together.
+/// The length of an accounting period. The space of all idempotency records that are written in one
+/// period is released together.
 const PERIOD_MS: u64 = 60_000;
 
-/// The outcomes that are not purged yet. Clones share them.
+/// Tracks and limits the disk space of the idempotency records that this node has written as a
+/// leader and that are not purged yet. Clones share the same state.
 #[derive(Clone)]
 pub struct IdempotencyBudget {
     pools: Arc<Mutex<Pools>>,
     started: Instant,
 }
 
-/// Room for the largest outcome that a request can have. It is released on drop.
+/// Space that is reserved for the largest idempotency record that a request can produce. The space
+/// is released on drop.
 pub(super) struct IdempotencyReservation {
     budget: IdempotencyBudget,
     tenant: IdempotencyTenant,
@@ -47,26 +52,28 @@ pub(super) struct IdempotencyReservation {
 
 #[derive(Debug, Default)]
 struct Pools {
-    /// When each period began, and what was recorded in it. The oldest comes first.
+    /// The start time of each accounting period, and the bytes recorded per tenant in that period.
+    /// The oldest period comes first.
     periods: VecDeque<(u64, BTreeMap<IdempotencyTenant, u64>)>,
-    /// What is recorded or reserved.
+    /// The recorded and reserved bytes, per pool and kind of record.
     ledgers: BTreeMap<(IdempotencyPool, IdempotencyKind), Ledger>,
-    /// When a pool last had no room, and for which bucket.
+    /// The time and the bucket of the last reservation that failed because a pool was full.
     last_refusal: Option<(u64, BucketId)>,
 }
 
-/// Each kind has pools of its own. So large jobs leave room for locks, and an account which has
-/// written too much can delete.
+/// The category of an idempotency record. Each category has separate pools, so that large job
+/// payloads leave space for locks, and a tenant that has written too much can still delete.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum IdempotencyKind {
-    /// Of takes, and of transactions that return values.
+    /// Records of takes, and of transactions that return values.
     Values,
-    /// Of other transactions that add no value.
+    /// Records of the remaining transactions that add no value, such as deletions.
     Deletions,
     Rest,
 }
 
-/// The outcomes of one kind that an account has in a bucket.
+/// The unit to which idempotency records are charged: one tenant, in one bucket, for one kind of
+/// record.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct IdempotencyTenant {
     bucket: BucketId,
@@ -84,8 +91,11 @@ impl Default for IdempotencyBudget {
 }
 
 impl IdempotencyBudget {
-    /// `None` if the transaction has no id, or there is no room. `free_bytes` is the space of this
-    /// node's store, and `stored_bytes` what outcomes take there.
+    /// Reserves space for the largest idempotency record that `transaction` can produce. Returns
+    /// `None` if the transaction has no idempotency key, or if there is not enough space.
+    ///
+    /// `free_bytes` is the free space of this node's store, and `stored_bytes` is the size of the
+    /// idempotency records that the store already contains.
     pub(super) fn reserve(
         &self,
         owner: Option<Tenant>,
@@ -102,14 +112,14 @@ impl IdempotencyBudget {
         };
         let bytes = largest_size(transaction, tenant.kind);
 
-        // A store that is nearly full must not refuse the requests that empty it.
+        // A store that is nearly full must not reject the requests that free space.
         let only_deletes = !wants_values(transaction) && transaction.adds_no_value();
         let is_nearly_full = free_bytes / FREE_SPACE_DIVISOR < IDEMPOTENCY_BYTES_MIN;
         if only_deletes && is_nearly_full {
             free_bytes = u64::MAX;
         }
 
-        // Stored outcomes may be from before a restart, and then no ledger counts them.
+        // Stored records may date from before a restart, in which case no ledger counts them.
         let free_bytes = free_bytes.saturating_sub(stored_bytes);
         let limits = quota.unwrap_or_default().idempotency_records;
         let (mut pools, now_ms) = self.lock();
@@ -121,7 +131,9 @@ impl IdempotencyBudget {
         })
     }
 
-    /// Replaces a reservation by the outcome, if that is recorded. Repetitions are charged too.
+    /// Releases the reservation `room`, and charges the actual size of the idempotency record
+    /// instead. Nothing is charged if `result` is not final, because it is then not stored. A retry
+    /// is charged again.
     pub(super) fn record(
         &self,
         mut room: IdempotencyReservation,
@@ -140,13 +152,13 @@ impl IdempotencyBudget {
             Err(_) => IDEMPOTENCY_PART_BYTES as u64,
         };
 
-        // Taking the bytes leaves nothing for the drop of `room` to release.
+        // Reset `room.bytes`, so that dropping `room` does not release the bytes a second time.
         let (mut pools, now_ms) = self.lock();
         pools.release(room.tenant, std::mem::take(&mut room.bytes));
         pools.record(now_ms, room.tenant, bytes);
     }
 
-    /// The bytes that a pool holds.
+    /// Returns the bytes that are recorded or reserved in `pool`, summed over all kinds of record.
     pub fn bytes(&self, pool: IdempotencyPool) -> u64 {
         let (pools, _) = self.lock();
         let kinds = pools
@@ -155,7 +167,8 @@ impl IdempotencyBudget {
         kinds.map(|(_, ledger)| ledger.total()).sum()
     }
 
-    /// A bucket whose pools have lately had no room.
+    /// Returns the bucket of the last reservation that failed because a pool was full, if that
+    /// happened within the last [`IDEMPOTENCY_KEPT_MS`].
     pub fn short_bucket(&self) -> Option<BucketId> {
         let (pools, now_ms) = self.lock();
         pools
@@ -164,7 +177,8 @@ impl IdempotencyBudget {
             .map(|(_, bucket)| bucket)
     }
 
-    /// The pools without the outcomes that are purged by now, and the time since the start.
+    /// Locks the pools, and releases the space of the records that are old enough to have been
+    /// purged. Also returns the milliseconds since the budget was created.
     fn lock(&self) -> (MutexGuard<'_, Pools>, u64) {
         let mut pools = lock(&self.pools);
         let now_ms = u64::try_from(monotonic_now().duration_since(self.started).as_millis())
@@ -199,7 +213,7 @@ fn wants_values(transaction: &Transaction) -> bool {
     operations.iter().any(|operation| operation.wants_values)
 }
 
-/// The [`size`] of the largest outcome that a transaction can have.
+/// Returns the [`size`] of the largest idempotency record that `transaction` can produce.
 fn largest_size(transaction: &Transaction, kind: IdempotencyKind) -> u64 {
     let key_bytes = |operation: &ItemOperation| operation.sort_key.as_str().len();
     let of_keys = size(transaction.operations().iter().map(key_bytes));
@@ -209,8 +223,8 @@ fn largest_size(transaction: &Transaction, kind: IdempotencyKind) -> u64 {
     }
 }
 
-/// The bytes that an outcome is charged. `parts` are the bytes of the keys and values of each of
-/// its results.
+/// Returns the bytes that are charged for an idempotency record, including a fixed overhead.
+/// `parts` yields the size of the keys and values of each operation result.
 fn size(parts: impl Iterator<Item = usize>) -> u64 {
     parts.fold(IDEMPOTENCY_PART_BYTES, |sum, bytes| {
         sum + IDEMPOTENCY_PART_BYTES + bytes
@@ -229,7 +243,8 @@ impl IdempotencyTenant {
 }
 
 impl Pools {
-    /// Charges `bytes` to the account if all its pools have room. Returns whether they had.
+    /// Charges `bytes` to `tenant` if its own limit and the pools of the node, the bucket and the
+    /// access key all allow it. Returns whether the bytes were charged.
     fn reserve(
         &mut self,
         now_ms: u64,
@@ -241,13 +256,15 @@ impl Pools {
         let [node, bucket, key] = tenant.pools();
         let of_node = self.ledgers.get(&node);
 
-        // A user that has used up its own allowance is no sign that a pool is short.
+        // A user that has reached its own limit does not indicate a full pool, so `last_refusal` is
+        // not set.
         let held = of_node.map_or(0, |ledger| ledger.held(tenant.owner));
         if limits.user.is_some_and(|max| held >= max) {
             return false;
         }
 
-        // The node's pool is a share of the free space and of what the pool holds already.
+        // The size of the node's pool is a fraction of the free space plus the pool's current
+        // contents.
         let space = free_bytes.saturating_add(of_node.map_or(0, Ledger::total));
         let node_size =
             (space / FREE_SPACE_DIVISOR).clamp(IDEMPOTENCY_BYTES_MIN, IDEMPOTENCY_BYTES_MAX);
@@ -276,7 +293,8 @@ impl Pools {
         let ledger = self.ledgers.get_mut(&pool).unwrap_or(&mut empty);
         ledger.resize(size);
 
-        // Outcomes of other accounts cannot be evicted, so a small account may exceed its share.
+        // The records of other tenants cannot be evicted, so a tenant with little usage may exceed
+        // its fair share.
         let is_small = ledger.held(owner).max(bytes) < IDEMPOTENCY_USER_BYTES_ASSURED;
         ledger.fits(owner, bytes) || (is_small && ledger.total() < size)
     }
@@ -292,7 +310,8 @@ impl Pools {
             None => self.periods.push_back((now_ms, [(tenant, bytes)].into())),
         }
 
-        // That bounds their number, and lets the purge stop at the first one that it keeps.
+        // This bounds the number of periods, and lets `forget_purged` stop at the first period that
+        // it keeps.
         debug_assert!(
             self.periods
                 .iter()

@@ -1,4 +1,5 @@
-//! Purges the outcomes whose ids are too old to be repeated. Each replica does so by itself.
+//! Purges the idempotency records whose keys are too old to be retried. Each replica does this
+//! independently.
 
 use std::time::Duration;
 use troupe_base::clock::monotonic_now;
@@ -13,7 +14,8 @@ use troupe_store::committer::Owner;
 use troupe_store::idempotency::{IdempotencyRecords, IdempotencySpan};
 use troupe_store::{Write, idempotency};
 
-/// Purges for as long as the node runs. It blocks its thread with store reads.
+/// Periodically purges the expired idempotency records of all shards, for as long as the node runs.
+/// The future blocks its thread while it reads from the store.
 pub async fn keep_purging(shards: Shards) {
     let interval = Duration::from_secs(IDEMPOTENCY_PURGE_INTERVAL_S);
     job::every(interval, async move || {
@@ -32,7 +34,8 @@ pub async fn keep_purging(shards: Shards) {
     .await;
 }
 
-/// Purges the ids up to `upto_ms` in several commits, and rests after each.
+/// Deletes the idempotency records of `shard` whose keys have a time up to `upto_ms`. Deletes them
+/// in several commits, and sleeps after each commit to limit the load.
 async fn purge(shards: &Shards, shard: ShardIndex, upto_ms: u64) -> Result<(), WriteError> {
     let mut span = IdempotencySpan {
         after: None,
@@ -51,7 +54,8 @@ async fn purge(shards: &Shards, shard: ShardIndex, upto_ms: u64) -> Result<(), W
         };
         span.after = Some(*last);
 
-        // The same commit records the times of these ids as forgotten.
+        // The same commit marks the times of these keys as forgotten, so that a late retry is
+        // rejected instead of running again.
         let write = Write::IdempotencyRecords {
             shard,
             added: IdempotencyRecords::default(),

@@ -1,13 +1,15 @@
-//! Which replica leads a shard: the ranking, and when a leader steps down or yields.
+//! Selects the leader of a shard: ranks the replicas, and decides when a leader steps down or
+//! yields its requests.
 //!
-//! There is no election. Each node ranks the replicas by their [`HealthRank`], and equally fit ones by
-//! the layout's order. Paxos is safe whatever the rankings are, but two leaders slow each other
-//! down. So a rank rests on facts that all nodes share:
+//! There is no election. Each node ranks the replicas by their [`HealthRank`], and breaks ties by
+//! the order in the layout. Paxos is safe even if the nodes' rankings differ, but two leaders slow
+//! each other down. So a rank is based on facts that all nodes share:
 //!
-//! * What has failed *earlier* counts only as the replica itself reports it in its pings.
-//! * A node's own links count only while they do not work, and only if no relay makes up for them.
+//! * A *past* failure counts only if the replica itself reports it in its pings.
+//! * A node's own link to a replica counts only while the link does not work, and only if no third
+//!   node can relay messages instead.
 //!
-//! This core reads no clock and sends nothing. `shell::finder` supplies its inputs.
+//! This module reads no clock and sends no messages. `shell::finder` supplies its inputs.
 
 use crate::core::Event;
 use std::fmt;
@@ -19,26 +21,28 @@ use troupe_base::limits::{
 use troupe_base::probation::RecentHealth;
 use troupe_shard::WriteError;
 
-/// How well a replica can lead, the best first.
+/// How suitable a replica is to lead a shard. The variants are ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum HealthRank {
     Healthy,
-    /// It works, and its disk is on probation.
+    /// The replica works, but its disk was recently slow and is still on probation.
     WasSlow,
-    /// It works, and most of its links are on probation.
+    /// The replica works, but most of its links failed recently and are still on probation.
     WasCutOff,
-    /// A majority commits much sooner. Disks that are all slow therefore move no leader.
+    /// A majority of the replicas commits much faster than this replica. The comparison is
+    /// relative, so the leader does not change if all disks are slow.
     SlowDisk,
-    /// Its link has returned, and has carried no large packet since. Of this node itself: its
-    /// working links make no majority.
+    /// The link to the replica has come back up, but has not yet carried a large packet. For the
+    /// local node, this rank means that its working links do not reach a majority.
     LinksInDoubt,
-    /// It has stopped answering pings.
+    /// The replica has stopped responding to pings.
     Silent,
-    /// It is not asked at all.
+    /// The link to the replica is down and there is no relay, so no transaction is sent to the
+    /// replica.
     Unreachable,
 }
 
-/// This node's link to a replica.
+/// The health of this node's link to a replica.
 ///
 /// ```text
 /// Steady ─▶ Silent ─▶ Down ─▶ Untried ─(a large packet passes)─▶ Healed ─(probation ends)─▶ Steady
@@ -47,7 +51,8 @@ pub enum HealthRank {
 pub(crate) enum LinkTrust {
     Steady,
     Healed,
-    /// A link with a wrong MTU stays here: it answers pings, and loses the large packets.
+    /// The link is up again, but has not yet carried a large packet. A link with a wrong MTU stays
+    /// in this state, because pings get through but large packets are lost.
     Untried,
     Silent,
     Down,
@@ -58,26 +63,30 @@ impl LinkTrust {
         matches!(self, LinkTrust::Steady | LinkTrust::Healed)
     }
 
-    /// Whether transactions avoid this link in favour of a relay behind the link `to_relay`.
+    /// Returns whether transactions should avoid this direct link, and go through a relay node
+    /// whose link has the state `to_relay`.
     pub(crate) fn is_worse_than(self, to_relay: LinkTrust) -> bool {
         match self {
             LinkTrust::Steady => false,
-            // It may be flapping. The detour changes no rank, so it need not be agreed.
+            // The link may be flapping. Using a relay does not change any rank, so the nodes need
+            // not agree on it.
             LinkTrust::Healed => to_relay == LinkTrust::Steady,
             LinkTrust::Untried | LinkTrust::Silent | LinkTrust::Down => to_relay.works(),
         }
     }
 }
 
-/// What this node knows of one replica of a shard.
+/// What this node knows about one replica of a shard, for ranking it as a leader.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReplicaView {
     pub(crate) node: NodeId,
-    /// [`LinkTrust::Steady`] for this node itself.
+    /// The state of the direct link to the replica. Always [`LinkTrust::Steady`] for the local
+    /// node.
     pub(crate) link: LinkTrust,
-    /// The third node through which transactions reach it.
+    /// The third node through which transactions are sent to the replica, if the direct link is
+    /// avoided.
     pub(crate) relay: Option<NodeId>,
-    /// From its last ping, to this node or to the relay.
+    /// The health that the replica reported in its last ping to this node or to the relay.
     pub(crate) health: RecentHealth,
     /// The measured round trip to the replica, or 0 for this node and for an unmeasured link.
     pub(crate) round_trip_ms: u64,
@@ -88,9 +97,11 @@ impl ReplicaView {
         self.relay.is_some() && !self.link.works()
     }
 
-    /// Returns whether a proposal may be sent to the replica for settlement. A link that does not
-    /// work would hold up the proposal's clients until the link is given up. A leader behind a
-    /// relay is reached through the next replica, which passes the proposal on.
+    /// Returns whether the replica may be asked to resolve an in-doubt proposal, which requires a
+    /// working direct link.
+    ///
+    /// A broken link would block the proposal's clients until the link times out. A leader that is
+    /// only reachable through a relay still gets the request, because the next replica forwards it.
     pub(crate) fn takes_resolutions(&self) -> bool {
         self.link.works()
     }
@@ -100,17 +111,19 @@ impl ReplicaView {
     }
 }
 
-/// The replicas of one shard, as one node sees them at one moment.
+/// This node's view of one shard's replicas at one point in time, from which it determines the
+/// leader.
 #[derive(Clone, Debug)]
 pub(crate) struct LeaderRanking {
-    /// This node. It need not be a replica.
+    /// The local node, which need not be a replica of the shard.
     pub(crate) own: NodeId,
-    /// The shard's read set, in the layout's order of leaders.
+    /// The replicas in the shard's read set, in the layout's order of preferred leaders.
     pub(crate) replica_views: Vec<ReplicaView>,
 }
 
 impl LeaderRanking {
-    /// The replicas to which a transaction is brought, one after the other.
+    /// Returns the reachable replicas in the order in which a transaction should try them as
+    /// leader, best first.
     pub(crate) fn ranking(&self) -> Vec<NodeId> {
         let mut ranked: Vec<_> = self.reachable().collect();
         ranked.sort_by_key(|(_, health_rank)| *health_rank);
@@ -138,7 +151,8 @@ impl LeaderRanking {
 
     pub(crate) fn health_rank(&self, replica_view: &ReplicaView) -> HealthRank {
         if replica_view.node == self.own && !self.majority_has(|other| other.link.works()) {
-            // The others distrust the same links, so this node ranks itself as they do.
+            // The other nodes distrust the same links, so this node gives itself the rank that they
+            // give it.
             return HealthRank::LinksInDoubt;
         }
 
@@ -153,7 +167,8 @@ impl LeaderRanking {
         }
     }
 
-    /// What this node does with the shard's requests. `is_stalled` is the state of its disk.
+    /// Returns the local node's role for the shard, which determines whether it processes or
+    /// returns requests. `is_stalled` is whether the local disk has stalled.
     pub(crate) fn leader_role(&self, is_stalled: bool) -> LeaderRole {
         let is_unhealthy =
             is_stalled || self.health_rank_of(self.own) == Some(HealthRank::SlowDisk);
@@ -167,8 +182,9 @@ impl LeaderRanking {
         }
     }
 
-    /// The replicas for which this node should look for a relay: those that the other nodes may
-    /// rank first. Leading beside one of them would slow both down.
+    /// Returns the replicas for which this node should look for a relay: replicas with a broken or
+    /// recently recovered link that the other nodes may rank first. Without a relay, this node
+    /// would use a second leader, and the two leaders would slow each other down.
     pub(crate) fn in_need_of_relay(&self) -> Vec<&ReplicaView> {
         let mut in_need = Vec::new();
         for replica_view in &self.replica_views {
@@ -184,22 +200,26 @@ impl LeaderRanking {
         in_need
     }
 
-    /// The replicas that are asked to settle a proposal of `from` before this node does so itself,
-    /// which would interrupt them.
+    /// Returns the replicas that should be asked to resolve an in-doubt proposal before the local
+    /// node tries, best first. `from` is the node that requested the resolution, and is excluded.
+    ///
+    /// Only replicas that rank above the local node are returned: one of them is probably the
+    /// leader, and resolving the proposal locally would preempt it.
     pub(crate) fn better_resolvers(&self, from: NodeId) -> Vec<NodeId> {
         let ranking = self.ranking().into_iter();
         let better = ranking.take_while(|node| *node != self.own);
         better.filter(|node| *node != from).collect()
     }
 
-    /// The replicas that are less fit than the first.
+    /// Returns the reachable replicas whose health rank is worse than the best replica's, each with
+    /// its rank.
     pub(crate) fn passed_over(&self) -> impl Iterator<Item = (NodeId, HealthRank)> {
         let best = self.reachable().map(|(_, health_rank)| health_rank).min();
         self.reachable()
             .filter(move |(_, health_rank)| Some(*health_rank) > best)
     }
 
-    /// Why `successor` has decided a transaction, when `previous` decided the one before.
+    /// Returns the reason why the shard's leader has changed from `previous` to `successor`.
     pub(crate) fn cause_of_change(&self, previous: NodeId, successor: NodeId) -> ChangeCause {
         let Some(health_rank) = self.health_rank_of(previous) else {
             return ChangeCause::Layout;
@@ -214,8 +234,9 @@ impl LeaderRanking {
         }
     }
 
-    /// Returns how long a leader needs for its first group at the present speed of the links and
-    /// disks. Broken links and a minority of slow disks do not count, because a leader avoids them.
+    /// Estimates how many milliseconds a new leader needs to decide its first group, at the current
+    /// latency of the links and disks. Broken links and a minority of slow disks are ignored,
+    /// because a leader avoids them.
     pub(crate) fn expected_takeover_ms(&self) -> u64 {
         let working = self.replica_views.iter().filter(|one| one.link.works());
         let round_trip_ms = working.map(|one| one.round_trip_ms).max().unwrap_or(0);
@@ -225,7 +246,8 @@ impl LeaderRanking {
         commits_ms.sort_unstable();
         let commit_ms = commits_ms.get(commits_ms.len() / 2).copied().unwrap_or(0);
 
-        // Peers report their commit times, so the sum must not overflow.
+        // The commit times are reported by peers and could be arbitrarily large, so the sum
+        // saturates.
         let phase_ms = commit_ms.saturating_add(round_trip_ms + PHASE_OVERHEAD_MS);
         TAKEOVER_PHASES * phase_ms.min(STALLED_AFTER_MS)
     }
@@ -258,42 +280,51 @@ impl LeaderRanking {
     }
 }
 
-/// What a replica does with the requests of a shard.
+/// How a replica handles the transactions of a shard, depending on its rank and health.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LeaderRole {
-    /// It ranks first, and decides them all.
+    /// This replica ranks first, and processes all requests.
     Preferred,
-    /// Another replica ranks first. This one decides the requests which that one has refused, and
-    /// *yields* the others to it.
+    /// Another replica ranks first. This replica processes requests that fail over to it, but
+    /// *yields* (returns to the sender) requests that should try the preferred leader again. See
+    /// [`YieldPolicy`].
     Fallback,
-    /// Its disk has stalled or is slow. It *steps down*: it keeps only the requests that no other
-    /// replica would take.
+    /// This replica's disk is stalled or slow. The replica *steps down*: it rejects all requests
+    /// except those that no other replica would accept.
     Unhealthy,
-    /// The node is stopping, and steps down likewise.
+    /// The node is shutting down. It rejects all requests except those that no other replica would
+    /// accept.
     Stopping,
 }
 
-/// Decides which of its queued requests a replica gives up.
+/// Decides which queued requests a replica returns to their senders, so that another leader can
+/// process them.
 ///
-/// A request that reaches a substitute has mostly been refused by the better leaders, and would go
-/// round in a circle if it were sent back. So it is yielded only if those may have changed since it
-/// came, or if another leader turns out to be at work.
+/// A request that reaches a fallback leader has usually been rejected by the better-ranked
+/// replicas, and would loop if it were sent back. So the request is yielded only if the ranking may
+/// have changed since it arrived, or if another leader turns out to be active.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct YieldPolicy {
-    /// Rises whenever this node ranks first, pauses for a rival, or has handed a proposal over.
+    /// A counter that is incremented whenever this node ranks first, backs off for a competing
+    /// leader, or has handed a proposal over. A fallback leader yields the requests that were
+    /// queued before the last increment.
     generation: u64,
 }
 
-/// The terms on which a request was queued.
+/// The facts about a queued request that [`YieldPolicy`] needs to decide whether to return it to
+/// its sender.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct QueueTerms {
-    /// Whether it stays even with an unfit leader, because no other replica would take it.
+    /// Whether the request stays queued even if this leader is unhealthy or stopping, because no
+    /// other replica would accept it.
     waits_for_disk: bool,
     generation: u64,
 }
 
 impl YieldPolicy {
-    /// Notes a new request.
+    /// Registers a new request, and returns the terms to store with it. `is_first` is whether this
+    /// node currently ranks first. If so, the request is yielded when the node later becomes a
+    /// fallback leader.
     pub(crate) fn admit(&mut self, is_first: bool, waits_for_disk: bool) -> QueueTerms {
         let generation = self.generation;
         self.generation += u64::from(is_first);
@@ -303,18 +334,20 @@ impl YieldPolicy {
         }
     }
 
-    /// Notes the present role.
+    /// Records the node's current role. If the node is the preferred leader, all requests queued so
+    /// far are yielded when it later becomes a fallback leader.
     pub(crate) fn observe(&mut self, leader_role: LeaderRole) {
         self.generation += u64::from(leader_role == LeaderRole::Preferred);
     }
 
-    /// Notes that another leader has settled a proposal of this node. That leader is at work, so a
-    /// substitute yields the requests that were queued during the hand-over.
+    /// Records that another leader has resolved a proposal for this node. That leader is evidently
+    /// active, so a fallback leader yields the requests that were queued up to now.
     pub(crate) fn handed_over(&mut self) {
         self.generation += 1;
     }
 
-    /// The error with which a queued request is sent on to another replica; `None` if it stays.
+    /// Returns the error with which a queued request should be rejected, so that its sender tries
+    /// another replica. Returns `None` if the request should stay queued.
     pub(crate) fn refusal(
         self,
         leader_role: LeaderRole,
@@ -333,8 +366,9 @@ impl YieldPolicy {
         }
     }
 
-    /// The event that interrupts the decision of `group`, if all its requests may go elsewhere.
-    /// A settlement counts as a group of one request.
+    /// Returns the event that interrupts the running decision of `group`, if all of its requests
+    /// may be sent to another replica. The resolution of a proposal counts as a group of one
+    /// request.
     pub(crate) fn interruption(
         self,
         leader_role: LeaderRole,
@@ -345,7 +379,8 @@ impl YieldPolicy {
             .all(|request| self.refusal(leader_role, *request).is_some());
         match leader_role {
             LeaderRole::Unhealthy if may_all_go => Some(Event::Stalled),
-            // An empty group only reports a finished proposal, which no other leader would do.
+            // An empty group only announces that a proposal is finished, which no other leader
+            // would do.
             LeaderRole::Fallback if may_all_go && !group.is_empty() => Some(Event::Superseded),
             LeaderRole::Preferred
             | LeaderRole::Fallback
@@ -354,9 +389,12 @@ impl YieldPolicy {
         }
     }
 
-    /// Notes that the leader was outbid, and returns how many milliseconds it leaves to its rival.
-    /// `delay_ms` is that of [`Effect::Backoff`](crate::core::Effect::Pause), and `takeover_ms` what
-    /// a new leader needs for its first group.
+    /// Records that this leader was preempted, and returns how many milliseconds it should back off
+    /// to let the competing leader work.
+    ///
+    /// `delay_ms` is the value of [`Effect::Backoff`](crate::core::Effect::Backoff), and
+    /// `takeover_ms` is the time that a new leader needs for its first group. `is_first` is whether
+    /// this node ranks first.
     pub(crate) fn backoff(
         &mut self,
         is_first: bool,
@@ -364,7 +402,7 @@ impl YieldPolicy {
         takeover_ms: u64,
         random: u64,
     ) -> u64 {
-        // The rival of the first leader has mostly gone, or is about to yield.
+        // A competitor of the preferred leader has usually gone already, or is about to yield.
         let expects_no_competitor = is_first && delay_ms == CONDITIONAL_BACKOFFS_MS[0];
         let competitor_ms = if expects_no_competitor {
             0
@@ -372,21 +410,24 @@ impl YieldPolicy {
             granted_ms(delay_ms, takeover_ms)
         };
 
-        // The rival may be a better leader that works again, or one that has never refused these
-        // requests, because their node had another layout. If it is busy it wins every turn, however
-        // short the turns are. So the requests go to it.
+        // The competitor may be a better-ranked leader that has recovered, or one that never
+        // rejected these requests because their sender had a different layout. A busy competitor
+        // wins every round, however short the backoffs are. So a fallback leader yields its
+        // requests to the competitor.
         self.generation += 1;
         competitor_ms + random % delay_ms.max(competitor_ms / 2)
     }
 }
 
-/// Returns the time that an outbid leader grants its rival, in the pause
-/// [`Effect::Backoff`](crate::core::Effect::Pause) of `delay_ms`. That is at most `takeover_ms`.
+/// Returns how many milliseconds a preempted leader leaves to the competing leader during an
+/// [`Effect::Backoff`](crate::core::Effect::Backoff) of `delay_ms`. The result is at most
+/// `takeover_ms`.
 ///
-/// Two replicas mostly compete only until the next ping makes their rankings agree. The rival then
-/// yields, and the rest of a long pause would stop the shard. So the first two pauses last about as
-/// long as the wait for a ping, however slow the disks are. The limit doubles with each further
-/// pause, because a rival that stays needs the time of a whole takeover.
+/// Two replicas usually compete only until the next ping makes their rankings agree. The competitor
+/// then yields, and the rest of a long backoff would leave the shard without an active leader. So
+/// the first two backoffs last about one ping interval, however slow the disks are. The limit
+/// doubles with each further backoff, because a competitor that stays needs the time for a full
+/// takeover.
 fn granted_ms(delay_ms: u64, takeover_ms: u64) -> u64 {
     let later_backoffs = CONDITIONAL_BACKOFFS_MS.iter().skip(2);
     let doublings = later_backoffs
@@ -395,18 +436,19 @@ fn granted_ms(delay_ms: u64, takeover_ms: u64) -> u64 {
     takeover_ms.min(PING_INTERVAL_BUSY_MS << doublings)
 }
 
-/// Why a shard's transactions have left their previous leader.
+/// The reason why a shard's transactions have moved from the previous leader to another replica.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum ChangeCause {
     Unhealthy(HealthRank),
-    /// It has refused a transaction, before its pings told why.
+    /// The previous leader rejected a transaction before its pings reported any problem.
     Refused,
-    /// A replica that comes before it is fit again.
+    /// A replica that precedes the previous leader in the layout's order is healthy again.
     Outranked,
     Layout,
 }
 
-/// Completes a sentence whose subject is the replica.
+/// Formats the rank as the predicate of a sentence about the replica, such as "does not answer
+/// pings".
 impl fmt::Display for HealthRank {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
@@ -423,7 +465,7 @@ impl fmt::Display for HealthRank {
     }
 }
 
-/// Completes a sentence whose subject is the previous leader.
+/// Formats the cause as the predicate of a sentence about the previous leader, for the log.
 impl fmt::Display for ChangeCause {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {

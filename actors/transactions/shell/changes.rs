@@ -1,5 +1,6 @@
-//! Counts and logs the changes of leaders that this node's transactions meet. One fault moves
-//! hundreds of shards, so the log has one line for all that moved alike.
+//! Counts and logs the leader changes that this node observes while routing its transactions. A
+//! single fault moves hundreds of shards, so the log has one line for all shards with the same old
+//! leader, new leader and cause.
 
 use crate::leader_selection::{ChangeCause, LeaderRanking};
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,9 +12,10 @@ use troupe_base::lock;
 use troupe_quorum::router::Router;
 
 pub(crate) struct LeaderChanges {
-    /// By shard index: the leader that decided this node's last transaction.
+    /// For each shard, the leader that decided the last transaction that this node routed.
     last: Vec<Mutex<Option<NodeId>>>,
-    /// A task is waiting to log them, unless there are none.
+    /// The leader changes that have not been logged yet, each with its shards. Whenever the map is
+    /// not empty, a task is scheduled to log them.
     unlogged: Arc<Mutex<BTreeMap<Change, BTreeSet<ShardIndex>>>>,
 }
 
@@ -34,7 +36,8 @@ impl Default for LeaderChanges {
 }
 
 impl LeaderChanges {
-    /// Notes that `leader` has decided a transaction that was routed by `leader_ranking`.
+    /// Records that `leader` has decided a transaction that was routed with `leader_ranking`. If
+    /// the shard's leader has changed, counts the change and schedules a log line.
     pub(crate) fn note(
         &self,
         router: &Router,

@@ -1,4 +1,4 @@
-//! Carries out the effects of one decision. Each leads to one event.
+//! Executes the effects of one leader decision. Each effect results in one event.
 
 use super::resolution::{resolve_at, resolve_deadline};
 use super::{LeaderQueues, wait_while};
@@ -77,7 +77,8 @@ impl<'r> EffectRunner<'r> {
             let layout = self.layout.clone();
             let mut stored = pin!(shards.store_decided(self.shard, states, acceptors, layout));
 
-            // The phase does not wait for the early outcomes. Once it has ended, they save nothing.
+            // The Store phase does not wait for the early results to be sent. Once it has ended,
+            // they would save no time.
             if let Some(early) = early {
                 tokio::select! {
                     biased;
@@ -149,7 +150,8 @@ impl<'r> EffectRunner<'r> {
         let end = Instant::now() + Duration::from_millis(wait_ms);
 
         Box::pin(async move {
-            // A substitute that moves up to the first place has lost its rival.
+            // End the backoff early if this node moves up to first place, because the competing
+            // leader is then gone.
             wait_while(end, || was_first || !finder.is_first(router, shard)).await;
             Event::Resumed(finder.acceptors(router, layout, shard))
         })

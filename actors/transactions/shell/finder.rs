@@ -1,4 +1,5 @@
-//! Gathers what [`LeaderRanking`] ranks by: it tries the links that return, and looks for relays.
+//! Collects the inputs of [`LeaderRanking`]: probes links that come back up, and looks for nodes
+//! that can relay transactions to a leader.
 
 use crate::leader_selection::{HealthRank, LeaderRanking, LeaderRole, LinkTrust, ReplicaView};
 use std::collections::BTreeMap;
@@ -22,23 +23,25 @@ use troupe_transport::{Link, LinkState, Peers, Subsystem};
 
 type Links = BTreeMap<NodeId, LinkState>;
 
-/// What one node has found out about its ways to the leaders.
+/// Tracks how this node can reach the leaders of shards: which direct links work, and which peers
+/// can act as relays.
 #[derive(Default)]
 pub struct LeaderFinder {
-    /// Whether the present link to a peer has carried a large packet. Each new link gets a new
-    /// flag, so a late answer vouches for no later link.
+    /// For each connected peer, whether the current link has carried a large probe packet. Each new
+    /// link gets a new flag, so that a late response on an old link cannot confirm a newer link.
     probes: Mutex<BTreeMap<NodeId, Arc<AtomicBool>>>,
-    /// By leader.
+    /// The state of the search for a relay, for each leader that needs one.
     relays: Arc<Mutex<BTreeMap<NodeId, RelaySearch>>>,
-    /// Notified after each answer to a probe for a relay.
+    /// Notified whenever a relay probe completes.
     probe_answered: Arc<Notify>,
 }
 
-/// The search for a third node that reaches a leader.
+/// The state of the search for a third node that can relay transactions to a leader.
 #[derive(Default)]
 struct RelaySearch {
     last_probe: Option<Instant>,
-    /// Until when transactions wait for the first answer of a new search. `None` after an answer.
+    /// The deadline until which transactions wait for the first probe response of a new search.
+    /// `None` once a probe has completed.
     awaited_until: Option<Instant>,
     found: Option<Relay>,
 }
@@ -51,7 +54,9 @@ struct Relay {
 }
 
 impl LeaderFinder {
-    /// Must be called whenever the request link to `peer` comes up or goes down.
+    /// Starts probing the link to `peer` with a large packet if it came up, or discards the probe
+    /// result if it went down. Must be called whenever the request link to `peer` comes up or goes
+    /// down.
     pub fn link_changed(&self, router: &Router, peer: NodeId, is_up: bool) {
         if !is_up {
             lock(&self.probes).remove(&peer);
@@ -68,8 +73,10 @@ impl LeaderFinder {
         router.spawn(probe);
     }
 
-    /// The health of `leader`, if this node can pass transactions on to it, large ones too. The
-    /// link alone does not tell: the leader may hang, or be stopping.
+    /// Checks whether this node can relay transactions to `leader`, including large ones, by
+    /// sending the leader a large probe. Returns the leader's health if so, and `None` otherwise.
+    ///
+    /// A working link alone is not enough, because the leader may be hung or shutting down.
     pub async fn offer_relay(&self, router: &Router, leader: NodeId) -> Option<RecentHealth> {
         let replica_view = self.replica_view(router, leader);
         if !replica_view.link.works() {
@@ -83,7 +90,8 @@ impl LeaderFinder {
         answer.is_ok().then_some(replica_view.health)
     }
 
-    /// The replicas that this node ranks behind a fitter one in some shard, each with the reason.
+    /// Returns the replicas that this node ranks below a healthier replica in at least one shard,
+    /// each with the health rank that explains why.
     pub fn passed_over(&self, router: &Router) -> BTreeMap<NodeId, HealthRank> {
         let layout = router.layout();
         let mut passed_over = BTreeMap::new();
@@ -95,7 +103,8 @@ impl LeaderFinder {
         passed_over
     }
 
-    /// The shard's replicas as they are now. Relays that they need are sought in the background.
+    /// Returns the current leader ranking of the shard's replicas. Also starts a background search
+    /// for any relays that are needed.
     pub(crate) fn leader_ranking(
         &self,
         router: &Router,
@@ -109,9 +118,9 @@ impl LeaderFinder {
         leader_ranking
     }
 
-    /// Like [`LeaderFinder::leader_ranking`], but first waits for the result of a new search for a
-    /// relay. Otherwise the first transaction after a link is cut would go to a substitute, which
-    /// would interrupt a leader that is still at work.
+    /// Like [`LeaderFinder::leader_ranking`], but first waits for the result of any newly started
+    /// search for a relay. Otherwise the first transaction after a link failure would go to a
+    /// fallback leader, which would preempt a leader that is still active.
     pub(crate) async fn leader_ranking_with_relays(
         &self,
         router: &Router,
@@ -149,8 +158,8 @@ impl LeaderFinder {
         self.replica_view_by(router, &router.peers().links(), node, monotonic_now())
     }
 
-    /// The other replicas of all live layout versions that can be reached: the nearest first, and
-    /// those whose links do not work last.
+    /// Returns the shard's other reachable replicas in all live layout versions. The nearest come
+    /// first, except that replicas whose link is unreliable come last.
     pub(crate) fn acceptors(
         &self,
         router: &Router,
@@ -250,7 +259,8 @@ impl LeaderFinder {
             .is_some_and(|has_passed| has_passed.load(Ordering::Relaxed))
     }
 
-    /// Asks the other `replicas` whether they reach `leader`, unless they were asked just now.
+    /// Sends probes that ask the other `replicas` whether they can reach `leader`. Does nothing if
+    /// probes were sent within the last [`RELAY_PROBE_MS`].
     fn seek_relay(&self, router: &Router, leader: &ReplicaView, replicas: &[ReplicaView]) {
         let now = monotonic_now();
         let mut relays = lock(&self.relays);
@@ -282,10 +292,11 @@ impl LeaderFinder {
         }
     }
 
-    /// Waits until a new search for a relay to `leader` has its first answer or is overdue.
+    /// Waits until a newly started search for a relay to `leader` gets its first response or times
+    /// out. Returns immediately if there is no such search.
     async fn await_first_probe(&self, leader: NodeId) {
         loop {
-            // Subscribing before the check ensures that no answer is missed.
+            // Subscribe before the check, so that no response is missed.
             let answered = self.probe_answered.notified();
             let until = lock(&self.relays)
                 .get(&leader)
@@ -336,10 +347,11 @@ impl LeaderFinder {
     }
 }
 
-/// Has `peer` echo a large packet, until that succeeds, the link is lost, or its probation ends.
+/// Repeatedly asks `peer` to echo a large packet, and sets `has_passed` on success. Also stops if
+/// the link goes down or its probation ends.
 ///
-/// The packet takes the bulk link. With a wrong MTU that link fails, which prolongs the probation
-/// and holds up no request.
+/// The packet is sent on the bulk link. If the MTU is wrong, only that link fails, which extends
+/// the probation without blocking any request.
 async fn try_link(peers: Peers, peer: NodeId, has_passed: Weak<AtomicBool>) {
     let is_on_probation = |link: &LinkState| link.probation.failures(monotonic_now()) > 0;
     let deadline = Duration::from_secs(REPLICA_READ_TIMEOUT_S);

@@ -1,4 +1,5 @@
-//! The task that decides the queue of one shard. It forms groups, and runs a [`Decision`] for each.
+//! The task that processes the transaction queue of one shard. It forms groups of transactions, and
+//! runs a [`Decision`] for each group.
 
 use super::effects::EffectRunner;
 use super::{LeaderQueues, Pace, QueuedResolution, Waiting, wait_while};
@@ -34,40 +35,44 @@ pub(super) struct Leader {
     pub(super) router: Arc<Router>,
     pub(super) queues: LeaderQueues,
     pub(super) shard: ShardIndex,
-    /// `None` once it is back in the queue.
+    /// The leader's Paxos state. `None` once the task has returned it to the shard's queue, just
+    /// before it ends.
     pub(super) term: Option<LeaderTerm>,
     pub(super) pace: Pace,
 }
 
-/// A decision that is under way.
+/// A decision in progress, with the state that the leader task needs to drive it.
 struct Running<'g> {
     decision: Decision,
     group: &'g [Waiting],
-    /// The terms on which the settlement was queued, if the decision is a settlement.
+    /// If the decision resolves a proposal instead of deciding a group, the terms with which the
+    /// resolution request was queued.
     resolution_terms: Option<QueueTerms>,
-    /// How long a peer may take before the other replicas are asked too.
+    /// How long to wait for a peer's reply before the other replicas are asked too.
     hedge_delay: Duration,
-    /// When the last effect ended.
+    /// When the last effect completed, or when the decision started. The next latency measurement
+    /// starts here.
     waits_since_ms: u64,
-    /// The number of the peers' data losses that the decision knows of.
+    /// The number of data losses of peers that the decision has been told about.
     peer_losses: u64,
     has_stalled: bool,
 }
 
-/// What one decision is about.
+/// The input of one decision: a group of transactions, or a request to resolve an open proposal.
 enum LeaderWork {
     Group(Vec<Waiting>),
     Resolution(Box<QueuedResolution>),
 }
 
 impl Leader {
-    /// Ends when the queue is empty.
+    /// Processes the shard's resolution requests and transactions until its queue is empty.
     pub(super) async fn run(mut self) {
         let queues = self.queues.clone();
         self.await_vote().await;
 
         loop {
-            // A node that stops waits for this guard, and then gives out no other.
+            // A node that is shutting down waits for this guard to be dropped. After that,
+            // `try_read` always fails.
             let leading = queues.0.leading.try_read();
             if leading.is_err() {
                 queues.of(self.shard).shed(LeaderRole::Stopping);
@@ -77,7 +82,8 @@ impl Leader {
             match work {
                 LeaderWork::Group(mut group) => {
                     while !group.is_empty() {
-                        // The other replicas serve a group on the account whose turn it is.
+                        // The other replicas charge the whole group to the tenant of its first
+                        // transaction.
                         let ids = group
                             .iter()
                             .flat_map(|waiting| waiting.client.ids.iter())
@@ -96,21 +102,23 @@ impl Leader {
                 }
             }
 
-            // Replicas keep a proposal in memory until they learn that it is finished. An empty
-            // group tells them.
+            // Replicas keep a proposal in memory until they learn that it is finished. Deciding an
+            // empty group tells them.
             let shards = self.router.shards();
             let is_large = shards.register(self.shard).bytes()
                 > Knob::ProposalKeptBytes.or(PROPOSAL_KEPT_BYTES_MAX);
             if is_large && !shards.committer().is_stalled() {
-                // A failure leaves the proposal to `finish_idle_proposals`.
+                // If this fails, `finish_idle_proposals` handles the proposal later.
                 let _ = self.decide(&[], None).await;
             }
         }
     }
 
-    /// A node that has just started does not vote until its peers have verified its disk. If it
-    /// refused its requests meanwhile, the next replica would begin to lead them just when this one
-    /// is ready, and the two would compete.
+    /// Waits until this node may vote, if it has just started and its peers have not yet verified
+    /// its disk. All shards share one deadline of [`VOTE_WAIT_MS`].
+    ///
+    /// If the node rejected requests during that time instead, the next replica would start to lead
+    /// just as this node becomes ready, and the two would compete.
     async fn await_vote(&self) {
         let shards = self.router.shards();
         let is_held_back = || !shards.may_vote(self.shard) && shards.status(self.shard).may_vote();
@@ -124,8 +132,11 @@ impl Leader {
         }
     }
 
-    /// Decides a group. Returns the reads and deletions that a full disk has refused because of
-    /// other requests.
+    /// Decides `group`, sends the results to the clients, and requeues the requests that did not
+    /// fit.
+    ///
+    /// Returns the reads and deletions that failed only because other requests in the group needed
+    /// space on a full disk. The caller retries them as a separate group.
     async fn answer(&mut self, mut group: Vec<Waiting>) -> Vec<Waiting> {
         let results = match self.decide(&group, None).await {
             Ok((results, _)) => results,
@@ -148,7 +159,9 @@ impl Leader {
         again
     }
 
-    /// The next work that still has a client. If there is none, the task has to end.
+    /// Removes and returns the next resolution request or transaction group, skipping work whose
+    /// client has disconnected. If there is none, marks the queue as idle and returns `None`, and
+    /// the task must end.
     fn next_work(&mut self) -> Option<LeaderWork> {
         let leader_role = self.queues.finder().leader_role(&self.router, self.shard);
         let mut queue = self.queues.of(self.shard);
@@ -167,7 +180,8 @@ impl Leader {
             waiting.request.candidates = shared.map(|shared| Arc::clone(&lock(&shared.0)));
         });
         if group.is_empty() {
-            // Under the same lock, so the next request finds the term and starts a new task.
+            // Return the term under the same lock, so that the next request finds it and starts a
+            // new task.
             queue.term = self.term.take();
             queue.resolutions = VecDeque::new();
             return None;
@@ -175,7 +189,8 @@ impl Leader {
         Some(LeaderWork::Group(group))
     }
 
-    /// Decides `group`, or settles the proposal in `resolved`.
+    /// Runs one decision to completion. Resolves the proposal in `resolved` if that is set, and
+    /// otherwise decides `group`. Returns the results of the requests and the resolution.
     async fn decide(
         &mut self,
         group: &[Waiting],
@@ -190,7 +205,8 @@ impl Leader {
 
         let layout = self.router.layout();
         let plan = self.plan(&layout)?;
-        // Most replies that are timed need no commit, so a leader waits longer than a read does.
+        // Most of the measured replies involve no commit, so a leader waits longer before hedging
+        // than a read does.
         let hedge_delay = 3 * self.router.hedge_delay(&plan.peers);
         let peer_losses = self.router.shards().peer_losses(self.shard);
         let (decision, effects) = match resolved {
@@ -212,7 +228,8 @@ impl Leader {
         Ok((results, running.decision.resolution()))
     }
 
-    /// Carries out effects and feeds their events back, until the decision has finished.
+    /// Executes the decision's effects and feeds the resulting events back into it, until the
+    /// decision ends. Returns the results of the requests.
     async fn drive(
         &mut self,
         running: &mut Running<'_>,
@@ -287,7 +304,8 @@ impl Leader {
         EarlyResults::of(&running.decision, self.router.node(), sets, forwarders)
     }
 
-    /// Passes `event` to the decision, after what has changed since the last one.
+    /// Passes `event` to the decision, and returns the resulting effects. First tells the decision
+    /// about clients that have disconnected and peers that have lost data since the last event.
     fn step(&self, running: &mut Running<'_>, event: Event) -> Vec<Effect> {
         let now = self.queues.leader_time(&self.router);
         let mut effects = Vec::new();
@@ -297,21 +315,23 @@ impl Leader {
             }
         }
 
-        // The votes of a peer that has lost its disk no longer count, and `event` may be one.
+        // The votes of a peer that has lost its disk no longer count, and `event` may be such a
+        // vote.
         let peer_losses = self.router.shards().peer_losses(self.shard);
         if peer_losses != running.peer_losses {
             running.peer_losses = peer_losses;
             effects.extend(running.decision.step(now, Event::PeerLostData));
         }
 
-        // Mostly there are no earlier effects, and then this copies nothing.
+        // Usually there are no earlier effects, in which case this copies nothing.
         let mut all = running.decision.step(now, event);
         all.splice(..0, effects);
         all
     }
 
-    /// Refuses the queued work that another replica should do. Returns an event if that goes for
-    /// the running decision too.
+    /// Re-evaluates this node's leader role, and rejects the queued work that another replica
+    /// should handle. Returns an event that interrupts the running decision, if that should move to
+    /// another replica too.
     fn check_leader_role(&self, running: &mut Running<'_>) -> Option<Event> {
         let leader_role = self.queues.finder().leader_role(&self.router, self.shard);
         let mut queue = self.queues.of(self.shard);
@@ -321,8 +341,8 @@ impl Leader {
         let terms: Vec<_> = of_requests.chain(running.resolution_terms).collect();
         let event = queue.yield_policy.interruption(leader_role, &terms)?;
         if matches!(event, Event::Stalled) {
-            // If no other leader has settled the proposal after the first time, it waits for the
-            // disk.
+            // Interrupt only once. If no other leader resolved the proposal then, the decision
+            // waits for the disk.
             if running.has_stalled {
                 return None;
             }
@@ -331,7 +351,9 @@ impl Leader {
         Some(event)
     }
 
-    /// Notes how long the effect behind `event` has taken, and what it has read for the requests.
+    /// Records the latency of the effect that produced `event`, if it succeeded. If `event` is the
+    /// local replica's promise, also records the bytes read for each request, for later cost
+    /// estimates.
     fn measure(&mut self, running: &mut Running<'_>, event: &Event) {
         let now_ms = self.queues.now_ms();
         let has_succeeded = match event {
@@ -354,7 +376,8 @@ impl Leader {
         }
     }
 
-    /// Keeps what the next decision needs of one that has finished.
+    /// Saves the leader state of a completed `decision` for the next decision, and updates the
+    /// metrics and the take candidate lists.
     fn conclude(&mut self, decision: &Decision) {
         let attempts = decision.attempts();
         if attempts.ballots + attempts.offers > 0 {
@@ -389,7 +412,7 @@ impl Leader {
         let peers = self.queues.finder().acceptors(&self.router, layout, shard);
         let leader = shards.random().max(1);
 
-        // An offer saves a round trip, and costs one more commit in a row.
+        // An offer saves a round trip, but adds one sequential commit.
         let round_trip_us = peers
             .first()
             .and_then(|peer| self.router.peers().links().get(peer)?.round_trip_us);
@@ -407,8 +430,8 @@ impl Leader {
         })
     }
 
-    /// The requests of a group. Its takes get the candidates of this node's replica, unless they
-    /// have some.
+    /// Returns the requests of `group`, ready for evaluation. Takes that have no candidate keys yet
+    /// get them from the local replica, if possible.
     async fn requests(&self, group: &[Waiting], term: LeaderTerm) -> Vec<QueuedTransaction> {
         let mut requests: Vec<_> = group
             .iter()
@@ -427,8 +450,9 @@ impl Leader {
             .finished_time()
             .max(shards.register(self.shard).finished_time());
 
-        // A trial run on a reader thread brings the pages into memory, so that this thread does
-        // not wait for the disk. A take that is left without candidates gets them from a quorum.
+        // A dry run on a reader thread loads the pages into memory, so that this thread does not
+        // block on the disk. A take that gets no candidates here gets them from a quorum read
+        // later.
         let fetch = shards.fetch(
             || (requests.clone(), now),
             |(requests, now), snapshot| list_candidates(snapshot, &mut requests.clone(), *now, 0),
@@ -438,8 +462,9 @@ impl Leader {
             return requests;
         }
 
-        // The snapshot must be of a complete replica. Another thread may complete the replica or
-        // begin to drop it at any moment, so that is checked on both sides of taking it.
+        // The snapshot must be of a replica that is in sync. Another thread may finish syncing the
+        // replica or start to drop it at any moment, so check both before and after taking the
+        // snapshot.
         if shards.may_vote(self.shard)
             && let Ok(view) = shards.view(self.shard)
             && shards.may_vote(self.shard)
@@ -450,14 +475,15 @@ impl Leader {
     }
 }
 
-/// How much longer than others a request may take, because of the proposal in it.
+/// Returns the extra time that `request` is allowed for transferring the proposal in it, before its
+/// reply counts as late.
 fn sending_time(request: &RegisterRequest) -> Duration {
     let time_ms = request.proposal().map_or(0, Proposal::bytes) / PROPOSAL_BYTES_PER_MS;
     Duration::from_millis((time_ms as u64).min(STALLED_AFTER_MS))
 }
 
-/// A task that is dropped with its thread leaves the queue to the next one, which begins with a new
-/// ballot.
+/// If the task is dropped before the queue is empty, as when its thread stops, this rejects the
+/// queued work and marks the queue as idle. The next task starts with a new ballot.
 impl Drop for Leader {
     fn drop(&mut self) {
         if self.term.is_some() {

@@ -1,4 +1,5 @@
-//! The leader's shell: a queue for each shard, and a task that decides it group by group.
+//! The I/O side of the leader: a transaction queue for each shard, and a task that decides the
+//! queued transactions group by group.
 
 pub(crate) mod changes;
 mod effects;
@@ -37,33 +38,36 @@ use troupe_quorum::message::transaction::{RequestResult, Resolution, TakeKind, T
 use troupe_quorum::router::Router;
 use troupe_shard::{Quota, Register, WriteError};
 
-/// The queues of the shards that this node leads. Clones share them.
+/// The per-shard queues of the transactions that this node decides as leader. Clones share the same
+/// queues.
 #[derive(Clone)]
 pub struct LeaderQueues(Arc<Leadership>);
 
 struct Leadership {
-    /// By shard index.
+    /// The queue of each shard, by shard index.
     queues: Vec<Mutex<LeaderQueue>>,
     finder: LeaderFinder,
     idempotency_records: IdempotencyBudget,
     started: Instant,
     /// The last result of [`LeaderQueues::job_time`].
     job_time: Mutex<WallMs>,
-    /// Each decision holds it for reading. A node that stops takes it for writing, for good.
+    /// A lock that each running decision holds for reading. On shutdown, the node acquires it for
+    /// writing and never releases it.
     leading: RwLock<()>,
-    /// How long this node's replicas take to accept a proposal, unless they are busy.
+    /// An estimate of how many microseconds a local replica takes to accept a proposal when it is
+    /// not busy.
     commit_us: AtomicU64,
-    /// Until when leaders wait for this node to vote. It is set when the first one finds that the
-    /// node does not.
+    /// The deadline until which leader tasks wait for this node to be allowed to vote after its
+    /// start. Set once, by the first task that finds that the node may not vote yet.
     vote_awaited_until: OnceLock<Instant>,
 }
 
-/// How fast the decisions of one shard have been lately.
+/// Recent latency measurements of one shard's decisions.
 #[derive(Clone, Copy, Default)]
 struct Pace {
-    /// The last waits for a replica that did what it was asked.
+    /// The durations of the last eight successful replica requests and Store phases, newest first.
     waits_ms: [u16; 8],
-    /// When the last decision ended.
+    /// When the last decision ended, in milliseconds since the queues were created.
     ended_ms: u64,
 }
 
@@ -73,16 +77,18 @@ impl Pace {
         self.waits_ms[0] = u16::try_from(wait_ms).unwrap_or(u16::MAX);
     }
 
-    /// Forgets the waits if the leader has been idle for as long as a probation. They may be from a
-    /// fault that has healed, and would have it pause for seconds when it returns.
+    /// Clears the measured durations if the leader has been idle for the shortest probation period.
+    /// They may stem from a fault that has since ended, and would make the leader back off for
+    /// seconds when it resumes.
     fn forget_old_waits(&mut self, now_ms: u64) {
         if now_ms >= self.ended_ms + PROBATION_S[0] * 1000 {
             self.waits_ms = Default::default();
         }
     }
 
-    /// How long another leader needs for its first group. The longest wait is left out, because a
-    /// disk may have stalled.
+    /// Estimates how many milliseconds another leader needs to decide its first group, from this
+    /// leader's recent latencies. The longest measurement is ignored, because a disk may have
+    /// stalled.
     fn takeover_ms(mut self) -> u64 {
         self.waits_ms.sort_unstable_by_key(|wait| Reverse(*wait));
         (TAKEOVER_PHASES * u64::from(self.waits_ms[1])).min(TAKEOVER_MS_MAX)
@@ -92,25 +98,29 @@ impl Pace {
 #[derive(Default)]
 struct LeaderQueue {
     waiting: Backlog<Client>,
-    /// Proposals that other nodes want settled. They go first.
+    /// The proposals that this node has been asked to resolve (finish or abort). They are processed
+    /// before queued transactions.
     resolutions: VecDeque<QueuedResolution>,
-    /// The settlements that this node is passing on to better leaders.
+    /// The resolution requests that this node is currently forwarding to better-ranked replicas.
     passed_on: PassedOn,
-    /// Alive while the queue's task waits for another leader to settle its proposal.
+    /// Can be upgraded while the queue's task waits for another leader to resolve its proposal.
     hand_over: Weak<()>,
-    /// `None` while a task decides the queue.
+    /// The leader's Paxos state while the queue is idle. `None` while a task is processing the
+    /// queue, because the task owns the state.
     term: Option<LeaderTerm>,
-    /// The candidates that follow the leader's proposals.
+    /// The take candidate lists that must be updated with the keys of each proposal that this
+    /// leader finishes.
     candidates: Vec<Weak<SharedCandidates>>,
-    /// The time of the newest finished proposal that they can have followed.
+    /// The logical time of the newest proposal that this leader knew to be finished when its last
+    /// decision ended. New candidate lists start from this time.
     finished_time: u64,
     pace: Pace,
     yield_policy: YieldPolicy,
 }
 
 impl LeaderQueue {
-    /// Refuses the queued work that this node leaves to other replicas in its present
-    /// `leader_role`.
+    /// Rejects the queued transactions and resolution requests that other replicas should handle,
+    /// given this node's current `leader_role`.
     fn shed(&mut self, leader_role: LeaderRole) {
         self.yield_policy.observe(leader_role);
         if leader_role == LeaderRole::Preferred {
@@ -123,8 +133,9 @@ impl LeaderQueue {
         self.refuse(|client| yield_policy.refusal(leader_role, client.terms));
     }
 
-    /// Refuses all settlements until the result is dropped. The leader that this node waits for may
-    /// pass a settlement on to this node, and then each would wait for the other.
+    /// Rejects all queued and new resolution requests until the returned guard is dropped. Called
+    /// while this node hands a proposal over: the other leader may forward a resolution request
+    /// back to this node, and each node would then wait for the other.
     fn begin_hand_over(&mut self) -> Arc<()> {
         let hand_over = Arc::new(());
         self.hand_over = Arc::downgrade(&hand_over);
@@ -145,15 +156,17 @@ impl LeaderQueue {
     }
 }
 
-/// A request to settle the open proposal of `register`. Dropping it reports [`Resolution::Failed`].
+/// A queued request to resolve (finish or abort) the open proposal in `register`. If it is dropped,
+/// the requester gets [`Resolution::Failed`].
 struct QueuedResolution {
     register: Register,
     terms: QueueTerms,
     answer: oneshot::Sender<Resolution>,
 }
 
-/// The candidates of some takes, from the beginning of their read. A group gets those of the moment
-/// when it is formed.
+/// The candidate keys that several takes share. The list exists from the start of its quorum read,
+/// and is updated as proposals finish. A transaction group uses a snapshot from the moment when the
+/// group is formed.
 pub(super) struct SharedCandidates(Mutex<Arc<TakeCandidates>>);
 
 impl SharedCandidates {
@@ -167,7 +180,8 @@ type Waiting = BacklogEntry<Client>;
 struct Client {
     ids: CorrelationIds,
     terms: QueueTerms,
-    /// The node that would use an early outcome.
+    /// The node that forwarded the transaction, if it is far enough away to benefit from an early
+    /// result.
     forwarder: Option<Forwarder>,
     candidates: Option<Arc<SharedCandidates>>,
     idempotency_room: Option<IdempotencyReservation>,
@@ -198,14 +212,15 @@ impl Default for LeaderQueues {
 }
 
 impl LeaderQueues {
-    /// Waits for the decisions that are under way. After its decision, each shard refuses its
-    /// requests, and so the next leader never competes with this one.
+    /// Waits for the decisions in progress to end, for a graceful shutdown. After its current
+    /// decision, each shard rejects the requests that another replica can accept, so that the next
+    /// leader does not compete with this node.
     pub async fn drain(&self) {
         std::mem::forget(self.0.leading.write().await);
     }
 
-    /// The time by which jobs are due. It is the time that hides expired values, without small
-    /// steps back.
+    /// Returns the time that decides which queued jobs are due. This is the earliest cluster time,
+    /// which also hides expired values, except that small backward steps are ignored.
     pub(super) fn job_time(&self, router: &Router) -> WallMs {
         self.job_time_at(router.shards().time().now())
     }
@@ -229,7 +244,9 @@ impl LeaderQueues {
         }
     }
 
-    /// The estimate follows a quicker commit at once, and slower ones gradually.
+    /// Updates the estimate of the local commit latency with a commit that `took` this long. The
+    /// estimate drops immediately to a faster sample, and rises only gradually towards slower
+    /// samples.
     fn record_commit(&self, took: Duration) {
         let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let before_us = self.0.commit_us.load(Ordering::Relaxed);
@@ -239,7 +256,9 @@ impl LeaderQueues {
             .store(took_us.min(raised_us), Ordering::Relaxed);
     }
 
-    /// Empty candidates for a read at `now`, which must begin after this call.
+    /// Creates an empty take candidate list, and registers it so that it receives the keys of the
+    /// proposals that this leader finishes from now on. The quorum read for the list must start
+    /// after this call. `now` determines which jobs are due.
     pub(super) fn begin_candidates(
         &self,
         router: &Router,
@@ -278,26 +297,28 @@ impl LeaderQueues {
         u64::try_from(self.0.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// What a transaction is expected to cost.
+    /// Returns the estimated cost of `transaction`, for admission control. The estimate includes
+    /// the bytes that were recently read in its partition.
     pub(super) fn cost(&self, transaction: &Transaction) -> usize {
         self.of(transaction.partition.shard())
             .waiting
             .cost(transaction)
     }
 
-    /// Answers a request, and charges its outcome if that is recorded. Repetitions are charged too.
+    /// Sends `result` to the request's client. If the result is stored as an idempotency record,
+    /// also charges the record to the budget. A retry is charged again.
     fn answer(&self, waiting: Waiting, result: RequestResult) {
         if let Some(room) = waiting.client.idempotency_room {
             self.idempotency_records()
                 .record(room, &waiting.request.transaction, &result);
         }
-        // The client may have hung up.
+        // The client may have disconnected.
         let _ = waiting.client.answer.send(result);
     }
 }
 
-/// Queues a transaction with this node as its leader. Dropping the receiver withdraws it, unless it
-/// is proposed already.
+/// Queues a transaction with this node as the leader, and returns a receiver for its result.
+/// Dropping the receiver cancels the transaction, unless it has already been proposed.
 pub(super) fn enqueue(
     router: &Arc<Router>,
     queues: &LeaderQueues,
@@ -314,7 +335,8 @@ pub(super) fn enqueue(
         .chain(transaction.quota)
         .reduce(Quota::and);
 
-    // A request without room for its outcome is queued all the same: it may be a repetition.
+    // A request is queued even if there is no space for its idempotency record, because it may be a
+    // retry whose record already exists.
     let store = router.shards().store();
     let idempotency_room = queues.idempotency_records().reserve(
         tenant,
@@ -355,8 +377,8 @@ pub(super) fn enqueue(
     answered
 }
 
-/// Adds work to a shard's queue, and starts the shard's task unless it runs. The work is dropped if
-/// its receiver is.
+/// Calls `add` to add work to the queue of `shard`, and starts the shard's leader task if it is not
+/// running. The task skips work whose receiver has been dropped.
 fn submit(
     router: &Arc<Router>,
     queues: &LeaderQueues,
@@ -370,7 +392,8 @@ fn submit(
     drop(queue);
 
     if let Some(term) = idle {
-        // Half of a leader's requests go to its own shard, and then wake no other thread.
+        // Run on the shard's thread: half of a leader's requests go to the local shard, and then
+        // need not wake another thread.
         let leader = Leader {
             router: Arc::clone(router),
             queues: queues.clone(),
@@ -387,7 +410,7 @@ pub(super) async fn wait_at_most(limit: Duration, holds: impl Fn() -> bool) {
     wait_while(Instant::now() + limit, holds).await;
 }
 
-/// Waits until `end` at most.
+/// Waits while `holds` returns true, but not beyond `end`. Polls every [`STALL_CHECK_MS`].
 pub(super) async fn wait_while(end: Instant, holds: impl Fn() -> bool) {
     while Instant::now() < end && holds() {
         sleep_until(end.min(Instant::now() + Duration::from_millis(STALL_CHECK_MS))).await;

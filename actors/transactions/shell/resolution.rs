@@ -1,4 +1,5 @@
-//! Settles the proposals that their leaders have left open: afterwards each is finished or void.
+//! Resolves the proposals that their leaders have left open, so that each ends up either finished
+//! or aborted.
 
 use super::{LeaderQueues, QueuedResolution, submit};
 use crate::leader_selection::LeaderRanking;
@@ -15,9 +16,12 @@ use troupe_quorum::message::{Message, decode};
 use troupe_quorum::router::Router;
 use troupe_shard::{ProposalId, Register};
 
-/// Settles the open proposal of a register for the node `from`. This node leads only if no better
-/// leader can, because it would interrupt that one. With an empty register, it only finishes
-/// whatever is open.
+/// Resolves (finishes or aborts) the open proposal in `register` at the request of the node `from`,
+/// and returns the result.
+///
+/// The request is first forwarded to the better-ranked replicas. This node acts as the leader only
+/// if they all fail, because it would otherwise preempt the active leader. With an empty
+/// `register`, this only finishes whichever proposal is open.
 pub async fn resolve(
     router: &Arc<Router>,
     queues: &LeaderQueues,
@@ -25,7 +29,7 @@ pub async fn resolve(
     shard: ShardIndex,
     register: Register,
 ) -> Resolution {
-    // A layout that is held keeps its version from retiring, so it is not held over the wait.
+    // A reference to the layout keeps its version from being retired, so drop it before waiting.
     let layout = router.layout();
     let version = layout.version().number;
     let leader_ranking = queues.finder().leader_ranking(router, &layout, shard);
@@ -64,15 +68,17 @@ pub async fn resolve(
     answered.await.unwrap_or(Resolution::Failed)
 }
 
-/// The settlements of one shard that this node is passing on, each with its sender.
+/// The resolution requests of one shard that this node is currently forwarding, each identified by
+/// its sender and proposal.
 ///
-/// Nodes may rank each other differently, so a settlement can travel in a circle. A node that
-/// receives it from the same sender again settles the proposal itself.
+/// Nodes may rank each other differently, so a request can be forwarded in a cycle. A node that
+/// receives the same request from the same sender again resolves the proposal itself.
 #[derive(Default)]
 pub(super) struct PassedOn(Vec<Weak<(NodeId, ProposalId)>>);
 
 impl PassedOn {
-    /// Records a settlement until the result is dropped. Returns `None` if it is recorded already.
+    /// Registers a forwarded resolution request until the returned guard is dropped. Returns `None`
+    /// if the same request from the same sender is already registered.
     fn begin(&mut self, from: NodeId, proposal: ProposalId) -> Option<Arc<(NodeId, ProposalId)>> {
         self.0.retain(|other| other.strong_count() > 0);
         let passing = Arc::new((from, proposal));
@@ -86,14 +92,16 @@ impl PassedOn {
     }
 }
 
-/// Returns how long another leader may take to settle a proposal. `measured_ms` is the time of a
-/// takeover by this node's own waits, which is 0 if it has not led the shard recently.
+/// Returns the timeout for asking another leader to resolve a proposal. `measured_ms` is the
+/// takeover time estimated from this node's own latencies, which is 0 if the node has not led the
+/// shard recently.
 pub(super) fn resolve_deadline(leader_ranking: &LeaderRanking, measured_ms: u64) -> Duration {
     let work_ms = leader_ranking.expected_takeover_ms().max(2 * measured_ms);
     Duration::from_secs(RESOLVE_TIMEOUT_S) + Duration::from_millis(work_ms)
 }
 
-/// Sends a [`Message::Resolve`] to other nodes in turn, until one has settled the proposal.
+/// Sends a [`Message::Resolve`] to each of `nodes` in order, until one does not fail. Skips nodes
+/// without a working direct link. Returns [`Resolution::Failed`] if all nodes fail.
 pub(super) async fn resolve_at(
     router: &Router,
     queues: &LeaderQueues,
@@ -122,17 +130,19 @@ pub(super) async fn resolve_at(
     Resolution::Failed
 }
 
-/// Finishes the proposals that stay open at this node: those of a leader that has failed, and each
-/// last one before a shard falls idle. The task sleeps while there is none, and ends with the
-/// router.
+/// Runs the background task that finishes proposals which stay open in this node's registers. These
+/// are the proposals of a failed leader, and the last proposal before a shard becomes idle.
+///
+/// The task sleeps while no proposal is open, and ends when the router is dropped.
 pub(crate) async fn finish_idle_proposals(
     router: Weak<Router>,
     queues: LeaderQueues,
     accepted: Arc<Notify>,
 ) {
-    // Each open proposal with the replica that ranks first, and for how many ticks both have stayed
-    // the same. The count restarts with a new leader, because a node that ranks itself first only
-    // for a moment would otherwise interrupt the leader that is at work.
+    // For each shard with an open proposal: the proposal, the replica that ranks first, and the
+    // number of ticks for which both have stayed the same. The count restarts when the leader
+    // changes, because a node that briefly ranks itself first would otherwise preempt the active
+    // leader.
     let mut open = BTreeMap::<ShardIndex, ((ProposalId, Option<NodeId>), u32)>::new();
     loop {
         sleep(Duration::from_millis(PROPOSAL_IDLE_MS)).await;
@@ -164,8 +174,11 @@ pub(crate) async fn finish_idle_proposals(
     }
 }
 
-/// Returns whether a proposal that was left alone for `ticks` is due. A settlement that fails
-/// leaves it open, and it comes due again.
+/// Starts resolving the open proposal in `register` in the background, if it has been unchanged for
+/// enough `ticks`. Returns whether the proposal was due, even if the resolution was skipped because
+/// the shard is busy or its leader is behind a relay.
+///
+/// If the resolution fails, the proposal stays open and becomes due again later.
 fn resolve_if_due(
     router: &Arc<Router>,
     queues: &LeaderQueues,
@@ -174,7 +187,8 @@ fn resolve_if_due(
     leader: Option<NodeId>,
     ticks: u32,
 ) -> bool {
-    // The leader gets the first chance. The other replicas only remind it.
+    // The leader acts first. The other replicas wait longer, and then ask the leader to resolve the
+    // proposal.
     let finder = queues.finder();
     let is_leader = leader == Some(router.node());
     let time_limit = if is_leader {
@@ -186,11 +200,12 @@ fn resolve_if_due(
         return false;
     }
 
-    // A leader that answers through a third node finishes or outranks the proposal by itself.
+    // A leader that is reachable through a relay is still active, and finishes or outranks the
+    // proposal by itself.
     let is_direct = leader.is_some_and(|node| !finder.replica_view(router, node).is_behind_relay());
     let is_idle = queues.of(shard).term.is_some();
     if is_direct && is_idle {
-        // The leader's own Prepare finds the proposal, and no node waits for a verdict.
+        // The leader's own Prepare finds the proposal, and no node is waiting to learn its status.
         let register = if is_leader {
             Register::default()
         } else {
