@@ -1,24 +1,31 @@
 import type { CallOptions, Content, DELETE, Partition, Value } from './troupe-k2v.js'
 
 /**
- * An item as this device sees it. After a conflict that no `merge` decided it has several `values`,
- * until it is set.
+ * An item of the local copy, including this device's unsent edits. After a conflict that no `merge`
+ * function resolved, the item has several `values` until it is set again.
  */
 export interface LocalItem extends Content {
-  /** Whether it has an edit that the store has not confirmed. */
+  /** Whether the item has a local edit that the server has not confirmed yet. */
   readonly isUnsent: boolean
 }
 
-/** What the sides of a conflict were derived from. It does not exist if both created the item. */
+/**
+ * The common ancestor of the local and the remote version in a three-way merge. Its `exists` is
+ * false if both sides created the item, or if `isUnknown` is true.
+ */
 export interface MergeBase extends Content {
   /**
-   * Whether it is missing only because this device cannot know it: for siblings that were made
-   * elsewhere, and after the store has lost writes. The sides may then share earlier edits.
+   * Whether the base is missing only because this device cannot know it. This happens for
+   * concurrent values that were created elsewhere, and after the server has lost writes. The local
+   * and the remote version may then contain the same earlier edits.
    */
   readonly isUnknown: boolean
 }
 
-/** What all tabs know of an error: the class's name, the server's code or '', and the message. */
+/**
+ * A summary of a sync error that can be shared between tabs: the name of the error's class, its
+ * code (or `''`), and its message.
+ */
 export interface SyncError {
   readonly name: string
   readonly code: string
@@ -27,39 +34,54 @@ export interface SyncError {
 
 export interface SyncStatus {
   /**
-   * Whether the copy has caught up with the store, follows its changes, and is not failing to send.
+   * Whether the local copy has caught up with the server, is receiving new changes, and is not
+   * failing to send edits.
    */
   readonly live: boolean
-  /** Whether the last attempt reached no node that could serve it. */
+  /** Whether the last attempt to sync failed because no node was available to serve it. */
   readonly offline: boolean
-  /** The number of items with edits that the store has not confirmed. */
+  /** The number of items with local edits that the server has not confirmed yet. */
   readonly unsent: number
   /**
-   * Those that the store refuses. They are sent again after an edit, and within a minute: with new
-   * credentials, if these come from a function. One that is too large waits ten minutes. `sync`
-   * sends all but `EntityTooLarge` and `KeyTooLong` at once. `revert` gives one up. With
-   * `MaybeSent`, the copy holds back an item that may have an edit twice, until `set`, `delete` or
-   * `revert`. With `NeedsMerge`, a conflict waits for a tab that has a `merge`.
+   * The items whose edits the server has rejected or the local copy is holding back, each with the
+   * reason.
+   *
+   * A rejected item is sent again after its next edit, and otherwise within a minute, with new
+   * credentials if the credentials come from a function. An item that is too large is retried after
+   * ten minutes. `sync` retries rejected items at once, except after `EntityTooLarge` and
+   * `KeyTooLong`. `revert` discards a rejected edit.
+   *
+   * With the code `MaybeSent`, the item may contain the same edit twice, and is held back until
+   * `set`, `delete` or `revert` is called. With the code `NeedsMerge`, a conflict is waiting for a
+   * tab that has a `merge` function.
    */
   readonly refused: readonly { readonly sortKey: string; readonly error: SyncError }[]
   /**
-   * Why the last attempt failed, or else the last refusal. Beside the server's codes there are
-   * `Contended`, `CorsBlocked`, `DeviceFull`, `StorageUnavailable`, `Undeliverable` and `Closed`.
+   * The error of the last attempt to sync if that attempt failed, or else the error of the last
+   * rejected item. The code is one of the server's, or `Contended`, `CorsBlocked`, `DeviceFull`,
+   * `StorageUnavailable`, `Undeliverable` or `Closed`.
    */
   readonly error: SyncError | undefined
   /**
-   * The number of items of the first sync, or of the one after the store has lost writes. Undefined
-   * once that is complete. `total` is an estimate, which is fetched after 500 items.
+   * The progress of a full download in items, or undefined if none is in progress. A full download
+   * happens at the first sync, after the server has lost writes, and whenever else the server
+   * resets the watch. `total` is an estimate, which is fetched once more than 500 items have been
+   * received.
    */
   readonly progress: { readonly received: number; readonly total: number | undefined } | undefined
 }
 
-/** As in `Partition.items`. */
+/**
+ * The range of sort keys that `LocalCopy.entries` lists. The fields have the same meaning as in
+ * `Partition.items`.
+ */
 export interface LocalRange {
   prefix?: string
-  /** The first key, which with `reverse` is the highest. */
+  /**
+   * The sort key at which the listing starts (inclusive). With `reverse`, this is the highest key.
+   */
   start?: string
-  /** The first key that is left out. */
+  /** The sort key at which the listing stops (exclusive). */
   end?: string
   reverse?: boolean
   limit?: number
@@ -69,71 +91,82 @@ export type Edit = Value | typeof DELETE
 
 export interface LocalCopyOptions {
   /**
-   * Who is signed in, such as an account's id. The browser keeps one copy for each user, bucket
-   * name and partition, so that its next user is not shown this one's edits, and does not send
-   * them. The partition's credentials must be this user's.
+   * Identifies the signed-in user, for example by an account id. The browser keeps a separate local
+   * copy for each user, bucket name and partition, so that the next user of the browser neither
+   * sees nor sends the previous user's edits. The partition's credentials must belong to this user.
    */
   user: string
   /**
-   * Decides an item that both this device and the store have changed since `base`, even to the same
-   * value. A side that is deleted does not exist. Nor does `base` for a new item, or if
+   * Resolves a conflict, and returns the item's new value or `DELETE`. It is called if both this
+   * device and the server have changed an item since `base`, even to the same value. `exists` is
+   * false for a side that deleted the item. `base.exists` is false for a new item, and if
    * `base.isUnknown`.
    *
-   * It may be async. Local calls go on meanwhile, but this copy receives nothing. If the user edits
-   * the item meanwhile, it is called again.
+   * The function may be async. Local reads and edits continue while it runs, but the local copy
+   * receives no changes. If the user edits the item meanwhile, the function is called again.
    *
-   * If it throws, the error is logged and both values stay, as they do without a `merge`. Then a
-   * value wins over a deletion.
+   * If the function throws, the error is logged and both values are kept, as they are without a
+   * `merge` function. A value then wins over a deletion.
    *
-   * It is also called for the siblings that the copy already holds, such as those two, once the
-   * copy has caught up with the store. Give every page that edits the same `merge`. A page that
-   * only reads needs none.
+   * Once the local copy has caught up with the server, the function is also called for the
+   * concurrent values that the copy already contains, such as those kept after an error. Use the
+   * same function in every page that edits the partition. A page that only reads does not need one.
    */
   merge?: (base: MergeBase, local: Content, remote: Content) => Edit | Promise<Edit>
 }
 
-/** A copy that this browser holds, whether or not a tab has it open. */
+/** Describes a local copy that is stored in this browser, whether or not a tab has it open. */
 export interface StoredCopy {
   readonly bucket: string
   readonly partitionKey: string
-  /** The number of items with edits that the store has not confirmed. */
+  /** The number of items with local edits that the server has not confirmed yet. */
   readonly unsent: number
 }
 
 export interface ChangeEvent extends Event {
-  /** The items whose values, expiry or `isUnsent` have changed. */
+  /** The sort keys of the items whose values, expiry or `isUnsent` have changed. */
   readonly keys: readonly string[]
 }
 
 /**
- * A partition's copy in IndexedDB, which all tabs of a site share. It works without a network, and
- * syncs in the background. Each edit takes effect once, and all devices end equal. If the store
- * loses writes, the copy gives back what it holds.
+ * A local copy of a partition, stored in IndexedDB and shared by all tabs of a site. It can be read
+ * and edited without a network, and syncs in the background. Each edit is applied exactly once, and
+ * all devices converge to the same content. If the server loses writes, the local copy uploads its
+ * items again.
  *
- * The partition gets one more item for each device that writes, with a key that begins with
- * `~copy/`.
+ * Each device that writes adds one item to the partition, called its receipt, which records the
+ * last batch of edits that the server applied. The sort keys of receipts begin with `~copy/`.
  */
 export class LocalCopy extends EventTarget {
   private constructor()
-  /** Waits for no request. A copy that exists opens, and can be read, on a full device too. */
+  /**
+   * Opens the user's local copy of `partition`, and creates it if needed. Does not wait for the
+   * network. An existing local copy can be opened and read even if the device's storage is full.
+   */
   static open(partition: Partition, options: LocalCopyOptions): Promise<LocalCopy>
-  /** The user's copies in this browser, of all buckets. It needs no network and no credentials. */
+  /**
+   * Lists the user's local copies in this browser, for all buckets. Needs neither a network nor
+   * credentials.
+   */
   static listAll(options: { user: string }): Promise<StoredCopy[]>
   /**
-   * Removes all of the user's copies from this browser, and closes them in all tabs. It needs no
-   * network and no credentials, so the store keeps their receipts.
+   * Removes all of the user's local copies from this browser, and closes them in all tabs. Needs
+   * neither a network nor credentials, so the copies' receipts (their `~copy/` items) remain on the
+   * server.
    *
-   * If any has unsent edits, it throws `Conflict` with the code `Unsent` and removes none, unless
-   * it is told to discard them. An edit that another tab makes during the call has the same effect,
-   * except that copies without unsent edits may be gone by then.
+   * Unless `discardUnsent` is set, throws `Conflict` with the code `Unsent` and removes nothing if
+   * any local copy has unsent edits. An edit that another tab makes during the call causes the same
+   * error, but copies without unsent edits may already have been removed.
    */
   static eraseAll(options: { user: string; discardUnsent?: boolean }): Promise<void>
   /**
-   * Deletes the receipts of devices that have written nothing for `unusedFor` seconds, at least a
-   * day, and returns how many. It needs no browser.
+   * Deletes the receipts (`~copy/` items) of devices that have written nothing for `unusedFor`
+   * seconds, which must be at least a day. Returns the number of deleted receipts. Also works
+   * outside a browser.
    *
-   * A device that returns after all keeps its edits. It can repeat one only if it returns from a
-   * backup, or had missed the answer to its very last batch. So choose months.
+   * A device that comes back later keeps its edits. It can apply an edit twice only if it was
+   * restored from a backup, or if it never received the response to its last batch. Choose a period
+   * of months to make that unlikely.
    */
   static removeReceipts(
     partition: Partition,
@@ -141,53 +174,62 @@ export class LocalCopy extends EventTarget {
   ): Promise<number>
   readonly status: SyncStatus
   get(sortKey: string): Promise<LocalItem>
-  /** The items in this order, also those that do not exist. */
+  /**
+   * Returns one item for each sort key, in the order of `sortKeys`. For a missing item, `exists` is
+   * false.
+   */
   getMany(sortKeys: Iterable<string>): Promise<LocalItem[]>
   /**
-   * The items that exist, ordered by the UTF-8 of their keys. One that is created during the call
-   * may be missing.
+   * Returns the existing items in `range` with their sort keys, ordered by the keys' UTF-8 bytes.
+   * An item that is created during the call may be missing.
    */
   entries(range?: LocalRange): Promise<[string, LocalItem][]>
   /**
-   * Replaces all values that the copy has now, without an expiry. The edit is on the disk when the
-   * call ends. Without room for it, any edit throws a `K2VError` with the code `DeviceFull`, and
-   * changes nothing.
+   * Replaces all values that the item currently has in the local copy with `value`, which does not
+   * expire. The edit is on disk when the call returns. If the device's storage is full, this and
+   * every other edit throws a `K2VError` with the code `DeviceFull`, and changes nothing.
    */
   set(sortKey: string, value: Value): Promise<void>
   /**
-   * Sets or deletes all these items or none, with one `change` event. They may reach the store
-   * apart. Other calls wait for it, so import a few hundred at a time.
+   * Sets or deletes several items atomically in the local copy, and fires one `change` event. The
+   * items may reach the server in separate requests. Other calls wait for this call, so import only
+   * a few hundred items at a time.
    */
   setMany(entries: Record<string, Edit> | Iterable<readonly [string, Edit]>): Promise<void>
   delete(sortKey: string): Promise<void>
   /**
-   * Reads and sets an item in one step, so that no change of another tab or device falls between.
-   * The item keeps its expiry. `change` must not be async. It is called again if this tab was
-   * frozen while another wrote.
+   * Atomically replaces an item with the result of `change`, so that no change from another tab or
+   * device falls between the read and the write. The item keeps its expiry. `change` must not be
+   * async. It is called again if another tab wrote while this tab was frozen.
    */
   update(sortKey: string, change: (item: LocalItem) => Edit): Promise<void>
   /**
-   * Discards an item's unsent edits. If they turn out to have reached the store, they are undone
-   * there. An item that the store has lost is still given back, unless the store has refused that.
+   * Discards an item's unsent edits. If the edits turn out to have reached the server, they are
+   * undone there too. An item that the server has lost is still uploaded again, unless the server
+   * has rejected that upload.
    */
   revert(sortKey: string): Promise<void>
   /**
-   * Waits until the copy has all that the store had at the call, and every edit is confirmed or
-   * refused. It outlasts outages and rate limits, and throws other errors, such as `Denied`.
+   * Waits until the local copy has received everything that the server had when the call began, and
+   * the server has confirmed or rejected every edit. Keeps waiting through outages and rate
+   * limiting, but throws other errors, such as `Denied`.
    */
   sync(options?: CallOptions): Promise<void>
   /**
-   * Ends this tab's use. Calls then throw `InvalidRequest` with the code `Closed`. Unsent edits
-   * stay on the disk.
+   * Closes the local copy in this tab. Later calls throw `InvalidRequest` with the code `Closed`.
+   * Unsent edits remain on disk.
    */
   close(): void
   /**
-   * Removes the copy from this device, and closes it in all tabs. The store keeps its items. If
-   * edits are unsent, it throws `Conflict` with the code `Unsent` and removes nothing, unless it is
-   * told to discard them.
+   * Removes the local copy from this device, and closes it in all tabs. The items remain on the
+   * server. Unless `discardUnsent` is set, throws `Conflict` with the code `Unsent` and removes
+   * nothing if there are unsent edits.
    */
   erase(options?: { discardUnsent?: boolean }): Promise<void>
-  /** `change` follows each change of items or of `status`, by any tab or device. */
+  /**
+   * Adds a listener for the `change` event, which fires whenever items or `status` change,
+   * whichever tab or device caused the change.
+   */
   addEventListener(
     type: 'change',
     listener: (event: ChangeEvent) => void,

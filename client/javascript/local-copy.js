@@ -1,15 +1,16 @@
 // @ts-self-types="./local-copy.d.ts"
-// A partition's copy in IndexedDB. local-copy.d.ts documents what is exported, and
-// docs/design/local-copies.md explains the rules, which Python's copy shares. In src/local-copy/:
+// A local copy of a partition in IndexedDB. local-copy.d.ts documents the exports, and
+// docs/design/local-copies.md explains the rules, which the Python client also follows. The modules
+// in src/local-copy/ are:
 //
 //   record, receipt, merges              the rules for one item, without I/O
 //   disk, step, state, reads, database   the storage that all tabs share
 //   connection                           reconnection if the browser drops IndexedDB
-//   stored                               all copies of a user
-//   leadership, syncer, session          the one tab that syncs
-//   sender, planner, turns, batches      edits on their way to the store
-//   receiver, intake, position           the store's changes on their way to the disk
-//   network, own-watch, shared-stream    the connections that they come by
+//   stored                               all local copies of a user
+//   leadership, syncer, session          the leader, which is the one tab that syncs
+//   sender, planner, turns, batches      sending local edits to the server
+//   receiver, intake, position           storing the server's changes on disk
+//   network, own-watch, shared-stream    the connections that receive these changes
 
 import { checkCount, checked, checkKey, DELETE, listOf, pairsOf, RANGE } from './src/arguments.js'
 import { randomName } from './src/encoding.js'
@@ -35,11 +36,14 @@ export class LocalCopy extends EventTarget {
   #hasMerge
   #leadership
   #status
-  /** Changes exactly when the status does. */
+  /** A serialized form of the current status, which is compared to detect status changes. */
   #statusDigest
-  /** Names the edits of this object in receipts. */
+  /** The random id of this `LocalCopy` object. Receipts use it to identify the object's edits. */
   #instance = randomName().slice(0, 8)
-  /** A read shows the edits that were called before it, also if they were not awaited. */
+  /**
+   * The promise of the most recent edit. Reads wait for it, so that they see all earlier edits,
+   * even if the caller did not await them.
+   */
   #lastEdit
 
   static async open(partition, options) {
@@ -169,7 +173,7 @@ export class LocalCopy extends EventTarget {
 
     for (;;) {
       const { rank, error } = await this.#askLeader(signal)
-      // This tab is taking over from a leader that can do less, so that one's result is not final.
+      // The result came from a leader of lower rank, from which this tab is taking over. Ask again.
       if (rank < this.#leadership.rank) continue
       if (error) throw errorOf(error)
       return
@@ -191,7 +195,10 @@ export class LocalCopy extends EventTarget {
     if (batches) await this.#partition.delete(receipt, { signal }).catch(() => {})
   }
 
-  /** Has the leader sync once. Returns its `rank`, and the `error` if it has failed. */
+  /**
+   * Asks the leader tab to sync once, and waits for the result. Returns the leader's `rank`, and
+   * its `error` if the sync failed.
+   */
   async #askLeader(signal) {
     const disk = this.#disk
     const ticket = await disk.write((step) => {
@@ -212,7 +219,7 @@ export class LocalCopy extends EventTarget {
     return failedSyncs?.asked >= ticket ? failedSyncs : undefined
   }
 
-  /** Replaces each item's record by what `change` makes of it, all in one step. */
+  /** Atomically replaces the record of each of `keys` with the result of `change`. */
   #edit(keys, change) {
     if (keys.some((key) => checkKey(key).startsWith(RECEIPTS))) {
       throw new InvalidRequest(`keys that begin with ${RECEIPTS} are LocalCopy's own`)
@@ -227,7 +234,10 @@ export class LocalCopy extends EventTarget {
     return editing
   }
 
-  /** Values that expire by this time are hidden. A live copy leaves that to the store. */
+  /**
+   * Returns the time in Unix seconds up to which expired values are hidden. Returns 0 while the
+   * local copy is live, because the server then reports expiries itself.
+   */
   #expiryTime() {
     return this.#status.live ? 0 : (Date.now() + this.#disk.state.clockOffsetMs) / 1000
   }
@@ -246,7 +256,7 @@ export class LocalCopy extends EventTarget {
     }
   }
 
-  /** Returns whether it has changed. */
+  /** Recomputes `#status`, and returns whether it has changed. */
   #renewStatus() {
     const { state, closed } = this.#disk
     const { live, offline, error } = closed.aborted
@@ -276,7 +286,10 @@ function checkBrowserAndUser(method, user) {
   }
 }
 
-/** The calls of a `Partition` with the same names take an expiry in a further argument. */
+/**
+ * Throws if an edit method got more than `most` arguments. The `Partition` methods of the same
+ * names take an expiry in an extra argument, which a local copy does not support.
+ */
 function checkEditCount(method, { length }, most) {
   if (length <= most) return
   const rule = `${method} of a local copy takes no options, and its edits have no expiry`

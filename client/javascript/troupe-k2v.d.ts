@@ -1,23 +1,26 @@
-// Every method throws `InvalidRequest` for an option that it does not know, and for an argument of
-// the wrong type. An option that narrows a call (`prefix`, `start`, `end`, `token`, `etag`,
-// `condition`, `min`, `max`, an expiry) may be left out, but must not be `undefined` or `null`.
+// Every method throws `InvalidRequest` for an unknown option, and for an argument of the wrong
+// type. An option that restricts a call (`prefix`, `start`, `end`, `token`, `etag`, `condition`,
+// `min`, `max`, an expiry) may be omitted, but must not be `undefined` or `null`.
 //
-// Every duration is in seconds, and may have a fraction.
+// Every duration is in seconds, and may be fractional.
 
 /**
- * Bytes are stored as they are, a string as UTF-8, and anything else as JSON. What JSON would lose
- * is refused at any depth: `NaN`, `undefined` in an array, a function, nested bytes, and a `Set`, a
- * `Map` or any other instance without `toJSON`.
+ * A value to write. Bytes are stored unchanged, a string as UTF-8, and anything else as JSON. Data
+ * that JSON cannot represent is rejected at any depth: `NaN`, `undefined` in an array, a function,
+ * nested bytes, and a `Set`, a `Map` or any other class instance without `toJSON`.
  */
 export type Value = ArrayBuffer | ArrayBufferView | string | number | boolean | object
 
 /**
- * Deletes the item: as the result of the function of `update` or `resolve`, and as the value of an
- * entry of a batch.
+ * A marker that deletes an item. Return it from the callback of `update` or `resolve`, or use it as
+ * the value of a batch entry.
  */
 export const DELETE: unique symbol
 
-/** As `expiresIn` or `expiresAt` of a write: the value does not expire. */
+/**
+ * A marker for the `expiresIn` or `expiresAt` option of a write, meaning that the value never
+ * expires.
+ */
 export const NEVER: unique symbol
 
 /** An access key. Temporary credentials also have a session token. */
@@ -29,74 +32,94 @@ export interface Credentials {
 
 export interface BucketOptions {
   /**
-   * `k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET`, or `k2vs://…` for TLS. It stands for the next
-   * four, unless they are given.
+   * A connection URL: `k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET`, or `k2vs://…` for TLS. It
+   * supplies `bucket`, `endpoints`, `credentials` and `region`, unless these options are given
+   * explicitly.
    */
   url?: string
   /** The bucket's name or id. */
   bucket: string
   /**
-   * Nodes of one cluster, such as `http://localhost:3904`. A string may list several, with commas
-   * between them.
+   * The URLs of one or more nodes of the same cluster, such as `http://localhost:3904`. A string
+   * may contain several URLs, separated by commas.
    */
   endpoints: string | readonly string[]
   /**
-   * A function is called before the first request, and again when its credentials have expired or
-   * were revoked. After `AccessDenied` it is called at most once in ten seconds, because their key
-   * may have been replaced. After `timeoutSeconds` its `signal` is aborted. It throws `Denied` if
-   * the user is to get none; any other failure is `Unavailable`.
+   * The credentials, or a function that fetches them.
+   *
+   * The function is called before the first request, and again when the credentials have expired or
+   * were revoked. It is also called after `AccessDenied`, because the access key may have been
+   * replaced, but then at most once every ten seconds. Its `signal` is aborted after
+   * `timeoutSeconds`.
+   *
+   * The function should throw `Denied` if the user must not get credentials. Any other failure is
+   * reported as `Unavailable`.
    */
   credentials:
     | Credentials
     | ((options: { signal: AbortSignal }) => Credentials | Promise<Credentials>)
-  /** `garage` unless given. */
+  /** The region that requests are signed for. Defaults to `garage`. */
   region?: string
-  /** How long a node may be silent before an attempt fails: 30 unless given, at most a day. */
+  /**
+   * How long a node may send nothing before an attempt fails, in seconds. Defaults to 30, and can
+   * be at most a day.
+   */
   timeoutSeconds?: number
   /**
-   * For how long a call may go on while no node makes progress, beyond any `wait`: 60 unless given,
-   * at most 600. It covers repetitions, rate limits and the wait behind other calls, but not polls
-   * and watches. A write with a request id is repeated until then, and its first node gets a quarter
-   * of it to answer. All writes have an id, except `insert`, `resolve`, `deleteRange`, `delete` with
-   * a token, and `write` without a condition.
+   * How long a call may continue while no node makes progress, in seconds and in addition to any
+   * `wait`. Defaults to 60, and can be at most 600. The deadline covers retries, rate limiting and
+   * queueing behind other calls. It does not apply to polls and watches.
+   *
+   * A write with an idempotency key is retried until the deadline, and its first attempt gets a
+   * quarter of this time. All writes have an idempotency key, except `insert`, `resolve`,
+   * `deleteRange`, `delete` with a token, and `write` without a condition.
    */
   deadlineSeconds?: number
-  /** Returns the W3C trace context of a call, for the nodes' logs. */
+  /**
+   * Returns the W3C `traceparent` header to send with a call, so that the call can be found in the
+   * nodes' logs.
+   */
   traceparent?: () => string | undefined
   /**
-   * Whether the small reads and transactions of one turn of the event loop share a request: true
-   * unless given. Turn it off behind a proxy that holds answers back, and in a runtime whose
-   * requests must not share I/O.
+   * Whether small reads and transactions that start in the same turn of the event loop share one
+   * HTTP request. Defaults to true. Turn it off behind a proxy that buffers responses, and in a
+   * runtime whose requests must not share I/O.
    */
   pipelining?: boolean
 }
 
 /**
- * What temporary credentials may use, in positive whole numbers. Their calls wait beyond the two
- * rates.
+ * Usage limits for temporary credentials, as positive integers. Calls that exceed one of the two
+ * rates are delayed.
  */
 export interface Limits {
   requestsPerSecond?: number
   bytesPerSecond?: number
-  /** A write beyond it is `Denied`, with the code `QuotaExceeded`. */
+  /**
+   * The storage quota in bytes. A write that would exceed it throws `Denied` with the code
+   * `QuotaExceeded`.
+   */
   storedBytes?: number
 }
 
 export interface CallOptions {
-  /** Makes the call throw the signal's reason. An aborted write may or may not be stored. */
+  /**
+   * Cancels the call, which then throws the signal's reason. A cancelled write may or may not be
+   * stored.
+   */
   signal?: AbortSignal
 }
 
 /**
- * When a value expires: at most one of the two. Without either, it stays, unless `update` or
- * `resolve` keeps an expiry.
+ * When a written value expires. Give at most one of the two options. Without either, the value
+ * never expires, except that `update` and `resolve` keep the item's current expiry.
  */
 export interface Expiry {
-  /** Seconds from now, to the millisecond. At most 30 years. */
+  /** The time to live in seconds, with millisecond precision. At most 30 years. */
   expiresIn?: number | typeof NEVER
   /**
-   * A time by the nodes' clocks, to the millisecond. A number is in Unix seconds, like those of
-   * `Content.expires`.
+   * The expiry time according to the nodes' clocks, with millisecond precision. A number is in Unix
+   * seconds, as in `Content.expires`.
    */
   expiresAt?: Date | number | typeof NEVER
 }
@@ -104,8 +127,8 @@ export interface Expiry {
 export interface WriteOptions extends CallOptions, Expiry {}
 
 /**
- * The keys that begin with `prefix`, from `start` up to, but not including, `end`, in the order of
- * their UTF-8 bytes.
+ * Selects the keys that begin with `prefix`, from `start` (inclusive) to `end` (exclusive). Keys
+ * are ordered by their UTF-8 bytes.
  */
 export interface RangeOptions extends CallOptions {
   prefix?: string
@@ -114,31 +137,38 @@ export interface RangeOptions extends CallOptions {
 }
 
 export interface ListOptions extends RangeOptions {
-  /** Downwards: `start` is then the highest key. */
+  /** Lists in descending order. `start` is then the highest key. */
   reverse?: boolean
-  /** The most entries in all. */
+  /** The maximum total number of entries to return. */
   limit?: number
-  /** The most entries of one request: 1,000 unless given. */
+  /** The maximum number of entries to fetch in one request. Defaults to 1,000. */
   pageSize?: number
 }
 
-/** The partitions whose keys begin with `prefix`, which must not be empty, or the whole bucket. */
+/**
+ * Selects either the partitions whose keys begin with `prefix`, which must not be empty, or the
+ * whole bucket.
+ */
 export type Scope = { prefix: string; allPartitions?: false } | {
   allPartitions: true
   prefix?: never
 }
 
 export interface WatchOptions {
-  /** Ends the loop, without an error. */
+  /** Stops the watch. The `for await` loop then ends without an error. */
   signal?: AbortSignal
-  /** The `cursor` of the last change that an earlier watch of the same partitions handled. */
+  /**
+   * Where to resume: the `cursor` of the last change that was handled in an earlier watch of the
+   * same partitions.
+   */
   since?: string | null
   /**
-   * For a list of partitions: an expired cursor brings only the changed items and changes of the
-   * kind `prune`, and no `reset`.
+   * If the `since` cursor has expired, deliver only the changed items and `prune` changes, which
+   * identify the deleted items, instead of a `reset` and a full listing. Applies only when watching
+   * a list of partitions.
    */
   prune?: boolean
-  /** Called with each failure after which the watch reconnects. */
+  /** Called with the error whenever the watch fails and is about to reconnect. */
   onInterruption?: (error: K2VError) => void
 }
 
@@ -151,99 +181,127 @@ export interface Content {
    * writes.
    */
   readonly values: Uint8Array[]
-  /** For each of `values`, when it expires, in Unix seconds. */
+  /**
+   * The expiry time of each of `values` in Unix seconds, or null for a value that never expires.
+   */
   readonly expires: (number | null)[]
-  /** Whether the item holds a deletion, possibly beside values that were written concurrently. */
+  /**
+   * Whether the item contains a tombstone (a deletion marker), possibly next to values that were
+   * written concurrently.
+   */
   readonly hasTombstone: boolean
   /** Whether the item has a live value. */
   readonly exists: boolean
-  /** The only live value, if there is one. Throws `Conflict` if there are several. */
+  /**
+   * Returns the item's only live value, or undefined if it has none. Throws `Conflict` if it has
+   * several.
+   */
   value(): Uint8Array | undefined
-  /** `value()` decoded as UTF-8. */
+  /** Returns `value()` decoded as UTF-8. */
   text(): string | undefined
-  /** All `values` decoded as UTF-8. */
+  /** Returns all `values` decoded as UTF-8. */
   texts(): string[]
-  /** `value()` parsed as JSON, or `fallback` if there is none. The type is not checked. */
+  /**
+   * Returns `value()` parsed as JSON, or `fallback` if the item has no value. The type `T` is not
+   * checked.
+   */
   json<T = any>(): T | undefined
   json<T>(fallback: T): T
 }
 
 /**
- * The state of an item that a read or a write has seen. The next write can use it without a read.
+ * Identifies the state of an item as a read or a write saw it. Pass the token or the ETag to the
+ * next write to avoid reading the item again.
  */
 export interface Version {
-  /** A write with this causality token replaces exactly these values. */
+  /**
+   * The causality token. A write with this token replaces exactly the values of this version, and
+   * keeps values that were written concurrently.
+   */
   readonly token: string
-  /** A write with this ETag succeeds only if the item is unchanged. */
+  /** The ETag. A write with this ETag as its condition succeeds only if the item is unchanged. */
   readonly etag: string
 }
 
-/** An item as it was read. */
+/** The result of reading an item: its values and its version. */
 export interface Item extends Content, Version {}
 
 /**
- * One entry of a batch. It takes a token or a condition. With neither, its value is added beside
- * those that are there.
+ * One entry of a `Bucket.write` batch. It takes either a causality token or a condition. With
+ * neither, the value is added next to the item's existing values.
  */
 export interface Write extends Expiry {
   partitionKey: string
   sortKey: string
-  /** `DELETE` needs a token or a condition. */
+  /** The value to write, or `DELETE`. Deleting requires `token` or `condition`. */
   value: Value | typeof DELETE
   token?: string
-  /** `'absent'`, `'exists'`, or an ETag. */
+  /** The condition that the item must meet: `'absent'`, `'exists'`, or an ETag that must match. */
   condition?: string
 }
 
 /**
- * One step of `transact`, with at most one of `set`, `delete`, `add`, `touch`, `enqueue` and
- * `requeue`.
+ * One operation of `Partition.transact`, with at most one of the actions `set`, `delete`, `add`,
+ * `touch`, `enqueue` and `requeue`.
  */
 export interface Operation extends Expiry {
   sortKey: string
-  /** `'absent'`, `'exists'`, or an ETag. */
+  /** The condition that the item must meet: `'absent'`, `'exists'`, or an ETag that must match. */
   condition?: string
-  /** Asks for the item's values before the operation. */
+  /** Returns the values that the item had before the operation, in `OpResult.before`. */
   get?: boolean
   set?: Value
   delete?: true
-  /** With `min`, `max` and the expiry, as in `Partition.incr`. */
+  /**
+   * Adds this amount to the item's integer value. `min`, `max` and the expiry work as in
+   * `Partition.incr`.
+   */
   add?: number | bigint
   min?: number | bigint
   max?: number | bigint
-  /** Changes only the expiry, which must be given. */
+  /** Changes only the item's expiry. Requires `expiresIn` or `expiresAt`. */
   touch?: true
-  /** Adds a job to the partition's `Queue`. `sortKey` is its name, and need not be unique. */
+  /**
+   * Adds a job with this value to the partition's `Queue`. `sortKey` is the job's name, which need
+   * not be unique.
+   */
   enqueue?: Value
-  /** Makes the job with this `sortKey` due after `delay`. It is refused if the job is gone. */
+  /**
+   * Reschedules the job with this `sortKey` to become due after `delay`. The transaction fails if
+   * the job no longer exists under that key.
+   */
   requeue?: true
-  /** Seconds until the job of `enqueue` or `requeue` is due. */
+  /** For `enqueue` and `requeue`: the number of seconds until the job becomes due. */
   delay?: number
-  /** For `requeue`, in place of `delay`: the job stays leased. */
+  /** For `requeue`, instead of `delay`: keeps the job leased for this many seconds. */
   lease?: number
 }
 
 /**
- * The version and `expires` are those after the operation. Credentials that may not read get only
- * `sortKey`.
+ * The result of one operation of a transaction. `token`, `etag` and `expires` describe the item
+ * after the operation. Credentials without read permission get only `sortKey`.
  */
 export interface OpResult extends Version {
-  /** After `enqueue` and `requeue`, the job's new key. */
+  /** The item's sort key. After `enqueue` and `requeue`, this is the job's new key. */
   readonly sortKey: string
-  /** Whether the item had a live value before. */
+  /** Whether the item had a live value before the operation. */
   readonly existed: boolean
-  /** In Unix seconds. */
+  /** The item's expiry time after the operation, in Unix seconds. */
   readonly expires?: number
-  /** For `set`: higher than that of every earlier `set` in the partition. */
+  /**
+   * For a `set` operation: a number that is higher than the revision of every earlier `set` in the
+   * partition.
+   */
   readonly revision?: number
-  /** For `add`, and of the same type. */
+  /** For an `add` operation: the item's new value. It is a bigint if `add` was a bigint. */
   readonly sum?: number | bigint
-  /** For `get`. */
+  /** For an operation with `get`: the item's values before the operation. */
   readonly before?: Content
 }
 
 /**
- * A partition and its counters: items, items with siblings, live values, and their total length.
+ * A partition's key and statistics: the number of items (`entries`), of items with concurrent
+ * values (`conflicts`) and of live values (`values`), and the total size of these values (`bytes`).
  */
 export interface PartitionInfo {
   partitionKey: string
@@ -253,14 +311,20 @@ export interface PartitionInfo {
   bytes: number
 }
 
-/** What a watch yields. */
+/** An event that a watch yields. */
 export type Change =
-  /** The present state of an item. It was deleted or has expired unless `item.exists`. */
+  /**
+   * The current state of an item. If `item.exists` is false, the item was deleted or has expired.
+   */
   | { kind: 'item'; item: Item; cursor: string | undefined }
   /**
-   * The present items of this partition follow, or of all if the key is null, and then `ready`.
-   * `new`: there was no cursor. `expired`: what the listing lacks was deleted. `lost`: the store
-   * may have lost writes, as by a restore, so your copy may be the last of what the listing lacks.
+   * Starts a full listing of this partition, or of all watched partitions if `partitionKey` is
+   * null. The current items follow, and then `ready`. The `reason` is one of:
+   *
+   * * `new`: the watch had no cursor.
+   * * `expired`: the cursor was too old. Items that are missing from the listing were deleted.
+   * * `lost`: the server may have lost writes, for example in a restore. You may have the last copy
+   *   of items that are missing from the listing.
    */
   | {
     kind: 'reset'
@@ -269,50 +333,54 @@ export type Change =
     cursor: string | undefined
   }
   /**
-   * Tells which items of one range of sort keys were deleted. Ask for each item that you hold:
-   * outside the range it says no.
+   * Reports which items in one range of sort keys were deleted. Call `isDeleted` for each item that
+   * you have. It returns false for keys outside the range.
    */
   | {
     kind: 'prune'
     partitionKey: string
-    /** The range: the keys after `after` and up to `upto`. Null is open. */
+    /**
+     * The range covers the keys from `after` (exclusive) to `upto` (inclusive). Null means
+     * unbounded.
+     */
     after: string | null
     upto: string | null
     isDeleted(sortKey: string): boolean
     cursor: string | undefined
   }
   /**
-   * Only the cursor has changed. Store it like any other: an older one expires sooner, and repeats
-   * more.
+   * Only the cursor has changed. Save it like any other cursor, because an older cursor expires
+   * sooner and causes more changes to be delivered again.
    */
   | { kind: 'cursor'; cursor: string | undefined }
-  /** The watch has caught up. */
+  /** The watch has caught up with the server. Later events report new changes. */
   | { kind: 'ready'; cursor: string | undefined }
 
 /**
- * A bucket, reached through one or several nodes of a cluster. If a node refuses a call because
- * this machine's clock is wrong, the call is signed again with the node's time. Later calls,
- * `presign` and `delegate` use that time too.
+ * A client for one bucket, which connects to one or more nodes of a cluster.
+ *
+ * If a node rejects a call because this machine's clock is wrong, the call is signed again with the
+ * node's time. Later calls, `presign` and `delegate` then use that time too.
  */
 export class Bucket {
   constructor(options: BucketOptions | (Partial<BucketOptions> & { url: string }))
   /**
-   * In Node.js and Deno: takes the options that are not given from `K2V_URL`, or else the other
-   * variables of `troupe dev`.
+   * Creates a `Bucket` from environment variables, in Node.js and Deno. Options that are not given
+   * are taken from `K2V_URL`, or else from the other variables that `troupe dev` prints.
    */
   static fromEnv(options?: Partial<BucketOptions>): Bucket
   readonly name: string
-  /** The items with this partition key. No request is made. */
+  /** Returns a handle for the items with this partition key. Sends no request. */
   partition(key: string): Partition
   /**
-   * Makes many writes in one request, and returns their versions in order. The writes to one
-   * partition are stored together. If any has a condition, all must name the same partition, and
-   * `PreconditionFailed` means that none was stored.
+   * Writes several items in one request, and returns their versions in the same order. The writes
+   * to one partition are stored atomically. If any write has a condition, all writes must be to the
+   * same partition, and `PreconditionFailed` means that none was stored.
    */
   write(writes: Iterable<Write>, options?: CallOptions): Promise<Version[]>
   /**
-   * Reads the items with these partition and sort keys in one request. One without a live value is
-   * `undefined`.
+   * Reads several items in one request, given pairs of a partition key and a sort key. The result
+   * is `undefined` for an item without a live value.
    */
   read(
     keys: Iterable<readonly [string, string]>,
@@ -321,23 +389,30 @@ export class Bucket {
   /** Streams the partitions that have live items. */
   partitions(options?: ListOptions): AsyncGenerator<PartitionInfo, void>
   /**
-   * Streams the content of up to 64 partitions and then every change, on one connection: `reset`,
-   * an `item` for each item, `ready`, and more of `item`. After a lost connection it resumes
-   * through the next endpoint. It may repeat an item and skip states in between, but always
-   * delivers the latest. It throws only if an error is permanent, or if it never connected. In a
-   * browser, only a few watches and polls can be open at once: see the README.
+   * Streams the current content of up to 64 partitions and then every change, over one connection.
+   * The events are `reset`, an `item` for each existing item, `ready`, and then an `item` for each
+   * change.
+   *
+   * If the connection is lost, the watch resumes through the next endpoint. It may deliver an item
+   * twice and skip intermediate states, but always delivers the latest state. It throws only for a
+   * permanent error, or if it never connected. In a browser, only a few watches and polls can be
+   * open at once: see the README.
    */
   watch(partitions: readonly string[], options?: WatchOptions): AsyncGenerator<Change, void>
-  /** The same for the whole bucket, or for the partitions whose keys begin with `prefix`. */
+  /**
+   * Streams the current content and then every change of the whole bucket, or of the partitions
+   * whose keys begin with `prefix`. The events are the same as for a list of partitions.
+   */
   watch(options: WatchOptions & Scope): AsyncGenerator<Change, void>
   /**
-   * Derives temporary credentials for some partitions or all, for `expiresIn` seconds, at most a
-   * year. No request is made. They may only read unless `write` is set, and never allow more than
-   * the access key does at the time of their use.
+   * Derives temporary credentials for the partitions with a given prefix, or for all partitions.
+   * They are valid for `expiresIn` seconds, at most a year. Sends no request. The credentials are
+   * read-only unless `write` is set, and never allow more than the access key does at the time they
+   * are used.
    *
-   * `subject` names who gets them, in 1 to 256 bytes without control characters. It grants nothing.
-   * All credentials of a subject share its rates, and `revoke` can end them together. `storedBytes`
-   * still counts the prefix.
+   * `subject` identifies the recipient, in 1 to 256 bytes without control characters, and grants no
+   * permission. All credentials of a subject share their rate limits, and `revoke` can revoke them
+   * together. `storedBytes` still applies to the prefix, not to the subject.
    */
   delegate(
     policy: Scope & Limits & {
@@ -348,44 +423,51 @@ export class Bucket {
     },
   ): Promise<Credentials>
   /**
-   * Ends the temporary credentials that this key has issued so far for exactly this prefix, with or
-   * without a subject. Later ones work.
+   * Revokes the temporary credentials that this access key has issued so far for exactly this
+   * prefix, with or without a subject. Credentials that are issued later are valid.
    */
   revoke(prefix: string, options?: CallOptions): Promise<void>
-  /** The same for all credentials of this subject in the bucket, whatever their prefix. */
+  /**
+   * Revokes the temporary credentials that this access key has issued so far for `subject` in this
+   * bucket, whatever their prefix. Credentials that are issued later are valid.
+   */
   revoke(options: CallOptions & { subject: string }): Promise<void>
   /**
-   * Deletes all partitions whose keys begin with `prefix`, which must not be empty, and returns how
-   * many items it found. It needs permission to read and to write them. Credentials for a part of
-   * the prefix see and delete only that part.
+   * Deletes all partitions whose keys begin with `prefix`, which must not be empty, and returns the
+   * number of items that it found. Requires read and write permission. Credentials that cover only
+   * part of the prefix see and delete only that part.
    *
-   * Revoke their writers first. To catch the writes that are still under way, it makes a further
-   * pass after a second, and ends only when such a pass finds nothing. A write that is stalled for
-   * longer can still arrive. If the tenth pass finds items, it throws `Conflict` with the code
-   * `StillWritten`. After any error a part may be deleted. Call it again then.
+   * Revoke the writers' credentials first. To catch writes that are still in flight, the call makes
+   * another pass after a second, and returns only when such a pass finds nothing. A write that is
+   * delayed for longer can still arrive afterwards. If the tenth pass still finds items, the call
+   * throws `Conflict` with the code `StillWritten`. After any error, some of the items may have
+   * been deleted, and you should call it again.
    */
   deletePartitions(prefix: string, options?: CallOptions): Promise<number>
 }
 
 /**
- * The items of a bucket that share a partition key. `fetch` cannot send the keys `.` and `..` in a
- * path: for these two, only `insert`, `create`, `replace`, `delete` with a token, `deleteRange`,
- * listings and watches work.
+ * The items of a bucket that share a partition key.
+ *
+ * `fetch` cannot send the partition keys `.` and `..` in a URL path. For these two keys, only
+ * `insert`, `create`, `replace`, `delete` with a token, `deleteRange`, listings and watches work.
  */
 export interface Partition {
   readonly key: string
-  /** Reads an item. A missing one has no values, but a token and an ETag like any other. */
+  /**
+   * Reads an item. A missing item is returned with no values, but still has a token and an ETag.
+   */
   get(sortKey: string, options?: CallOptions): Promise<Item>
   /**
-   * Reads items at one instant, and returns them in the order of the keys. The limits are those of
-   * `transact`.
+   * Reads several items atomically, and returns them in the order of `sortKeys`. The size limits of
+   * `transact` apply.
    */
   getMany(sortKeys: Iterable<string>, options?: CallOptions): Promise<Item[]>
   /**
-   * Waits until the item differs from the read or write that returned `token`, and reads it. The
-   * result is `undefined` only if nothing changes within `timeoutSeconds`: 300 unless given, at
-   * most a day, rounded up. If its node stops, the poll goes on through another, and throws
-   * `Unavailable` if none answers.
+   * Waits until the item has changed since the read or write that returned `token`, and returns the
+   * item. Returns `undefined` only if nothing changes within `timeoutSeconds`, which defaults to
+   * 300, can be at most a day, and is rounded up. If the node stops, the poll continues on another
+   * node. Throws `Unavailable` if no node responds.
    */
   poll(
     sortKey: string,
@@ -393,26 +475,36 @@ export interface Partition {
     options?: CallOptions & { timeoutSeconds?: number },
   ): Promise<Item | undefined>
   /**
-   * Writes a value in place of all that the item has. Credentials that may not read get an empty
-   * version.
+   * Replaces all of the item's values with `value`, and returns the new version. For credentials
+   * without read permission, the version's fields are undefined.
    */
   set(sortKey: string, value: Value, options?: WriteOptions): Promise<Version>
-  /** Sets all of these items or none, with one expiry. The limits are those of `transact`. */
+  /**
+   * Sets several items atomically, all with the same expiry. The size limits of `transact` apply.
+   */
   setMany(entries: Iterable<readonly [string, Value]>, options?: WriteOptions): Promise<Version[]>
   setMany(entries: Record<string, Value>, options?: WriteOptions): Promise<Version[]>
-  /** K2V's plain deletion: of the values that `token` covers. */
+  /**
+   * Deletes the values that the causality token `token` covers, and keeps values that were written
+   * concurrently. This is K2V's plain deletion.
+   */
   delete(sortKey: string, options: CallOptions & { token: string }): Promise<Version>
   /**
-   * Deletes the item, and tells credentials that may read whether it existed. If `etag` is not the
-   * item's, `PreconditionFailed` is thrown.
+   * Deletes the item. Returns whether it existed, provided that the credentials have read
+   * permission. Throws `PreconditionFailed` if `etag` is given and does not match.
    */
   delete(sortKey: string, options?: CallOptions & { etag?: string }): Promise<boolean>
-  /** Deletes the item, and returns what it was. Of concurrent callers, one gets the value. */
+  /**
+   * Atomically deletes the item and returns its previous content. If several clients call this
+   * concurrently, only one gets the value.
+   */
   pop(sortKey: string, options?: CallOptions): Promise<Content>
   /**
-   * Adds `by` (1 unless given) to a decimal integer, and returns the sum. A missing item counts as
-   * 0, and only then does the expiry apply. Another value, or a sum beyond `min` or `max`, is
-   * `PreconditionFailed`. The bounds are those of safe integers unless given, so a sum is never
+   * Atomically adds `by` (default 1) to an item that contains a decimal integer, and returns the
+   * sum. A missing item counts as 0, and the expiry applies only in that case.
+   *
+   * Throws `PreconditionFailed` if the item contains anything else, or if the sum would be below
+   * `min` or above `max`. The bounds default to the range of safe integers, so the sum is never
    * rounded.
    */
   incr(
@@ -420,16 +512,17 @@ export interface Partition {
     options?: WriteOptions & { by?: number; min?: number; max?: number },
   ): Promise<number>
   /**
-   * The same with all 64 bits. Read such an item as `BigInt(item.text())`, because `json()` rounds
-   * it.
+   * Atomically adds the bigint `by` to an item that contains a decimal integer, and returns the
+   * sum, using the full 64-bit range. Read such an item with `BigInt(item.text())`, because
+   * `json()` would round it.
    */
   incr(
     sortKey: string,
     options: WriteOptions & { by: bigint; min?: number | bigint; max?: number | bigint },
   ): Promise<bigint>
   /**
-   * Changes only the expiry, and says whether the item existed. A missing one stays missing. The
-   * ETag changes.
+   * Changes only the item's expiry, and returns whether the item existed. A missing item is not
+   * created. The ETag changes.
    */
   touch(
     sortKey: string,
@@ -438,17 +531,19 @@ export interface Partition {
       & (Required<Pick<Expiry, 'expiresIn'>> | Required<Pick<Expiry, 'expiresAt'>>),
   ): Promise<boolean>
   /**
-   * Carries out all operations in one step, and returns their results in order, or none and throws
-   * `PreconditionFailed`. More than 1,000 operations or 16 MiB of items, or a sort key twice, is
-   * `InvalidRequest`. `deadlineSeconds` replaces the bucket's.
+   * Applies all operations atomically, and returns their results in order. If a condition fails,
+   * applies none and throws `PreconditionFailed`.
+   *
+   * Throws `InvalidRequest` for more than 1,000 operations, more than 16 MiB of items, or a sort
+   * key that appears twice. `deadlineSeconds` overrides the bucket's option for this call.
    */
   transact(
     operations: Iterable<Operation>,
     options?: CallOptions & { deadlineSeconds?: number },
   ): Promise<OpResult[]>
   /**
-   * K2V's plain write. It replaces the values that `token` covers, and any others become its
-   * siblings.
+   * Writes a value without a condition (K2V's plain write). The value replaces the values that the
+   * causality token `token` covers. Any other values remain next to it as concurrent values.
    */
   insert(
     sortKey: string,
@@ -460,11 +555,13 @@ export interface Partition {
   /** Writes only if `etag` is still the item's ETag, and otherwise throws `PreconditionFailed`. */
   replace(sortKey: string, value: Value, options: WriteOptions & { etag: string }): Promise<Version>
   /**
-   * Replaces an item by what `change` makes of it, and returns that. Only `DELETE` deletes:
-   * `undefined` and `null` are refused. Unless an expiry is given, the new value expires with the
-   * last of the old ones. If another writer was faster, nothing is stored and `change` is called
-   * again with the new item. After 64 rounds `PreconditionFailed` is thrown. After `OutcomeUnknown`
-   * the last result may be stored, so there is no further round.
+   * Reads an item, replaces it with the result of `change`, and returns that result. To delete the
+   * item, return `DELETE`: `undefined` and `null` are rejected. Unless an expiry is given, the new
+   * value keeps the latest expiry of the old values.
+   *
+   * If another client writes the item first, nothing is stored and `change` is called again with
+   * the new item. After 64 attempts, throws `PreconditionFailed`. `OutcomeUnknown` is thrown
+   * without calling `change` again, because the last result may have been stored.
    */
   update<T extends Value | typeof DELETE>(
     sortKey: string,
@@ -472,10 +569,12 @@ export interface Partition {
     options?: WriteOptions,
   ): Promise<T>
   /**
-   * Replaces an item's siblings, if it has any, by what `merge` makes of them, and returns the item
-   * without siblings. `DELETE` and the expiry are as in `update`. Other clients may merge at the
-   * same time, so `merge` must not depend on the order of the values, or on how often they are
-   * merged. After 64 rounds against other writers, `Conflict` is thrown.
+   * Replaces an item's concurrent values, if it has any, with the result of `merge`, and returns
+   * the item once it has no concurrent values. `DELETE` and the expiry work as in `update`.
+   *
+   * Other clients may merge at the same time, so the result of `merge` must not depend on the order
+   * of the values, or on how often they are merged. Throws `Conflict` if other writers keep adding
+   * values for 64 attempts.
    */
   resolve<T extends Value | typeof DELETE>(
     sortKey: string,
@@ -483,19 +582,21 @@ export interface Partition {
     options?: WriteOptions,
   ): Promise<Item>
   /**
-   * Reads and deletes the first items of a range in one step, so that each goes to at most one
-   * client. The result may be shorter than `limit` (1 unless given, at most 1,000), and is empty
-   * only if the range stays so for `wait` seconds (0 unless given). The items are lost if the
-   * caller crashes or aborts, and after `OutcomeUnknown`: a `Queue` loses none. `prefix`, `start`
-   * and `end` must not be empty.
+   * Atomically reads and deletes the first items of a range, so that each item goes to at most one
+   * client. Returns up to `limit` items (default 1, at most 1,000). The result is empty only if the
+   * range stays empty for `wait` seconds (default 0). `prefix`, `start` and `end` must not be empty
+   * strings.
+   *
+   * The items are lost if the caller crashes or aborts, and after `OutcomeUnknown`. Use a `Queue`
+   * if that is not acceptable.
    */
   take(
     options?: RangeOptions & { reverse?: boolean; limit?: number; wait?: number },
   ): Promise<Content[]>
   /**
-   * Deletes a range, which needs a `prefix`, `start` or `end` that is not empty, or with `all` the
-   * whole partition. Returns how many items it found, as may a concurrent call. An item that is
-   * written, touched or leased meanwhile may remain.
+   * Deletes the items in a range, which needs a non-empty `prefix`, `start` or `end`. With `all`,
+   * deletes the whole partition. Returns the number of items found, which a concurrent call may
+   * count too. An item that is written, touched or leased during the call may remain.
    */
   deleteRange(
     options:
@@ -504,15 +605,15 @@ export interface Partition {
   ): Promise<number>
   /** Streams the live items of a range. */
   items(options?: ListOptions & { conflictsOnly?: boolean }): AsyncGenerator<Item, void>
-  /** The same, with one request for each array. */
+  /** Streams the live items of a range in pages. Each array is fetched with one request. */
   pages(options?: ListOptions & { conflictsOnly?: boolean }): AsyncGenerator<Item[], void>
   /** Streams the sort keys of a range's live items. No values are transferred. */
   keys(options?: ListOptions): AsyncGenerator<string, void>
   /** Streams the partition's content, then every change. See `Bucket.watch`. */
   watch(options?: WatchOptions): AsyncGenerator<Change, void>
   /**
-   * A URL that allows one method (`GET` unless given) on one item, for an hour unless given, and at
-   * most a week.
+   * Returns a presigned URL that allows one HTTP method (default `GET`) on one item. The URL is
+   * valid for `expiresIn` seconds: an hour by default, and at most a week.
    */
   presign(
     sortKey: string,
@@ -523,63 +624,71 @@ export interface Partition {
 export interface LeaseOptions {
   lease?: number
   /**
-   * Called with each error that a wait or a job of `jobs` outlasts, and with `LeaseLost`. By
-   * default it is `console.warn`.
+   * Called with errors that are not thrown: temporary errors while waiting for a lock or a job,
+   * errors while renewing or finishing a job from `Queue.jobs`, and `LeaseLost`. By default, they
+   * are logged with `console.warn`.
    */
   onInterruption?: (error: K2VError) => void
 }
 
 export interface AcquireOptions extends CallOptions {
   /**
-   * Seconds to wait for another holder, rounded up. Then `LockTimeout` is thrown. Without it, the
-   * wait has no end.
+   * How many seconds to wait for the current holder to release the lock, rounded up. After that,
+   * `LockTimeout` is thrown. By default, the call waits indefinitely.
    */
   wait?: number
 }
 
 /**
- * A lock that ends `lease` seconds (30 unless given, at most a day) after its last renewal. It is
- * the item `name`. It is not reentrant, and waiters are served in no order.
+ * A distributed lock, stored as the item `name` of a partition. The lock expires `lease` seconds
+ * (default 30, at most a day) after its last renewal. It is not reentrant, and waiters acquire it
+ * in no particular order.
  */
 export class Lock {
   constructor(partition: Partition, name: string, options?: LeaseOptions)
   /**
-   * Acquires the lock, renews it while `work` runs, and releases it. If it was lost before `work`
-   * returned, `LockLost` is thrown in place of the result. `work` must leave the event loop time
-   * for renewals, and must not release the lock.
+   * Acquires the lock, renews it while `work` runs, releases it, and returns the result of `work`.
+   * Throws `LockLost` instead if the lock was lost before `work` returned. `work` must not block
+   * the event loop for so long that renewals stop, and must not release the lock.
    */
   hold<T>(work: (held: HeldLock) => T | Promise<T>, options?: AcquireOptions): Promise<T>
   /**
-   * Acquires the lock, which the caller renews and releases. An aborted call may leave it taken for
-   * one lease.
+   * Acquires the lock. The caller must renew and release it. If the call is aborted, the lock may
+   * stay taken until one lease has passed.
    */
   acquire(options?: AcquireOptions): Promise<HeldLock>
 }
 
 export interface HeldLock {
   /**
-   * Greater than that of every earlier holder. A holder may stall beyond its lease, so have the
-   * resource refuse lower ones.
+   * A number that is greater than the fencing token of every earlier holder. A holder may stall
+   * beyond its lease, so the protected resource should reject tokens lower than the highest that it
+   * has seen.
    */
   readonly fencingToken: number
   /**
-   * False for good after a release, a refused renewal, or the end of the lease by this machine's
-   * monotonic clock.
+   * Whether the lock is still held. Becomes false permanently after a release, after a rejected
+   * renewal, or when the lease ends according to this machine's monotonic clock or wall clock.
    */
   readonly isHeld: boolean
-  /** Aborted with `LockLost` when `isHeld` becomes false. */
+  /** A signal that is aborted with `LockLost` when `isHeld` becomes false. */
   readonly signal: AbortSignal
-  /** Begins a new lease. False if the lock is lost. */
+  /** Restarts the lock's lease. Returns false if the lock has been lost. */
   renew(): Promise<boolean>
-  /** False if the lock had ended before. Another holder keeps it. */
+  /**
+   * Releases the lock. Returns false if the lock had already expired or been released. If another
+   * client holds the lock by now, it keeps the lock.
+   */
   release(): Promise<boolean>
 }
 
 /**
- * Jobs in the order in which they become due. A job that is taken returns after `lease` seconds (30
- * unless given, at most a day) unless it is acknowledged, so it may run more than once. After
- * `maxAttempts` it moves to the queue in the partition `deadLetter`, where a crash may leave it
- * twice. Other items of the partition are not touched.
+ * A job queue in a partition. Jobs are delivered in the order in which they become due.
+ *
+ * A job that is taken but not acknowledged becomes due again after `lease` seconds (default 30, at
+ * most a day), so it may run more than once. After `maxAttempts` deliveries, the job moves to the
+ * queue in the partition `deadLetter`. A crash during that move may add it there twice. Other items
+ * in the partition are not affected.
  */
 export class Queue {
   constructor(
@@ -591,25 +700,33 @@ export class Queue {
         deadLetter?: never
       }),
   )
-  /** Adds a job that is due after `delay` seconds, or at once. Returns its random name. */
+  /**
+   * Adds a job that becomes due after `delay` seconds, or at once by default. Returns the job's
+   * random name.
+   */
   put(value: Value, options?: CallOptions & { delay?: number }): Promise<string>
   /**
-   * Leases up to `limit` jobs (1 unless given, at most 1,000). Empty if none is due within `wait`
-   * seconds (0 unless given). Each job spends an attempt, so one that was taken before, or has only
-   * one attempt, comes alone.
+   * Leases up to `limit` jobs (default 1, at most 1,000). Returns an empty array if no job becomes
+   * due within `wait` seconds (default 0).
+   *
+   * Every returned job uses up one attempt. So that one failing job cannot use up the attempts of
+   * others, a job is returned alone if it was taken before, or if `maxAttempts` is 1.
    */
   take(options?: CallOptions & { wait?: number; limit?: number }): Promise<Job[]>
   /**
-   * Leases one job after the other, renews it until the next is asked for, and acknowledges none.
-   * In an outage the loop waits, and `ack` and `retry` return false. `signal` ends the loop, and an
-   * unhandled SIGTERM the process, after the running job or one that is on its way. In process 1 of
-   * a container, SIGTERM ends only the loop. Renewals need the event loop, so a job must not block
-   * it for most of a lease.
+   * Yields jobs one at a time, and renews each job's lease until the next job is requested. The
+   * caller must acknowledge each job. During an outage, the loop waits, and `ack` and `retry`
+   * return false.
+   *
+   * `signal` ends the loop, and a SIGTERM that the application does not handle ends the process.
+   * Both first let the current job finish, including a job whose delivery is in flight. In process
+   * 1 of a container, SIGTERM ends only the loop. Renewals run on the event loop, so a job must not
+   * block it for most of a lease.
    */
   jobs(options?: CallOptions): AsyncGenerator<Job, void>
   /**
-   * Counts the jobs, with one request for each thousand. `oldestAge` is for how many seconds the
-   * oldest has been due, or 0.
+   * Counts the jobs in each state, with one request per 1,000 jobs. `oldestAge` is the number of
+   * seconds for which the oldest due job has been due, or 0 if no job is due.
    */
   stats(
     options?: CallOptions,
@@ -617,56 +734,62 @@ export class Queue {
 }
 
 /**
- * A leased job. Its methods return false if it was acknowledged or retried, or if another worker
- * has taken it since. To acknowledge it together with other writes, give `transact`
- * `{ sortKey: job.sortKey, delete: true, condition: 'exists' }`.
+ * A leased job. Its methods return false if the job was already acknowledged or retried, or if
+ * another worker has taken it since.
+ *
+ * To acknowledge the job atomically with other writes, pass the operation
+ * `{ sortKey: job.sortKey, delete: true, condition: 'exists' }` to `transact`.
  */
 export interface Job extends Content {
-  /** The same in every attempt, unlike `sortKey`. */
+  /** The job's name. Unlike `sortKey`, it stays the same across attempts. */
   readonly name: string
-  /** How often the job was taken, including this time. */
+  /** How many times the job has been taken, including this delivery. */
   readonly attempts: number
-  /** Deletes the job. */
+  /** Acknowledges the job, which deletes it from the queue. */
   ack(options?: CallOptions): Promise<boolean>
   /**
-   * Gives the job back. It is due after `delay` seconds, or at once. After its last attempt it
-   * moves to `deadLetter` now.
+   * Returns the job to the queue, where it becomes due after `delay` seconds, or at once by
+   * default. If this was its last attempt, the job moves to `deadLetter` immediately instead.
    */
   retry(options?: CallOptions & { delay?: number }): Promise<boolean>
-  /** Keeps the job for `lease` seconds from now: the queue's unless given. */
+  /** Extends the job's lease to `lease` seconds from now. Defaults to the queue's `lease`. */
   extend(options?: CallOptions & { lease?: number }): Promise<boolean>
 }
 
 /**
- * Allows each key a cost of `limit` within `window` seconds from its first hit. Around the end of a
- * window, up to twice the limit may pass in a short time. The counters are the items
- * `KEY/LIMIT/WINDOW_MS`.
+ * A fixed-window rate limiter. Each key may use a total cost of `limit` within `window` seconds of
+ * its first hit. Around the end of a window, up to twice the limit may therefore pass in a short
+ * time. The counters are stored as the items `KEY/LIMIT/WINDOW_MS`.
  */
 export class RateLimit {
   constructor(partition: Partition, options: { limit: number; window: number })
   /**
-   * Counts `cost` (1 unless given, at most the limit) if it fits. Otherwise nothing is counted,
-   * `remaining` is 0, and `retryAfter` has the seconds until the window ends. Test `allowed`: the
-   * result itself is always true.
+   * Adds `cost` (default 1, at most the limit) to the key's counter if the total stays within the
+   * limit. Otherwise nothing is added, `allowed` is false, `remaining` is 0, and `retryAfter` is
+   * the number of seconds until the window ends. Check `allowed`, because the result object itself
+   * is always truthy.
    */
   hit(
     key: string,
     options?: CallOptions & { cost?: number },
   ): Promise<{ allowed: boolean; remaining: number; retryAfter: number }>
-  /** Forgets the hits of a key. Its next hit begins a new window. */
+  /** Deletes the key's counter, so that the next hit starts a new window. */
   reset(key: string, options?: CallOptions): Promise<void>
 }
 
-/** The base of all errors. `code` and `status` are the server's, if it answered. */
+/**
+ * The base class of the client's errors. If the server responded, `code` and `status` are its error
+ * code and HTTP status.
+ */
 export class K2VError extends Error {
   constructor(message: string, details?: { code?: string; status?: number; cause?: unknown })
   readonly code: string
   readonly status: number | undefined
-  /** The answer's `x-amz-request-id`, by which the nodes' logs name the request. */
+  /** The response's `x-amz-request-id`, which identifies the request in the nodes' logs. */
   readonly requestId?: string
 }
 
-/** The request is wrong. Nothing was stored, and repeating it will not help. */
+/** The request is invalid. Nothing was stored, and retrying will not help. */
 export class InvalidRequest extends K2VError {
   readonly name: 'InvalidRequest'
 }
@@ -678,13 +801,13 @@ export class Denied extends K2VError {
   readonly serverTime?: number
 }
 
-/** A condition did not hold, or an addition was refused. Nothing was stored. */
+/** A write's condition was not met, or an `add` or `incr` was rejected. Nothing was stored. */
 export class PreconditionFailed extends K2VError {
   constructor(message: string, failed: PreconditionFailed['failed'])
   readonly name: 'PreconditionFailed'
   /**
-   * The items that caused the refusal, with their present versions, and their expiry in Unix
-   * seconds.
+   * The items that caused the failure, each with the reason, its current version, and its expiry in
+   * Unix seconds.
    */
   readonly failed: (Version & {
     partitionKey: string
@@ -694,17 +817,14 @@ export class PreconditionFailed extends K2VError {
   })[]
 }
 
-/**
- * The cluster could not serve the request. Certainly nothing was stored, so it may be repeated
- * later.
- */
+/** The cluster could not serve the request. Nothing was stored, so it is safe to retry later. */
 export class Unavailable extends K2VError {
   readonly name: 'Unavailable' | 'SlowDown'
 }
 
 /**
- * The credentials are beyond their rate, and the deadline leaves no time to wait for `retryAfter`
- * seconds.
+ * The credentials have exceeded their rate limit, and the call's deadline does not leave time to
+ * wait `retryAfter` seconds.
  */
 export class SlowDown extends Unavailable {
   constructor(message: string, retryAfter: number)
@@ -713,47 +833,53 @@ export class SlowDown extends Unavailable {
 }
 
 /**
- * The write may or may not be stored, now or later. For one with a request id, see
- * `BucketOptions.deadlineSeconds`.
+ * The write may or may not have been stored, and may still be stored later. For how long a write
+ * with an idempotency key is retried first, see `BucketOptions.deadlineSeconds`.
  */
 export class OutcomeUnknown extends K2VError {
   readonly name: 'OutcomeUnknown'
 }
 
 /**
- * An item has several live values where one was asked for. Look at `values`, or call `resolve`. With
- * the code `StillWritten`, `deletePartitions` has given up, because others keep writing.
+ * An item has several live values where a single value was requested. Read `values`, or call
+ * `resolve`. With the code `StillWritten`, `deletePartitions` gave up because other clients keep
+ * writing.
  */
 export class Conflict extends K2VError {
   readonly name: 'Conflict'
 }
 
 /**
- * A job's lease ended before the worker was done, so the job may run again. It is never thrown: the
- * queue's `onInterruption` gets it, once for each delivery.
+ * A job's lease expired before the worker finished, so the job may run again. This error is never
+ * thrown. It is passed to the queue's `onInterruption`, at most once per delivery.
  */
 export class LeaseLost extends K2VError {
   readonly name: 'LeaseLost'
 }
 
-/** Another holder kept the lock for the whole `wait`. */
+/** The lock could not be acquired, because another client held it for the whole `wait`. */
 export class LockTimeout extends K2VError {
   readonly name: 'LockTimeout'
 }
 
-/** A lock has ended, and may have another holder. */
+/** The lock is no longer held, and another client may have acquired it. */
 export class LockLost extends K2VError {
   readonly name: 'LockLost'
 }
 
 /**
- * AWS Signature Version 4 at one moment, for requests that you send yourself. `path` is given as it
- * is sent, header names are in lower case and include `host`, and `bodyHash` is the body's SHA-256
- * in hex, or `UNSIGNED-PAYLOAD`.
+ * Signs requests that you send yourself with AWS Signature Version 4, using `date` as the signing
+ * time.
+ *
+ * In both methods, `path` is the path exactly as it is sent, header names are in lower case and
+ * include `host`, and `bodyHash` is the body's SHA-256 in hex, or `UNSIGNED-PAYLOAD`.
  */
 export class Signer {
   constructor(credentials: Credentials, region: string, date: Date, service?: string)
-  /** `headers` with the date, the session token and the signature over all of them. */
+  /**
+   * Returns a copy of `headers` with the date, any session token, and an `authorization` header
+   * that signs all of them.
+   */
   headers(
     method: string,
     path: string,
@@ -761,7 +887,7 @@ export class Signer {
     headers: Record<string, string>,
     bodyHash: string,
   ): Promise<Record<string, string>>
-  /** The query string of a presigned URL that is valid for `seconds`. */
+  /** Returns the query string of a presigned URL that is valid for `seconds`. */
   query(
     method: string,
     path: string,

@@ -40,8 +40,8 @@ class Sessions {
   #partition
   #ttl
   /**
-   * The id under which each session object was read or written. Saving it again must not undo a
-   * logout.
+   * Maps each session object to the id under which it was read or written. Such a session is saved
+   * only if its item still exists, so that saving cannot undo a logout.
    */
   #storedAs = new WeakMap()
 
@@ -50,7 +50,10 @@ class Sessions {
     this.#ttl = ttl
   }
 
-  /** express-session saves a copy of what `get` returned. */
+  /**
+   * Records that `copy` has the same session id as `original`, and returns `copy`. This is needed
+   * because express-session saves a copy of the object that `get` returned.
+   */
   trackCopy(original, copy) {
     this.#storedAs.set(copy, this.#storedAs.get(original))
     return copy
@@ -104,8 +107,8 @@ class Sessions {
 
   #parse(item) {
     const [session, [expires]] = [item.json(), item.expires]
-    // `touch` leaves the stored cookie's time behind. Saving the session with that time would end
-    // it.
+    // `touch` extends the item's expiry, but not the expiry in the stored cookie. Saving the
+    // session with that stale time would end it early.
     if (session.cookie?.expires && expires) {
       session.cookie.expires = new Date(expires * 1000).toISOString()
     }
@@ -115,8 +118,9 @@ class Sessions {
 }
 
 /**
- * Applications call `destroy` without a callback. An unhandled rejection would then end their
- * process.
+ * Passes the result or the error of `promise` to a Node-style callback. The default callback logs
+ * the error, because applications call `destroy` without a callback, and an unhandled rejection
+ * would end their process.
  */
 function settle(promise, callback = (error) => error && console.error(error)) {
   promise.then((result) => callback(null, result), callback)

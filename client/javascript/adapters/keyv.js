@@ -3,11 +3,17 @@
 import { Bucket, InvalidRequest } from '../troupe-k2v.js'
 import { applyAll, CACHE_TIMES, deleteAll, expiring } from './operations.js'
 
-/** A longer key, such as a URL, is stored under its hash. */
+/** The maximum length of a sort key. A longer Keyv key, such as a URL, is stored under its hash. */
 const SORT_KEY_BYTES_MAX = 1_024
-/** Begins the sort keys that are hashes. Their values are `[key, value]` in JSON. */
+/**
+ * The prefix of sort keys that are hashes of a Keyv key. Such an item's value is `[key, value]` in
+ * JSON.
+ */
 const HASHED = '#'
-/** An earlier expiry, before 2001, is a time to live from an older Keyv. */
+/**
+ * The lowest valid `expires`, in Unix milliseconds (in 2001). A lower number is a time to live
+ * passed by Keyv 4 or 5, and is rejected.
+ */
 const EXPIRES_MIN = 1e12
 
 export default class KeyvTroupe {
@@ -30,8 +36,9 @@ export default class KeyvTroupe {
   }
 
   /**
-   * Keyv does not tell `clear` its namespace, so with a shared store one Keyv would delete the
-   * entries of another.
+   * Sets the namespace, and throws if the adapter already has a different one. Keyv does not pass
+   * its namespace to `clear`, so two Keyv instances that shared an adapter would delete each
+   * other's entries.
    */
   set namespace(namespace) {
     if (this.#namespace && namespace && namespace !== this.#namespace) {
@@ -101,7 +108,9 @@ export default class KeyvTroupe {
 
 export class Keyv5Troupe extends KeyvTroupe {
   capabilities = undefined
-  /** Keyv 4 and 5 search `opts.url` of every store that has an iterator. */
+  /**
+   * A placeholder, because Keyv 4 and 5 inspect `opts.url` of every adapter that has an iterator.
+   */
   opts = { url: '' }
 
   async set(key, value, ttl) {
@@ -130,7 +139,7 @@ async function sortKeyOf(key) {
     key && key.isWellFormed() && !key.startsWith(HASHED) &&
     encoder.encode(key).length <= SORT_KEY_BYTES_MAX
   ) return key
-  // JSON keeps lone surrogates apart, and UTF-8 does not.
+  // Hash the key as JSON, which preserves lone surrogates. UTF-8 would make them all equal.
   const hash = await crypto.subtle.digest('SHA-256', encoder.encode(JSON.stringify(key)))
   return HASHED + btoa(String.fromCharCode(...new Uint8Array(hash)))
 }

@@ -1,22 +1,29 @@
-// Operations for frameworks, whose batches and times to live have no bounds.
+// Helpers for the framework adapters, whose batch sizes and times to live are unbounded.
 
 import { InvalidRequest, NEVER } from '../troupe-k2v.js'
 
-/** The most operations of one Transact. Larger batches are split. */
+/** The maximum number of operations in one Transact request. Larger batches are split. */
 const OPERATIONS_MAX = 1_000
 /**
- * Thirty years, in seconds. A longer time to live, such as `Infinity`, means that the value stays.
+ * The longest time to live: 30 years, in seconds. A value with a longer time to live, such as
+ * `Infinity`, never expires.
  */
 const TTL_MAX = 30 * 365 * 86_400
 
-/** A visitor waits for these calls. A bucket's usual minute would outlast the request. */
+/**
+ * The default time limits of the cache adapters. They are short because a web request waits for
+ * these calls, and would time out before a bucket's default deadline of a minute.
+ */
 export const CACHE_TIMES = { deadlineSeconds: 2, timeoutSeconds: 1 }
-/** Longer than a cluster takes to replace a frozen node. */
+/**
+ * The default time limits of the session store. The deadline is longer than a cluster needs to fail
+ * over from a frozen node.
+ */
 export const SESSION_TIMES = { deadlineSeconds: 10, timeoutSeconds: 2 }
 
 /**
- * A `set` or `touch` that lasts for `seconds`. If they have passed already, it deletes: the old
- * value must not stay.
+ * Returns the `set` or `touch` operation with a time to live of `seconds`. If `seconds` is not
+ * positive, returns a deletion instead, so that the old value does not remain.
  */
 export function expiring(operation, seconds) {
   if (typeof seconds !== 'number' || Number.isNaN(seconds)) {
@@ -27,9 +34,11 @@ export function expiring(operation, seconds) {
 }
 
 /**
- * Returns a result for each operation, from as many requests as it takes. Of several for one key,
- * the last counts. If the answer to a part that is too large gets lost, the part is not split,
- * and the outcome is unknown.
+ * Applies the operations in as many transactions as needed, and returns a result for each
+ * operation. If several operations have the same sort key, only the last is applied.
+ *
+ * A transaction that the server rejects as too large is split. If that response is lost, the
+ * transaction is not split, and its outcome is unknown.
  */
 export async function applyAll(partition, operations) {
   const distinct = new Map(operations.map((operation) => [operation.sortKey, operation]))
@@ -40,8 +49,9 @@ export async function applyAll(partition, operations) {
 }
 
 /**
- * Deletes in the order of the partition's other writes. A value that is touched during
- * `deleteRange` would survive it.
+ * Deletes all items in `range` using transactions, which are ordered with the partition's other
+ * transactions. `deleteRange` is not used because a value that is touched during that call would
+ * survive.
  */
 export async function deleteAll(partition, range = {}) {
   const deletions = []
@@ -57,7 +67,8 @@ async function split(partition, operations) {
   try {
     if (operations.length <= OPERATIONS_MAX) return await partition.transact(operations)
   } catch (error) {
-    // Only the cluster knows how large the stored items are.
+    // Split after a 413. The size cannot be checked earlier, because only the server knows how
+    // large the stored items are.
     if (error.status !== 413 || operations.length === 1) throw error
   }
   const half = operations.length >> 1

@@ -1,13 +1,16 @@
 import type { BucketOptions, Partition } from '../troupe-k2v.js'
 
 export interface ItemOptions {
-  /** Seconds until the value expires: 0 means never, and less deletes. */
+  /**
+   * The time to live in seconds. 0 means that the value never expires, and a negative number
+   * deletes the item.
+   */
   ttl?: number
 }
 
 /**
- * Keys have 1 to 1,024 bytes, and others throw `InvalidRequest`. Batches may have any size, and are
- * not atomic.
+ * An unstorage driver. A key must have 1 to 1,024 bytes, or the call throws `InvalidRequest`.
+ * Batches may have any size, and are not atomic.
  */
 export interface TroupeDriver {
   name: string
@@ -33,8 +36,9 @@ export interface TroupeDriver {
 }
 
 /**
- * A driver for unstorage on the partition with the key `partition`, all of which `clear` deletes.
- * `ttl` applies to the writes that have none. The other options go to `Bucket.fromEnv`.
+ * Creates an unstorage driver that stores its items in the partition with the key `partition`.
+ * `clear` deletes that whole partition. `ttl` is the default for writes that do not specify one.
+ * The other options are passed to `Bucket.fromEnv`.
  */
 export default function troupeDriver(
   options: Partial<BucketOptions> & ItemOptions & { partition: string },

@@ -3,7 +3,8 @@
 import { Bucket, InvalidRequest } from '../troupe-k2v.js'
 import { applyAll, CACHE_TIMES, deleteAll, expiring } from './operations.js'
 
-// Nitro passes a mount's whole configuration, with the name of its `driver`.
+// The option `driver` is ignored. Nitro includes it, because it passes a mount's whole
+// configuration.
 export default function troupeDriver(
   { partition: partitionKey, ttl = 0, driver: _, ...bucketOptions } = {},
 ) {
@@ -30,7 +31,7 @@ export default function troupeDriver(
   }
   const setItem = (key, value, options) => setItems([{ key, value, options }])
 
-  // unstorage calls these without `this`.
+  // unstorage calls these methods without binding `this`.
   return {
     name: 'troupe',
     flags: { ttl: true },
@@ -58,7 +59,10 @@ export default function troupeDriver(
   }
 }
 
-/** The base `user` holds `user:1`, but not `users:1`. */
+/**
+ * Returns the range of keys under an unstorage base. The base `user` contains `user:1`, but not
+ * `users:1`.
+ */
 function rangeOf(base) {
   return base ? { prefix: base.endsWith(':') ? base : `${base}:` } : {}
 }

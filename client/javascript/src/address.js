@@ -1,4 +1,4 @@
-// Connection URLs and endpoints.
+// Parses connection URLs and endpoints.
 
 import { InvalidRequest } from './errors.js'
 
@@ -6,8 +6,8 @@ const CONNECTION_URL =
   /^k2v(s?):\/\/([^\s@/?#:]+):([^\s@/?#]+)@([\w.:[\],-]+)(?:\/([^\s@/?#]*))?(?:\?([^\s@/?#]*))?$/
 
 /**
- * The options that a connection URL stands for. The error has no cause, which would show the
- * secret.
+ * Parses a connection URL into bucket options. The error for an invalid URL has no `cause`, because
+ * that could reveal the secret key.
  */
 export function parseUrl(url) {
   try {
@@ -35,8 +35,8 @@ export function parseUrl(url) {
 }
 
 /**
- * Throws if the older variables, as far as they are given, contradict the options that `K2V_URL`
- * stands for.
+ * Throws if the values of `K2V_ENDPOINT` (`endpoints`) or `K2V_BUCKET` (`bucket`) are set and
+ * contradict `named`, the options parsed from `K2V_URL`.
  */
 export function checkAgreement(named, endpoints, bucket) {
   if (
@@ -57,7 +57,7 @@ export function parseEndpoint(text) {
       return { protocol, origin, host, hostname, port, answeredAt: -Infinity, hasAnswered: false }
     }
   } catch {
-    // Refused below.
+    // The error is thrown below.
   }
   throw new InvalidRequest(
     'an endpoint must look like http://localhost:3904, without a path or a user',

@@ -1,4 +1,5 @@
-// Checks what callers pass, so that a mistake is an error and never a wider action.
+// Validates the arguments of public methods, so that a mistake causes an error instead of affecting
+// more data than intended.
 
 import { utf8Length, wellFormed } from './encoding.js'
 import { InvalidRequest } from './errors.js'
@@ -64,7 +65,7 @@ const COUNT = {
 }
 const FUNCTION = { what: 'a function', test: (value) => typeof value === 'function' }
 const ACTION = { what: 'true', test: (value) => value === true, narrows: true }
-// `encodeValue` checks it.
+// Accepts anything here, because `encodeValue` validates values.
 const VALUE = { what: 'bytes, a string or JSON data', test: () => true, narrows: true }
 const INTEGER = {
   what: 'a safe integer, or a bigint of 64 bits',
@@ -75,9 +76,9 @@ const INTEGER = {
 }
 
 /**
- * What each option must be. `undefined` and `null` count as absent, unless the option `narrows` a
- * call: a missing variable would then make the call delete, overwrite, keep or reveal more than was
- * meant.
+ * The validation rule of each option. `undefined` and `null` count as omitted, except for an option
+ * with `narrows`, which restricts a call. For such an option they are rejected, because an unset
+ * variable would make the call delete, overwrite, keep or reveal more than intended.
  */
 const OPTIONS = {
   add: INTEGER,
@@ -94,7 +95,7 @@ const OPTIONS = {
     test: (value) => typeof value === 'function' || isCredentials(value),
     narrows: true,
   },
-  // `Queue` checks it.
+  // Validated by the `Queue` constructor.
   deadLetter: { what: 'a partition', test: () => true },
   deadlineSeconds: {
     what: 'a positive number of seconds, at most ten minutes',
@@ -187,8 +188,8 @@ const OPTIONS = {
 }
 
 /**
- * JavaScript drops surplus arguments, and with them a bound or a condition that the caller relies
- * on.
+ * Throws if `method` was called with more than `most` arguments. JavaScript would silently ignore
+ * them, even if they contain a bound or a condition that the caller relies on.
  */
 export function checkCount(method, { length }, most) {
   if (length <= most) return
@@ -200,7 +201,8 @@ export function checkCount(method, { length }, most) {
 }
 
 /**
- * The options that are present. Throws unless all are among `names`, and are what `OPTIONS` says.
+ * Validates `options`, and returns a copy without the omitted options. Throws if an option is not
+ * in `names`, or breaks its rule in `OPTIONS`.
  */
 export function checked(method, options = {}, names) {
   const known = () => `{ ${names.join(', ')} }`
@@ -225,7 +227,8 @@ export function checked(method, options = {}, names) {
 }
 
 /**
- * Throws unless the options have either some of the `bounds`, or the flag that means everything.
+ * Throws unless `options` has either at least one of the options named in `bounds`, or the flag
+ * named by `everything`, but not both. A bound must not be an empty string.
  */
 export function checkScope(method, options, bounds, everything) {
   checkNotEmpty(method, options, bounds)
@@ -297,8 +300,8 @@ export function isCredentials(value) {
 }
 
 /**
- * Whether this is an object of no class. It may come from another frame, which has its own
- * `Object`.
+ * Returns whether `value` is a plain object rather than a class instance. Also accepts objects from
+ * another frame, which has its own `Object`.
  */
 export function isPlainObject(value) {
   if (typeof value !== 'object' || value === null) return false
@@ -306,7 +309,10 @@ export function isPlainObject(value) {
   return prototype === null || Object.getPrototypeOf(prototype) === null
 }
 
-/** Names a wrong argument in an error. It shows no text, which might be a secret. */
+/**
+ * Describes an invalid argument for an error message. Never includes the content of a string, which
+ * might be a secret.
+ */
 export function describe(value) {
   if (typeof value === 'string') return value ? 'a string' : 'an empty string'
   if (typeof value === 'function' || typeof value === 'bigint') return `a ${typeof value}`

@@ -1,4 +1,4 @@
-// When a failed call is tried again, and for how long.
+// Decides whether a failed call is retried, and for how long.
 
 import {
   CONNECT_TIMEOUT,
@@ -14,27 +14,35 @@ import { ATTEMPT_TIME, ATTEMPTS_MAX, DEADLINE_SECONDS, THROTTLE_SPREAD_MS } from
 import { after, backoff, clamp, pause } from './time.js'
 
 /**
- * The attempts of one call: how long the next may take, whether there is one, and what the caller
- * is told if not.
+ * Tracks the attempts of one call. Decides the timeout of the next attempt, whether to retry, and
+ * which error to throw when giving up.
  */
 export class Attempts {
   count = 0
-  /** When the call began, or when it last received credentials that it had waited for as an upload. */
+  /**
+   * When the call began, as a `performance.now` time. For an upload that had to wait for
+   * credentials, when it last received them.
+   */
   readyAt = performance.now()
   /** Whether `begin` has been called. */
   hasBegun = false
-  /** The error of an attempt that may have been applied. */
+  /**
+   * The `OutcomeUnknown` error of an earlier attempt that may have been applied, if there was one.
+   */
   unknown
   #call
   #timeoutMs
-  /** How long the call may take without any fault. */
+  /**
+   * The time that the call may need even without a fault: its wait for a change, plus the time to
+   * upload its body.
+   */
   #waitMs
   #shareMs = Infinity
   #end
   #corrections = 0
   /**
-   * Whether a request with an id has left this machine. From then on only the deadline ends its
-   * attempts.
+   * Whether an attempt with an idempotency key may have left this machine. From then on, retries
+   * are limited only by the deadline, not by `ATTEMPTS_MAX`.
    */
   #isPending = false
 
@@ -43,19 +51,21 @@ export class Attempts {
     if (call.safety === IDENTIFIED_WRITE) {
       this.#shareMs = Math.max(deadlineMs * ATTEMPT_TIME.share, ATTEMPT_TIME.shortestMs)
     }
-    // A poll or a watch is silent by design, so its timeout and its attempts bound it instead.
+    // A poll or a watch is expected to be silent, so it has no deadline. Its timeout and the number
+    // of attempts limit it instead.
     const isBounded = call.safety === IDENTIFIED_WRITE || !call.waitMs
     this.#end = isBounded ? this.readyAt + deadlineMs + this.#waitMs : Infinity
-    // The last attempt needs its share too: a write that is cut short has an unknown outcome.
+    // Reserve a share of the deadline for the last attempt, because a write that is cut short has
+    // an unknown outcome.
     this.throttle = new Throttle(performance.now() + deadlineMs * (1 - ATTEMPT_TIME.share))
     this.#call = call
     this.#timeoutMs = timeoutMs
   }
 
   /**
-   * Extends the deadline by the time for sending the body. Call it once, when the call has its id
-   * and so its body. An upload must also have credentials, so that it does not spend that time
-   * waiting for them.
+   * Extends the deadline by the time needed to send the body. Call this once, after the call has
+   * its idempotency key and therefore its body. An upload must also have credentials by then, so
+   * that it does not spend the extra time waiting for them.
    */
   begin() {
     this.hasBegun = true
@@ -66,7 +76,10 @@ export class Attempts {
     }
   }
 
-  /** Waits for a place in the line. False if the deadline passes there. */
+  /**
+   * Waits until the `CallQueue` `line` admits the call. Returns false if the deadline passes first.
+   * Time during which other calls make progress does not count against the deadline.
+   */
   async enter(line, progress, isRetry, queuedAt = performance.now()) {
     const excusedMs = () => Math.max(0, progress.latest() - queuedAt)
     const timeLeftMs = () => this.#end + excusedMs() - performance.now()
@@ -81,30 +94,34 @@ export class Attempts {
     return true
   }
 
-  /** How long the node of the next attempt may be silent. */
+  /** Returns how long the node may be silent during the next attempt. */
   timeoutMs() {
     return this.allow(
       Math.min(this.#timeoutMs, this.#shareMs * (this.count ? 2 : 1)) + this.#waitMs,
     )
   }
 
-  /** `ms`, or less if the deadline is nearer. */
+  /** Returns `ms`, capped at the time left until the deadline. */
   allow(ms) {
     return Math.ceil(clamp(this.#end - performance.now(), 0, ms))
   }
 
   /**
-   * Counts a failure, whose cause the client may have corrected. Throws the error of the call
-   * unless it goes on.
+   * Records a failed attempt. Returns if the call should be retried, and otherwise throws the
+   * call's final error.
+   *
+   * `isCorrected` means that the client has fixed the cause, for example by renewing credentials.
+   * `knowsCluster` means that a node has responded to this client before.
    */
   fail(error, isCorrected, knowsCluster) {
     const { safety, isSentOnce } = this.#call
     this.count++
-    // An attempt that the deadline cuts short says less than the failure before it.
+    // If the deadline cut this attempt short, keep the earlier error, which is more informative.
     const isCutShort = this.#end - performance.now() < ATTEMPT_TIME.shortestMs
     if (error instanceof OutcomeUnknown && !(this.unknown && isCutShort)) this.unknown = error
     if (safety === IDENTIFIED_WRITE) {
-      // A request id belongs to one access key. Under another, the write would be applied again.
+      // An idempotency key is scoped to one access key. Under another access key, the write would
+      // be applied again.
       this.#call.isBoundToKey = Boolean(this.unknown)
       if (RECORDED_REFUSALS.includes(error.code)) throw error
       const wasTurnedAway = error.code === FOREIGN && error.status < 500
@@ -117,20 +134,26 @@ export class Attempts {
       (isCorrected && ++this.#corrections < ATTEMPTS_MAX)
     const awaitsCluster = safety === IDENTIFIED_WRITE && knowsCluster &&
       error.code !== 'TooManyWaits'
-    // Node.js takes 10 s to give up a connection. Five times that is too long for a wrong address.
+    // Node.js takes 10 s to give up connecting. Five attempts would take too long to report a wrong
+    // address.
     const isUnreachable = !knowsCluster && error.cause?.cause?.code === CONNECT_TIMEOUT
     const hasAttempts = this.count < ATTEMPTS_MAX && !isUnreachable
     const isSpent = !hasAttempts && !this.#isPending && !awaitsCluster
-    // A later refusal does not undo an attempt that may have been applied.
+    // Prefer `unknown`, because a later rejection does not undo an attempt that may have been
+    // applied.
     if (!isCurable || isSpent || (this.unknown && safety === SINGLE_WRITE)) {
       throw this.unknown ?? error
     }
   }
 
-  /** Throws the error of the call if its deadline has passed. `error` is the last failure. */
+  /**
+   * Throws the call's final error if its deadline has passed. `error` is the error of the last
+   * attempt.
+   */
   checkDeadline(error) {
     if (performance.now() < this.#end) return
-    // "Not applied" speaks of one copy, and a proxy or a browser may have sent another.
+    // A "not applied" response covers only one attempt, and a proxy or a browser may have sent a
+    // duplicate.
     if (this.unknown || !this.#isPending) throw this.unknown ?? error
     throw Object.assign(lost(this.#call, error.message, { cause: error }), {
       requestId: error.requestId,
@@ -138,7 +161,10 @@ export class Attempts {
   }
 }
 
-/** The pauses after 429s. None ends after `until`, a time of `performance.now`. */
+/**
+ * Waits before retrying a call that was rate limited (HTTP 429). No wait extends past `until`, a
+ * `performance.now` time.
+ */
 export class Throttle {
   until
   #refusals = 0
@@ -147,7 +173,10 @@ export class Throttle {
     this.until = until
   }
 
-  /** False at once if `error` is no 429, or asks for more time than is left. */
+  /**
+   * Waits for the `retryAfter` of a `SlowDown` error plus a random jitter, and returns true.
+   * Returns false at once for any other error, or if the wait would extend past `until`.
+   */
   async waitOut(error, signal) {
     if (!(error instanceof SlowDown) || after(error.retryAfter) > this.until) return false
     await pause(error.retryAfter * 1000, signal)

@@ -1,4 +1,4 @@
-// A bucket, and the calls that span its partitions.
+// The `Bucket` class, with the calls that span several partitions.
 
 import { checkAgreement, parseEndpoint, parseUrl } from './address.js'
 import {
@@ -84,8 +84,9 @@ export class Bucket {
   }
 
   /**
-   * Vue wraps an object without a tag in a proxy, through which private fields cannot be read. So
-   * each class that callers get, and whose methods use such fields, has a tag.
+   * Keeps Vue from wrapping this object in a proxy, through which private fields cannot be read.
+   * Vue wraps only objects without such a tag, so every public class whose methods use private
+   * fields defines one.
    */
   get [Symbol.toStringTag]() {
     return 'Bucket'
@@ -154,13 +155,14 @@ export class Bucket {
 
   #deleteWhole(partitions, signal) {
     const body = JSON.stringify(partitions.map(({ partitionKey }) => ({ partitionKey })))
-    // Unlike in `deleteRange`, what a repetition finds besides is to be deleted too.
+    // Unlike in `deleteRange`, retrying is safe: newer items that a retry finds should be deleted
+    // too.
     const call = { method: 'POST', safety: RETRYABLE_WRITE, query: { delete: '' }, body, signal }
     const add = (sum, { deletedItems }) => sum + deletedItems
     return this.#caller.call(call, ({ text }) => JSON.parse(text).reduce(add, 0))
   }
 
-  /** The pages of a listing of partitions. */
+  /** Lists partitions, and yields them one page at a time. */
   #index({ prefix, end, reverse, signal, ...paging }) {
     const parse = ({ text }) => {
       const { partitionKeys, nextStart } = JSON.parse(text)

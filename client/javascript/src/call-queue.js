@@ -1,21 +1,24 @@
-// Bounds the calls that are under way, because each may take a connection.
+// Limits the number of calls in flight, because each call may need its own connection.
 
 import { utf8Length } from './encoding.js'
 import { CALLS_MAX, UPLOAD_TARGET_MS, UPLOAD_WINDOW_BYTES_MIN } from './limits.js'
 
-/** A semaphore. Calls enter in order, but retries first, because they have waited before. */
+/**
+ * A semaphore that admits up to `CALLS_MAX` calls. Waiting calls are admitted in arrival order,
+ * except that retries go first, because they have already waited once.
+ */
 export class CallQueue {
   #admitted = new Set()
   #retries = new Set()
   #newcomers = new Set()
   #window
 
-  /** A line with an `UploadWindow` also limits the bytes of its calls. */
+  /** Creates an empty queue. With an `UploadWindow`, the queue also limits the bytes in flight. */
   constructor(window = undefined) {
     this.#window = window
   }
 
-  /** Admits `ticket`, which is the call, unless it would have to wait. */
+  /** Admits the call `ticket` if there is room right now, and returns whether it was admitted. */
   tryEnter(ticket) {
     const hasRoom = this.#hasRoom()
     if (hasRoom) this.#admit(ticket)
@@ -23,8 +26,9 @@ export class CallQueue {
   }
 
   /**
-   * Resolves to false if the call gives up instead. `timeLeftMs` says how long it still waits. That
-   * may grow, so it is asked again when the time has passed.
+   * Waits until the call `ticket` is admitted, and resolves to true. Resolves to false if its time
+   * runs out first. `timeLeftMs` returns how much longer the call may wait. That time can grow, so
+   * the function is called again when the time has passed.
    */
   enter(ticket, { signal, isRetry, timeLeftMs }) {
     const waiters = isRetry ? this.#retries : this.#newcomers
@@ -65,14 +69,14 @@ export class CallQueue {
   }
 
   /**
-   * Frees the place of `ticket`, if it has one. `isDelivered` says that a node has received the
-   * whole body.
+   * Releases the slot of the call `ticket`, if it has one, and admits waiting calls. `isDelivered`
+   * means that a node has received the whole request body.
    */
   leave(ticket, isDelivered = false) {
     if (!this.#admitted.delete(ticket)) return
     this.#window?.end(ticket, isDelivered)
 
-    // A call whose time is up does not take the place.
+    // Loop, because a waiting call whose time has run out does not take the slot.
     while (this.#hasRoom()) {
       const [admitNext] = this.#retries.size ? this.#retries : this.#newcomers
       if (!admitNext) return
@@ -80,7 +84,7 @@ export class CallQueue {
     }
   }
 
-  /** Returns whether `ticket` has a place while other calls are waiting for one. */
+  /** Returns whether the call `ticket` occupies a slot while other calls are waiting for one. */
   isBlockedBy(ticket) {
     return this.#admitted.has(ticket) && this.#retries.size + this.#newcomers.size > 0
   }
@@ -96,10 +100,11 @@ export class CallQueue {
 }
 
 /**
- * Limits the bytes that concurrent uploads have in flight to what the link can carry.
+ * Limits the bytes that concurrent uploads have in flight to what the network link can carry.
  *
- * The timeout of an upload, and a node's minimum pace for a body, assume that the upload gets a fair
- * part of the link. Without a limit, many uploads on a slow link would all time out together.
+ * An upload's timeout, and the minimum transfer rate that a node requires, assume that the upload
+ * gets a fair share of the link. Without a limit, many uploads on a slow link would all time out
+ * together.
  */
 export class UploadWindow {
   #bytes = UPLOAD_WINDOW_BYTES_MIN
@@ -116,13 +121,16 @@ export class UploadWindow {
     this.#bytesInFlight += bytes
   }
 
-  /** Removes an upload, and resizes the window. */
+  /**
+   * Removes a finished upload, and resizes the window. The window is halved if the upload failed or
+   * was slow, and otherwise grows if it was at least half full.
+   */
   end(call, isDelivered) {
     const { bytes, admittedAt } = this.#uploads.get(call)
     if (!isDelivered || performance.now() - admittedAt > UPLOAD_TARGET_MS) {
       this.#bytes = Math.max(Math.floor(this.#bytes / 2), UPLOAD_WINDOW_BYTES_MIN)
     } else if (this.#bytesInFlight >= this.#bytes / 2) {
-      // A window that is mostly empty does not show what the link can carry.
+      // Grow only a well-used window. A mostly empty one does not show what the link can carry.
       this.#bytes += bytes
     }
 
@@ -132,21 +140,28 @@ export class UploadWindow {
 }
 
 /**
- * When the calls of a bucket last made progress. Until then, the wait in line does not count against
- * a deadline.
+ * Tracks when any call of a bucket last made progress. The time that a call spent queued before
+ * that moment does not count against its deadline.
  */
 export class LineProgress {
   #servedAt = -Infinity
   #uploadsUntil = -Infinity
 
-  /** A node has sent the outcome of a call, or a part of it. A 5xx or a probe's answer is none. */
+  /**
+   * Records that a node has just sent a call's result, or part of it. A 5xx response or the
+   * response to a probe does not count as progress.
+   */
   recordService() {
     this.#servedAt = performance.now()
   }
 
-  /** Buffers on the way hide the progress of an upload, so it is assumed for `ms`. */
+  /**
+   * Records the start of an upload, which is assumed to make progress for `ms`. Its real progress
+   * cannot be observed because of network buffers.
+   */
   recordUpload(callBeganAt, ms) {
-    // Not from now, or else each upload to a silent store would excuse the next one.
+    // Do not count from now. Otherwise each upload to an unresponsive server would extend the
+    // deadline of the next upload.
     const end = Math.max(callBeganAt, this.#servedAt) + ms
     this.#uploadsUntil = Math.max(this.#uploadsUntil, end)
   }

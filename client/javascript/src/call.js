@@ -1,5 +1,5 @@
-// A call is a plain object that describes one request. Its `safety` decides whether it is repeated,
-// and which error an answer becomes. Its `body` is text.
+// A call is a plain object that describes one request. Its `safety` determines whether it is
+// retried, and which error a failure is reported as. Its `body` is a string.
 
 import { isName } from './arguments.js'
 import { utf8Length } from './encoding.js'
@@ -16,22 +16,36 @@ import { RETRY_AFTER_SECONDS, UPLOAD_BYTES_PER_SECOND_MIN } from './limits.js'
 import { clamp } from './time.js'
 
 export const TOKEN = 'x-garage-causality-token'
-/** A copy of `ETag`, which proxies rewrite when they compress. */
+/**
+ * The header that duplicates `ETag`. It is used because proxies rewrite `ETag` when they compress a
+ * response.
+ */
 export const ETAG = 'x-troupe-etag'
 
-// What repeating a call that may have been received can do.
-/** Nothing. */
+// The values of a call's `safety`: what a retry can do if the server received an earlier attempt.
+/** The `safety` of a read. Retrying has no side effects. */
 export const READ = 'read'
-/** Nothing: the cluster knows it by its request id, and gives the same answer. */
+/**
+ * The `safety` of a write with an idempotency key. Retrying is safe, because the cluster recognizes
+ * the key and returns the original response.
+ */
 export const IDENTIFIED_WRITE = 'identified write'
-/** At worst, it stores the same value twice. */
+/**
+ * The `safety` of a write without an idempotency key that may still be retried. At worst, a retry
+ * stores the same value twice.
+ */
 export const RETRYABLE_WRITE = 'repeatable write'
-/** It may add a sibling, or delete newer items. */
+/**
+ * The `safety` of a write that must not be retried once it may have been applied. A retry could add
+ * a concurrent value, or delete newer items.
+ */
 export const SINGLE_WRITE = 'single write'
 
 /**
- * The refusals that the cluster records for a request id. They hold for every copy of the request.
- * `EntityTooLarge` may also come from a rate or a node's own limit, which the first has not met.
+ * The error codes that the cluster stores in an idempotency record. They are final, because they
+ * apply to every attempt with the same idempotency key. `EntityTooLarge` is not listed, because it
+ * can also come from a rate limit or from one node's own limit, which an earlier attempt may have
+ * passed.
  */
 export const RECORDED_REFUSALS = [
   'PreconditionFailed',
@@ -39,16 +53,25 @@ export const RECORDED_REFUSALS = [
   'TooManyConcurrentValues',
 ]
 
-/** The code of an answer that is not a node's, but that of a proxy or a captive portal. */
+/**
+ * The error code for a response that did not come from a Troupe node, but for example from a proxy
+ * or a captive portal.
+ */
 export const FOREIGN = 'InvalidResponse'
 
-/** The code of a connection that Node.js has given up, as its `fetch` names it. */
+/** The error code that `fetch` in Node.js uses when connecting times out. */
 export const CONNECT_TIMEOUT = 'UND_ERR_CONNECT_TIMEOUT'
 
-/** The refusals that new temporary credentials cure. */
+/**
+ * The error codes for temporary credentials that are no longer valid. Fetching new credentials
+ * fixes them.
+ */
 export const ENDED_CREDENTIALS = ['ExpiredToken', 'RevokedToken']
 
-/** Gives a call a request id. `withId` returns the `query` or the `body` that carries it. */
+/**
+ * Returns the fields that make a call a write with an idempotency key. `withId` receives the key,
+ * and returns the `query` or the `body` that contains it.
+ */
 export function identified(withId) {
   return { safety: IDENTIFIED_WRITE, withId }
 }
@@ -64,27 +87,35 @@ export function search(queries, signal) {
 }
 
 /**
- * How long a call's body may take to reach a node. The buffers on the way hide its progress.
+ * Returns how long a call's body may take to reach a node at the slowest allowed rate, or 0 for a
+ * small body. The real progress cannot be observed because of network buffers.
  */
 export function uploadMs({ body }) {
   return body ? Math.floor(utf8Length(body) / UPLOAD_BYTES_PER_SECOND_MIN) * 1000 : 0
 }
 
 /**
- * Whether a call leaves a silent node. Others wait for their answer, so they go only to a node that
- * has just answered.
+ * Returns whether a call in flight may be abandoned and retried on another node if its node is
+ * silent. Other calls must wait for their response, so they are sent only to a node that has
+ * responded recently.
  */
 export function isMovable({ safety }) {
   return safety === READ || safety === IDENTIFIED_WRITE
 }
 
-/** The error of a call that the server may have carried out. */
+/**
+ * Returns the error for a call that the server may have executed: `Unavailable` for a read, and
+ * `OutcomeUnknown` for a write.
+ */
 export function lost(call, message, details) {
   if (call.safety === READ) return new Unavailable(message, details)
   return new OutcomeUnknown(`the write may or may not be stored: ${message}`, details)
 }
 
-/** Gives an error the request id of the answer that caused it. */
+/**
+ * Adds the response's `x-amz-request-id`, if any, to a `K2VError` and its message. Returns the
+ * error.
+ */
 export function inAnswer({ headers }, error) {
   const requestId = headers.get('x-amz-request-id')
   if (!requestId || !(error instanceof K2VError)) return error
@@ -96,7 +127,10 @@ export function inAnswer({ headers }, error) {
   })
 }
 
-/** Turns the exceptions of parsing a malformed answer into an error of the right class. */
+/**
+ * Returns the result of `parse`. If `parse` throws anything but a `K2VError`, the response is
+ * treated as malformed: a read throws `Unavailable`, and a write `OutcomeUnknown`.
+ */
 export function parsing(call, parse) {
   try {
     return parse()
@@ -134,7 +168,7 @@ export function refusal(call, { status, headers, text }) {
       ...rest,
     }))
   } catch {
-    // A proxy's error page: the status is enough.
+    // Probably a proxy's error page. The status alone determines the error.
   }
 
   if (status === 429) {
@@ -150,7 +184,7 @@ export function refusal(call, { status, headers, text }) {
     const isUnapplied = [507, 511].includes(status) || headers.get('x-troupe-applied') === 'no'
     return isUnapplied ? new Unavailable(message, details) : lost(call, message, details)
   }
-  // No repetition gets a request past a proxy for which it is too large.
+  // 413, 414 and 431 from a proxy are permanent, because the request is too large for the proxy.
   if (status === 408 || (code === FOREIGN && ![413, 414, 431].includes(status))) {
     return new Unavailable(message, details)
   }

@@ -1,4 +1,4 @@
-// Credentials, the choice of an endpoint, and the loop that repeats a call.
+// Manages credentials, chooses the endpoint, and retries failed calls.
 
 import { isCredentials, isName, isPrintable } from './arguments.js'
 import { Attempts } from './attempts.js'
@@ -46,21 +46,24 @@ import { canonicalQuery, Signer } from './signer.js'
 import { backoff, pause, within } from './time.js'
 
 /**
- * Makes the calls to one bucket. They go to the nearest endpoint, and move to another if it fails
- * or is silent. A poll, a watch or a take has a `waitMs`: how long the node may keep it open.
+ * Sends the calls of one bucket. Calls go to the nearest endpoint, and fail over to another if that
+ * endpoint fails or is silent. A poll, a watch or a take has a `waitMs`, which is how long the node
+ * may keep the request open.
  */
 export class Caller {
   #bucket
   #endpoints
   #current
   #source
-  /** The promise of the call of the function that is running. */
+  /** The promise of the running call to the application's credentials function, if any. */
   #asking
-  /** The credentials, unless a call must wait for them. */
+  /** The cached credentials. Undefined if calls must wait for the credentials function. */
   #atHand
-  /** When `AccessDenied` last had them renewed. */
+  /** When an `AccessDenied` error last triggered a renewal of the credentials. */
   #deniedAt = -Infinity
-  /** Whether the credentials were refused, and their renewal has not succeeded yet. */
+  /**
+   * Whether the server rejected the credentials, and they have not been renewed successfully since.
+   */
   #isSuspect = false
   #region
   #timeoutMs
@@ -68,14 +71,20 @@ export class Caller {
   #traceparent
   /** How far the nodes' clocks are ahead of this machine's. */
   #clockOffsetMs = 0
-  /** Once a node has answered, a refused connection is an outage, and not a wrong address. */
+  /**
+   * Whether any node has ever responded. After that, a refused connection is treated as an outage
+   * rather than a wrong address.
+   */
   #knowsCluster = false
   #progress = new LineProgress()
   #line = new CallQueue()
-  /** For calls that renew or end a lease, which could run out behind a burst of other calls. */
+  /**
+   * A separate queue for calls that renew or end a lease, so that the lease does not expire while
+   * they wait behind a burst of other calls.
+   */
   #leaseQueue = new CallQueue()
   #uploadQueue = new CallQueue(new UploadWindow())
-  /** For each endpoint, unless pipelining is off. */
+  /** The `Pipeliner` of each endpoint. Empty if pipelining is off. */
   #pipeliners = new Map()
   #surveyedAt
   #surveyBackoffMs = SILENCE_MAX_MS
@@ -97,7 +106,8 @@ export class Caller {
     this.#traceparent = traceparent
 
     for (const endpoint of pipelining ? endpoints : []) {
-      // Each call waits for credentials alone, within its own time.
+      // A pipeline never waits for credentials. Each call does so itself, within its own time
+      // limit.
       const prepare = async (call, timeoutMs) =>
         this.#atHand && this.#prepare(endpoint, call, timeoutMs)
       this.#pipeliners.set(endpoint, new Pipeliner(prepare, (headers) => this.#recordNode(headers)))
@@ -105,14 +115,17 @@ export class Caller {
   }
 
   /**
-   * Makes a call, and parses its successful answer. `call` is changed, so it serves only once.
+   * Sends a call, with retries, and returns the result of `parse` for its successful response.
+   * `call` is modified, so it must not be reused.
    *
-   * `call.cutShort` gives the result if renewable credentials end while the call waits for a change.
-   * A copy would wait anew, so the caller asks for the rest of its time instead.
+   * If renewable credentials become invalid while the call is waiting for a change, the result of
+   * `call.cutShort` is returned. A retry would start the whole wait again, so the caller makes a
+   * new call for the remaining time instead.
    */
   call(call, parse) {
     return this.#inQueue(call, async (endpoint, attempts) => {
-      // Repetitions travel alone, so a fault that only pipelines meet costs a call one attempt.
+      // Only the first attempt is pipelined, so a fault that affects only pipelines costs one
+      // attempt.
       const pipeliner = !attempts.count && mayBePipelined(call) && this.#pipeliners.get(endpoint)
       const shared = pipeliner && await pipeliner.send(call, attempts.timeoutMs())
       const answer = shared || await this.#askAlone(endpoint, call, attempts.timeoutMs())
@@ -120,7 +133,10 @@ export class Caller {
     })
   }
 
-  /** Makes a call, and returns its `Exchange` with the body unread. */
+  /**
+   * Sends a call whose response is an event stream, and returns its `Exchange` with the body
+   * unread.
+   */
   openStream(call) {
     return this.#inQueue(call, async (endpoint) => {
       const exchange = await this.#prepare(endpoint, call, WATCH_SILENCE_MAX_MS)
@@ -136,7 +152,10 @@ export class Caller {
     })
   }
 
-  /** Moves on from an endpoint that failed, unless another call has done so. */
+  /**
+   * Marks `endpoint` as failed, and switches to the next endpoint unless another call has already
+   * switched.
+   */
   avoid(endpoint) {
     endpoint.answeredAt = -Infinity
     this.#surveyBackoffMs = SILENCE_MAX_MS
@@ -149,14 +168,14 @@ export class Caller {
     return this.#bucket
   }
 
-  /** Where the next call goes. */
+  /** The endpoint that the next call will be sent to. */
   get endpoint() {
     return this.#current
   }
 
   /**
-   * Marks the credentials for renewal, and keeps them until it succeeds. Returns false if there is
-   * no function.
+   * Marks the credentials for renewal. They remain in use until the renewal succeeds. Returns false
+   * if they cannot be renewed, because the application gave no credentials function.
    */
   suspectCredentials() {
     this.#isSuspect = typeof this.#source === 'function'
@@ -164,24 +183,28 @@ export class Caller {
   }
 
   /**
-   * Renews credentials that are marked for renewal. If the function fails, the next refused call
-   * reports that.
+   * Renews the credentials if they are marked for renewal. A failure of the credentials function is
+   * ignored here, and is reported by the next call that the server rejects.
    */
   async renewSuspectCredentials(signal) {
     if (this.#atHand) await this.credentials(this.#timeoutMs, signal, true).catch(() => {})
   }
 
-  /** The present time, or the nodes' if this machine's clock was found wrong. */
+  /**
+   * Returns the current time, corrected to the nodes' time if this machine's clock was found to be
+   * wrong.
+   */
   now() {
     return new Date(Date.now() + this.#clockOffsetMs)
   }
 
   /**
-   * Returns the credentials, and waits for their function for at most `timeoutMs`. Concurrent calls
-   * share one call of the function, which goes on if they time out.
+   * Returns the credentials, waiting up to `timeoutMs` for the application's credentials function
+   * if needed. Concurrent callers share one call of that function, which continues even if they
+   * time out.
    *
-   * Only a call that `wasRefused` waits for a renewal after `AccessDenied`. The other calls keep
-   * using the old credentials.
+   * After `AccessDenied`, only a caller that passes `wasRefused` waits for the renewal. Other
+   * callers keep using the old credentials.
    */
   async credentials(timeoutMs = this.#timeoutMs, signal = undefined, wasRefused = false) {
     if (this.#atHand && !(wasRefused && this.#isSuspect)) return this.#atHand
@@ -196,7 +219,7 @@ export class Caller {
     })
   }
 
-  /** Calls the function for credentials, and keeps its result. */
+  /** Calls the application's credentials function, and validates and caches its result. */
   async #ask() {
     const provide = async (signal) => {
       const credentials = await this.#source({ signal })
@@ -229,14 +252,15 @@ export class Caller {
 
   async #inQueue(call, attempt) {
     checkPartitionKey(call.partitionKey)
-    // Before the first `await`, after which a browser has lost the caller's context.
+    // Read the trace context before the first `await`, after which a browser has lost the caller's
+    // context.
     const traceparent = this.#traceparent?.()
     if (isName(traceparent) && isPrintable(traceparent)) call.traceparent = traceparent
     const wait = waits.get(call.signal)
     wait?.recordCall(call)
     call.signal?.throwIfAborted()
 
-    // The line depends on the size of the body, which contains the id.
+    // The choice of queue depends on the size of the body, which contains the idempotency key.
     this.#identify(call)
     const line = this.#lineOf(call)
     const deadlineMs = (call.deadlineSeconds ?? this.#deadlineSeconds) * 1000
@@ -244,7 +268,8 @@ export class Caller {
     try {
       const mustWait = line && !line.tryEnter(call)
       if (mustWait && !await attempts.enter(line, this.#progress, false)) throw stillInQueue()
-      // An id that has aged in the line may expire before the call's deadline.
+      // Use a new idempotency key, because one that aged in the queue could expire before the
+      // call's deadline.
       if (mustWait) this.#identify(call)
       wait?.recordAdmission()
       const result = await this.#repeat(call, attempt, attempts, wait, line)
@@ -256,14 +281,17 @@ export class Caller {
     }
   }
 
-  /** A call that waits for a change has none, because it would keep the others out. */
+  /**
+   * Returns the `CallQueue` that must admit `call`. Returns undefined for a call that waits for a
+   * change, because it would occupy a slot for too long.
+   */
   #lineOf(call) {
     if (call.waitMs) return undefined
     if (call.isOnLease) return this.#leaseQueue
     return uploadMs(call) ? this.#uploadQueue : this.#line
   }
 
-  /** Gives the call a new request id, if it takes one. */
+  /** Gives the call a new idempotency key, if it is a write that uses one. */
   #identify(call) {
     if (!call.withId) return
     call.id = `${Math.floor(Date.now() + this.#clockOffsetMs)}-${randomName()}`
@@ -297,7 +325,8 @@ export class Caller {
           wasRefused,
         )
 
-        // An upload on a slow link can look like a frozen node, so after a failure it gets its time.
+        // An upload on a slow link can look like a frozen node. So a retry, or a call that is sent
+        // only once, does not fail over before its upload time has passed.
         if (attempts.count || call.isSentOnce) {
           call.staysUntil = performance.now() + uploadMs(call)
         }
@@ -312,7 +341,7 @@ export class Caller {
         wait?.recordFailure(error)
         if (isTransient(error)) this.avoid(endpoint)
 
-        // A call that pauses must not keep the others out.
+        // Release the slot, so that other calls can run during the backoff.
         line?.leave(call, error instanceof PreconditionFailed)
         if (await attempts.throttle.waitOut(error, call.signal)) {
           await reenter()
@@ -325,7 +354,8 @@ export class Caller {
         const hasWaited = call.waitMs && performance.now() - beganAt >= WAITED_MIN_MS
         if (isRenewable && hasWaited && call.cutShort) {
           if (!attempts.unknown) return call.cutShort()
-          // Only a copy tells what an earlier one has taken. It may outlast its credentials too.
+          // Only a retry can reveal what an earlier attempt has taken. It does not count as a
+          // failed attempt, because its credentials may expire during the wait too.
           attempts.checkDeadline(error)
           continue
         }
@@ -334,7 +364,7 @@ export class Caller {
         if (isSkewed) this.#clockOffsetMs = error.serverTime * 1000 - Date.now()
         const isAbroad = error.region !== undefined
         if (isAbroad) this.#region = error.region
-        // Under a new id, a request that may have been applied would be applied again.
+        // With a new idempotency key, a request that may have been applied would be applied again.
         const needsNewId = !attempts.unknown &&
           (isSkewed || ['IdempotencyKeyTooNew', 'IdempotencyKeyExpired'].includes(error.code))
         if (needsNewId) this.#identify(call)
@@ -352,16 +382,16 @@ export class Caller {
   }
 
   /**
-   * Returns the credentials for an upload that has a place in line.
+   * Returns the credentials for an upload that has a slot in the upload queue.
    *
-   * The upload gives up its place while it waits for the function, and then waits for a place again.
-   * Otherwise the uploads in line would wait for the function one after another, or time out with an
-   * error that does not name the function.
+   * The upload releases its slot while it waits for the credentials function, and then queues
+   * again. Otherwise the queued uploads would wait for that function one after another, or time out
+   * with an error that does not mention it.
    */
   async #credentialsForUpload(call, attempts, wasRefused) {
     while (!this.#atHand || (wasRefused && this.#isSuspect)) {
       this.#uploadQueue.leave(call)
-      // The wait counts as time in line, or else many renewals would use up the deadline.
+      // Count this wait as time in the queue. Otherwise many renewals would use up the deadline.
       const leftAt = performance.now()
       await this.credentials(attempts.allow(this.#timeoutMs), call.signal, wasRefused)
       wasRefused = false
@@ -371,13 +401,18 @@ export class Caller {
       if (!await attempts.enter(this.#uploadQueue, this.#progress, isRetry, leftAt)) {
         throw stillInQueue()
       }
-      // An id that has aged in the line may expire before the call's deadline.
+      // Use a new idempotency key, because one that aged in the queue could expire before the
+      // call's deadline.
       if (!isRetry) this.#identify(call)
     }
     return this.#atHand
   }
 
-  /** Whether the next attempt has other credentials than the `refused` ones, and may so pass. */
+  /**
+   * Handles an error that may be due to the `refused` credentials, and marks them for renewal if
+   * that could help. Returns whether the next attempt will use other credentials, and may therefore
+   * succeed.
+   */
   #renews({ code }, refused) {
     const hasEnded = ENDED_CREDENTIALS.includes(code)
     if (!hasEnded && code !== 'AccessDenied') return false
@@ -388,8 +423,8 @@ export class Caller {
       return true
     }
 
-    // A node does not reveal whether a key is deleted or only lacks a permission. So other calls
-    // keep the credentials until the function has returned new ones.
+    // A node does not reveal whether an access key was deleted or only lacks a permission. So other
+    // calls keep using the credentials until the credentials function has returned new ones.
     if (this.#isSuspect) return true
     if (performance.now() < this.#deniedAt + DENIED_RENEWAL_INTERVAL_MS) return false
     this.#deniedAt = performance.now()
@@ -432,8 +467,9 @@ export class Caller {
   }
 
   /**
-   * Learns from an answer that is known to be a node's. `Date` is compared with the time at which
-   * the head arrived, because the body may have taken minutes.
+   * Records that a node has responded, and corrects the clock offset if the `Date` header differs
+   * by more than `CLOCK_SKEW_MAX_MS`. `Date` is compared with `headAt`, the time at which the
+   * headers arrived, because the body may have taken minutes.
    */
   #recordNode(headers, headAt = Date.now()) {
     this.#knowsCluster = true
@@ -447,10 +483,10 @@ export class Caller {
   }
 
   /**
-   * Returns whether a call that is waiting for its answer should move to another endpoint.
+   * Returns whether a call that is waiting for its response should fail over to another endpoint.
    *
-   * An upload that must stay with a frozen node, such as a plain write, gives up its place in line
-   * instead. Otherwise it would block the window until its timeout.
+   * An upload that cannot fail over from a frozen node, such as a plain write, releases its slot in
+   * the upload queue instead. Otherwise it would block the upload window until its timeout.
    */
   async #shouldMove(endpoint, call) {
     const mayMove = isMovable(call) && performance.now() >= (call.staysUntil ?? 0)
@@ -462,8 +498,8 @@ export class Caller {
   }
 
   /**
-   * Whether the endpoint misses a probe that another one answers. A busy cluster or a slow link is
-   * no reason.
+   * Returns whether `endpoint` has been silent and does not answer a probe before another endpoint
+   * does. The comparison keeps a busy cluster or a slow link from looking like a frozen node.
    */
   async #isFrozen(endpoint, { waitMs, signal }) {
     const timeoutMs = Math.min((waitMs ?? 0) + SILENCE_MAX_MS / 2, POLL_SILENCE_MAX_MS)
@@ -489,7 +525,7 @@ export class Caller {
     return performance.now() >= this.#surveyedAt + this.#surveyBackoffMs
   }
 
-  /** Moves to the nearest endpoint. */
+  /** Probes the endpoints, and switches to the one that responds first. */
   async #survey(signal, timeoutMs) {
     this.#surveyedAt = performance.now()
     this.#surveyBackoffMs = Math.min(this.#surveyBackoffMs * 2, SURVEY_BACKOFF_MAX_MS)
@@ -498,8 +534,8 @@ export class Caller {
   }
 
   /**
-   * Probes endpoints with staggered starts, and returns the first that answers. Otherwise it throws
-   * the first one's error.
+   * Probes `endpoints` in order, starting one every `headStartMs`, and returns the first that
+   * responds. If all probes fail, throws the error of the first endpoint.
    */
   async #race(endpoints, headStartMs, callerSignal, allowedMs) {
     const over = new AbortController()
@@ -510,9 +546,10 @@ export class Caller {
         const answer = await this.#askAlone(endpoint, probe, timeoutMs)
         this.#resultOf(probe, answer, ({ text }) => [...JSON.parse(text)])
       } catch (error) {
-        // A refusal also proves that the endpoint is up.
+        // A permanent error response also proves that the endpoint is up.
         if (error?.status && !isTransient(error)) return endpoint
-        // Bytes have arrived, but a plain write must not take them for a sign of health.
+        // The error response updated `answeredAt`. Reset it, so that a plain write does not
+        // consider the endpoint healthy.
         if (error?.status || error?.code === FOREIGN) endpoint.answeredAt = -Infinity
         throw error
       }
@@ -557,7 +594,7 @@ export class Caller {
         'the region, the access key id and the session token must be printable ASCII',
       )
     }
-    // Not signed, because proxies that take part in a trace rewrite it.
+    // The header is not signed, because proxies that take part in a trace rewrite it.
     if (call.traceparent) headers.traceparent = call.traceparent
 
     const target = query.length ? `${path}?${canonicalQuery(query)}` : path
@@ -577,12 +614,18 @@ function stillInQueue() {
   return new Unavailable('nothing was sent: no node has answered the calls before this one')
 }
 
-/** A ReadItem or a Transact `mayShare` a request, unless it waits or concerns a lock or a lease. */
+/**
+ * Returns whether a call may be sent in a pipeline. This is true for ReadItem and Transact calls
+ * (which set `mayShare`), unless they wait for a change or belong to a lock or a lease.
+ */
 function mayBePipelined({ mayShare, waitMs, isOnLease, signal }) {
   return mayShare && !waitMs && !isOnLease && !waits.has(signal)
 }
 
-/** The rule holds in every runtime and in pipelines too, so that a call does not work by chance. */
+/**
+ * Throws for the partition keys `.` and `..`, which `fetch` removes from a URL. They are rejected
+ * in every runtime and in pipelines too, so that a call never works only by chance.
+ */
 function checkPartitionKey(key) {
   if (key !== '.' && key !== '..') return
   const why = `fetch removes "${key}" from a URL, so it cannot be the partition key of this call`

@@ -37,9 +37,9 @@ export function percentEncode(text) {
   )
 }
 
-/** 32 hex digits, with at least 122 random bits. */
+/** Returns a random string of 32 hex digits, with at least 122 random bits. */
 export function randomName() {
-  // This is several times faster, but a page without TLS lacks it.
+  // `randomUUID` is several times faster, but is not available in a page served without TLS.
   if (crypto.randomUUID) return crypto.randomUUID().replaceAll('-', '')
   return hex(crypto.getRandomValues(new Uint8Array(16)))
 }
@@ -56,7 +56,7 @@ export function textToBase64(text) {
 export function toBase64(bytes) {
   if (NodeBuffer) return NodeBuffer.from(bytes).toString('base64')
 
-  // In pieces, because the number of arguments of a call is limited.
+  // Convert in chunks, because a function call takes only a limited number of arguments.
   const piece = 8192
   let binary = ''
   for (let at = 0; at < bytes.length; at += piece) {
@@ -68,11 +68,11 @@ export function toBase64(bytes) {
 export function fromBase64(text) {
   if (NodeBuffer) {
     const decoded = NodeBuffer.from(text, 'base64')
-    // It skips what is no base64, so the result is then shorter.
+    // `Buffer.from` skips invalid characters, so a short result means invalid base64.
     if (decoded.length !== NodeBuffer.byteLength(text, 'base64')) {
       throw new TypeError('a value is not in base64')
     }
-    // A copy, because a small Buffer shares its memory with others.
+    // Copy the bytes, because a small Buffer shares its memory with other Buffers.
     return new Uint8Array(decoded)
   }
 

@@ -1,4 +1,4 @@
-// The classes of errors. Each says what may have happened to the request.
+// The error classes. An error's class tells the caller whether the request may have been applied.
 
 export class K2VError extends Error {
   name = 'K2VError'
@@ -61,8 +61,8 @@ export class LockLost extends K2VError {
 }
 
 /**
- * Whether another node may succeed. A rate limit, a full store and a response that is too large are
- * no outage.
+ * Returns whether `error` indicates an outage, so that a retry on another node may succeed. Rate
+ * limiting (429), full storage (507) and `ResponseTooLarge` do not count.
  */
 export function isTransient(error) {
   const isFailure = error instanceof Unavailable || error instanceof OutcomeUnknown
@@ -70,8 +70,8 @@ export function isTransient(error) {
 }
 
 /**
- * The one item that a request was refused for, if that was for this reason. Otherwise `error` is
- * thrown.
+ * Returns the failed item if `error` is a `PreconditionFailed` for exactly one item with this
+ * `reason`. Otherwise rethrows `error`.
  */
 export function refusedFor(reason, error) {
   if (

@@ -1,4 +1,4 @@
-// The only module that knows how a request travels.
+// Sends one HTTP request. This is the only module that uses the transports.
 
 import { CONNECT_TIMEOUT, lost } from './call.js'
 import { Unavailable } from './errors.js'
@@ -9,11 +9,12 @@ import { FetchTransport } from './transports/fetch.js'
 import { NodeTransport } from './transports/node.js'
 
 /**
- * One signed request and its response. It is aborted by the caller's signal, or if the node is
- * silent for `timeoutMs`, or `isFrozen`.
+ * One signed HTTP request and its response. The request is aborted if the caller's signal is
+ * aborted, if the node is silent for `timeoutMs`, or if the periodic check `isFrozen` returns true.
  *
- * Its transport's `send` resolves to `ok`, `status` and `headers.get`, and `read` to the next text
- * of the body, or to undefined at its end. `abort` makes both fail.
+ * The I/O is done by a transport. Its `send` resolves to an object with `ok`, `status` and
+ * `headers.get`. Its `read` resolves to the next text chunk of the body, or to undefined at the
+ * end. Its `abort` makes both fail.
  */
 export class Exchange {
   #call
@@ -24,7 +25,7 @@ export class Exchange {
   #transport
   #abort = () => this.close()
   #releaseSlot
-  /** When the head of the response arrived, by this machine's clock. */
+  /** When the response headers arrived, in Unix milliseconds by this machine's clock. */
   #headAt
   #isClosed = false
 
@@ -55,23 +56,28 @@ export class Exchange {
     this.#headAt = Date.now()
   }
 
-  /** The next text of the body, or undefined at its end. */
+  /** Returns the next text chunk of the response body, or undefined at the end of the body. */
   async read() {
     try {
       const text = await this.#await(this.#transport.read())
       if (text !== undefined) this.#call.onBytes?.()
       return text
     } catch (error) {
-      // A TLS port refuses plain HTTP without reading it all, which resets the connection.
+      // A TLS port rejects a plaintext request with 400 without reading all of it, which resets the
+      // connection.
       if (this.response.status !== 400 || this.#call.signal?.aborted) throw error
       return undefined
     }
   }
 
-  /** The status, the headers and the whole body, whose arrival it notes in `progress`. */
+  /**
+   * Reads the whole response body, and returns it with the status and the headers. Each chunk of a
+   * successful JSON response is recorded in `progress`.
+   */
   async answer(progress = undefined) {
     const { ok, status, headers } = this.response
-    // Refusals and a portal's pages may go on for as long as an outage does.
+    // Error responses and captive portal pages are not progress, because they can continue
+    // throughout an outage.
     const isOutcome = ok && headers.get('content-type')?.startsWith('application/json')
     let text = ''
     for (let chunk; (chunk = await this.read()) !== undefined;) {
@@ -90,11 +96,15 @@ export class Exchange {
     return { ok, status, headers, text, headAt: this.#headAt }
   }
 
-  /** The error of a call that this request carried, and whose answer `cause` has prevented. */
+  /**
+   * Returns the error for `call`, which was sent in this request and got no response because of
+   * `cause`. The error is `Unavailable` for a read or if certainly nothing was sent, and otherwise
+   * `OutcomeUnknown`.
+   */
   failure(call, cause) {
     const { origin } = this.endpoint
     const why = cause.cause?.reason || cause.cause?.message || cause.message
-    // A request that is still open could get its connection later.
+    // A request that is still open could connect and be sent later.
     const isUnsent = this.#isClosed && !this.mayBeSent
     const advice = !this.response &&
       (adviceIfUnsent(cause, this.endpoint) ?? (isUnsent && ADVICE.address))
@@ -142,20 +152,22 @@ export class Exchange {
 }
 
 /**
- * In a browser, takes one of the first `count` of the endpoint's slots for watches and polls.
- * Returns the function that releases it, or undefined if none is free. The slots are Web Locks,
- * because all tabs of a site share its connections.
+ * Tries to reserve one of the endpoint's first `count` slots, which limit the watches and polls
+ * that a site has open in a browser. Returns a function that releases the slot, or undefined if no
+ * slot is free. Always succeeds outside a browser.
+ *
+ * The slots are Web Locks, because all tabs of a site share their connections.
  */
 export async function tryReserveSlot({ origin }, count) {
   const { locks, userAgent } = globalThis.navigator ?? {}
   const releaseNothing = () => {}
   if (!locks || !userAgent?.startsWith('Mozilla/')) return releaseNothing
 
-  // From the highest down, to leave the first ones to callers with a smaller `count`.
+  // Start with the highest slot, to leave the low slots to callers with a smaller `count`.
   for (let slot = count - 1; slot >= 0; slot--) {
     const release = await new Promise((resolve) => {
       const hold = (lock) => (lock ? new Promise(resolve) : resolve(undefined))
-      // A sandboxed frame may not use locks, and goes without a slot.
+      // A sandboxed frame is not allowed to use locks, so it proceeds without a slot.
       locks.request(`troupe-k2v ${origin} ${slot}`, { ifAvailable: true }, hold)
         .catch(() => resolve(releaseNothing))
     })
@@ -174,9 +186,12 @@ async function reserveSlot(endpoint) {
   throw new Unavailable(message, { code: 'TooManyWaits' })
 }
 
-/** The codes of Node.js for a certificate that it refuses. */
+/** Matches the Node.js error codes for a rejected server certificate. */
 const REFUSED_CERTIFICATE = /CERT(_|$)|^UNABLE_TO_|^INVALID_(CA|PURPOSE)$/
-/** Its codes for a peer that speaks no TLS, and for one that refuses the handshake. */
+/**
+ * Match the Node.js error codes for a peer that does not speak TLS (`NO_TLS`), and for a peer that
+ * rejects the handshake (`REFUSED_HANDSHAKE`).
+ */
 const NO_TLS = /^ERR_SSL_(WRONG_VERSION_NUMBER|PACKET_LENGTH_TOO_LONG)$/
 const REFUSED_HANDSHAKE =
   /^ERR_SSL_.*(HANDSHAKE_FAILURE|INTERNAL_ERROR|UNRECOGNIZED_NAME|PROTOCOL|CERTIFICATE_REQUIRED)/
@@ -193,8 +208,9 @@ const ADVICE = {
 }
 
 /**
- * The likely mistake, if a request failed before a server could read it. Node.js reveals
- * that in codes, Deno in messages, and browsers not at all.
+ * Returns advice for the user if `error` shows that the request failed before a server could read
+ * it, and otherwise undefined. Node.js reveals this in error codes, Deno in error messages, and
+ * browsers not at all.
  */
 function adviceIfUnsent(error, { protocol, hasAnswered }) {
   const { code, data, message, errors = [error.cause] } = error.cause ?? {}
@@ -212,7 +228,7 @@ function adviceIfUnsent(error, { protocol, hasAnswered }) {
   }
   if (REFUSED_CERTIFICATE.test(code)) return ADVICE.certificate
 
-  // At an endpoint that has worked, the other errors may come from a damaged answer.
+  // If the endpoint has worked before, the errors below may come from a corrupted response.
   if (hasAnswered) return undefined
   if (NO_TLS.test(code)) return ADVICE.noTls
   if (REFUSED_HANDSHAKE.test(code)) return ADVICE.address

@@ -1,5 +1,5 @@
-// SHA-256 and its HMAC, of text in UTF-8. Web Crypto hands each hash to another thread, so it is
-// used only where there is nothing else.
+// SHA-256 and HMAC-SHA-256 of UTF-8 text. Web Crypto passes each hash to another thread, so it is
+// used only if `node:crypto` is not available.
 
 import { hex, utf8 } from './encoding.js'
 import { InvalidRequest } from './errors.js'
@@ -9,13 +9,13 @@ const native = builtin('crypto')
 
 export const EMPTY_SHA256 = 'e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855'
 
-/** In hex. */
+/** Returns the SHA-256 of `text` in hex. */
 export async function sha256(text) {
   if (native?.hash) return native.hash('sha256', text)
   return hex(await subtle().digest('SHA-256', utf8(text)))
 }
 
-/** Makes bytes a key for `hmac`. */
+/** Converts the bytes of `secret` into a key for `hmac`. */
 export async function hmacKey(secret) {
   if (native) return secret
   return subtle().importKey('raw', secret, { name: 'HMAC', hash: 'SHA-256' }, false, ['sign'])

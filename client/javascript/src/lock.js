@@ -1,4 +1,5 @@
-// A lock with a lease. The clients of all languages send the same operations.
+// A distributed lock with a lease. The clients in all languages use the same operations, so they
+// can share a lock.
 
 import { checkCount, checked, checkKey, describe } from './arguments.js'
 import { randomName } from './encoding.js'
@@ -86,7 +87,10 @@ export class Lock {
     return HeldLock.during(await this.acquire(options), work)
   }
 
-  /** True when another claim is due, and false if the lock is still held at the time `until`. */
+  /**
+   * Waits for the lock's holder to release it. Returns true when the caller should try to acquire
+   * the lock again, and false if the lock is still held at `until`, a `performance.now` time.
+   */
   async #awaitRelease(token, until, signal) {
     for (let left; (left = until - performance.now()) > 0;) {
       try {
@@ -96,7 +100,7 @@ export class Lock {
         token = item?.token ?? token
       } catch (error) {
         if (!isTransient(error) || error.code === 'TooManyWaits') throw error
-        // The next claim waits for the cluster until its deadline.
+        // Try to acquire again. That call keeps retrying until its deadline if the cluster is down.
         await backoff(1, BACKOFF_MS, signal)
         return true
       }
@@ -105,7 +109,10 @@ export class Lock {
   }
 }
 
-/** The end of a lease by both clocks: only the wall clock counts a suspension. */
+/**
+ * Returns the end of a lease that starts now, by both the monotonic clock and the wall clock. Both
+ * are needed because only the wall clock advances while the machine is suspended.
+ */
 function leaseEnd(seconds) {
   return { monotonic: after(seconds), wall: Date.now() + seconds * 1000 }
 }
@@ -119,13 +126,18 @@ class HeldLock {
   #name
   #lease
   #etag
-  /** When the lease ends at the earliest. */
+  /** The earliest time at which the current lease can expire, as returned by `leaseEnd`. */
   #end
   #timer
-  /** The last error since the lease was renewed. */
+  /**
+   * The last renewal error since the last successful renewal. It becomes the `cause` of `LockLost`.
+   */
   #cause
   #controller = new AbortController()
-  /** A renewal changes the ETag that the next request needs. */
+  /**
+   * Runs renewals and the release one at a time, because each renewal changes the ETag that the
+   * next request needs.
+   */
   #inTurn = serialiser()
 
   constructor(partition, claim, { etag, fencingToken, end }) {
@@ -138,7 +150,10 @@ class HeldLock {
     this.#endAt(end)
   }
 
-  /** Renews the lock while `work` runs, and then releases it. */
+  /**
+   * Renews the lock while `work` runs, and then releases it. Returns the result of `work`, or
+   * throws `LockLost` if the lock was lost meanwhile.
+   */
   static async during(held, work) {
     held.#keepRenewing()
     let result, wasHeld, end, wasReleased
@@ -147,11 +162,12 @@ class HeldLock {
       wasHeld = held.isHeld
       end = held.#end
     } finally {
-      // A lock that cannot be released expires. That must hide neither the result of the work nor
-      // its error.
+      // Ignore a failure to release, because the lock will expire anyway. It must not hide the
+      // result or the error of `work`.
       wasReleased = await held.release().catch(() => true)
     }
-    // A release that is refused after the lease tells nothing about the time of the work.
+    // If the release was rejected after the lease had ended, the lock may still have been held
+    // throughout `work`.
     if (wasHeld && (wasReleased || msLeft(end) <= 0)) return result
     throw held.signal.reason
   }
@@ -161,7 +177,7 @@ class HeldLock {
   }
 
   get isHeld() {
-    // The timer is late if the event loop was blocked.
+    // Check the time here too, because the timer fires late if the event loop was blocked.
     if (msLeft(this.#end) <= 0) this.#lose()
     return !this.signal.aborted
   }
@@ -205,8 +221,8 @@ class HeldLock {
   }
 
   /**
-   * Renews whenever a third of the lease has passed. Failures reach the holder only as the cause of
-   * `LockLost`.
+   * Renews the lock whenever a third of its lease has passed. Failed renewals are retried, and the
+   * holder sees their error only as the `cause` of `LockLost`.
    */
   async #keepRenewing() {
     while (this.isHeld) {

@@ -1,4 +1,4 @@
-// The requests behind the methods of buckets, partitions and queues.
+// Builds and sends the requests that the methods of buckets, partitions and queues share.
 
 import { ACTIONS, checked, checkKey, DELETE, ENTRY, OPERATION } from './arguments.js'
 import { Throttle } from './attempts.js'
@@ -9,8 +9,9 @@ import { backoff, clamp, roundSeconds } from './time.js'
 import { Content, encodeExpiry, encodeValue } from './values.js'
 
 /**
- * An InsertBatch, also for one entry: proxies send a PUT or DELETE again if its answer is lost, but
- * not a POST.
+ * Writes `entries` with an InsertBatch request, and returns their versions. InsertBatch is used
+ * even for one entry, because proxies resend a PUT or DELETE whose response is lost, but not a
+ * POST.
  */
 export function write(caller, entries, signal) {
   const safety = entries.every((entry) => entry.ct) ? RETRYABLE_WRITE : SINGLE_WRITE
@@ -34,14 +35,15 @@ export function write(caller, entries, signal) {
 }
 
 /**
- * JSON's numbers have 53 bits in JavaScript, so the integers of additions pass `stringify` and
- * `parse` in quotes.
+ * Sends `operations` as one Transact request, and returns their results. The 64-bit integers of
+ * additions pass through `JSON.stringify` and `JSON.parse` as strings, because JavaScript numbers
+ * have only 53 bits.
  */
 export function transact(caller, partitionKey, operations, options) {
   if (!operations.length) return []
   const ops = operations.map(encodeOperation)
   const sumTypes = operations.map(({ add }) => (typeof add === 'bigint' ? BigInt : Number))
-  // Neither pattern matches within a key, because there its quotes would be escaped.
+  // Neither this pattern nor the one for `sum` can match inside a key, where quotes are escaped.
   const encode = (id) => ({
     body: JSON.stringify({ id, ops }).replace(/"(add|min|max)":"(-?\d+)"/g, '"$1":$2'),
   })
@@ -83,8 +85,8 @@ export async function applyOnLease(caller, partitionKey, operation, options) {
 }
 
 /**
- * Takes what `selection` names. If there is nothing, it waits for it `until` a time of
- * `performance.now`.
+ * Takes the items or jobs that `selection` describes, and returns them parsed by `parseEntry`. If
+ * there are none, waits for some until `until`, a `performance.now` time.
  */
 export async function take(caller, partitionKey, selection, { until, signal }, parseEntry) {
   for (;;) {
@@ -100,14 +102,15 @@ export async function take(caller, partitionKey, selection, { until, signal }, p
     } catch (error) {
       if (!(await new Throttle(until).waitOut(error, signal))) throw error
     }
-    // A node that is stopping answers without waiting.
+    // Back off, because a node that is shutting down responds without waiting.
     await backoff(1, BACKOFF_MS, signal)
   }
 }
 
 /**
- * Repeats a take under its id, but without its wait. That returns what an earlier copy has taken,
- * and no copy takes anything afterwards.
+ * Finishes a take whose outcome is unknown, by retrying it with the same idempotency key but
+ * without waiting. Returns whatever an earlier attempt has taken, and ensures that no attempt takes
+ * anything afterwards.
  */
 export function closeTake(caller, { partitionKey, query, id }, selection, signal, parseEntry) {
   const content = { safety: IDENTIFIED_WRITE, body: JSON.stringify({ id, ...selection }) }
@@ -116,8 +119,9 @@ export function closeTake(caller, { partitionKey, query, id }, selection, signal
 }
 
 /**
- * `fetchPage` takes the first key and the size of a page, and returns its entries and the key of
- * the next page.
+ * Yields the pages of a listing, up to `limit` entries in total. `fetchPage` receives the start key
+ * and the page size, and returns the page's entries and the start key of the next page. The page
+ * size is reduced after `ResponseTooLarge`.
  */
 export async function* paginate(fetchPage, { start, limit = Infinity, pageSize = PAGE_SIZE }) {
   while (limit > 0) {
@@ -157,7 +161,10 @@ export function batchEntry(write) {
   return { ...entry, v: null }
 }
 
-/** An operation of a Transact. The server refuses fields that do not go together. */
+/**
+ * Validates an operation, and converts it to its form in a Transact request. Most invalid
+ * combinations of fields are left for the server to reject.
+ */
 function encodeOperation(operation) {
   const { sortKey, condition, expiresIn, expiresAt, ...fields } = checked(
     'an operation',
@@ -173,7 +180,8 @@ function encodeOperation(operation) {
   for (const name of ['delay', 'lease']) if (op[name]) op[name] = roundSeconds(op[name])
 
   if (typeof op.add === 'number') {
-    // The cluster then refuses a sum that a number would round.
+    // Default to safe-integer bounds, so that the server rejects a sum that a number cannot hold
+    // exactly.
     if ([op.min, op.max].some((bound) => typeof bound === 'bigint')) {
       throw new InvalidRequest('add a bigint if a bound is one')
     }

@@ -1,16 +1,20 @@
-// Lets the wait for a lock or a job outlast an outage.
+// Keeps a wait for a lock or a job going during an outage.
 
 import { IDENTIFIED_WRITE, RECORDED_REFUSALS } from './call.js'
 import { OutcomeUnknown, Unavailable } from './errors.js'
 import { BACKOFF_MS, STOP_GRACE_MS, WAIT_GRACE_MS } from './limits.js'
 import { after, backoff, pause } from './time.js'
 
-/** The `Wait` that a signal belongs to. Calls with that signal report their progress to it. */
+/**
+ * Maps an abort signal to the `Wait` that owns it. Calls that use the signal report their progress
+ * to that `Wait`.
+ */
 export const waits = new WeakMap()
 
 /**
- * Repeats `attempt` after each error that may pass before `until`, a time of `performance.now`.
- * `signal` abandons it, while `stop` leaves it time to finish what it has begun.
+ * Calls `attempt`, and retries it after each temporary error until `until`, a `performance.now`
+ * time. Each such error is passed to `report`. Aborting `signal` cancels the attempt at once, while
+ * aborting `stop` gives it a grace period to finish its request in flight.
  */
 export async function outlast({ until, signal, stop, report }, attempt) {
   signal?.throwIfAborted()
@@ -31,12 +35,18 @@ export async function outlast({ until, signal, stop, report }, attempt) {
   }
 }
 
-/** When an `outlast` ends, and what its calls, one after the other, may have done by then. */
+/**
+ * The state of one `outlast` call. Decides when the wait times out, and tracks whether any of its
+ * requests, which run one at a time, may have been applied.
+ */
 class Wait {
   #ending = new AbortController()
   #stopping = new AbortController()
   ended = this.#ending.signal
-  /** Aborted by a stop, and at the latest with `ended`. */
+  /**
+   * A signal that is aborted when a graceful stop is requested, and at the latest together with
+   * `ended`.
+   */
   stopped = this.#stopping.signal
   #until
   #graceMs = WAIT_GRACE_MS
@@ -44,9 +54,9 @@ class Wait {
   #lastError
   #call
   #isInQueue = false
-  /** The present call's attempt, until it has ended. */
+  /** The `Exchange` of the current call's attempt in flight, if any. */
   #exchange
-  /** Whether an attempt of the present call has ended with an unknown outcome. */
+  /** Whether an attempt of the current call has ended with an unknown outcome. */
   #isInDoubt = false
   #wasEarlierCallInDoubt = false
 
@@ -58,18 +68,24 @@ class Wait {
     this.prolong(0)
   }
 
-  /** The present call, if it is a write that may have reached a node, and has no outcome. */
+  /**
+   * The current call if it is a write with an idempotency key that may have reached a node, and
+   * whose result is not known. Otherwise undefined.
+   */
   get inDoubtWrite() {
     const mayBeApplied = this.#isInDoubt || this.#exchange?.mayBeSent
     return mayBeApplied && this.#call.safety === IDENTIFIED_WRITE ? this.#call : undefined
   }
 
-  /** Lets the wait go on for `ms` and the grace. Transfers call it. */
+  /**
+   * Restarts the timeout, so that the wait lasts for at least `ms` more, plus the grace period.
+   * Called when an upload begins or response data arrives.
+   */
   prolong(ms) {
     if (this.ended.aborted) return
     clearTimeout(this.#timer)
     const left = Math.max(this.#until - performance.now(), ms) + this.#graceMs
-    // A longer timer would fire at once.
+    // Set no timer beyond 2^31 ms, because it would fire at once.
     this.#timer = left < 2 ** 31 && setTimeout(() => this.end(this.#timeoutError()), left)
   }
 

@@ -1,4 +1,4 @@
-// The items that share a partition key.
+// The `Partition` class, with the calls on items that share a partition key.
 
 import {
   checkCount,
@@ -39,7 +39,10 @@ export class Partition {
     this.key = key
   }
 
-  /** For the classes that are built on a partition. Throws if `owner` was given something else. */
+  /**
+   * Returns the partition's `Caller`, for the classes that are built on a partition. Throws if
+   * `partition` is not a `Partition`, naming `owner` in the message.
+   */
   static callerOf(partition, owner) {
     if (partition instanceof Partition) return partition.#caller
     throw new InvalidRequest(
@@ -85,7 +88,7 @@ export class Partition {
       const item = await this.#read(sortKey, { signal, waitMs: timeout * 1000 }, query)
       if (item || performance.now() >= until) return item
 
-      // A node that is stopping answers early.
+      // Back off, because a node that is shutting down responds early.
       await backoff(1, BACKOFF_MS, signal)
     }
   }
@@ -281,8 +284,8 @@ export class Partition {
   }
 
   /**
-   * Reads an item. With the parameters of a poll, the result is undefined if the item has not
-   * changed.
+   * Reads an item. If `poll` contains the query parameters of a poll, waits for a change, and
+   * returns undefined if there was none.
    */
   #read(sortKey, { signal, waitMs }, poll = {}) {
     const query = { sort_key: checkKey(sortKey), ...poll }
@@ -342,8 +345,8 @@ function versionOf({ token, etag }) {
 }
 
 /**
- * Wraps the function of `update` or `resolve`. The result has its value for an item, and the entry
- * that stores it.
+ * Wraps `change`, the callback of `update` or `resolve`. The wrapper takes an item, and returns the
+ * callback's `value` and the InsertBatch `entry` that stores it.
  */
 function successorBy(method, change, expiry) {
   if (typeof change !== 'function') {

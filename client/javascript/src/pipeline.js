@@ -1,5 +1,6 @@
-// Lets the calls of one turn of the event loop share a request. A pipeline carries attempts: it
-// lies below the loop that repeats a call, so deadlines, errors and request ids stay each call's own.
+// Combines the calls that start in one turn of the event loop into one request, called a pipeline.
+// Pipelining works on single attempts, below the retry loop, so each call keeps its own deadline,
+// error and idempotency key.
 
 import { ENDED_CREDENTIALS, IDENTIFIED_WRITE, inAnswer, malformed, READ, refusal } from './call.js'
 import { K2VError } from './errors.js'
@@ -11,7 +12,7 @@ import {
 } from './limits.js'
 import { endOfTurn } from './runtime.js'
 
-/** The pipelines of one bucket to one endpoint. */
+/** Collects the calls of one bucket to one endpoint, and sends them in pipelined requests. */
 export class Pipeliner {
   #prepare
   #recordNode
@@ -19,8 +20,9 @@ export class Pipeliner {
   #refusedAt = -Infinity
 
   /**
-   * `prepare` takes a call and a timeout, and resolves to an unsent `Exchange` if it can sign now.
-   * `recordNode` gets the headers of a node's answer.
+   * Creates a pipeliner. `prepare` takes a call and a timeout, and resolves to an unsent
+   * `Exchange`, or to undefined if no credentials are available. `recordNode` is called with the
+   * headers of a node's response.
    */
   constructor(prepare, recordNode) {
     this.#prepare = prepare
@@ -28,8 +30,9 @@ export class Pipeliner {
   }
 
   /**
-   * Makes an attempt of a ReadItem or a Transact. It gives the answer that the call would have had
-   * alone, or undefined if nothing was done and the attempt is to be sent alone.
+   * Queues one attempt of a ReadItem or Transact call for the next pipeline. Resolves to the
+   * response that the call would have received on its own, or to undefined if the attempt was not
+   * executed and must be sent as a separate request.
    */
   send(call, timeoutMs) {
     call.signal?.throwIfAborted()
@@ -56,7 +59,9 @@ export class Pipeliner {
     this.#carry(entries)
   }
 
-  /** Settles all entries, and never fails. */
+  /**
+   * Sends `entries` as one pipeline if possible, and resolves or rejects every entry. Never throws.
+   */
   async #carry(entries) {
     const isPaused = performance.now() < this.#refusedAt + PIPELINE_BACKOFF_MS
     if (entries.length < PIPELINE_ENTRIES.fewest || isPaused) return resolveAll(entries, undefined)
@@ -64,7 +69,7 @@ export class Pipeliner {
     const timeoutMs = Math.max(...entries.map((entry) => entry.timeoutMs))
     const pipeline = pipelineCall(entries)
     const exchange = await this.#prepare(pipeline, timeoutMs).catch(() => undefined)
-    // Alone, each call finds out for itself why nothing can be signed.
+    // Signing failed. Send the calls separately, so that each reports the reason itself.
     if (!exchange) return resolveAll(entries, undefined)
     const uncancelled = entries.filter((entry) => entry.isOpen)
     if (uncancelled.length < entries.length) return this.#carry(uncancelled)
@@ -78,11 +83,11 @@ export class Pipeliner {
   }
 }
 
-/** One attempt in a pipeline. */
+/** One attempt of a call in a pipeline. */
 class Entry {
   isOpen = true
   hasLine = false
-  /** Called when its caller has cancelled it. */
+  /** A callback that runs when the caller aborts this entry's call. */
   onCancel
   #resolve
   #reject
@@ -98,7 +103,7 @@ class Entry {
     call.signal?.addEventListener('abort', this)
   }
 
-  /** The listener of the call's signal. */
+  /** Handles the `abort` event of the call's signal by rejecting the entry. */
   handleEvent() {
     this.reject(this.call.signal.reason)
     this.onCancel?.()
@@ -120,7 +125,10 @@ class Entry {
   }
 }
 
-/** One request, whose answer has a line for each entry as soon as that is done. */
+/**
+ * One pipelined HTTP request. The response contains one line for each entry, which the node sends
+ * as soon as that entry is done.
+ */
 class Pipeline {
   #exchange
   #entries
@@ -133,7 +141,10 @@ class Pipeline {
     for (const entry of entries) entry.onCancel = onCancel
   }
 
-  /** Settles all entries, unless the whole request is refused. Then it returns that answer. */
+  /**
+   * Sends the request, and resolves or rejects every entry. If the server rejects the whole
+   * request, returns that response instead, and leaves the entries pending.
+   */
   async run(recordNode) {
     const exchange = this.#exchange
     try {
@@ -149,7 +160,8 @@ class Pipeline {
       await this.#readLines()
     } catch (error) {
       exchange.close()
-      // The same fault makes a read unavailable, and a write's outcome unknown.
+      // Each entry gets its own error: `Unavailable` for a read, but possibly `OutcomeUnknown` for
+      // a write.
       for (const entry of this.#open()) {
         const own = error instanceof K2VError
           ? exchange.failure(entry.call, error.cause ?? error)
@@ -177,7 +189,10 @@ class Pipeline {
     if (this.#open().length) throw new TypeError('it has no line for this call')
   }
 
-  /** After a wrong index, no later line is believed. */
+  /**
+   * Resolves the entry that a response line belongs to. Throws if the line's index is invalid or
+   * repeated, so that no later line is trusted.
+   */
   #settle({ index, answer }) {
     const entry = Number.isInteger(index) && this.#entries[index]
     if (!entry || entry.hasLine) throw new TypeError('a line has a foreign or repeated index')
@@ -185,7 +200,10 @@ class Pipeline {
     entry.resolve(answer)
   }
 
-  /** Fails each entry once the node, so far silent for `silentMs`, is so for that entry's timeout. */
+  /**
+   * Restarts the timer that fails each pending entry once the node has been silent for that entry's
+   * timeout. `silentMs` is how long the node has been silent already.
+   */
   #awaitSilence(silentMs) {
     clearTimeout(this.#timer)
     const open = this.#open()
@@ -194,8 +212,8 @@ class Pipeline {
     const timeoutMs = Math.min(...open.map((entry) => entry.timeoutMs))
     this.#timer = setTimeout(() => {
       const cause = new Error(`silent for ${timeoutMs} ms`)
-      // A request without a connection ends for all its entries. Otherwise the overdue entries
-      // could still be sent, and their outcome would be unknown.
+      // If the request has not connected yet, close it and fail all entries. Otherwise the
+      // timed-out entries could still be sent, and their outcome would be unknown.
       const isUnsent = !this.#exchange.mayBeSent
       if (isUnsent) this.#exchange.close()
       for (const entry of open) {
@@ -207,7 +225,10 @@ class Pipeline {
     }, timeoutMs - silentMs)
   }
 
-  /** An answer that has all its lines is read to its end, so that the connection is kept. */
+  /**
+   * Closes the request if no entry is waiting for it any more. If all lines have arrived, the
+   * response is read to its end instead, so that the connection can be reused.
+   */
   #closeIfAbandoned() {
     if (this.#entries.some((entry) => entry.isOpen)) return
     if (this.#entries.some((entry) => !entry.hasLine)) this.#exchange.close()
@@ -223,8 +244,9 @@ function resolveAll(entries, answer) {
 }
 
 /**
- * Whether a refusal may be meant for the pipeline, and not for its calls. A server without that call
- * answers 400, or 403 if the key only reads, and a proxy may find it unknown or too large.
+ * Returns whether an error response may concern only the pipeline, so that its calls could succeed
+ * as separate requests. A server without pipelining responds with 400, or 403 for a read-only key,
+ * and a proxy may reject the request as unknown or too large.
  */
 function mayPassAlone(answer) {
   const { status, code, serverTime, region } = refusal({ safety: READ }, answer)
@@ -241,7 +263,10 @@ function pipelineCall(entries) {
   }
 }
 
-/** A Transact keeps the very bytes of its body, because its request id is bound to them. */
+/**
+ * Encodes a call as the JSON of a pipeline entry. A Transact body is embedded byte for byte,
+ * because its idempotency key is bound to these bytes.
+ */
 function encodeEntry({ partitionKey, query, body, traceparent }) {
   const request = body ? `"transact":${body}` : `"sk":${JSON.stringify(query.sort_key)}`
   const trace = traceparent ? `,"traceparent":${JSON.stringify(traceparent)}` : ''
@@ -250,7 +275,10 @@ function encodeEntry({ partitionKey, query, body, traceparent }) {
 
 const BODY_FIELD = ',"body":'
 
-/** The body is the last field. It stays text, because `JSON.parse` would round its sums. */
+/**
+ * Parses one line of a pipeline's response into the entry's `index` and its `answer`. The body,
+ * which is the last field, is kept as text, because `JSON.parse` would round 64-bit sums.
+ */
 function parseLine(line, requestId) {
   const bodyAt = line.indexOf(BODY_FIELD)
   const head = bodyAt < 0 ? line : `${line.slice(0, bodyAt)}}`

@@ -1,4 +1,5 @@
-// A queue of leased jobs. The clients of all languages send the same operations.
+// A queue of leased jobs. The clients in all languages use the same operations, so they can share a
+// queue.
 
 import { checkCount, checked, QUEUE } from './arguments.js'
 import { randomName, utf8 } from './encoding.js'
@@ -121,15 +122,15 @@ export class Queue {
         entry.attempts >= this.#maxAttempts ? this.#deadLetter : undefined,
         this.#report,
       )
-    // A take that a stop had merely abandoned could cost a job an attempt.
+    // On a stop, finish the take in flight. Abandoning it could use up one of a job's attempts.
     const closeIfStopped = (error) => {
       if (error !== wait.stopped.reason || wait.ended.aborted) throw error
       const open = wait.inDoubtWrite
       return open ? closeTake(this.#caller, open, query, wait.ended, parse) : []
     }
 
-    // The first dead letter that could not be moved. It stays leased, and must not hide the jobs
-    // behind it.
+    // The first job that could not be moved to the dead-letter queue. It stays leased, and must not
+    // block the jobs behind it.
     let stuck
     for (;;) {
       const jobs = await take(this.#caller, partition.key, query, {
@@ -150,7 +151,10 @@ const JOB_KEY =
   /^~job\/([+\d]\d{12})\/\+?0*[\da-fA-F]{1,16}(?:-\+?0*[\da-fA-F]{1,16})?\/\+?(\d+)(L?)\/(.+)/s
 const JOB_NAME_BYTES_MAX = 960
 
-/** Empty for a key that a node does not take for a job. */
+/**
+ * Parses a job's sort key into its due time and whether it is leased. Returns an empty object for a
+ * key that a node would not treat as a job.
+ */
 function parseJobKey(key) {
   const [, due, attempts, isLeased, name] = JOB_KEY.exec(key) ?? []
   return due && attempts < 2 ** 32 && utf8(name).length <= JOB_NAME_BYTES_MAX
@@ -161,16 +165,19 @@ function parseJobKey(key) {
 class Job extends Content {
   #partition
   #lease
-  /** Only in the last attempt. */
+  /** The dead-letter partition if this is the job's last attempt, and otherwise undefined. */
   #deadLetter
   #report
   #isKept = false
-  /** Whether the worker has settled the job, or has been told that it is lost. */
+  /** Whether the worker has called `ack` or `retry`, or has been told that the lease is lost. */
   #isOver = false
-  /** When two thirds of the lease have passed. */
+  /** The `performance.now` time at which two thirds of the current lease have passed. */
   #lateAt
   #renewAt
-  /** An extension changes the key that the next request needs. */
+  /**
+   * Runs the job's requests one at a time, because each lease extension changes the sort key that
+   * the next request needs.
+   */
   #inTurn = serialiser()
 
   constructor(partition, entry, lease, deadLetter, report) {
@@ -185,7 +192,10 @@ class Job extends Content {
     this.attempts = entry.attempts
   }
 
-  /** Renews the job whenever a third of its lease has passed, until `done` is aborted. */
+  /**
+   * Renews the job's lease whenever a third of it has passed, until `done` is aborted or the job is
+   * gone.
+   */
   static async keep(job, done) {
     job.#isKept = true
     while (!done.aborted) {
@@ -213,7 +223,7 @@ class Job extends Content {
     checkCount('retry', arguments, 1)
     const { delay, signal } = checked('retry', options, ['delay', 'signal'])
     if (this.#deadLetter) return this.#finish(() => this.#giveUp(signal))
-    // The new key is dropped, so that an `ack` in a `finally` does not delete the job.
+    // Do not keep the job's new key, so that an `ack` in a `finally` block does not delete the job.
     return this.#finish(async () => (await this.#requeue({ delay }, signal)) !== undefined)
   }
 
@@ -230,7 +240,7 @@ class Job extends Content {
   #renew() {
     return this.#inTurn(async () => {
       const isHeld = await this.#extend(this.#lease)
-      // A job that is gone early in its lease was acknowledged by the worker's own transaction.
+      // If the job is gone early in its lease, the worker acknowledged it in its own transaction.
       if (!isHeld && after(0) > this.#lateAt) this.#reportLoss()
       return isHeld
     })
@@ -281,14 +291,21 @@ class Job extends Content {
     })
   }
 
-  /** The new lease shows that no other worker has moved the job, and keeps them from it. */
+  /**
+   * Moves the job to the dead-letter queue. Returns false if the job is gone. The lease is renewed
+   * first, which proves that no other worker has taken the job, and keeps other workers from taking
+   * it during the move.
+   */
   async #giveUp(signal) {
     const sortKey = await this.#requeue({ lease: this.#lease }, signal)
     if (sortKey) await moveJob({ ...this, sortKey }, this.#partition, this.#deadLetter, signal)
     return sortKey !== undefined
   }
 
-  /** The job's new key, unless the job is gone. */
+  /**
+   * Reschedules the job with the `delay` or `lease` in `time`. Returns its new sort key, or
+   * undefined if the job is gone.
+   */
   async #requeue(time, signal) {
     try {
       const { sortKey } = await this.#apply({ requeue: true, ...time }, signal)
@@ -300,18 +317,21 @@ class Job extends Content {
   }
 }
 
-/** In this order, a crash doubles a job instead of losing it. */
+/**
+ * Moves a job from the queue in `source` to the queue in `target`. It enqueues before it deletes,
+ * so a crash duplicates the job instead of losing it.
+ */
 async function moveJob({ name, values, sortKey }, source, target, signal) {
   await target.transact([{ sortKey: name, enqueue: values[0] }], { signal })
   await source.delete(sortKey, { signal })
 }
 
 /**
- * Defers the first SIGTERM until all workers have stopped, unless the program handles that signal
- * itself.
+ * Defers the first SIGTERM until all `Queue.jobs` loops have stopped, unless the application
+ * handles that signal itself.
  */
 const termination = {
-  /** The `AbortController` of each loop over `jobs`. */
+  /** The `AbortController` of each running `Queue.jobs` loop. */
   workers: new Set(),
   isPending: false,
 
@@ -325,7 +345,8 @@ const termination = {
     this.workers.delete(worker)
     if (this.workers.size) return
     globalThis.process?.off?.('SIGTERM', this.listener)
-    // Process 1 of a container survives this, and goes on after its loops.
+    // Raise the deferred signal again. Process 1 of a container ignores it, and continues after its
+    // loops.
     if (this.isPending) process.kill(process.pid, 'SIGTERM')
   },
 

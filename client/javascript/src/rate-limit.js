@@ -1,4 +1,5 @@
-// A counter for each window. The clients of all languages send the same operations.
+// A rate limiter with one counter per key and window. The clients in all languages use the same
+// operations, so they can share a limit.
 
 import { checkCount, checked, checkKey } from './arguments.js'
 import { InvalidRequest, refusedFor } from './errors.js'
@@ -57,8 +58,9 @@ export class RateLimit {
   }
 
   /**
-   * Different limits on one key must not share a counter. The window is rounded up, as in the other
-   * languages.
+   * Returns the sort key of the counter for `key`. It includes the limit and the window, so that
+   * different rate limits on one key do not share a counter. The window is rounded up to
+   * milliseconds, as in the other clients.
    */
   #counter(key) {
     return `${checkKey(key)}/${this.#limit}/${Math.ceil(Math.round(this.#window * 100_000) / 100)}`

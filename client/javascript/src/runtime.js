@@ -1,22 +1,28 @@
-// What a runtime offers beyond the web platform. Nothing of it is imported, so pages need no build
-// step, and bundlers no polyfill.
+// Access to runtime features beyond the web platform. No Node.js module is imported statically, so
+// web pages need no build step, and bundlers need no polyfills.
 
 const { process, navigator } = globalThis
 
-/** A module of Node.js 20.16 and newer, or of a runtime that imitates it. Otherwise undefined. */
+/**
+ * Returns the built-in module `name` in Node.js 20.16 or newer, or in a compatible runtime. Returns
+ * undefined elsewhere.
+ */
 export function builtin(name) {
   return process?.versions?.node ? process.getBuiltinModule?.(name) : undefined
 }
 
-/** Whether this is Node.js itself. Before version 21 it has no `navigator`. */
+/**
+ * Whether the runtime is Node.js 20.16 or newer, rather than a compatible runtime. Before version
+ * 21, Node.js has no `navigator`.
+ */
 export const IS_NODE = Boolean(builtin('process')) &&
   (!navigator || /^Node\.js/.test(navigator.userAgent))
 
 const scheduler = builtin('timers/promises')?.scheduler
 
 /**
- * Resolves once the event loop has handled the events that are ready. It uses no timer and no
- * `setImmediate`, because an application's tests may fake these, and hidden tabs delay timers.
+ * Resolves once the event loop has handled the events that are ready. Uses neither a timer nor
+ * `setImmediate`, because an application's tests may fake them, and hidden tabs delay timers.
  */
 export function endOfTurn() {
   if (scheduler?.yield) return scheduler.yield()
@@ -35,15 +41,16 @@ export function endOfTurn() {
 }
 
 /**
- * Like `setTimeout`, but out of the reach of libraries that fake timers. It returns the function that
- * cancels it. Most pages have no shared memory, and there it never fires.
+ * Calls `callback` after `ms`, like `setTimeout`, but is not affected by libraries that fake
+ * timers. Returns a function that cancels the timer. The timer never fires without
+ * `SharedArrayBuffer`, which most web pages lack.
  */
 export function realTimer(callback, ms) {
   if (!globalThis.SharedArrayBuffer || !Atomics.waitAsync || !globalThis.MessageChannel) {
     return () => {}
   }
 
-  // The wait itself would not keep a script from exiting, but an open port does.
+  // `waitAsync` does not keep the process alive, but an open port does.
   const { port1 } = new MessageChannel()
   port1.onmessage = () => {}
   const cell = new Int32Array(new SharedArrayBuffer(4))

@@ -5,7 +5,10 @@ import { hmac, hmacKey, sha256 } from './hashes.js'
 
 const ALGORITHM = 'AWS4-HMAC-SHA256'
 
-/** The last signing key of each object with credentials. It serves for a day. */
+/**
+ * Caches the most recently derived signing key for each credentials object. A signing key is valid
+ * for one day.
+ */
 const signingKeys = new WeakMap()
 
 export class Signer {
@@ -25,7 +28,8 @@ export class Signer {
 
   async headers(method, path, query, headers, bodyHash) {
     const { accessKeyId, sessionToken } = this.#credentials
-    // In Node.js 20, adding to an object that a spread has made is slow.
+    // Avoid a spread here: in Node.js 20, adding properties to an object created by a spread is
+    // slow.
     const signed = Object.assign({}, headers)
     signed['x-amz-date'] = this.#date
     if (sessionToken) signed['x-amz-security-token'] = sessionToken

@@ -1,8 +1,8 @@
-// Times, pauses, and tasks that wait for each other.
+// Helpers for times, delays, timeouts, and running tasks one at a time.
 
 import { realTimer } from './runtime.js'
 
-/** The time of `performance.now` in so many seconds. */
+/** Returns the `performance.now` time that is `seconds` from now. */
 export function after(seconds) {
   return performance.now() + seconds * 1000
 }
@@ -12,8 +12,8 @@ export function clamp(number, least, most) {
 }
 
 /**
- * A positive time to the nearest millisecond. Rounding up would move times that a float cannot hold
- * exactly.
+ * Rounds `seconds` to the nearest millisecond, with a minimum of one millisecond. Rounding up would
+ * change times that a float cannot represent exactly.
  */
 export function roundSeconds(seconds) {
   return Math.max(1, Math.round(seconds * 1000)) / 1000
@@ -23,7 +23,10 @@ export function unixSeconds(time) {
   return time instanceof Date ? time.getTime() / 1000 : time
 }
 
-/** It also ends if an application's tests have faked the timers, so that their calls do not hang. */
+/**
+ * Waits for `ms`, or rejects when `signal` is aborted. Where `realTimer` works, the wait ends even
+ * if an application's tests have faked the timers, so that their calls do not hang.
+ */
 export function pause(ms, signal) {
   return new Promise((resolve, reject) => {
     signal?.throwIfAborted()
@@ -40,16 +43,16 @@ export function pause(ms, signal) {
 }
 
 /**
- * A random pause whose bound doubles with each failure, so that clients that failed together return
- * apart.
+ * Waits for a random time whose upper bound starts at `base` and doubles with each failure, up to
+ * `longest`. The randomness keeps clients that failed together from retrying together.
  */
 export function backoff(failures, { base, longest }, signal) {
   return pause(Math.random() * Math.min(longest, base * 2 ** (failures - 1)), signal)
 }
 
 /**
- * The result of `task`, unless `ms` passes or `signal` is aborted first. The task gets a signal
- * that tells it so.
+ * Runs `task`, and returns its result. Rejects if `ms` passes or `signal` is aborted first. `task`
+ * receives a signal that is aborted in both cases.
  */
 export async function within(ms, signal, task) {
   signal?.throwIfAborted()
@@ -68,7 +71,10 @@ export async function within(ms, signal, task) {
   }
 }
 
-/** A function that runs each task after those that it was given before have ended. */
+/**
+ * Returns a function that runs async tasks one at a time. Each task starts after all earlier tasks
+ * have succeeded or failed.
+ */
 export function serialiser() {
   let last = Promise.resolve()
   return (task) => (last = last.then(task, task))

@@ -1,4 +1,4 @@
-// Items as they are read, and values and expiries as they are sent.
+// The classes for items that were read, and the encoding of values and expiries for writes.
 
 import { checkCount, describe, isPlainObject, lifetime, NEVER } from './arguments.js'
 import { decodeText, fromBase64, textToBase64, toBase64 } from './encoding.js'
@@ -49,7 +49,10 @@ export class Content {
 export class Item extends Content {
   #valueTokens
 
-  /** For each of several `values` in a watch, the token that replaces only that one. */
+  /**
+   * Returns a causality token for each of the item's `values`, which covers only that value. Only
+   * watch events for items with several values supply these tokens. Otherwise the array is empty.
+   */
   static valueTokensOf(item) {
     return item.#valueTokens
   }
@@ -62,7 +65,7 @@ export class Item extends Content {
   }
 }
 
-/** A value in base64. */
+/** Encodes bytes, a string or JSON data as base64. Throws `InvalidRequest` for any other value. */
 export function encodeValue(value) {
   if (typeof value === 'string') return textToBase64(value)
   if (value instanceof ArrayBuffer) return toBase64(new Uint8Array(value))
@@ -82,12 +85,12 @@ export function encodeValue(value) {
 }
 
 /**
- * A replacer for `JSON.stringify`, which would silently drop what it cannot represent, or write
- * `null` or `{}`.
+ * A replacer for `JSON.stringify` that throws for data that JSON cannot represent. Such data would
+ * otherwise be silently dropped, or written as `null` or `{}`.
  */
 function refuseLoss(key, json) {
-  // `json` is the result of the original's `toJSON`, if it has one. An undefined property reads
-  // back as undefined.
+  // `json` is the result of the original's `toJSON`, if it has one. An undefined property is
+  // allowed, because it reads back as undefined.
   const original = this[key]
   if (original === null || (original === undefined && !Array.isArray(this))) return json
   const isScalar = typeof json === 'string' || typeof json === 'boolean' || Number.isFinite(json)
@@ -100,7 +103,10 @@ function refuseLoss(key, json) {
   )
 }
 
-/** The fields of an entry that say when its value expires. Undefined if the options do not say. */
+/**
+ * Converts the expiry options into the `ttl` or `expires` field of a request entry. Returns an
+ * empty object for `NEVER`, and undefined if neither option is given.
+ */
 export function encodeExpiry({ expiresIn, expiresAt }) {
   if (expiresIn && expiresAt) {
     throw new InvalidRequest('a write takes `expiresIn` or `expiresAt`, not both')

@@ -1,4 +1,4 @@
-// Turns a node's event stream into changes.
+// Converts a node's server-sent events into the changes that a watch yields.
 
 import { Throttle } from './attempts.js'
 import { inAnswer, parsing, READ } from './call.js'
@@ -8,7 +8,10 @@ import { BACKOFF_MS, RESPONSE_BYTES_MAX } from './limits.js'
 import { backoff } from './time.js'
 import { Item } from './values.js'
 
-/** Follows the server's event stream, across lost connections and nodes. */
+/**
+ * Yields the changes of a watch. After a lost connection or a node failure, reconnects and resumes
+ * from the last cursor.
+ */
 export async function* follow(caller, scope, { since, prune, signal, onInterruption }) {
   let cursor = since
   let isEstablished = false
@@ -34,8 +37,8 @@ export async function* follow(caller, scope, { since, prune, signal, onInterrupt
         continue
       }
       if (exchange) inAnswer(exchange.response, error)
-      // Before the first connection, a failure may mean a wrong address. Skipping an event would
-      // lose a change.
+      // Give up before the first connection, because the address may be wrong. Also give up on a
+      // malformed event, because skipping it would lose a change.
       if (!isEstablished || !isTransient(error) || (exchange && error.code === 'InvalidResponse')) {
         throw error
       }
@@ -44,12 +47,15 @@ export async function* follow(caller, scope, { since, prune, signal, onInterrupt
     } finally {
       exchange?.close()
     }
-    // The pause fails only if the signal is aborted, which ends the loop.
+    // The backoff rejects only if the signal is aborted, which ends the loop.
     await backoff(++failures, BACKOFF_MS, signal).catch(() => {})
   }
 }
 
-/** A POST, because the cursor of many partitions is longer than proxies allow a URL to be. */
+/**
+ * Builds the call that opens a watch. It is a POST, because a cursor for many partitions is longer
+ * than proxies allow in a URL.
+ */
 export function watchCall(scope, cursor, prune, signal) {
   return {
     method: 'POST',
@@ -62,7 +68,10 @@ export function watchCall(scope, cursor, prune, signal) {
   }
 }
 
-/** The changes of one connection, which was opened at `cursor`. It always ends with an error. */
+/**
+ * Yields the changes from one watch connection, which was opened at `cursor`. Never returns
+ * normally: throws `Unavailable` when the node ends the stream.
+ */
 export async function* changesOf(call, exchange, cursor) {
   for await (const event of serverSentEvents(exchange, cursor)) {
     call.signal?.throwIfAborted()
@@ -119,14 +128,15 @@ function parseChange({ name, data, cursor }) {
     return { kind: name, partitionKey: pk, after, upto, isDeleted: deletedBy(body), cursor }
   }
   if (name === 'ready') return { kind: name, cursor }
-  // If the cause lasts, the next connection is refused with a status, which gives the error its
-  // class.
+  // If the cause persists, the next connection is rejected with an HTTP status, which determines
+  // the real error class.
   throw new Unavailable(`the node ended the stream: ${body.message}`, { code: body.code })
 }
 
 /**
- * The test of a `prune` event. Keys are ordered by their UTF-8, which is not the order of
- * JavaScript's strings.
+ * Returns the `isDeleted` function of a `prune` event. A key is deleted if it is in the event's
+ * range and its hash is not in `keep`. Keys are compared by their UTF-8 bytes, which differs from
+ * JavaScript's string order.
  */
 function deletedBy({ after, upto, keep }) {
   const [low, high] = [after, upto].map((key) => key && utf8(key))

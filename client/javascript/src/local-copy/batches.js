@@ -1,4 +1,6 @@
-// The life of a batch on the disk: prepared, then confirmed, abandoned, or doubtful for a while.
+// The on-disk lifecycle of a batch of edits. A batch is prepared, and then either confirmed or
+// abandoned. An abandoned batch that could not be cancelled stays "doubtful" for a while, because
+// the server may still apply it.
 
 import { randomName } from '../encoding.js'
 import { BATCH_LIFE_MS, RECEIPT_MAX } from './limits.js'
@@ -6,7 +8,10 @@ import { rewind } from './position.js'
 import { newReceiptKey, receiptOf } from './receipt.js'
 import { ABSENT, etagOf, without } from './record.js'
 
-/** Makes the batch in flight, and returns its writes. It is on the disk before it is sent. */
+/**
+ * Creates a batch from `records`, records it as the batch in flight, and returns its writes. The
+ * batch is saved in `step`, so that it is on disk before it is sent.
+ */
 export function prepare(step, records) {
   const writes = records.map((record) => record.nextWrite())
   for (const record of records) step.store(record, record.with({ isSent: true, maybeSent: [] }))
@@ -20,7 +25,10 @@ export function prepare(step, records) {
   return writes
 }
 
-/** The receipt of a batch that writes these items. */
+/**
+ * Builds the content of the device's receipt for a batch that writes the items `keys`. See
+ * receipt.js for the fields.
+ */
 export async function receiptFor(step, batchId, keys, now) {
   const oldest = await step.database.oldestUnsent(keys.length + RECEIPT_MAX.left)
   const left = await step.records(without(oldest, keys).slice(0, RECEIPT_MAX.left))
@@ -33,7 +41,11 @@ export async function receiptFor(step, batchId, keys, now) {
   }
 }
 
-/** The batch was applied, as an answer with this stamp has shown. The next watch must carry it. */
+/**
+ * Records that the server has applied `batch`, and updates its items. `stamp` is the history stamp
+ * of the response that proved this. It is saved for the next watch, so that the server can detect
+ * if it loses the batch.
+ */
 export async function confirm(step, batch, stamp) {
   const { state } = step
   const isInFlight = batch.id === state.batch?.id
@@ -47,7 +59,10 @@ export async function confirm(step, batch, stamp) {
   state.position.stamps.push(stamp)
 }
 
-/** Makes the items of the batch in flight ordinary unsent ones again, and returns its writes. */
+/**
+ * Removes the batch in flight, marks its items as unsent again, and returns its writes. With
+ * `mayBeApplied`, each item remembers the sent values in `maybeSent`.
+ */
 export async function abandon(step, batch, { mayBeApplied = false } = {}) {
   const writes = await remove(step, batch)
   for (const [at, record] of (await step.records(keysOf(writes))).entries()) {
@@ -58,8 +73,12 @@ export async function abandon(step, batch, { mayBeApplied = false } = {}) {
 }
 
 /**
- * Ends the batch in flight by the receipt, read after cancelling. Returns the unapplied writes.
- * `now` is the nodes' time, by which requests expire. The device's clock may be set at any moment.
+ * Confirms or abandons the batch in flight according to the device's `receipt`, which was read
+ * after trying to cancel the batch. Returns the writes that were not applied. If the cancellation
+ * did not take effect, the batch is kept as doubtful.
+ *
+ * `now` is the nodes' time, which determines when requests expire. The device's clock is not used,
+ * because it may be changed at any moment.
  */
 export async function endByReceipt(step, batch, receipt, stamp, now) {
   if (receiptOf(receipt).batch === batch.id) {
@@ -76,7 +95,11 @@ export async function endByReceipt(step, batch, receipt, stamp, now) {
   return writes
 }
 
-/** Ends the doubts that the receipt decides. Returns whether one of these batches was applied. */
+/**
+ * Checks the doubtful batches (abandoned, but not cancelled) against the device's `receipt`.
+ * Confirms a batch that was applied, and removes batches that can no longer be applied. Returns
+ * whether a batch was applied.
+ */
 export async function reviewDoubtful(step, receipt, stamp, now) {
   const applied = receiptOf(receipt).batch
   const { doubtful } = step.state
@@ -88,7 +111,11 @@ export async function reviewDoubtful(step, receipt, stamp, now) {
   return doubtful.some((batch) => batch.id === applied)
 }
 
-/** A receipt that counts more batches than the copy does shows that the copy is from a backup. */
+/**
+ * Detects that the local copy was restored from a backup, which is the case if the server's
+ * `receipt` counts more batches than the local state. If so, abandons all pending batches, switches
+ * to a new receipt, and returns true.
+ */
 export async function noticeRestore(step, receipt, stamp) {
   const { state } = step
   if (receiptOf(receipt).number <= state.batches) return false
@@ -99,7 +126,7 @@ export async function noticeRestore(step, receipt, stamp) {
   }
   for (const batch of state.doubtful) await remove(step, batch)
 
-  // The device that made the backup may still be in use, so it keeps its receipt.
+  // Use a new receipt, because the device that made the backup may still be using the old one.
   state.predecessor = receiptOf(receipt)
   state.receipt = newReceiptKey()
   state.receiptEtag = ABSENT

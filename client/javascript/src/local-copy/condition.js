@@ -1,4 +1,7 @@
-/** A condition variable: tasks wait until a test holds, which is tried at each `notify`. */
+/**
+ * A condition variable. Tasks wait until a predicate is true, and each `notify` evaluates the
+ * predicates again.
+ */
 export class Condition {
   #waiters = new Set()
 
@@ -6,7 +9,10 @@ export class Condition {
     for (const wake of this.#waiters) wake()
   }
 
-  /** True when `test` holds, and false if `timeoutMs` passes first. */
+  /**
+   * Waits until `test` returns true, and then returns true. Returns false if `timeoutMs` passes
+   * first, and throws if `signal` is aborted.
+   */
   async until(test, signal, timeoutMs = Infinity) {
     let isLate = false
     let resume

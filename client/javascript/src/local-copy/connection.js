@@ -12,7 +12,10 @@ import { BACKOFF_MS, RECONNECTION, TRANSACTION_ATTEMPTS_MAX } from './limits.js'
 export const VERSION = 1
 
 export class Connection {
-  /** The `IDBDatabase`. It is undefined after the browser has dropped it, and after `close`. */
+  /**
+   * The open `IDBDatabase`. Undefined after the browser has dropped the connection, and after
+   * `close`.
+   */
   #handle
   /** The promise of the reconnection that is in progress. */
   #reconnection
@@ -29,9 +32,9 @@ export class Connection {
   }
 
   /**
-   * Turns on reconnection. `isExpected` receives each new `IDBDatabase`, and resolves to whether
-   * that database may be used. `onEnd` receives an error if the database is being deleted, has been
-   * replaced, or cannot be opened again.
+   * Enables automatic reconnection. `isExpected` receives each newly opened `IDBDatabase`, and
+   * resolves to whether that database may be used. `onEnd` receives an error if the database is
+   * being deleted, has been replaced, or cannot be opened again.
    */
   keepOpen(isExpected, onEnd) {
     this.#isExpected = isExpected
@@ -56,7 +59,10 @@ export class Connection {
     }
   }
 
-  /** Ends the connection because the browser's storage keeps failing. Returns the error to throw. */
+  /**
+   * Closes the connection permanently because the browser's storage keeps failing. Returns the
+   * `StorageUnavailable` error for the caller to throw.
+   */
   giveUp(cause) {
     const message = "the browser's storage has failed: reload the page. " +
       'An edit that was in progress may have been stored'
@@ -75,7 +81,7 @@ export class Connection {
     handle.onversionchange = () => (this.#onEnd ? this.#onEnd(closedError()) : this.close())
     handle.onclose = () => {
       this.#drop(handle)
-      // Reconnect at once, so that an idle copy also notices that its storage was cleared.
+      // Reconnect at once, so that an idle local copy also notices that its storage was cleared.
       if (!this.#handle) this.#reconnect().catch(() => {})
     }
   }
@@ -126,7 +132,10 @@ export class Connection {
     throw this.#endReason
   }
 
-  /** Returns a new handle, or undefined if the expected database no longer exists. */
+  /**
+   * Opens the database again, and returns the new handle. Returns undefined if the expected
+   * database no longer exists.
+   */
   async #openChecked(timeout) {
     const handle = await openExisting(this.name)
     if (!handle) return undefined

@@ -1,12 +1,12 @@
-// The layout of a copy in IndexedDB, and the transactions that read and write it.
+// The IndexedDB schema of a local copy, and the transactions that read and write it.
 //
 //   store     key                     value
-//   items     the sort key in UTF-8   a record (record.js); indexes list the unsent and unmerged
-//   batches   a batch's id            its writes, until its outcome is known
-//   state     its revision            the one state (state.js)
+//   items     the sort key in UTF-8   a record (record.js); indexes list unsent and unmerged items
+//   batches   a batch's id            the batch's writes, until its outcome is known
+//   state     the state's revision    the single state object (state.js)
 //
 // A browser may freeze a tab at any moment, and a transaction that waits for that tab's script
-// blocks all other tabs. So a transaction here makes all its requests at once, and commits.
+// blocks all other tabs. So a transaction here issues all its requests at once, and then commits.
 
 import { decodeText, randomName, utf8 } from '../encoding.js'
 import { K2VError } from '../errors.js'
@@ -19,7 +19,7 @@ const INDEXES = ['since', 'small', 'large', 'unmerged']
 
 export class Database {
   #connection
-  /** Identifies this object in the `writers` of the state. */
+  /** The random id of this `Database` object in the state's `writers` map. */
   #writer = randomName().slice(0, 8)
 
   static async open(name) {
@@ -34,7 +34,10 @@ export class Database {
     return new Database(await resultOf(request))
   }
 
-  /** Undefined if there is none, or no longer. It closes when another tab deletes it. */
+  /**
+   * Opens a local copy's database without creating it, or returns undefined if it does not exist.
+   * The database closes itself when another tab deletes it.
+   */
   static async openExisting(name) {
     const handle = await openExisting(name)
     return handle && new Database(handle)
@@ -45,14 +48,14 @@ export class Database {
   }
 
   /**
-   * Reconnects from now on if the browser drops the connection, provided that the stored state
-   * continues the state that `lastSeen` returns. `onEnd` receives an error if the database is
-   * deleted, cleared or replaced, or cannot be opened again.
+   * Enables reconnection after the browser drops the connection. The reopened database must have
+   * the same identity as the state that `lastSeen` returns, and at least its revision. `onEnd`
+   * receives an error if the database is deleted, cleared or replaced, or cannot be opened again.
    */
   keepOpen(lastSeen, onEnd) {
     const isExpected = async (handle) => {
       const stored = await stateOf(handle)
-      // If this object has erased the copy, it has yet to learn that its commit succeeded.
+      // If this object erased the copy, reconnect so that it learns that its commit succeeded.
       if (stored?.isErased) return Boolean(stored.writers?.has(this.#writer))
       const { identity, revision } = lastSeen()
       return stored?.identity === identity && stored.revision >= revision
@@ -60,12 +63,15 @@ export class Database {
     this.#connection.keepOpen(isExpected, onEnd)
   }
 
-  /** Undefined in a new database. */
+  /** Reads the local copy's stored state. Resolves to undefined for a new database. */
   state() {
     return this.#connection.use(stateOf)
   }
 
-  /** An item that the copy lacks has an empty record. */
+  /**
+   * Reads the records for the sort keys `keys`, in that order. An item that is not stored gets an
+   * empty record.
+   */
   async records(keys) {
     if (!keys.length) return []
     const encoded = keys.map(utf8)
@@ -76,7 +82,10 @@ export class Database {
     return keys.map((key) => recordOf(byKey.get(key) ?? { key }))
   }
 
-  /** The keys of the items that have been unsent longest: all, or the 'small' or 'large' ones. */
+  /**
+   * Returns the sort keys of up to `limit` unsent items, starting with the item that has been
+   * unsent longest. If `size` is `'small'` or `'large'`, returns only items of that size class.
+   */
   async oldestUnsent(limit, size) {
     const list = (store) => [store.index(size ?? 'since').getAllKeys(null, limit)]
     const [keys] = await this.#read('items', list)
@@ -88,13 +97,16 @@ export class Database {
     return keys.map(decodeText)
   }
 
-  /** None if another tab has ended the batch, in which case the step cannot be stored. */
+  /**
+   * Returns the saved writes of a batch. Returns an empty array if another tab has already finished
+   * the batch, in which case the caller's commit will fail.
+   */
   async writes(batchId) {
     const [writes = []] = await this.#read('batches', (store) => [store.get(batchId)])
     return writes
   }
 
-  /** The first records of a `KeyRange`, in its direction. */
+  /** Returns the first `limit` records of a `KeyRange`, in the range's direction. */
   async page({ low, high, reverse }, limit) {
     if (indexedDB.cmp(low, high) >= 0) return []
     const range = IDBKeyRange.bound(low, high, false, true)
@@ -103,7 +115,8 @@ export class Database {
       return rows.map(recordOf)
     }
 
-    // Only a cursor goes backwards in all browsers, so this one transaction does wait for script.
+    // Only a cursor can read backwards in all browsers, so this is the one transaction that waits
+    // for script.
     return this.#connection.use(async (handle) => {
       const request = handle.transaction('items').objectStore('items').openCursor(range, 'prev')
       const records = []
@@ -115,11 +128,12 @@ export class Database {
   }
 
   /**
-   * Stores `state` and what a step has `pending`, if the stored state is the
-   * revision before. Otherwise it stores nothing and returns false.
+   * Atomically stores `state` and the `pending` records and batches, provided that the stored state
+   * has the preceding revision. Otherwise stores nothing and returns false.
    *
-   * A commit whose connection is dropped may have succeeded. Repeating it is safe, because the
-   * repetition is then refused, and the stored `writers` show whose commit has caused the refusal.
+   * If the connection is dropped, the commit may have succeeded. Retrying it is safe, because the
+   * revision check then fails, and the stored `writers` show whether this commit or another tab's
+   * came first.
    */
   async commit(state, pending, durability) {
     const { revision } = state
@@ -132,7 +146,8 @@ export class Database {
       const failure = await write(handle, { ...state, writers }, pending, durability)
       if (!failure) return true
 
-      // Browsers differ in the error that they give for a refused request after `commit`.
+      // Read the state to find the cause, because browsers report different errors for a request
+      // that fails after `commit`.
       const stored = await stateOf(handle)
       if (!stored || stored.revision < revision) throw (definiteFailure = explained(failure))
       if (stored.writers?.get(this.#writer) === revision) return true
@@ -144,7 +159,8 @@ export class Database {
     try {
       return await this.#connection.use(attempt)
     } catch (error) {
-      // The copy must not go on after an unknown outcome, because its callers repeat failed steps.
+      // Close the local copy after an unknown outcome, because callers retry failed steps and could
+      // apply one twice.
       const isUnknown = error !== definiteFailure && isConnectionFailure(error)
       throw isUnknown ? this.#connection.giveUp(error) : error
     }
@@ -154,7 +170,7 @@ export class Database {
     this.#connection.close()
   }
 
-  /** Does not wait for a frozen tab that still has the database open. */
+  /** Closes and deletes the database. Does not wait if a frozen tab still has the database open. */
   delete() {
     this.close()
     const request = indexedDB.deleteDatabase(this.#connection.name)
@@ -164,8 +180,9 @@ export class Database {
   }
 
   /**
-   * All rows from the first of these keys to the last, if the keys ascend and few others lie
-   * between. That is so in a listing, where it saves a request for each item.
+   * Tries to read all `keys` with one range request, and returns the rows in that range. Returns
+   * undefined if there are too few keys, if they are not ascending, or if the range contains more
+   * rows than there are keys. This saves one request per item when a listing is stored.
    */
   async #neighbours(keys) {
     const ascends = (key, at) => at === 0 || indexedDB.cmp(keys[at - 1], key) < 0
@@ -193,13 +210,17 @@ async function stateOf(handle) {
   return states[0]
 }
 
-/** Runs the transaction of a commit. Resolves to its error if it is aborted, or else to undefined. */
+/**
+ * Runs the IndexedDB transaction of a commit. Resolves to the transaction's error if it is aborted,
+ * and otherwise to undefined.
+ */
 function write(handle, state, pending, durability) {
   const transaction = handle.transaction(STORES, 'readwrite', { durability })
   const [items, batches, states] = STORES.map((name) => transaction.objectStore(name))
 
   try {
-    // Compare and swap: the unique index refuses a second state beside one of another revision.
+    // Compare and swap: the unique index rejects the new state if a state of another revision
+    // remains.
     states.delete(state.revision - 1)
     states.add({ ...state, single: 0 })
 
@@ -224,19 +245,26 @@ function write(handle, state, pending, durability) {
   })
 }
 
-/** Returns `writers` with this commit as the newest entry, and without the oldest if it is full. */
+/**
+ * Returns a copy of the map `writers` with `writer` and `revision` as its newest entry. The oldest
+ * entry is dropped if there would be more than `WRITERS_MAX`.
+ */
 function withWriter(writers, writer, revision) {
   const others = Array.from(writers ?? []).filter(([other]) => other !== writer)
   return new Map([...others, [writer, revision]].slice(-WRITERS_MAX))
 }
 
-/** Returns whether later writers may have displaced the entry of the commit with this revision. */
+/**
+ * Returns whether the entry for the commit of `revision` may have been evicted from `writers` by
+ * later commits.
+ */
 function mayHaveForgotten(writers, revision) {
   return writers?.size === WRITERS_MAX && Math.min(...writers.values()) > revision
 }
 
 /**
- * Leaves out empty fields, and `local` if it equals `base`. An index skips a row without its field.
+ * Converts a record to an IndexedDB row. Omits empty fields, and omits `local` if it equals `base`.
+ * The index fields are set only where they apply, because an index skips rows that lack its field.
  */
 function rowOf(record) {
   const { local, ...fields } = record

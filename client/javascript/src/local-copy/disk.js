@@ -1,7 +1,8 @@
-// A copy's database as all tabs share it: the order of their steps, and the news of each.
+// Coordinates the tabs that share a local copy's database. It orders their steps (atomic changes,
+// see step.js), and notifies all tabs of each step.
 //
-// A step is stored only if no other was since it read the state. That alone makes it atomic. The
-// Web Lock around it only keeps tabs from spoiling each other's steps, so it can be stolen.
+// A step commits only if no other step has committed since it read the state, which is enough to
+// make it atomic. The Web Lock around a step only avoids such conflicts, so it is safe to steal.
 
 import { serialiser } from '../time.js'
 import { Condition } from './condition.js'
@@ -12,11 +13,17 @@ import { newState } from './state.js'
 import { Step } from './step.js'
 
 export class Disk {
-  /** As of the last step that this tab knows of. */
+  /** The local copy's state (see state.js), as of the last commit that this tab knows of. */
   state
-  /** Notified after each step of any tab, and by whatever else a task of this copy may wait for. */
+  /**
+   * The condition variable that all tasks of this local copy wait on. It is notified after each
+   * commit of any tab, and after any other event that a task may be waiting for.
+   */
   condition = new Condition()
-  /** Called before that, with the keys of the changed items. */
+  /**
+   * A callback that receives the sort keys of the changed items after each commit of any tab,
+   * before `condition` is notified.
+   */
   onChange
   #database
   #channel
@@ -24,7 +31,10 @@ export class Disk {
   #inTurn = serialiser()
   #changeSets = new Set()
 
-  /** Writes nothing if the copy exists, because the device may be full. */
+  /**
+   * Opens the local copy with the database name `name`, and creates it if needed. Writes nothing if
+   * it already exists, because the device's storage may be full.
+   */
   static async open(name) {
     const database = await Database.open(name)
     try {
@@ -39,7 +49,10 @@ export class Disk {
     }
   }
 
-  /** As `erase`, for a copy that this tab need not have open. It creates none. */
+  /**
+   * Erases the local copy with the database name `name`, unless `check` throws. This tab need not
+   * have the copy open. Does nothing if the copy does not exist.
+   */
   static async eraseNamed(name, check) {
     const database = await Database.openExisting(name)
     if (!database) return
@@ -50,7 +63,7 @@ export class Disk {
     try {
       await disk.erase(check)
     } catch (error) {
-      // Another tab that signs out has erased it first.
+      // `Closed` means that another tab erased the copy first, for example while signing out.
       if (error.code !== 'Closed') throw error
     } finally {
       disk.close()
@@ -68,15 +81,18 @@ export class Disk {
     this.#channel.onmessage = ({ data: keys }) => this.refresh(keys).catch(() => {})
   }
 
-  /** For reads, which need no step. */
+  /** The `Database`, for reads outside a step. Throws if the local copy is closed. */
   get database() {
     this.closed.throwIfAborted()
     return this.#database
   }
 
   /**
-   * Calls `work` with a `Step` and stores it, after this tab's earlier ones. It may be called
-   * again. A power cut may undo a 'relaxed' step, but none before a 'strict' one.
+   * Calls `work` with a new `Step`, commits the step's changes atomically, and returns the result
+   * of `work`. The writes of this tab run one at a time. `work` is called again if another tab
+   * commits first.
+   *
+   * A power failure may undo a `'relaxed'` step, but not a `'strict'` step or any step before it.
    */
   write(work, durability = 'strict') {
     return this.#exclusively(async (isStolen) => {
@@ -85,11 +101,12 @@ export class Disk {
         const result = await work(step)
         step.state.revision++
 
-        // Before the commit, which this tab may not outlive. The others wait for the lock.
+        // Notify other tabs before the commit, because this tab may be closed during it. They wait
+        // for the lock before they read.
         const keys = [...step.changed]
         this.#channel.postMessage(keys)
         if (!(await this.#database.commit(step.state, step.pending, durability))) continue
-        // A tab that has stolen the lock meanwhile may have read too early.
+        // Notify again, because a tab that stole the lock may have read before the commit.
         if (isStolen()) this.#channel.postMessage(keys)
         if (!step.state.isErased) this.#show(step.state, keys)
         return result
@@ -97,14 +114,20 @@ export class Disk {
     })
   }
 
-  /** Calls `read` with a Set, to which the key of each item is added that changes until it ends. */
+  /**
+   * Calls `read` with a Set, and returns its result. Until `read` finishes, the sort key of every
+   * item that changes is added to the Set.
+   */
   notingChanges(read) {
     const changed = new Set()
     this.#changeSets.add(changed)
     return read(changed).finally(() => this.#changeSets.delete(changed))
   }
 
-  /** Returns the state after all steps that have begun. */
+  /**
+   * Waits for the steps in progress, reloads the state, notifies listeners of `changedKeys`, and
+   * returns the state.
+   */
   refresh(changedKeys = []) {
     return this.#exclusively(async () => {
       this.#show(await this.#readState(), changedKeys)
@@ -112,7 +135,10 @@ export class Disk {
     })
   }
 
-  /** Erases everything unless `check` throws, and returns the last state. */
+  /**
+   * Deletes the local copy and closes it, unless `check` throws for the current state. Returns the
+   * last state before the deletion.
+   */
   async erase(check) {
     let last
     try {
@@ -122,7 +148,8 @@ export class Disk {
         step.state = { revision: last.revision, isErased: true }
       })
     } catch (error) {
-      // Deleting the database needs no room, and no other tab can have stored an edit meanwhile.
+      // Continue on a full device: deleting the database needs no space, and no other tab can have
+      // stored an edit since the check.
       if (error.code !== 'DeviceFull') throw error
     }
 
@@ -131,7 +158,10 @@ export class Disk {
     return last
   }
 
-  /** The steps that were asked for before are still made. */
+  /**
+   * Closes the local copy in this tab, so that later calls throw `reason`. Steps that were
+   * requested earlier still run.
+   */
   close(reason) {
     if (this.closed.aborted) return
     this.#closing.abort(reason ?? closedError())
@@ -145,7 +175,7 @@ export class Disk {
   #show(state, changedKeys) {
     this.state = state
     for (const changed of this.#changeSets) changedKeys.forEach((key) => changed.add(key))
-    // A listener could not read the items of a closed copy.
+    // Report no keys after closing, because a listener could not read these items.
     this.onChange?.(this.closed.aborted ? [] : changedKeys)
     this.condition.notify()
   }

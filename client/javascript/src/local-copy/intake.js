@@ -1,7 +1,8 @@
-// Stores the changes of one watch, in short steps.
+// Applies the changes from one watch to the local copy, in short steps.
 //
-// An event does not tell whether it is from before or after the batch in flight. So that batch's
-// items are skipped. Once its outcome is known, the sender rewinds the cursor and ends the watch.
+// An event does not show whether it happened before or after the batch in flight, so events for
+// that batch's items are skipped. Once the batch's outcome is known, the sender rewinds the cursor
+// and restarts the watch.
 
 import { CLOCK_SKEW_MAX_MS } from '../limits.js'
 import { keysOf, noticeRestore } from './batches.js'
@@ -13,14 +14,14 @@ import { accountFor, receiptOf, RECEIPTS } from './receipt.js'
 import { ABSENT, etagOf, remoteItemOf } from './record.js'
 
 export class Intake {
-  /** Whether the copy has all that the store had when the watch began. */
+  /** Whether the local copy has received everything that the server had when the watch began. */
   isReady = false
   #session
   #disk
   #merge
   #signal
 
-  /** It stores nothing once `signal` is aborted. */
+  /** Creates the intake for one watch. It stores nothing after `signal` is aborted. */
   constructor(session, merge, signal) {
     this.#session = session
     this.#disk = session.disk
@@ -45,7 +46,10 @@ export class Intake {
     }
   }
 
-  /** Finishes a reset, also one that was interrupted. */
+  /**
+   * Clears the base (the last known server version) of every record, as a watch's `reset` requires.
+   * Works in several steps, and resumes if it was interrupted. Does nothing if no reset is pending.
+   */
   async forgetBases() {
     while (this.#disk.state.forgettingAfter !== undefined) {
       await this.#write(async (step) => {
@@ -69,7 +73,7 @@ export class Intake {
       state.forgettingAfter = ''
       state.receiptEtag = ABSENT
       if (state.batch) state.batch.hasSkipped = true
-      // The store may have lost the edits that this receipt counts as sent.
+      // The server may have lost edits that the predecessor's receipt counts as sent.
       if (reason === 'lost') state.predecessor = undefined
     })
     this.#session.report()
@@ -93,7 +97,8 @@ export class Intake {
   }
 
   async #becomeReady({ cursor }) {
-    // An expiry fails a condition at once, but may be reported late.
+    // An expired value fails a condition at once, but the watch may report the expiry late. So
+    // treat contended items that are about to expire as deleted.
     const soon = (this.#session.caller.now().getTime() + CLOCK_SKEW_MAX_MS) / 1000
     const records = await this.#disk.database.records([...this.#disk.state.contended])
     const expired = records.filter(({ baseExpires }) => baseExpires.some((at) => at && at < soon))
@@ -109,7 +114,10 @@ export class Intake {
     this.isReady = this.#session.isFollowing = true
   }
 
-  /** Merges the conflicts that arrived while the copy was synced without a working `merge`. */
+  /**
+   * Merges the conflicts that were stored while the local copy was synced without a working `merge`
+   * function.
+   */
   async #mergeBacklog() {
     const keys = await this.#disk.database.unmergedKeys()
     while (keys.length) {
@@ -120,7 +128,11 @@ export class Intake {
     this.#session.hasMergedBacklog = true
   }
 
-  /** Takes in a Map of some or all of the items that the watch has reported up to `cursor`. */
+  /**
+   * Merges and stores `items`, a Map from sort keys to the items that the watch reported up to
+   * `cursor`. An undefined item is a deletion. `isAll` means that no other changes up to `cursor`
+   * remain to be stored, so the saved cursor advances.
+   */
   async #receive(items, cursor, { isAll = false } = {}) {
     if (!items.size && !isAll) return
     const receipts = [...items].filter(([key]) => key.startsWith(RECEIPTS))
@@ -135,7 +147,11 @@ export class Intake {
     })
   }
 
-  /** Stores a Map of remote items in as many steps as `merge` needs. `endStep` is part of each. */
+  /**
+   * Stores a Map of remote items. Items in conflict are stored in a later step, after `merge` has
+   * run for them. `endStep` is called at the end of each step, with the step and whether it is the
+   * last.
+   */
   async #mergeAndStore(items, endStep) {
     const merges = new Merges(this.#session.partition.key, this.#merge)
     let keys = [...items.keys()]

@@ -1,12 +1,15 @@
-// Ranges of sort keys in the store's order, which is that of their UTF-8.
+// Ranges of sort keys in the server's order, which compares their UTF-8 bytes.
 
 import { utf8 } from '../encoding.js'
 
-/** The keys from the bytes `low` up to, and without, the bytes `high`. */
+/** A range of sort keys from `low` (inclusive) to `high` (exclusive), both given as bytes. */
 export class KeyRange {
-  /** Takes the bounds of a listing: `start` is its first key, also in reverse. */
+  /**
+   * Creates a range from the options of a listing. `start` is inclusive and `end` is exclusive.
+   * With `reverse`, `start` is the upper bound.
+   */
   static of({ prefix = '', start, end, reverse = false } = {}) {
-    // No UTF-8 has the byte 0xff.
+    // UTF-8 never contains the byte 0xff, so this bound is above every key with the prefix.
     let range = new KeyRange(utf8(prefix), Uint8Array.of(...utf8(prefix), 0xff), reverse)
     if (start !== undefined) range = reverse ? range.upto(start) : range.#from(utf8(start))
     if (end !== undefined) range = reverse ? range.#from(successor(end)) : range.#below(utf8(end))
@@ -19,12 +22,12 @@ export class KeyRange {
     this.reverse = reverse
   }
 
-  /** The part that follows `key` in the range's direction. */
+  /** Returns the part of the range that comes after `key` in the range's direction. */
   after(key) {
     return this.reverse ? this.#below(utf8(key)) : this.#from(successor(key))
   }
 
-  /** The part that is not higher than `key`. */
+  /** Returns the part of the range whose keys are less than or equal to `key`. */
   upto(key) {
     return this.#below(successor(key))
   }

@@ -1,29 +1,38 @@
-// Which tab syncs a copy: among those of the highest rank, the one that was opened or shown last.
-// The others wait in line for a Web Lock. A frozen tab keeps its locks, so they also ping the
-// leader, and take over if it is silent.
+// Elects the leader, the one tab that syncs a local copy. Among the tabs with the highest rank, the
+// tab that was opened or shown last leads. The other tabs queue for a Web Lock. A frozen tab keeps
+// its locks, so they also ping the leader, and take over if it does not respond.
 
 import { ACCESS_CHECK_INTERVAL_MS, LEADER_PING_MS } from './limits.js'
 
-/** How much of the leader's work a tab can do with its credentials and its `merge`. */
+/**
+ * The ranks of tabs in the leader election. A tab's rank says how much of the syncing it can do
+ * with its credentials and its `merge` function. A higher rank takes over from a lower rank.
+ */
 export const RANK = { cannotRead: 0, cannotWrite: 1, cannotMerge: 2, full: 3 }
 
-/** The `report` while a new leader connects. */
+/** The sync status that a new leader reports while it connects. */
 const CONNECTING = { live: false, offline: false, error: undefined, failedSyncs: undefined }
 
 export class Leadership {
   /**
-   * How the leader's syncing goes, and its `rank`. It is kept off the disk, which may be full. The
-   * calls of `sync` up to the number `failedSyncs.asked` end with `failedSyncs.error`.
+   * The leader tab's sync status and `rank`. It is broadcast to the other tabs instead of being
+   * stored, because the disk may be full. Calls of `sync` with a number up to `failedSyncs.asked`
+   * fail with `failedSyncs.error`.
    */
   report = CONNECTING
-  /** This tab's. It falls only while the tab leads, because only then are its credentials used. */
+  /**
+   * This tab's `RANK`. It decreases only while the tab is the leader, because only then are its
+   * credentials used to sync.
+   */
   rank
   #syncer
   #name
   #closed
   #onReport
   #channel
-  /** Ends this tab's time as the leader, or its wait for that. */
+  /**
+   * Aborting this controller ends this tab's term as the leader, or its wait to become the leader.
+   */
   #term = new AbortController()
   #isLeading = false
   #steals = true
@@ -38,13 +47,14 @@ export class Leadership {
     this.#channel = new BroadcastChannel(this.#name)
     this.#channel.onmessage = ({ data }) => this.#hear(data)
 
-    // A connection may be dead after any of these, and a hidden tab's timers are slow.
+    // After any of these events a connection may be dead, and a hidden tab's timers are slow to
+    // notice.
     const on = (target, type, listener) =>
       target?.addEventListener(type, listener, { signal: closed })
     on(globalThis, 'online', () => this.#onNetworkChange())
     on(globalThis, 'offline', () => this.#onNetworkChange())
     on(globalThis.document, 'visibilitychange', () => document.hidden || this.#onShown())
-    // Otherwise a frozen tab would keep some of the site's few connections.
+    // Step down, because a frozen tab would keep using some of the site's few connections.
     on(globalThis.document, 'freeze', () => this.#term.abort())
 
     const pings = setInterval(() => this.#ping(), LEADER_PING_MS)
@@ -81,7 +91,10 @@ export class Leadership {
     }
   }
 
-  /** Gives the credentials of a tab that does not lead a new chance. */
+  /**
+   * Resets a non-leader tab's rank to its best rank, so that its credentials are tried again. Takes
+   * over if the tab then outranks the leader.
+   */
   restoreRank() {
     if (this.#isLeading) return
     this.rank = this.#syncer.bestRank
@@ -97,9 +110,14 @@ export class Leadership {
     if (this.#syncer.bestRank >= this.report.rank) this.#takeOver()
   }
 
-  /** It asks without leading, so a tab whose sign-in has ended interrupts no other. */
+  /**
+   * Tests this tab's credentials with a read, if the tab could outrank the leader, and restores its
+   * rank if the read succeeds. The test runs without taking over, so a tab whose user is signed out
+   * does not interrupt the leader.
+   */
   async #checkAccess() {
-    // A read says nothing about writes, so it is no reason to interrupt a leader whose writes pass.
+    // A successful read does not prove write access, so do not interrupt a leader whose writes
+    // succeed.
     if (this.rank === RANK.cannotWrite && !this.#syncer.hasBlockedItems) return
 
     const mayDoBetter = !this.#isLeading && this.#syncer.bestRank > this.report.rank

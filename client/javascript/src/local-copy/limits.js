@@ -1,110 +1,179 @@
-// The bounds of a local copy. Those of receipts and turns must equal Python's.
+// The limits of a local copy. The limits for receipts and turns must match the Python client's.
 
-// --- The disk
+// --- Local storage
 
-/** What one step of a long task handles. A local call waits for one such step. */
+/**
+ * The maximum number of items and bytes that a long task handles in one step (one IndexedDB
+ * commit). An application's call has to wait for one such step.
+ */
 export const STEP_MAX = { items: 100, bytes: 1 << 20 }
-/** Fewer keys are read one by one: trying their range first would cost more than it can save. */
+/**
+ * The minimum number of keys for which a single range read from IndexedDB is tried. Fewer keys are
+ * read individually, because the attempt would cost more than it can save.
+ */
 export const RANGE_READ_KEYS_MIN = 16
 /**
- * How long a tab waits for another's step. Then it goes ahead, and one of the two steps is
- * repeated.
+ * How long a tab waits for the write lock while another tab holds it. The tab then steals the lock,
+ * and whichever tab commits second repeats its step.
  */
 export const STEP_WAIT_MAX_MS = 1_000
 /**
- * How a dropped connection to IndexedDB is opened again. Safari may never answer a request to open,
- * so each has a timeout. After `attempts` failures in a visible page, the copy closes with
- * `StorageUnavailable`. A hidden page keeps trying, with `hiddenPauseMs` between attempts.
+ * The limits for reopening a dropped IndexedDB connection. Safari may never answer an open request,
+ * so each attempt has a timeout. After `attempts` failures in a visible page, the local copy closes
+ * with `StorageUnavailable`. A hidden page keeps trying, with `hiddenPauseMs` between attempts.
  */
 export const RECONNECTION = { timeoutMs: 10_000, attempts: 6, hiddenPauseMs: 2_000 }
-/** On how many connections a transaction is tried. After that, the call fails with its error. */
+/**
+ * How many times an IndexedDB transaction is tried if its connection fails, each time on a new
+ * connection. After that, the call fails.
+ */
 export const TRANSACTION_ATTEMPTS_MAX = 4
 /**
- * For how many instances the state records the last commit. If so many others commit while a tab
- * reconnects, that tab cannot learn the outcome of its commit, and closes with `StorageUnavailable`.
+ * The number of `Database` objects whose last commit is recorded in the state. If this many others
+ * commit while a tab reconnects, that tab cannot learn the outcome of its commit, and closes with
+ * `StorageUnavailable`.
  */
 export const WRITERS_MAX = 16
-/** How often tabs ping the one that syncs. They take over if a ping is unanswered at the next. */
+/**
+ * The interval at which other tabs ping the leader tab. A tab takes over if its ping is still
+ * unanswered when the next is due.
+ */
 export const LEADER_PING_MS = 1_500
-/** How often a tab that has lost the lead because of its credentials tries them again. */
+/**
+ * The interval at which a tab that lost the leadership because of its credentials tests them again.
+ */
 export const ACCESS_CHECK_INTERVAL_MS = 15_000
 
 // --- Receiving
 
 /**
- * How many copies of a bucket catch up at a time, and how many of the site's slots an own or a
- * shared watch may use. With HTTP/1.1 that leaves a connection for writes, and a slot for the
- * application.
+ * The connection limits for each HTTP version. `turns` is how many local copies of a bucket may
+ * catch up at a time. `slots` is how many of the site's slots for open watches may be used by
+ * watches of a single copy (`own`), and by the shared watch of idle copies (`shared`). With
+ * HTTP/1.1, this leaves one connection for writes and one slot for the application.
  */
 export const CONNECTIONS_MAX = {
   http1: { turns: 2, slots: { own: 1, shared: 3 } },
   http2: { turns: 8, slots: { own: 8, shared: 64 } },
 }
-/** After this long, a copy that is still catching up makes way for those in line. */
+/** How long a local copy may catch up before it must yield its connection to queued copies. */
 export const CATCH_UP_TURN_MS = 5_000
-/** After this long without a change, a copy closes its own watch and joins the shared stream. */
+/**
+ * After this long without a change, a local copy closes its own watch, and joins the watch that all
+ * idle copies of the bucket share.
+ */
 export const QUIET_BEFORE_IDLE_MS = 5_000
-/** How often an idle copy renews its cursor, so that it does not expire. */
+/**
+ * The interval at which an idle local copy refreshes its watch cursor, so that the cursor does not
+ * expire.
+ */
 export const IDLE_MAX_MS = 3_600_000
-/** The most that a node accepts. Further copies share a second stream. */
+/**
+ * The maximum number of partitions that a node accepts in one watch. Further idle copies share an
+ * additional watch.
+ */
 export const WATCH_PARTITIONS_MAX = 64
-/** The pause before a shared stream connects, in which more copies can join it. */
+/** The delay before the shared watch of idle copies connects, so that more copies can join it. */
 export const REGROUP_DELAY_MS = 250
-/** How often a shared stream without a slot asks for changes. */
+/**
+ * The interval at which the shared watch of idle copies polls for changes if it got no slot to stay
+ * open.
+ */
 export const POLL_DELAY_MS = 2_000
 /**
- * If a watch has had no answer for this long, `status` says `offline`. The watch goes on waiting.
+ * If the server has not responded to a new watch for this long, `status.offline` becomes true. The
+ * watch keeps waiting.
  */
 export const SILENCE_UNTIL_OFFLINE_MS = 10_000
-/** The same for the watch of idle copies, on which a node sends a comment every 15 s. */
+/**
+ * If the shared watch of idle copies receives nothing for this long, it is treated as failed. A
+ * node sends a keep-alive comment every 15 s.
+ */
 export const IDLE_SILENCE_MAX_MS = 20_000
 /**
- * A copy is not `live` once it has been catching up, merging or overtaken for this long. A user
- * would notice by then.
+ * `status.live` becomes false once a local copy has been catching up, merging or losing to
+ * concurrent writes for this long. A user would notice the lag by then.
  */
 export const LAG_MAX_MS = 3_000
-/** A listing of at most so many items is not worth the request for its total. */
+/**
+ * The total for `status.progress` is requested only after more than this many items have been
+ * received. For a shorter listing, the extra request is not worthwhile.
+ */
 export const SHORT_LISTING_ITEMS = 500
-/** The bound of the random pause after a failure doubles from `base` up to `longest`. */
+/**
+ * The backoff after a sync failure. The delay is random, and its upper bound doubles from `base` up
+ * to `longest`.
+ */
 export const BACKOFF_MS = { base: 250, longest: 15_000 }
 
 // --- Sending
 
-/** The items of one batch, which one step prepares, and the length of their values in base64. */
+/**
+ * The maximum number of items in one batch of edits, and the maximum total length of their values
+ * in base64. A batch is prepared in a single step.
+ */
 export const BATCH_MAX = { items: 200, bytes: 256 << 10 }
-/** A larger item is sent alone, because a proxy may refuse it. */
+/**
+ * An item whose values are longer than this in base64 is sent in a batch of its own, because a
+ * proxy may reject it.
+ */
 export const LARGE_ITEM_BYTES = 64 << 10
-/** If its request breaks off so often while the next small one passes, it is `Undeliverable`. */
+/**
+ * A large item is reported as `Undeliverable` after its upload has been interrupted this many times
+ * while the small request that followed succeeded.
+ */
 export const BROKEN_UPLOADS_MAX = 2
-/** The pause after a batch, in which keystrokes gather for the next. */
+/**
+ * The delay after sending a batch, so that rapid edits such as keystrokes are combined in the next
+ * batch.
+ */
 export const BATCH_DELAY_MS = 200
 /**
- * No batch is applied later than this: a call lasts at most ten minutes, and its id twenty more.
+ * The longest time after which the server can still apply a batch. A call lasts at most ten
+ * minutes, and its idempotency key is valid for twenty more.
  */
 export const BATCH_LIFE_MS = 1_800_000
-/** The pauses before refused items are sent again double from `first` up to `longest`. */
+/**
+ * The delay before rejected items are sent again, for temporary (`passing`) and for permanent
+ * (`lasting`) errors. It doubles from `first` up to `longest`.
+ */
 export const REFUSAL_BACKOFF_MS = {
   passing: { first: 5_000, longest: 60_000 },
   lasting: { first: 600_000, longest: 600_000 },
 }
 /**
- * A device that is overtaken on an item so often in a row asks for a turn, or reports `Contended`.
+ * How many times in a row a device's write of an item must lose to a concurrent write before the
+ * device asks other devices to hold back (`toAsk`), and before it reports `Contended` (`toReport`).
  */
 export const LOSSES = { toAsk: 2, toReport: 4 }
-/** A turn lasts as long as `rounds` of the device's batches, within these bounds. It needs two. */
+/**
+ * The length of a turn, during which other devices hold back their writes of a contended item. It
+ * is `rounds` times the interval between the requesting device's batches, clamped to these bounds.
+ * The device needs two batches to write the item.
+ */
 export const TURN = { rounds: 4, shortestMs: 2_000, longestMs: 30_000 }
 
 // --- Receipts
 
-/** The lengths of a receipt's lists. receipt.js says what a full one means. */
+/** The maximum lengths of the lists in a receipt. See receipt.js for what a full list means. */
 export const RECEIPT_MAX = { instances: 32, left: 5, wants: 16 }
 /**
- * A receipt is padded to a multiple of this, so that it seldom needs more room in a full account.
+ * A receipt is padded to a multiple of this size, so that it rarely grows. A receipt that grows is
+ * rejected if the storage quota is used up.
  */
 export const RECEIPT_BLOCK_BYTES = 128
-/** For how many instances an unsent item remembers its value: the first ones, and the last. */
+/**
+ * The maximum number of instances (opened `LocalCopy` objects) whose last edit an unsent item
+ * remembers. The earliest instances and the latest instance are kept.
+ */
 export const ITEM_EDITS_MAX = 8
-/** No younger receipt is removed. It is far more than `BATCH_LIFE_MS`. */
+/**
+ * The minimum `unusedFor` of `removeReceipts`. It is much longer than `BATCH_LIFE_MS`, so no batch
+ * can still be applied when its receipt is removed.
+ */
 export const RECEIPT_UNUSED_MIN_SECONDS = 86_400
-/** How long `erase` tries to delete the device's receipt. Otherwise that small item stays. */
+/**
+ * How long `erase` tries to delete the device's receipt from the server. If it fails, that small
+ * item remains.
+ */
 export const FAREWELL_TIMEOUT_MS = 3_000

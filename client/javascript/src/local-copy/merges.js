@@ -1,11 +1,15 @@
-// The application's `merge` may be slow, so it never runs within a step. A step asks for results,
-// and leaves out the items whose results are missing. They are computed before the next step.
+// Runs the application's `merge` function outside of steps, because it may be slow. A step asks for
+// merge results, and skips the items whose results are missing. These results are then computed
+// before the next step.
 
 import { Content } from '../values.js'
 import { same, valuesOf } from './record.js'
 
 export class Merges {
-  /** By sort key, the record and the sides that `run` has to merge. */
+  /**
+   * The merges that `run` still has to compute. Maps each sort key to its record and its `sides`:
+   * the base, local and remote values.
+   */
   missing = new Map()
   #results = new Map()
   #partitionKey
@@ -16,13 +20,18 @@ export class Merges {
     this.#merge = merge
   }
 
-  /** The merged values. Undefined if `merge` has failed, or if they are missing. */
+  /**
+   * Returns the merged values for `sides`, which are an item's base, local and remote values.
+   * Returns undefined if `merge` has failed, or if the result has not been computed yet. In the
+   * latter case, adds the item to `missing`.
+   */
   resultFor(record, sides) {
     const hasSiblings = sides.some((side) => side.length > 1)
     const plain = !hasSiblings && withoutConflict(...sides)
     if (plain) return plain
 
-    // The user may have edited the item while `merge` ran.
+    // Use a result only if its inputs still match, because the user may have edited the item while
+    // `merge` ran.
     const known = this.#results.get(record.key)
     if (known?.sides.every((side, at) => same(side, sides[at]))) return known.values
     this.missing.set(record.key, { record, sides })
@@ -58,7 +67,10 @@ export class Merges {
     return values
   }
 
-  /** `base` is undefined if it is unknown. */
+  /**
+   * Calls the application's `merge` function, and returns the resulting list of values. `base` is
+   * undefined if the base is unknown.
+   */
   async #call(key, base, local, remote) {
     const contentOf = (v) => new Content(this.#partitionKey, { sk: key, v })
     const mergeBase = Object.assign(contentOf(base ?? []), { isUnknown: !base })
@@ -66,7 +78,11 @@ export class Merges {
   }
 }
 
-/** Equal edits are a conflict too: two devices that each add 1 have made two edits. */
+/**
+ * Returns the merged values if at most one side has changed since `base`, or if both sides deleted
+ * the item. Otherwise returns undefined. Equal edits count as a conflict, because two devices that
+ * each add 1 have made two edits.
+ */
 function withoutConflict(base, local, remote) {
   if (same(local, base)) return remote
   const isDeletedByBoth = !local.length && !remote.length

@@ -1,5 +1,6 @@
-// How the copies of a bucket share a browser's connections, of which HTTP/1.1 gives all tabs of a
-// site six. A watch that catches up takes a turn. One that stays open after that needs a slot.
+// Shares a browser's connections among the local copies of a bucket. With HTTP/1.1, all tabs of a
+// site have only six connections together. A watch needs a "turn" while it catches up, and a "slot"
+// to stay open afterwards. Both are limited by `CONNECTIONS_MAX`.
 
 import { inAnswer } from '../call.js'
 import { isTransient, Unavailable } from '../errors.js'
@@ -15,10 +16,16 @@ const networks = new WeakMap()
 export class Network {
   sharedStream = new SharedStream(this)
   #caller
-  /** The watches that have a turn, followed by those that wait for one. */
+  /**
+   * The queue of watches that need to catch up. The first entries have a turn and may connect, and
+   * the rest are waiting.
+   */
   #line = []
   #lineMoved = new Condition()
-  /** The endpoints that answered a probe right after a watch had failed there. */
+  /**
+   * The origins that answered a probe right after a request to them had failed, which suggests a
+   * missing CORS rule.
+   */
   #suspected = new Set()
 
   static of(caller) {
@@ -30,7 +37,10 @@ export class Network {
     this.#caller = caller
   }
 
-  /** The changes of one connection. It always ends with an error. */
+  /**
+   * Opens one watch connection for `partitions`, and yields its changes. Does not reconnect, and
+   * always ends by throwing.
+   */
   async *watch(partitions, cursor, signal, onBytes) {
     const call = { ...watchCall({ partitions }, cursor, true, signal), needsNoSlot: true, onBytes }
     const exchange = await this.diagnosed(this.#caller.openStream(call))
@@ -45,7 +55,10 @@ export class Network {
     }
   }
 
-  /** Waits for a turn to catch up, and returns the function that ends it. So does `signal`. */
+  /**
+   * Waits until a watch may use a connection to catch up, and returns a function that ends this
+   * turn. Aborting `signal` also ends the turn.
+   */
   async takeTurn(signal) {
     const turn = { failure: undefined }
     const end = () => {
@@ -70,7 +83,10 @@ export class Network {
     return this.#line.length > this.#limits().turns
   }
 
-  /** Whether a watch of this kind, 'own' or 'shared', may stay open until `signal` is aborted. */
+  /**
+   * Tries to reserve a connection slot for a watch of this `kind` (`'own'` or `'shared'`) until
+   * `signal` is aborted. Returns whether it got a slot, and may therefore stay open.
+   */
   async reserveSlot(kind, signal) {
     const release = await tryReserveSlot(this.#caller.endpoint, this.#limits().slots[kind])
     if (!release) return false
@@ -80,7 +96,9 @@ export class Network {
   }
 
   /**
-   * The result of a request. If no node answers it, the error tells as much as can be found out.
+   * Returns the result of the promise `request`. If no node responded, checks whether a missing
+   * CORS rule is the cause, fails the watches that are queued for a turn, and throws the most
+   * specific error.
    */
   async diagnosed(request) {
     try {
@@ -91,7 +109,7 @@ export class Network {
       const isUnanswered = isTransient(cause) && !cause.status && !cause.code
       if (!isUnanswered) throw cause
 
-      // The copies in line need not find that out one by one.
+      // Fail the queued copies too, so that they need not discover the outage one by one.
       const error = (await this.#corsError(cause)) ?? cause
       for (const turn of this.#line) turn.failure = error
       this.#lineMoved.notify()
@@ -100,8 +118,12 @@ export class Network {
   }
 
   /**
-   * A script sees the same error without a network, from a proxy's error page, and without a CORS
-   * rule. A node answers `HEAD /` to any site. Once proves nothing: it may just have returned.
+   * Returns a `CorsBlocked` error if a missing CORS rule probably caused the failure `cause`, and
+   * otherwise undefined.
+   *
+   * A script sees the same error for a network failure, a proxy's error page and a missing CORS
+   * rule. So this probes `HEAD /`, which a node allows for any site. The probe must succeed after
+   * two failures in a row, because the first time the node may just have come back.
    */
   async #corsError(cause) {
     const { origin } = this.#caller.endpoint
@@ -124,7 +146,11 @@ export class Network {
     return new Unavailable(message, { code: 'CorsBlocked', cause })
   }
 
-  /** A browser names the protocol only of its own origin, and of one that allows timing. */
+  /**
+   * Returns the connection limits for the endpoint's HTTP version. Assumes HTTP/1.1 if the version
+   * is unknown: a browser reveals it only for the page's own origin, and for origins that allow
+   * resource timing.
+   */
   #limits() {
     const url = `${this.#caller.endpoint.origin}/`
     const isMultiplexed = performance.getEntries()

@@ -1,5 +1,5 @@
-// One connection on which a copy fetches its changes. It reads one step ahead, and frees the
-// connection by itself, however long the copy's disk or `merge` take.
+// A watch connection that fetches the changes of a single local copy. It buffers up to one step's
+// worth of changes, and releases the connection by itself, however slow the disk or `merge` is.
 
 import { Condition } from './condition.js'
 import { CATCH_UP_TURN_MS, QUIET_BEFORE_IDLE_MS, STEP_MAX } from './limits.js'
@@ -17,7 +17,10 @@ export class OwnWatch {
   #hasSlot = false
   #quietTimer
 
-  /** The caller has a turn of the network, which the watch ends. */
+  /**
+   * Creates an unopened watch. The caller must have a turn from `Network.takeTurn`, which the watch
+   * ends by calling `endTurn`.
+   */
   constructor(network, endTurn, signal) {
     this.#network = network
     this.#endTurn = endTurn
@@ -25,7 +28,10 @@ export class OwnWatch {
     signal.addEventListener('abort', () => this.#close())
   }
 
-  /** Arrays of changes. They end when the partition is quiet, or others need the connection. */
+  /**
+   * Opens the watch, and yields its changes in arrays. Ends when the partition has been quiet for a
+   * while, or when the connection is needed for other local copies.
+   */
   async *changes(partitionKey, cursor) {
     this.#signal.throwIfAborted()
     this.#listen(partitionKey, cursor).then(() => this.#close(), (error) => this.#close(error))
@@ -60,7 +66,7 @@ export class OwnWatch {
       }
       if (this.#hasSlot && change.kind !== 'cursor') this.#closeWhenQuiet()
 
-      // A turn ends only at a new cursor, so that each makes progress.
+      // End a turn only after the cursor has advanced, so that every turn makes progress.
       turnEnd ??= performance.now() + CATCH_UP_TURN_MS
       const isTurnOver = change.cursor !== cursor && performance.now() > turnEnd
       if (isTurnOver && this.#isInTheWay()) return

@@ -1,19 +1,21 @@
-// Chooses the items of each batch, so that one that cannot pass holds up no other.
+// Chooses the items of each batch, so that an item that the server rejects does not block the
+// others.
 
 import { keysOf } from './batches.js'
 import { BATCH_MAX } from './limits.js'
 import { sizeOf, without } from './record.js'
 
 /**
- * Ordinary items go oldest first. They alternate with suspects: parts of failed batches, and large
- * items. Its memory need not last.
+ * Chooses the items of each batch. Batches of ordinary items, oldest first, alternate with batches
+ * of "suspects": large items, and parts of batches that failed. The planner's state is kept only in
+ * memory, because losing it is harmless.
  */
 export class Planner {
-  /** Groups of sort keys. */
+  /** The parts of failed batches that remain to be sent, each as an array of sort keys. */
   #suspects = []
   #isTurnOfSuspects = false
 
-  /** The records of the next batch, without the keys in `held`. */
+  /** Returns the records to send in the next batch, excluding the sort keys in `held`. */
   async choose(step, held) {
     const excluded = new Set([...held, ...step.state.blocked, ...this.#suspects.flat()])
     const ordinary = await oldest(step, 'small', BATCH_MAX.items, excluded)
@@ -32,7 +34,10 @@ export class Planner {
     )
   }
 
-  /** Has the items of a failed batch sent in two parts, first those that need least room. */
+  /**
+   * Splits the records of a failed batch into two groups that are sent separately, to isolate the
+   * item that caused the failure. The items that need the least additional storage are sent first.
+   */
   split(records) {
     const keys = keysOf([...records].sort((a, b) => a.growth - b.growth))
     const shrinking = records.filter(({ growth }) => growth <= 0).length
@@ -40,10 +45,15 @@ export class Planner {
     this.#suspects.unshift(keys.slice(0, middle), keys.slice(middle))
   }
 
-  /** Gives up the suspects that cannot fit into a quota which has no room for `refused`. */
+  /**
+   * Removes from the parts of failed batches the items that need at least as much additional
+   * storage as the record `refused`, which has exceeded a quota. Returns their sort keys, so that
+   * they can be marked as rejected without being sent.
+   */
   async takeLarger(step, refused) {
     const cannotFit = (record) => {
-      // A new item may have met a limit on the number of items, which an existing one does not.
+      // A new item may have hit a limit on the number of items, which does not affect existing
+      // items.
       const isComparable = refused.base.length || !record.base.length
       return record.isSendable && isComparable && record.growth >= refused.growth
     }

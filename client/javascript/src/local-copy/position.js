@@ -1,37 +1,58 @@
-// Where a copy stands in the store's history. It has all changes up to its cursor, and some beyond.
-// Each watch has the store check that it lacks none.
+// The position of a local copy in the server's history. The copy has all changes up to its cursor,
+// and possibly some later changes. Each watch asks the server to check that it has not lost any of
+// them.
 
 export function newPosition(cursor) {
   return {
     cursor,
-    /** The cursor when the last batch was prepared. */
+    /** The value of `cursor` when the last batch of edits was prepared. */
     beforeBatch: undefined,
-    /** The last event id, also if only some of the items before it are stored. */
+    /** The newest event id received, even if only some of the items before it have been stored. */
     newest: undefined,
-    /** They cover the rest: own writes, and what was received before the cursor was set back. */
+    /**
+     * History stamps for the changes that `cursor` and `newest` do not cover: this device's own
+     * writes, and changes that were received before the cursor was rewound.
+     */
     stamps: [],
   }
 }
 
-/** A watch resumes from its first part, and checks all. */
+/**
+ * Returns the event id for opening a watch: the cursor, the newest event id and the history stamps,
+ * joined by dots. The server resumes from the first part, and checks that its history contains all
+ * parts. Returns undefined if there is no cursor.
+ */
 export function eventIdOf({ cursor, newest, stamps }) {
   const parts = new Set([cursor, newest, ...stamps])
   return cursor && [...parts].filter(Boolean).join('.')
 }
 
-/** Some of the items that came before this id are being stored. */
+/**
+ * Records `eventId` as the newest id received, without advancing the cursor. Called when some of
+ * the items before that id are stored.
+ */
 export function see(position, eventId) {
   if (eventId !== eventIdOf(position)) position.newest = eventId
 }
 
-/** All of them are. Until a watch sends an id, its changes have the one that it began with. */
+/**
+ * Advances the cursor to `eventId`, once all items before that id are stored. With `isReady`, also
+ * clears the history stamps.
+ *
+ * Does nothing if `eventId` is the id that the watch was opened with, which changes carry until the
+ * server sends a new id.
+ */
 export function advance(position, eventId, { isReady = false } = {}) {
   if (eventId === eventIdOf(position)) return
   position.cursor = position.newest = eventId
   if (isReady) position.stamps = []
 }
 
-/** Goes back to before the last batch. If a reset came in between, the next watch has another. */
+/**
+ * Moves the cursor back to where it was before the last batch, so that skipped changes are fetched
+ * again. If the watch was reset since then, the cursor becomes undefined, and the next watch starts
+ * with another reset.
+ */
 export function rewind(position) {
   if (position.newest) position.stamps.push(position.newest)
   position.cursor = position.newest = position.beforeBatch

@@ -1,7 +1,8 @@
-// Reads of many records. They go page by page, so that no edit waits for all of one.
+// Reads many records, one page at a time, so that an edit never has to wait for a whole read.
 //
-// A short read can thus overtake a long one. An application that draws each result would end with
-// the older value, so a read ends by fetching again what has changed since it was read.
+// A short read can therefore finish before a long read that started earlier. An application that
+// renders each result would end up showing the older value. To prevent that, a read ends by
+// fetching the records that changed meanwhile again.
 
 import { STEP_MAX } from './limits.js'
 
@@ -17,7 +18,10 @@ export function readKeys(disk, keys) {
   })
 }
 
-/** The first `limit` records of a `KeyRange` that show a value `now`. */
+/**
+ * Returns the first `limit` records of a `KeyRange` that have an unexpired value at `now`, in Unix
+ * seconds.
+ */
 export function readRange(disk, range, limit, now) {
   const exists = (record) => record.shown(now).length > 0
 

@@ -1,20 +1,21 @@
-// A device's own item in the partition. Each batch writes it, on the condition of the one before.
-// It is JSON, padded with spaces:
+// A receipt is an item in the partition that belongs to one device, and shows which of its batches
+// was applied last. Each batch overwrites the receipt, on the condition that it still has its
+// previous ETag. The value is JSON, padded with spaces:
 //
-//   batch      the id of the batch that wrote it, or '' for a cancellation
+//   batch      the id of the batch that wrote the receipt, or '' for a cancellation
 //   number     how many batches the device had prepared
-//   time       when it was written, in Unix seconds
-//   instances  the device's latest instances, each as a pair with the number of its last edit
-//   left       the lowest `since` of the items that stayed unsent; if it is full, later ones
-//              may have too
-//   wants      optional: the keys that other devices should hold back, for at most `waitMs`
+//   time       when the receipt was written, in Unix seconds
+//   instances  the device's latest instances (one per `open`), each with its last edit number
+//   left       the lowest `since` numbers of the items that stayed unsent; if the list is full,
+//              items with higher numbers may have stayed unsent too
+//   wants      optional: the keys that other devices should not write, for at most `waitMs`
 
 import { isPair } from '../arguments.js'
 import { jsonBytes, randomName, toBase64 } from '../encoding.js'
 import { RECEIPT_BLOCK_BYTES, RECEIPT_MAX } from './limits.js'
 import { same } from './record.js'
 
-/** Begins the sort keys of receipts. */
+/** The prefix of the sort keys of receipts, the items in which devices record their last batch. */
 export const RECEIPTS = '~copy/'
 
 const EMPTY = { batch: '', number: 0, time: 0, instances: [], left: [], wants: [], waitMs: 0 }
@@ -23,7 +24,10 @@ export function newReceiptKey() {
   return RECEIPTS + randomName()
 }
 
-/** Empty if the item is missing or malformed: anyone who may write the partition can change it. */
+/**
+ * Parses the receipt in `item`. Returns an empty receipt if the item is missing or malformed, which
+ * is possible because anyone with write access to the partition can change it.
+ */
 export function receiptOf(item) {
   try {
     const { batch, number, time, instances, left, wants = [], waitMs = 0 } = JSON.parse(
@@ -37,7 +41,10 @@ export function receiptOf(item) {
   }
 }
 
-/** In base64. */
+/**
+ * Encodes a receipt as JSON, pads it to a multiple of `RECEIPT_BLOCK_BYTES`, and returns it in
+ * base64.
+ */
 export function encodeReceipt(receipt) {
   const json = jsonBytes(receipt)
   const padded = new Uint8Array(Math.ceil(json.length / RECEIPT_BLOCK_BYTES) * RECEIPT_BLOCK_BYTES)
@@ -46,8 +53,13 @@ export function encodeReceipt(receipt) {
 }
 
 /**
- * Bases a record from a backup on what the receipt's writer has sent of it, or marks it in doubt.
- * `item` is the remote item. No edit after the number `lastEdit` can be from the backup.
+ * Adjusts a record that was restored from a backup, so that edits which the original device has
+ * already sent are not applied again. Returns the record with the sent values as its base, or
+ * marked `isInDoubt` if the original device's `receipt` is inconclusive, or unchanged if nothing
+ * was sent.
+ *
+ * `item` is the server's current item. Edits with a number above `lastEdit` were made after the
+ * restore.
  */
 export function accountFor(receipt, record, item, lastEdit) {
   const { left } = receipt

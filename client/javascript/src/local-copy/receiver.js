@@ -1,5 +1,6 @@
-// Keeps the copy up to date, whatever the sender is doing. Each round catches up on a watch of its
-// own, follows while there are changes, and then waits in the shared stream until there are more.
+// Keeps the local copy up to date, independently of the sender. Each iteration ("round") catches up
+// on the copy's own watch, keeps that watch open while changes arrive, and then waits on the shared
+// watch of idle copies until the partition changes again.
 
 import { ENDED_CREDENTIALS } from '../call.js'
 import { Denied, Unavailable } from '../errors.js'
@@ -13,9 +14,11 @@ import { eventIdOf } from './position.js'
 import * as remote from './remote.js'
 
 export class Receiver {
-  /** Whether it is known if the copy is from a backup. Until then, nothing is merged or sent. */
+  /**
+   * Whether the check for a restore from a backup is done. Nothing is merged or sent before that.
+   */
   hasCheckedReceipt = false
-  /** The calls of `sync` from before this round. */
+  /** The number of `sync` calls that had been made when the current watch was started. */
   asked = 0
   #session
   #merge
@@ -31,7 +34,10 @@ export class Receiver {
     session.signal.addEventListener('abort', () => this.restart())
   }
 
-  /** Whether the copy has all that the store had when this round began. */
+  /**
+   * Whether the local copy has received everything that the server had when the current watch was
+   * started.
+   */
   get isReady() {
     return !this.#round.signal.aborted && Boolean(this.#intake?.isReady)
   }
@@ -55,7 +61,10 @@ export class Receiver {
     }
   }
 
-  /** Drops the round with all that it has yet to store. The next begins at the saved cursor. */
+  /**
+   * Aborts the current watch, and discards the changes that it has not stored yet. The next watch
+   * starts at the saved cursor.
+   */
   restart() {
     this.#round.abort()
   }
@@ -63,7 +72,7 @@ export class Receiver {
   async #follow(signal) {
     const session = this.#session
     this.#report({ isReceiving: true })
-    // The step that has ended the last round may still be under way.
+    // Wait for the step that ended the previous round, which may still be in progress.
     this.asked = (await session.disk.refresh()).asked
     await this.#intake.forgetBases()
 
@@ -84,8 +93,8 @@ export class Receiver {
 
   async #backOff(error) {
     const session = this.#session
-    // A node ends a watch when its credentials end. That is no outage: the next watch renews them,
-    // or is denied.
+    // A node ends a watch when its credentials become invalid. That is not an outage: the next
+    // watch renews the credentials, or is denied.
     const hasOutlivedCredentials = error instanceof Unavailable &&
       [...ENDED_CREDENTIALS, 'AccessDenied'].includes(error.code)
     if (hasOutlivedCredentials) return backoff(1, BACKOFF_MS, session.signal)
@@ -107,7 +116,11 @@ export class Receiver {
     this.#session.report()
   }
 
-  /** Requests into a silent network take minutes to fail. */
+  /**
+   * Reports the local copy as offline if the endpoint does not respond within
+   * `SILENCE_UNTIL_OFFLINE_MS`. Without this, requests on a network that drops packets would take
+   * minutes to fail.
+   */
   #reportSilence(signal) {
     const session = this.#session
     const began = performance.now()
@@ -129,7 +142,11 @@ export class Receiver {
     condition.notify()
   }
 
-  /** Unless this ends the round, the changes that have arrived show nothing of a doubtful batch. */
+  /**
+   * Reads the device's receipt to check whether a doubtful batch (abandoned, but not cancelled) was
+   * applied after all, and restarts the watch if so. Otherwise the changes received so far cannot
+   * include such a batch, and are safe to merge.
+   */
   async #reviewDoubtful(signal) {
     if (!this.#session.disk.state.doubtful.length) return
     const { receipt, stamp } = await this.#readReceipt(signal)
@@ -156,12 +173,12 @@ export class Receiver {
       const total = await remote.countItems(session.partition, session.signal)
       await session.write(({ state }) => (state.progress &&= { ...state.progress, total }))
     } catch {
-      // The listing goes on without its total.
+      // The total is only for progress reports, so the listing continues without it.
     }
   }
 }
 
-/** Calls `task` in `ms`, unless `signal` is aborted first. */
+/** Calls `task` after `ms`, unless `signal` is aborted first. */
 function schedule(ms, signal, task) {
   pause(ms, signal).then(task, () => {})
 }

@@ -1,53 +1,83 @@
-// One item of a copy: what an edit, a change in the store and a confirmed write make of it.
+// The state of one item in a local copy, and how a local edit, a change on the server and a
+// confirmed write update that state.
 //
-// An item's values are a sorted list in base64: none if it is deleted, and several in a conflict.
-// An expiry is in Unix seconds, or null for never.
+// An item's values are a sorted list of base64 strings. The list is empty for a deleted item, and
+// has several entries in a conflict. An expiry is in Unix seconds, or null for never.
 
 import { DELETE } from '../arguments.js'
 import { toBase64, utf8 } from '../encoding.js'
 import { encodeValue, Item } from '../values.js'
 import { ITEM_EDITS_MAX, LARGE_ITEM_BYTES } from './limits.js'
 
-/** Stands for the ETag of an item without a value. */
+/**
+ * The placeholder for the ETag of an item that has no value. As a write's condition, it requires
+ * the item to be absent.
+ */
 export const ABSENT = 'absent'
 
-/** It never changes: its methods return a new one. */
+/** The state of one item in a local copy. Records are immutable: methods return a new record. */
 export class Record {
   key
-  /** What the user sees. */
+  /** The values that the application sees, including unsent edits. */
   local = []
-  /** The one of these that the user has set, until the store confirms it. */
+  /**
+   * The value in `local` that the user has set, until the server confirms it. Has at most one
+   * entry.
+   */
   own = []
-  /** When a value that this device writes expires. */
+  /** The expiry of the value that this device writes, in Unix seconds, or null for never. */
   expires = null
 
-  /** What the store had at `etag`, and when each of these values expires. */
+  /**
+   * The item's last known values on the server. `baseExpires` has the expiry of each value, and
+   * `etag` is the ETag of that version.
+   */
   base = []
   baseExpires = []
   etag = ABSENT
-  /** If `base` has several values: for each, the causality token that covers only that one. */
+  /**
+   * If `base` has several values: for each value, the causality token that covers only that value.
+   */
   tokens = []
-  /** The base from a history that the store has lost. */
+  /**
+   * The values that `base` had before the watch was reset, for example because the server lost
+   * writes. They are kept until the item is received or written again.
+   */
   forgotten = []
 
-  /** Whether the item is in the batch in flight. */
+  /** Whether the item is part of the batch in flight. */
   isSent = false
-  /** Its value in a batch whose outcome nobody knows, because the receipt was removed. */
+  /**
+   * The value that was sent in a batch whose outcome cannot be determined, because the device's
+   * receipt was removed.
+   */
   maybeSent = []
-  /** Whether `local` may hold an edit twice. It is not sent until it is set or reverted. */
+  /**
+   * Whether `local` may contain the same edit twice. The item is not sent until the user sets or
+   * reverts it.
+   */
   isInDoubt = false
-  /** Whether a tab with a `merge` has made the unsent edit. No other tab decides its conflict. */
+  /**
+   * Whether the unsent edit was made in a tab that has a `merge` function. If so, a tab without one
+   * must not resolve a conflict on this item.
+   */
   expectsMerge = false
-  /** The remote item of such a conflict. The rest of the record is as if it had not arrived. */
+  /**
+   * The server's version of the item, if it conflicts with a local edit and must wait for a tab
+   * that has a `merge` function. The other fields do not reflect this version yet.
+   */
   deferred = undefined
-  /** The base, local and remote version of a conflict that this device has left as two siblings. */
+  /**
+   * The base, local and remote values of a conflict that this device left as two concurrent values.
+   * They are kept so that a later `merge` knows the base.
+   */
   conflict = []
 
-  /** The edit number at which the item became unsent. */
+  /** The edit number at which the item became unsent, or 0 if it has no unsent edit. */
   since = 0
   /**
-   * The last edit of each instance, as `{ instance, number, values }`. The newest one's values
-   * are `local`.
+   * The last edit of this item by each instance (opened `LocalCopy` object), as
+   * `{ instance, number, values }`. The newest edit has no `values`, because they equal `local`.
    */
   edits = []
 
@@ -55,7 +85,10 @@ export class Record {
     Object.assign(this, fields)
   }
 
-  /** Whether there is something to write. */
+  /**
+   * Whether the item needs to be written, because its values differ from the server's, or because
+   * the edit removes an expiry.
+   */
   get differs() {
     const endsExpiry = this.#isSetToLast && this.#baseExpiry(this.own[0]) !== null
     return !same(this.local, this.base) || endsExpiry
@@ -69,7 +102,11 @@ export class Record {
     return this.differs && !this.isInDoubt && !this.deferred
   }
 
-  /** The remote item that a tab with a `merge` has to receive again, if any. */
+  /**
+   * The server's version of the item if it still needs merging, because it is `deferred` or has
+   * concurrent values. A tab with a `merge` function processes that version again. Otherwise
+   * undefined.
+   */
   get unmerged() {
     if (!this.#hasOnlySiblings) return this.deferred
     return { values: this.base, expires: this.baseExpires, etag: this.etag, tokens: this.tokens }
@@ -83,7 +120,10 @@ export class Record {
     return sizeOf(this.local) > LARGE_ITEM_BYTES
   }
 
-  /** About how much more room the item will take in the store, in characters of base64. */
+  /**
+   * An estimate of how much more storage the item will use on the server once it is written, in
+   * base64 characters. Negative if the item shrinks.
+   */
   get growth() {
     const keySize = Math.floor((utf8(this.key).length * 4) / 3)
     const room = (values) => (values.length ? keySize + sizeOf(values) : 0)
@@ -99,12 +139,15 @@ export class Record {
     return isFromStore ? this.#baseExpiry(value) : this.expires
   }
 
-  /** `local` without the values that have expired. */
+  /** Returns the values in `local` that have not expired at `now`, in Unix seconds. */
   shown(now) {
     return this.local.filter((value) => !hasPassed(this.expiryOf(value), now))
   }
 
-  /** Whether these values are the two siblings of `conflict`. */
+  /**
+   * Returns whether `values` are exactly the two concurrent values of `conflict`, whose base this
+   * record therefore knows.
+   */
   knowsBaseOf(values) {
     return values.length > 1 && same(values, union(...this.conflict.slice(1)))
   }
@@ -113,9 +156,13 @@ export class Record {
     return this.edits.length >= ITEM_EDITS_MAX && edit === this.edits.at(-2)
   }
 
-  /** The user has replaced all shown values. An update keeps their expiry, and any doubt. */
+  /**
+   * Returns the record after the user has replaced all visible values with `values`. With
+   * `isUpdate`, the record keeps its expiry and `isInDoubt`. Otherwise both are cleared.
+   */
   edited(values, edit, now, { isUpdate, hasMerge }) {
-    // The device's clock may be wrong, so only the store removes the values that it hides.
+    // Keep the values that are hidden as expired. The device's clock may be wrong, so only the
+    // server removes them.
     const shown = this.shown(now)
     const expired = this.base.filter((value) => hasPassed(this.#baseExpiry(value), now))
     const hidden = same(shown, this.local) ? [] : expired
@@ -128,16 +175,21 @@ export class Record {
       edits: this.#editsWith(edit),
     })
 
-    // The edit may have ended the reason to defer.
+    // Process the deferred remote item again, because the edit may have removed the reason to defer
+    // it.
     if (!this.deferred) return record
     return record.differs ? record.received(this.deferred) : record.reverted(edit)
   }
 
-  /** `refusal` is the code with which the store has refused the item, if it has. */
+  /**
+   * Returns the record with its unsent edits discarded. `refusal` is the error code with which the
+   * server has rejected the item, if any.
+   */
   reverted(edit, refusal) {
     if (this.deferred) return new Record({ key: this.key }).received(this.deferred)
 
-    // This may be the last copy of what the store has lost. It stays, unless it cannot go back.
+    // `forgotten` may be the last copy of data that the server has lost. Keep it, unless it cannot
+    // be uploaded.
     const isUnedited = same(this.local, this.forgotten)
     const cannotGoBack = refusal === 'AccessDenied' || (refusal && isUnedited)
     const stored = this.forgotten.length && !cannotGoBack
@@ -146,22 +198,30 @@ export class Record {
     return this.with({ ...stored, own: [], isInDoubt: false, edits: this.#editsWith(edit) })
   }
 
-  /** The store has lost writes. The item meets it as if for the first time. */
+  /**
+   * Returns the record without its knowledge of the server's version, for use after the watch was
+   * reset. The server's item is then merged as if it were seen for the first time. The old base is
+   * kept in `forgotten`.
+   */
   withoutBase() {
     const { key, local, own, expires, isSent, isInDoubt, expectsMerge } = this
     const forgotten = this.base.length ? this.base : this.forgotten
     return new Record({ key, local, own, expires, isSent, isInDoubt, expectsMerge, forgotten })
   }
 
-  /** The store has had these values from this device, though the record did not know. */
+  /**
+   * Returns the record with `sent` as its base. Used when it turns out that the server had already
+   * received these values from this device.
+   */
   rebased(sent) {
     const baseExpires = sent.map(() => this.expires)
     return this.with({ base: sent, baseExpires, own: without(this.own, sent) })
   }
 
   /**
-   * The store now has this remote item. `merge`, if the tab has one, gets the three versions.
-   * It returns the values to show, or undefined to keep both sides.
+   * Returns the record after receiving `item`, the server's current version. `merge` is undefined
+   * if the tab has no merge function. It receives the base, local and remote values, and returns
+   * the merged values, or undefined to keep both sides.
    */
   received(item, merge) {
     const { values: remote, expires: baseExpires, etag, tokens } = item
@@ -188,14 +248,16 @@ export class Record {
     })
   }
 
-  /** The value that the next write adds, if any. */
+  /** Returns the value that the next write will add, as a list with at most one entry. */
   nextValues() {
     return [...this.own, ...without(this.local, this.base)].slice(0, 1)
   }
 
   /**
-   * The next write from `base` towards `local`. None touches a value of the store that is to stay.
-   * A write replaces all values on an `etag`, the one that a `token` covers, or none.
+   * Returns the next write that moves the server's item from `base` towards `local`, without
+   * touching server values that should remain. A write with an `etag` replaces all values, a write
+   * with a `token` replaces the one value that the token covers, and a write with neither only adds
+   * a value.
    */
   nextWrite() {
     const values = this.nextValues()
@@ -208,9 +270,10 @@ export class Record {
     return dropped.length ? { ...write, token: this.tokens[this.base.indexOf(dropped[0])] } : write
   }
 
-  /** The store has applied the write. */
+  /** Returns the record after the server has applied `write`. */
   confirmed(write) {
-    // What a token has removed shows only in the item's next event.
+    // After a write without an ETag, keep the old base. Only the item's next event shows what a
+    // token has removed.
     const left = write.etag ? new Record() : this
     const base = union(left.base, write.values)
     const expiryOf = (
@@ -233,7 +296,7 @@ export class Record {
     return this.own.length > 0 && this.expires === null
   }
 
-  /** Whether it shows several values of the store, and no edit. */
+  /** Whether the item has several concurrent values on the server, and no unsent edit. */
   get #hasOnlySiblings() {
     return this.base.length > 1 && !this.isUnsent
   }
@@ -255,7 +318,11 @@ export class Record {
     return remote.includes(maybeSent[0]) ? this.rebased(maybeSent) : this.with({ isInDoubt: true })
   }
 
-  /** A value that was set beside an expiring one is no edit of it, so `merge` gets no base. */
+  /**
+   * Returns the record without the expiring base values that are gone from `remote`, if the user
+   * has set a value that never expires. That value is not an edit of the expired values, so `merge`
+   * must not get them as its base.
+   */
   #withoutOutlived(remote) {
     if (!this.#isSetToLast) return this
     const beside = remote.length ? without(this.local, this.own) : this.local
@@ -265,7 +332,11 @@ export class Record {
     return this.with({ local, base, baseExpires: base.map((value) => this.#baseExpiry(value)) })
   }
 
-  /** Decides what the user sees after the store has gone from `base` to `remote`. */
+  /**
+   * Returns the record with `local` updated for the server's change from `base` to `remote`. Uses
+   * `merge` if it gives a result, and otherwise keeps the changes of both sides as concurrent
+   * values.
+   */
   #reconciled(remote, merge) {
     if (!this.#isChangedTo(remote) && !this.#hasOnlySiblings) return this
 
@@ -279,8 +350,8 @@ export class Record {
     const added = without(local, base)
     const kept = union(without(remote, dropped), added, own)
 
-    // The store does not record what siblings were derived from, so only this device can tell a
-    // later `merge`.
+    // The server does not record the base of concurrent values, so keep it here for a later
+    // `merge`.
     const hasBase = base.length <= 1 && !this.hasLostBase
     const keepsBoth = local.length === 1 && remote.length === 1 && kept.length === 2
     const conflict = hasBase && keepsBoth ? [base, local, remote] : this.conflict
@@ -299,7 +370,10 @@ export class Record {
   }
 }
 
-/** A remote item: the store's `Item`, or its absence, in the form of a record's base. */
+/**
+ * Converts an `Item` from the server, or undefined for a deleted item, into the form that records
+ * use: sorted base64 `values` with their `expires` and `tokens`, and the `etag`.
+ */
 export function remoteItemOf(item) {
   const expiries = new Map(item?.values.map((value, at) => [toBase64(value), item.expires[at]]))
   const values = [...expiries.keys()].sort()

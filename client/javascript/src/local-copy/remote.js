@@ -1,4 +1,4 @@
-// The requests of a copy, apart from its watches.
+// The requests that a local copy sends, except for its watches.
 
 import { identified, READ } from '../call.js'
 import { refusedFor } from '../errors.js'
@@ -7,8 +7,9 @@ import { Item } from '../values.js'
 import { receiptOf, RECEIPTS } from './receipt.js'
 
 /**
- * Returns the batch's stamp. It makes one attempt: the receipt tells the outcome, and
- * repeating an item that cannot pass would hold up the others.
+ * Sends a batch of writes, and returns the history stamp of the response. Does not retry after an
+ * outage, because the receipt reveals the outcome, and retrying an item that cannot be delivered
+ * would block other items.
  */
 export function writeBatch(partition, writes, signal) {
   const entries = writes.map(({ key, values, expires, etag, token }) => ({
@@ -30,7 +31,10 @@ export function writeBatch(partition, writes, signal) {
   return Partition.callerOf(partition).call(call, stampOf)
 }
 
-/** An isolated read, so it shows every batch of which a watch has shown a part. */
+/**
+ * Reads the receipt with the sort key `key`, and returns it with the history stamp of the response.
+ * The read is a transaction, so it reflects every batch of which a watch has delivered any part.
+ */
 export function readReceipt(partition, key, signal) {
   const query = { transact: '', stamp: partition.key }
   const body = JSON.stringify({ ops: [{ sk: key, get: true }] })
@@ -62,14 +66,17 @@ export async function removeReceipts(partition, unusedSeconds, signal) {
       await partition.delete(item.sortKey, { etag: item.etag, signal })
       removed++
     } catch (error) {
-      // The device has returned at this very moment.
+      // A failed condition means that the device has just written again, so its receipt stays.
       refusedFor('condition', error)
     }
   }
   return removed
 }
 
-/** An answer without one counts as lost. */
+/**
+ * Returns the history stamp of a response. Throws if there is none, so that the response is treated
+ * as lost.
+ */
 function stampOf({ headers }) {
   const stamp = headers.get('x-troupe-stamp')
   if (!stamp) throw new TypeError('it has no stamp')

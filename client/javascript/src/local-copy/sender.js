@@ -1,4 +1,4 @@
-// Sends the copy's edits, one batch at a time, and answers the calls of `sync`.
+// Sends the local copy's edits, one batch at a time, and completes the pending calls of `sync`.
 
 import { PreconditionFailed } from '../errors.js'
 import { pause } from '../time.js'
@@ -19,9 +19,14 @@ export const PASSING_REFUSALS = [
   'TooManyConcurrentValues',
 ]
 export const LASTING_REFUSALS = ['EntityTooLarge', 'KeyTooLong', 'Undeliverable']
-/** Newer credentials may allow more. */
+/**
+ * The error codes after which the sender renews its credentials, because new credentials may have
+ * more permissions or a higher quota.
+ */
 const REFUSALS_OF_CREDENTIALS = ['AccessDenied', 'QuotaExceeded']
-/** A part of the batch would fare no better. */
+/**
+ * The error codes that apply to every item of a batch, so that splitting the batch would not help.
+ */
 const REFUSALS_OF_ANY_ITEM = ['AccessDenied', 'InsufficientStorage']
 
 const UNDELIVERABLE = {
@@ -38,7 +43,9 @@ export class Sender {
   #planner = new Planner()
   #hasNewCredentials = false
   #hasJustBrokenOff = false
-  /** By sort key, how often a large item's request has broken off. */
+  /**
+   * Maps the sort key of each large item to the number of times that its upload was interrupted.
+   */
   #brokenUploads = new Map()
 
   constructor(session, receiver) {
@@ -71,7 +78,11 @@ export class Sender {
     return state.batch || (this.#receiver.isReady && isNeeded)
   }
 
-  /** Every edit is confirmed or refused. */
+  /**
+   * Runs when every edit has been confirmed or rejected. Clears the sending error, and completes
+   * the `sync` calls that were made before the current watch started. Restarts the watch if later
+   * calls are waiting.
+   */
   async #finish() {
     this.#hasNewCredentials = false
     this.#turns.forget(this.#turns.lost())
@@ -91,7 +102,8 @@ export class Sender {
   async #send() {
     const session = this.#session
     const prepared = await session.write((step) => this.#prepare(step), 'strict')
-    // It may be another device's turn.
+    // Nothing can be sent now, for example because another device has asked for a turn on the
+    // items.
     if (!prepared) return pause(BATCH_DELAY_MS, session.signal)
 
     const { batch, writes } = prepared
@@ -131,7 +143,7 @@ export class Sender {
     this.#turns.forget(keys)
     for (const key of keys) this.#brokenUploads.delete(key)
 
-    // Keystrokes gather for the next batch.
+    // Wait a little, so that rapid edits such as keystrokes are combined in the next batch.
     const delayMs = BATCH_DELAY_MS * (0.5 + Math.random())
     if (keys.length < BATCH_MAX.items) await this.#session.until(isSyncWaiting, delayMs)
   }
@@ -174,7 +186,8 @@ export class Sender {
   }
 
   /**
-   * Once until all edits are confirmed or refused. True if the credentials are to be renewed.
+   * Marks the credentials for renewal, and returns whether they will be renewed. This happens at
+   * most once until all edits have been confirmed or rejected.
    */
   #renewCredentials() {
     if (this.#hasNewCredentials) return false
@@ -195,7 +208,10 @@ export class Sender {
     this.#turns.forget(keys)
   }
 
-  /** Learns the outcome of a batch whose answer was not seen. */
+  /**
+   * Determines the outcome of a batch whose response never arrived. Tries to cancel the batch,
+   * reads the device's receipt, and then confirms or abandons the batch.
+   */
   async #learnOutcome(batch) {
     const { partition, disk, signal } = this.#session
     const hasBrokenOffAlone = this.#hasJustBrokenOff
@@ -221,7 +237,10 @@ export class Sender {
     })
   }
 
-  /** Overwrites the receipt, so that no late copy of the batch applies, unless that is refused. */
+  /**
+   * Cancels the batch in flight by overwriting the device's receipt, so that a delayed request for
+   * the batch fails its condition. Does not throw if the server rejects the cancellation.
+   */
   async #cancel() {
     const { partition, signal } = this.#session
     const cancellation = await this.#session.write((step) => this.#receiptWrite(step, '', []))
@@ -233,14 +252,18 @@ export class Sender {
   }
 
   async #countBrokenUpload(step, write) {
-    // The network is sound, so other items need not wait for longer and longer.
+    // The network works, so reset the backoff, which would otherwise delay other items more and
+    // more.
     this.#session.sending.clear()
     const count = (this.#brokenUploads.get(write.key) ?? 0) + 1
     this.#brokenUploads.set(write.key, count)
     if (count >= BROKEN_UPLOADS_MAX) await this.#markRefused(step, write, UNDELIVERABLE)
   }
 
-  /** Part of the step that ends a batch: the receiver then fetches what it has skipped. */
+  /**
+   * Rewinds the cursor and restarts the receiver, so that it fetches the changes that it skipped
+   * while the batch was in flight. Called in the step that finishes the batch.
+   */
   #rewind({ state }) {
     rewind(state.position)
     this.#receiver.restart()
@@ -256,7 +279,7 @@ function isSyncWaiting({ asked, answered }) {
 }
 
 function refusalIn(error) {
-  // A proxy's 413 has no code.
+  // A 413 from a proxy has no Troupe error code.
   const code = error.status === 413 ? 'EntityTooLarge' : error.code
   const isRefusal = PASSING_REFUSALS.includes(code) || LASTING_REFUSALS.includes(code)
   return isRefusal ? { ...summaryOf(error), code } : undefined

@@ -1,4 +1,5 @@
-// What the receiver and the sender share while their tab is the one that syncs.
+// The state that the receiver and the sender share while their tab is the leader, the one tab that
+// syncs.
 
 import { randomName } from '../encoding.js'
 import { Conflict, Denied, isTransient, SlowDown } from '../errors.js'
@@ -12,13 +13,13 @@ export class Session {
   turns = new Turns()
   receiving = new Failures()
   sending = new Failures()
-  /** Whether the copy has caught up, and no watch has failed or begun a listing since. */
+  /** Whether the local copy has caught up, and no watch has failed or been reset since. */
   isFollowing = false
   /** Whether the receiver is catching up, or has changes to apply. */
   isReceiving = false
-  /** Whether `merge` has been given the conflicts that earlier sessions left. */
+  /** Whether `merge` has been called for the conflicts that earlier sessions left unmerged. */
   hasMergedBacklog = false
-  /** Whether a batch was refused for lack of access, and none has been applied since. */
+  /** Whether a batch was rejected with `AccessDenied`, and no batch has been applied since. */
   isWriteDenied = false
   #bestRank
   #lagTimer
@@ -27,7 +28,10 @@ export class Session {
   #over = new AbortController()
   #publish
 
-  /** `term` ends it, and `publish` tells all tabs how it goes. */
+  /**
+   * Creates a sync session, which ends when the signal `term` is aborted. `publish` broadcasts the
+   * sync status to all tabs.
+   */
   constructor(partition, disk, bestRank, term, publish) {
     this.partition = partition
     this.caller = Partition.callerOf(partition)
@@ -43,12 +47,15 @@ export class Session {
     return this.isWriteDenied ? RANK.cannotWrite : this.#bestRank
   }
 
-  /** Shuts out the session before, whose tab may thaw in the middle of anything. */
+  /**
+   * Records this session as the leader in the stored state, and retries until that succeeds. This
+   * fences off the previous session, whose frozen tab may resume at any point.
+   */
   async begin() {
     const claim = (step) => {
       this.signal.throwIfAborted()
       step.state.leader = this.#id
-      // This tab's credentials may allow what the last leader's did not.
+      // This tab's credentials may allow writes that the previous leader's did not.
       step.retry(['AccessDenied'])
     }
     for (;;) {
@@ -64,7 +71,10 @@ export class Session {
     this.#over.abort()
   }
 
-  /** A step that fails once another session has begun. */
+  /**
+   * Runs `work` in an atomic step, like `Disk.write`. If another session has become the leader,
+   * ends this session and throws instead.
+   */
   write(work, durability = 'relaxed') {
     return this.disk.write((step) => {
       if (step.state.leader !== this.#id) this.end()
@@ -73,12 +83,12 @@ export class Session {
     }, durability)
   }
 
-  /** Waits until `test` holds for the state, or for at most `timeoutMs`. */
+  /** Waits until `test` returns true for the local copy's state, or for at most `timeoutMs`. */
   until(test, timeoutMs) {
     return this.disk.condition.until(() => test(this.disk.state), this.signal, timeoutMs)
   }
 
-  /** Brings `status` up to date. */
+  /** Recomputes the sync status, publishes it to all tabs, and wakes waiting tasks. */
   report() {
     const error = this.receiving.last ?? this.sending.last ?? this.#contention()
     const offline = isOutage(error)
@@ -89,7 +99,12 @@ export class Session {
   }
 
   /**
-   * `asked` counts the calls of `sync` from before the attempt. Later ones get their own attempt.
+   * Records a failed attempt in `failures`, and waits with exponential backoff before the next
+   * attempt.
+   *
+   * `asked` is the number of `sync` calls made before the attempt started. These calls fail with
+   * `error`, unless it is an outage or `SlowDown`. The backoff ends early if `sync` is called again
+   * or the receiver catches up.
    */
   async backOff(failures, error, asked) {
     this.signal.throwIfAborted()
@@ -128,7 +143,10 @@ export class Session {
   }
 }
 
-/** What tabs can share of an error. */
+/**
+ * Returns the name, code and message of an error as a plain object, which can be sent to other
+ * tabs.
+ */
 export function summaryOf({ name, code, message }) {
   return { name, code: typeof code === 'string' ? code : '', message }
 }
@@ -141,7 +159,9 @@ function isOutage(error) {
   return isTransient(error) && error.code !== 'CorsBlocked'
 }
 
-/** The attempts in a row that have failed in one direction. */
+/**
+ * The number of consecutive failed attempts and the last error, for either sending or receiving.
+ */
 class Failures {
   count = 0
   last

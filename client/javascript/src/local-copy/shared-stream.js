@@ -1,5 +1,6 @@
-// One watch for all idle copies of a bucket. It only wakes them: a copy then fetches its changes
-// from its own cursor, so that it never takes in a state from before its own last write.
+// One watch for all idle local copies of a bucket. The watch only wakes a copy. The copy then
+// fetches the changes from its own cursor, so that it never applies a state from before its own
+// last write.
 
 import { isTransient, Unavailable } from '../errors.js'
 import { backoff, pause } from '../time.js'
@@ -21,8 +22,8 @@ export class SharedStream {
   }
 
   /**
-   * Ends when the partition may have changed since `cursor`, or when `signal` is aborted. Throws if
-   * no node can be reached.
+   * Waits until the partition may have changed since `cursor`, or until `signal` is aborted. Throws
+   * if no node can be reached.
    */
   changed(partitionKey, cursor, signal) {
     let group = this.#groups.find((group) => group.hasRoomFor(partitionKey))
@@ -31,10 +32,13 @@ export class SharedStream {
   }
 }
 
-/** The partitions of one watch. */
+/** A group of up to `WATCH_PARTITIONS_MAX` idle partitions that share one watch. */
 class Group {
   #network
-  /** By partition key: the cursor, and the function that ends the wait. */
+  /**
+   * Maps each watched partition key to its cursor, and to the function that ends the wait for a
+   * change.
+   */
   #waits = new Map()
   #condition = new Condition()
   #isRunning = false
@@ -77,7 +81,8 @@ class Group {
         if (this.#waits.size) await this.#watch()
         failures = 0
       } catch (error) {
-        // A refusal may concern one partition only. Each copy learns that from its own watch.
+        // A permanent error may concern only one partition. Wake all copies, so that each finds out
+        // from its own watch.
         for (const { end } of this.#waits.values()) end(isTransient(error) ? error : undefined)
         await backoff(++failures, BACKOFF_MS)
       }
@@ -85,7 +90,10 @@ class Group {
     this.#isRunning = false
   }
 
-  /** One connection, which lasts until the group changes. */
+  /**
+   * Runs one watch connection until the group's members change, or the connection fails. If the
+   * watch gets no slot to stay open, returns after catching up and waiting for `POLL_DELAY_MS`.
+   */
   async #watch() {
     const over = new AbortController()
     const watch = {
@@ -100,7 +108,8 @@ class Group {
       this.#condition.notify()
     })
 
-    // If each change ended the watch at once, one on a slow link might never get its answer.
+    // Let the watch catch up first. If every membership change restarted it at once, it might never
+    // get a response on a slow link.
     const isReplaced = () => this.#isOutdated && (watch.hasServed || !this.#waits.size)
     const isOver = () => isReplaced() || watch.failure || !watch.hasSlot
     const timeoutMs = () => watch.heardAt + IDLE_SILENCE_MAX_MS - performance.now()
@@ -110,7 +119,8 @@ class Group {
     over.abort()
     if (!isOver()) throw new Unavailable('the watch has fallen silent')
 
-    // A watch that has worked ends with its credentials or its node. The next one tells more.
+    // Ignore the failure of a watch that has worked, because its credentials may have expired or
+    // its node stopped. The next watch shows whether the problem persists.
     if (watch.failure && !watch.hasServed) throw watch.failure
     if (!watch.hasSlot) await pause(POLL_DELAY_MS)
   }
@@ -127,7 +137,7 @@ class Group {
       } else if (change.kind !== 'cursor') {
         const { partitionKey } = change.item ?? change
         for (const { end } of partitionKey ? [waits.get(partitionKey)] : waits.values()) end()
-        // A long backlog is not downloaded twice.
+        // Allow a restart after many events, so that a long backlog is not downloaded twice.
         watch.hasServed ||= ++events > WATCH_PARTITIONS_MAX
       }
       this.#condition.notify()

@@ -1,4 +1,5 @@
-// What a copy stores beside its items. Every step reads and writes it, so it holds no values.
+// The metadata that a local copy stores next to its items. Every step reads and writes all of it,
+// so it contains no item values.
 
 import { randomName } from '../encoding.js'
 import { newPosition } from './position.js'
@@ -7,55 +8,83 @@ import { ABSENT } from './record.js'
 
 export function newState(revision) {
   return {
-    /** Counts the steps. */
+    /** The version of this state, which every committed step increments. */
     revision,
-    /** Tells this copy from one that was made under the same name after `erase`. */
+    /**
+     * A random id that distinguishes this local copy from one that is created under the same name
+     * after `erase`.
+     */
     identity: randomName(),
-    /** The last revision that each recent writer has committed. `Database.commit` maintains it. */
+    /**
+     * Maps the id of each `Database` object that has committed recently to the last revision that
+     * it committed. `Database.commit` maintains the map.
+     */
     writers: new Map(),
-    /** The session that may sync. */
+    /** The id of the only session that is allowed to sync. */
     leader: undefined,
 
     position: newPosition(),
     progress: { received: 0, total: undefined },
-    /** The items whose condition failed in the last batch, until a watch reports them. */
+    /**
+     * The sort keys of the items whose condition failed in the last batch. A key is removed when a
+     * watch reports the item or catches up.
+     */
     contended: new Set(),
-    /** After a reset: the items beyond this key have yet to forget their bases. */
+    /**
+     * The progress of clearing the records' bases after a watch was reset: records after this sort
+     * key remain to be cleared. Undefined if no reset is in progress.
+     */
     forgettingAfter: undefined,
-    /** How far the store's clock was last ahead of this device's. */
+    /**
+     * How far the server's clock was ahead of this device's clock when the local copy last caught
+     * up.
+     */
     clockOffsetMs: 0,
 
     receipt: newReceiptKey(),
     receiptEtag: ABSENT,
     batches: 0,
     /**
-     * The batch in flight: its `id`, and the `receiptEtag` when it was prepared. It
-     * `hasSkipped` once the receiver has left out an event for its sake.
+     * The batch in flight, if any: its `id`, and the `receiptEtag` at the time it was prepared.
+     * `hasSkipped` is set once the receiver has skipped an event because of this batch.
      */
     batch: undefined,
     /**
-     * Batches that have not been applied, but still can be: the store has refused to cancel them.
-     * Each is `doubtfulUntil` its last copy has expired, in Unix milliseconds by the nodes' time.
+     * The abandoned batches that the server may still apply, because it rejected their
+     * cancellation. Each has a `doubtfulUntil`, the time at which its last attempt expires, in Unix
+     * milliseconds by the nodes' clocks.
      */
     doubtful: [],
 
     lastEdit: 0,
-    /** The latest instances, each with the number of its last edit. Each `open` makes one. */
+    /**
+     * Maps the ids of the most recent instances to the number of their last edit. Each call of
+     * `LocalCopy.open` creates an instance.
+     */
     instances: new Map(),
-    /** While a copy from a backup catches up: the last receipt of the device that it replaces. */
+    /**
+     * The last receipt of the original device, while a local copy that was restored from that
+     * device's backup catches up.
+     */
     predecessor: undefined,
 
     unsent: 0,
-    /** By sort key, why the store has refused an item, and a count of this map's changes. */
+    /**
+     * Maps the sort key of each rejected or held-back item to its error. `refusalChanges` counts
+     * the changes of this map.
+     */
     refused: new Map(),
     refusalChanges: 0,
-    /** The refused items that are not due for another attempt. */
+    /** The sort keys of the rejected items that are not yet due for another attempt. */
     blocked: new Set(),
 
-    /** The calls of `sync` that have begun, and those that may end. */
+    /**
+     * The number of `sync` calls that were made (`asked`), and the number that have been completed
+     * (`answered`).
+     */
     asked: 0,
     answered: 0,
-    /** The rank of the leader that has answered last. */
+    /** The rank of the leader tab that last completed `sync` calls. */
     answeredRank: 0,
   }
 }

@@ -1,5 +1,5 @@
-// One atomic change of a copy. It gathers its writes in memory, and keeps the state's counters
-// true.
+// A step is one atomic change of a local copy. It collects its writes in memory until the commit,
+// and keeps the counters in the state consistent with them.
 
 import { RECEIPT_MAX } from './limits.js'
 import { same, sizeOf } from './record.js'
@@ -17,15 +17,20 @@ const NEEDS_MERGE = {
 }
 
 export class Step {
-  /** The items that now look different to the user. */
+  /** The sort keys of the items whose values, expiry or `isUnsent` this step has changed. */
   changed = new Set()
-  /** What to store: records by sort key, and the writes of batches by id. Undefined deletes. */
+  /**
+   * The writes to commit: records by sort key, and the writes of batches by batch id. An undefined
+   * value deletes the entry.
+   */
   pending = { items: new Map(), batches: new Map() }
-  /** The records that it has read or stored. */
+  /** A cache of the records that this step has read or stored, by sort key. */
   #records = new Map()
 
   constructor(database, state) {
-    /** It shows nothing of this step yet. */
+    /**
+     * The underlying `Database`. Reading it directly does not show this step's uncommitted changes.
+     */
     this.database = database
     this.state = state
   }
@@ -57,7 +62,10 @@ export class Step {
     this.#records.set(key, record)
   }
 
-  /** Numbers an edit of this instance, which becomes the latest. */
+  /**
+   * Assigns the next edit number to an edit by `instance`, and records that instance as the most
+   * recent. Returns the instance and the number.
+   */
   nextEdit(instance) {
     const { instances } = this.state
     const number = ++this.state.lastEdit
@@ -73,7 +81,10 @@ export class Step {
     this.state.refusalChanges++
   }
 
-  /** Makes the items with these refusals due. They count as refused until they get through. */
+  /**
+   * Makes the items that were rejected with one of `codes` due for another attempt. They remain
+   * listed as rejected until they are written.
+   */
   retry(codes) {
     const { blocked, refused } = this.state
     for (const key of blocked) {

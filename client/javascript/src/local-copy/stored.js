@@ -1,4 +1,5 @@
-// The copies that a browser holds for one user. Each is a database, whose name tells whose it is.
+// Lists and erases the local copies that a browser stores for one user. Each local copy is an
+// IndexedDB database whose name contains the user.
 
 import { Conflict } from '../errors.js'
 import { Database } from './database.js'
@@ -10,7 +11,11 @@ export function databaseName(user, bucket, partitionKey) {
   return NAME_PREFIX + JSON.stringify([user, bucket, partitionKey])
 }
 
-/** It writes nothing and waits for no step, so it works on a full device and beside any tab. */
+/**
+ * Returns the bucket, the partition key and the number of unsent items of each of the user's local
+ * copies. Writes nothing and takes no lock, so it works on a full device, whatever other tabs are
+ * doing.
+ */
 export async function listStored(user) {
   const copies = []
   for (const { name, bucket, partitionKey } of await databasesOf(user)) {
@@ -21,11 +26,15 @@ export async function listStored(user) {
   return copies
 }
 
-/** It also removes the empty databases that an interrupted `open` or `erase` has left. */
+/**
+ * Erases all local copies of `user`, including the empty databases that an interrupted `open` or
+ * `erase` has left. Throws if there are unsent edits, unless `discardUnsent` is set.
+ */
 export async function eraseStored(user, discardUnsent) {
   if (!discardUnsent) checkSent(await listStored(user))
 
-  // One damaged database must not leave the user's other copies on the device.
+  // Continue after a failure, so that one damaged database does not leave the user's other copies
+  // on the device.
   const failures = []
   for (const { name, partitionKey } of await databasesOf(user)) {
     await Disk.eraseNamed(name, ({ unsent }) => {
@@ -36,7 +45,7 @@ export async function eraseStored(user, discardUnsent) {
   if (failures.length) throw failures[0]
 }
 
-/** Throws if any of these copies has unsent edits. */
+/** Throws `Conflict` with the code `Unsent` if any of these local copies has unsent edits. */
 export function checkSent(copies) {
   const counts = copies.filter(({ unsent }) => unsent)
     .map(({ partitionKey, unsent }) => `${unsent} in ${JSON.stringify(partitionKey)}`)

@@ -1,5 +1,5 @@
-// The work of the tab that syncs: a receiver and a sender side by side, and the retries of
-// refusals.
+// The work of the leader tab: runs a receiver and a sender concurrently, and retries rejected
+// items.
 
 import { Denied } from '../errors.js'
 import { Partition } from '../partition.js'
@@ -23,7 +23,10 @@ export class Syncer {
     this.#merge = merge
   }
 
-  /** The tab's rank while its credentials work. */
+  /**
+   * The rank that this tab has in the leader election while its credentials work. It is higher if
+   * the tab has a `merge` function.
+   */
   get bestRank() {
     return this.#merge ? RANK.full : RANK.cannotMerge
   }
@@ -43,8 +46,8 @@ export class Syncer {
   }
 
   /**
-   * Syncs until `term` is aborted. Then it breaks off, as a crash would. `publish` changes fields
-   * of the leader's report.
+   * Syncs until the signal `term` is aborted, and then stops without cleanup, as in a crash.
+   * `publish` updates fields of the sync status that the leader broadcasts.
    */
   async run(term, publish) {
     while (!term.aborted) {
@@ -55,8 +58,8 @@ export class Syncer {
         if (!session.signal.aborted) throw error
       }
 
-      // Another tab has begun a session. One of the two is about to learn that it has lost the
-      // lead.
+      // Another tab has started a session. Wait, because one of the two tabs is about to learn that
+      // it is no longer the leader.
       await pause(BACKOFF_MS.base, term).catch(() => {})
     }
   }
@@ -64,7 +67,8 @@ export class Syncer {
   async #serve(session) {
     await session.begin()
 
-    // A page may never stay open for as long as the pauses between retries.
+    // Retry rejected items at once, because a page may never stay open for as long as the retry
+    // delay.
     const hasOldRefusals = this.#isFirstSession && this.hasBlockedItems
     if (hasOldRefusals) await retry(session, [...PASSING_REFUSALS, ...LASTING_REFUSALS])
     this.#isFirstSession = false
@@ -79,20 +83,27 @@ export class Syncer {
   }
 }
 
-/** Makes the items with these refusals due again, after pauses that double while any is refused. */
+/**
+ * Periodically makes the items that were rejected with one of `codes` due for another attempt. The
+ * delay doubles from `first` up to `longest`, and is reset once no items are unsent.
+ */
 async function retryRefused(session, codes, { first, longest }) {
   for (let delayMs = first;; delayMs = Math.min(delayMs * 2, longest)) {
     await session.until(({ blocked, unsent }) => blocked.size || !unsent)
     if (!session.disk.state.unsent) delayMs = first
 
-    // The pause begins after a whole pass, or the oldest refused items would take every batch.
+    // Start the delay only after every unsent item has been tried. Otherwise the oldest rejected
+    // items would fill every batch.
     await session.until(({ blocked, unsent }) => unsent && blocked.size === unsent)
     await pause(delayMs, session.signal)
     await retry(session, codes)
   }
 }
 
-/** It fails on a full device. The items then wait for the next time. */
+/**
+ * Makes the items that were rejected with one of `codes` due for another attempt. A failure, for
+ * example on a full device, is ignored, and the items then wait for the next retry.
+ */
 function retry(session, codes) {
   return session.write((step) => step.retry(codes)).catch(() => {})
 }

@@ -1,16 +1,26 @@
-// Lets a slow device write an item that a fast one keeps changing: it asks for a turn in its
-// receipt.
+// Prevents a slow device from starving on an item that a fast device keeps changing. The slow
+// device asks for a "turn" by naming the item in its receipt, and other devices then hold back
+// their writes of that item for a while.
 
 import { clamp } from '../time.js'
 import { LOSSES, RECEIPT_MAX, TURN } from './limits.js'
 import { without } from './record.js'
 
 export class Turns {
-  /** Whether the next batch leaves out the wanted items, so that its receipt gets through. */
+  /**
+   * Whether the next batch must ask other devices for a turn. That batch omits the contended items,
+   * so that its receipt, which carries the request, is certain not to fail because of them.
+   */
   mustAsk = false
-  /** By sort key, how often in a row another writer was first. */
+  /**
+   * Maps sort keys to the number of consecutive times that this device's write lost to a concurrent
+   * write.
+   */
   #losses = new Map()
-  /** By the key of its receipt, what another device has asked for. */
+  /**
+   * The requests of other devices to hold back writes of certain items, by the sort key of each
+   * device's receipt.
+   */
   #claims = new Map()
   #lastBatchAt = 0
 
@@ -23,7 +33,10 @@ export class Turns {
     for (const key of keys) this.#losses.delete(key)
   }
 
-  /** The items on which this device was overtaken at least so often in a row. */
+  /**
+   * Returns the sort keys of the items whose write lost to a concurrent write at least `times`
+   * times in a row.
+   */
   lost(times = 1) {
     return [...this.#losses.keys()].filter((key) => this.#losses.get(key) >= times)
   }
@@ -37,7 +50,11 @@ export class Turns {
     }
   }
 
-  /** The items that the next batch must leave out. */
+  /**
+   * Returns the sort keys that the next batch must omit: items that other devices have asked for,
+   * and this device's contended items if `mustAsk` is set. Otherwise this device's contended items
+   * are sent even if another device has asked for them.
+   */
   held() {
     const claims = [...this.#claims.values()].filter(({ until }) => performance.now() < until)
     const claimed = claims.flatMap(({ wants }) => wants)
@@ -45,7 +62,11 @@ export class Turns {
     return this.mustAsk ? [...claimed, ...wanted] : without(claimed, wanted)
   }
 
-  /** Notes that a batch of these items is sent, and returns the fields to add to its receipt. */
+  /**
+   * Records that a batch with the items `keys` is being sent. Returns the fields for its receipt
+   * (`wants` and `waitMs`) that ask for a turn on the contended items outside the batch, or an
+   * empty object if there are none.
+   */
   askBeside(keys) {
     const roundMs = performance.now() - this.#lastBatchAt
     this.#lastBatchAt = performance.now()

@@ -1,20 +1,23 @@
-// A request through `fetch`. See `Exchange` for what a transport does.
+// A transport that sends a request with `fetch`. See `Exchange` for the interface of a transport.
 
 import { isMovable, READ } from '../call.js'
 import { utf8 } from '../encoding.js'
 import { pause } from '../time.js'
 
 export class FetchTransport {
-  /** `fetch` does not tell when it has connected. */
+  /**
+   * Whether the request may have been sent. Always true, because `fetch` does not report when it
+   * has connected.
+   */
   mayBeSent = true
   #controller = new AbortController()
   #decoder = new TextDecoder()
   #reader
 
   async send({ origin }, { method, body, safety }, target, signedHeaders) {
-    // A plain write is not repeated, so it must not meet a connection that was closed while the
-    // program was busy. Between two timers, a runtime looks at all connections. A browser has them
-    // in another process.
+    // A plain write is not retried, so it must not use a connection that was closed while the
+    // process was busy. Between two timers, the runtime polls all connections and notices that. A
+    // browser needs no delay, because another process manages its connections.
     if (!isMovable({ safety }) && (globalThis.Deno || globalThis.process?.versions?.node)) {
       await pause(1).then(() => pause(1))
     }
@@ -24,13 +27,13 @@ export class FetchTransport {
     const request = {
       method,
       headers,
-      // Text would be labelled `text/plain`.
+      // Send bytes, because a string would get the content type `text/plain`.
       body: body && utf8(body),
       cache: 'no-store',
       redirect: 'manual',
       signal: this.#controller.signal,
     }
-    // Deno sends a request again if its connection breaks, unless the body is a stream.
+    // Deno resends a request if its connection breaks, unless the body is a stream.
     if (globalThis.Deno && safety !== READ) request.body = ReadableStream.from([request.body])
 
     const response = await fetch(origin + target, request)

@@ -1,14 +1,17 @@
-// A request through `node:http` or `node:https`, which take far less processor time than the
-// `fetch` of Node.js. See `Exchange` for what a transport does.
+// A transport that sends a request with `node:http` or `node:https`, which use far less CPU time
+// than the `fetch` of Node.js. See `Exchange` for the interface of a transport.
 
 import { CONNECT_TIMEOUT, isMovable } from '../call.js'
 import { CONNECT_TIMEOUT_MS, IDLE_CONNECTION_MS } from '../limits.js'
 import { builtin, endOfTurn } from '../runtime.js'
 
-/** The module and the connections of each protocol. Idle ones keep no program from exiting. */
+/**
+ * The HTTP module and the connection pool for each protocol. Idle connections do not keep the
+ * process from exiting.
+ */
 const pools = {}
 
-/** The callbacks that wait for each running lookup of a host name. */
+/** The callbacks that are waiting for each DNS lookup in progress. */
 const lookups = new Map()
 
 export class NodeTransport {
@@ -23,8 +26,9 @@ export class NodeTransport {
   #wake
 
   async send(endpoint, call, target, headers) {
-    // A plain write is not repeated, so it must not meet a connection that was closed while the
-    // program was busy. Between the ends of two turns, the event loop looks at all connections.
+    // A plain write is not retried, so it must not use a connection that was closed while the
+    // process was busy. Between the ends of two turns, the event loop polls all connections and
+    // notices that.
     if (!isMovable(call)) await endOfTurn().then(endOfTurn)
     if (!this.#error) this.#begin(endpoint, call, target, headers)
 
@@ -78,7 +82,8 @@ export class NodeTransport {
     if (socket.connecting) socket.once(socket.encrypted ? 'secureConnect' : 'connect', connected)
     else connected()
 
-    // Otherwise the agent would hand it out until its own side is closed too.
+    // Destroy the socket when the peer closes it. Otherwise the agent could reuse it until the
+    // local side is closed too.
     socket.once('end', destroySocket)
   }
 
@@ -92,7 +97,7 @@ export class NodeTransport {
     this.#body.setEncoding('utf8')
     this.#body.on('data', (text) => {
       this.#unread += text
-      // A watch that nobody reads must not fill the memory.
+      // Apply backpressure, so that a watch that nobody reads does not fill the memory.
       if (this.#unread.length > this.#body.readableHighWaterMark) this.#body.pause()
       this.#wake?.()
     })
@@ -114,10 +119,13 @@ export class NodeTransport {
   }
 }
 
-/** An agent of its own, because under a program's `maxSockets` watches would block other calls. */
+/**
+ * Returns the HTTP module for `protocol` and a new keep-alive agent. The global agent is not used,
+ * because with an application's `maxSockets` limit, watches would block other calls.
+ */
 function newPool(protocol) {
   const http = builtin(protocol.slice(0, -1))
-  // NODE_USE_ENV_PROXY sets this.
+  // Inherit the proxy settings that NODE_USE_ENV_PROXY gives the global agent.
   const proxyEnv = http.globalAgent.options?.proxyEnv
   const agent = new http.Agent({ keepAlive: true, timeout: IDLE_CONNECTION_MS, proxyEnv, lookup })
   return { http, agent }
@@ -144,9 +152,12 @@ function destroySocket() {
   this.destroy()
 }
 
-/** Gives a failure the form that it has with `fetch`, so that one function explains both. */
+/**
+ * Wraps a `node:http` error in the form that `fetch` would report, so that `Exchange` can diagnose
+ * the errors of both transports in the same way.
+ */
 function asFromFetch(cause) {
-  // If a write meets a failed handshake, only the message has OpenSSL's reason.
+  // If the TLS handshake fails during a socket write, OpenSSL's reason appears only in the message.
   const reason = cause.code === 'EPROTO' && /SSL routines:[^:]*:([^:]+)/.exec(cause.message)?.[1]
   if (reason) {
     cause.reason = reason
