@@ -1,26 +1,26 @@
-//! Digests, by which two replicas compare their contents without sending them.
+//! Digests, with which two replicas compare their contents without sending them.
 //!
 //! ```text
 //! item       first 8 bytes of SHA-256(domain ‖ partition hash ‖ state hash u64 BE ‖ sort key); 0 without a live dot
-//! partition  XOR of its items', in its row
-//! segment    XOR of its partitions', in the store's summary
-//! shard      XOR of its segments'
+//! partition  XOR of its item digests, stored in the partition's row
+//! segment    XOR of its partition digests, stored in the store's summary
+//! shard      XOR of its segment digests
 //! ```
 //!
-//! The hash is not keyed with a cluster secret. Digests are stored, while each node generates a
-//! secret before it meets its peers and replaces it later, which would invalidate every stored
-//! digest. An attacker gains little: clients do not choose their dots, and a collision at most
-//! keeps two replicas from comparing items in which they already differ.
+//! The hash is not keyed with a cluster secret. Each node generates a secret before it meets its
+//! peers and replaces it later, which would invalidate every stored digest. An attacker gains
+//! little from an unkeyed hash: clients do not choose their dots, and at worst a collision hides an
+//! existing difference between two replicas.
 
 use sha2::{Digest, Sha256};
 use troupe_base::ids::PartitionHash;
 use troupe_causality::Item;
 
-/// Domain separator.
+/// The domain separator that is hashed first in every item digest.
 const DOMAIN: &[u8] = b"troupe item/1";
 
-/// An item's contribution to its partition's digest. It is 0 without live dots, as for an item
-/// without a row.
+/// Returns an item's contribution to its partition's digest. An item with neither values nor
+/// tombstones contributes 0, like an item that has no row.
 pub fn item_digest(partition: PartitionHash, sort_key: &str, item: &Item<'_>) -> u64 {
     let state_hash = item.written_hash();
     if state_hash == 0 {

@@ -1,20 +1,21 @@
-//! Epochs: deciding whether a reopened store provably lost nothing.
+//! Epochs: deciding whether a reopened store has provably lost no data.
 //!
-//! A clean close writes a nonce into the environment (the *mark*) and a *witness* file next to it.
-//! The witness repeats the nonce and records the inode and change time of the data file. An older
-//! data file has another mark or none. A restored folder has another inode or change time, which a
-//! copy cannot reproduce.
+//! A clean shutdown writes a nonce into the LMDB environment (the *mark*), and creates a
+//! *clean-shutdown marker* file next to it. The file repeats the nonce and records the inode and
+//! change time of the data file. An older data file has a different mark or none. A restored
+//! directory has a different inode or change time, which copying cannot reproduce.
 //!
 //! One case is undetectable: the whole disk of a stopped machine is rolled back to a time when the
-//! node was also stopped. Its next dots would cover those that it has forgotten, and its peers
-//! would delete their values. So only a node without peers resumes an epoch.
+//! node was also stopped. The node's next dots would then cover the dots that it has forgotten, and
+//! its peers would delete the values of the forgotten writes. Therefore only a node without peers
+//! resumes an epoch.
 
 use serde::{Deserialize, Serialize};
 
-/// A period during which a store provably lost nothing.
+/// The random id of a period during which a store has provably lost no data.
 ///
-/// A random new epoch begins when an environment is new, was restored, or was not closed cleanly. A
-/// writer id from another epoch never mints dots again.
+/// A new epoch begins when the store is new, was restored, or was not shut down cleanly. A shard
+/// never issues dots under a writer id from an earlier epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Epoch(pub u64);
 
@@ -22,34 +23,39 @@ pub struct Epoch(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FileIdentity {
     pub inode: u64,
-    /// The change time, in nanoseconds since 1970.
+    /// The file's change time (`ctime`), in nanoseconds since the Unix epoch.
     pub changed_ns: i128,
 }
 
-/// The content of the witness file.
+/// The content of the file that a store writes at the end of a clean shutdown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CleanShutdownMarker {
-    /// Equal to the mark in the environment.
+    /// The nonce that the same shutdown also stored in the LMDB environment.
     pub nonce: u64,
-    /// The data file after its last change.
+    /// The inode and change time of the data file after its last write.
     pub file: FileIdentity,
 }
 
-/// The evidence of how an environment was closed, read before anything is changed.
+/// The evidence for whether a store was shut down cleanly. It is read when the store is opened,
+/// before anything is written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CloseEvidence {
     pub epoch: Option<Epoch>,
-    /// The nonce of a clean close.
+    /// The nonce that a clean shutdown stored in the LMDB environment, if any.
     pub mark: Option<u64>,
-    /// The witness file, if it is readable.
+    /// The content of the clean-shutdown marker file, or `None` if the file is missing or
+    /// unreadable.
     pub shutdown_marker: Option<CleanShutdownMarker>,
-    /// The data file; `None` if there is none.
+    /// The current inode and change time of the data file, or `None` if the file does not exist.
     pub file: Option<FileIdentity>,
 }
 
 impl CloseEvidence {
-    /// Returns the stored epoch if the environment was closed cleanly and is still the same file,
-    /// else `fresh`. The caller must remove the mark and the witness before it writes anything.
+    /// Returns the stored epoch if the store was shut down cleanly and its data file is unchanged
+    /// since then. Otherwise returns `fresh`.
+    ///
+    /// The caller must remove the stored nonce (`mark`) and the clean-shutdown marker file before
+    /// it writes anything.
     pub fn epoch(&self, fresh: Epoch) -> Epoch {
         let is_proven = match (self.mark, self.shutdown_marker, self.file) {
             (Some(nonce), Some(shutdown_marker), Some(file)) => {

@@ -8,13 +8,15 @@ use std::sync::Arc;
 use troupe_base::ids::{BucketId, PartitionHash};
 use troupe_base::limits::DISK_READ_TIMEOUT_S;
 
-/// What an operator does about a store that is too damaged to open. It deletes nothing, because the
-/// folder may hold the node's snapshots, or the only copy of its data.
+/// The advice in error messages about a store that is too damaged to open. It never tells the
+/// operator to delete files, because the directory may contain the node's snapshots or the only
+/// copy of its data.
 pub const DAMAGE_ADVICE: &str = "restore a snapshot of `metadata_dir`. If other nodes have copies \
     of the data, you can instead move everything except `node_key` out of that folder, and keep it \
     until the node has fetched the data from them";
 
-/// Stored bytes are not what was written. The text says which bytes, and how that was noticed.
+/// A description of corrupted data on disk: which bytes differ from what was written, and how that
+/// was detected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Damage(Box<str>);
@@ -31,17 +33,17 @@ impl From<Damage> for StoreError {
     }
 }
 
-/// A read failed.
+/// The error of a read from the store.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// The environment could not be read.
+    /// The underlying storage could not be read.
     #[error("the store cannot be read: {0}")]
     Unreadable(#[source] Failure),
     /// A row cannot be decoded, or contradicts another row.
     #[error("a row of keyspace `{keyspace}` is corrupt: key {key}")]
     Corrupt {
         keyspace: &'static str,
-        /// The row's key in hex, with a sort key as text.
+        /// The row's key in hex. The sort key of an item is shown as text.
         key: String,
     },
 }
@@ -55,17 +57,20 @@ impl StoreError {
         }
     }
 
-    /// A partition has items, but the row with its bucket and key is missing.
+    /// Creates the corruption error for a partition that has items, but no row with its bucket and
+    /// key.
     pub fn lost_name(hash: PartitionHash) -> StoreError {
         StoreError::corrupt(names::NAME, &hash.0)
     }
 
-    /// A scan returned an item of this partition out of order, or outside the scanned range.
+    /// Creates the corruption error for a scan of `partition` that returned an item out of order or
+    /// outside the scanned range.
     pub fn items_out_of_order(partition: PartitionHash) -> StoreError {
         StoreError::corrupt(items::NAME, &partition.0)
     }
 
-    /// A scan returned a partition of this bucket out of order, or outside the scanned range.
+    /// Creates the corruption error for a scan of `bucket` that returned a partition out of order
+    /// or outside the scanned range.
     pub fn partitions_out_of_order(bucket: BucketId) -> StoreError {
         StoreError::corrupt(partitions::NAME, &bucket.0)
     }
@@ -78,7 +83,8 @@ impl StoreError {
     }
 }
 
-/// A commit failed, and none of its writes is stored.
+/// The error of a commit. None of the commit's writes is stored, except after
+/// [`CommitError::Broken`], when either all of them or none may be stored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CommitError {
     /// The LMDB map is full. Reads and deletions still work.
@@ -87,8 +93,8 @@ pub enum CommitError {
     /// The file system is full. Reads and deletions still work.
     #[error("the disk is full: free space on it, or delete items")]
     DiskFull,
-    /// A file of the store is no longer at its path, so the next start would not find the writes.
-    /// Reads still work. Only a node's committer returns this error.
+    /// A file of the store was removed or replaced while the node was running, so new writes would
+    /// be lost at the next start. Reads still work. Only a node's committer returns this error.
     #[error(
         "the store's files were removed or replaced: do not stop the node, and run `troupe status`"
     )]
@@ -114,7 +120,7 @@ impl From<FailureCause> for CommitError {
     }
 }
 
-/// A commit that cannot read the rows it depends on breaks the store.
+/// Converts a read error during a commit into the fatal [`CommitError::Broken`].
 impl From<StoreError> for CommitError {
     fn from(error: StoreError) -> CommitError {
         match error {
@@ -130,13 +136,14 @@ impl From<DeltaOverflow> for CommitError {
     }
 }
 
-/// A shared [`FailureCause`]. It equals only its own clones.
+/// A reference-counted [`FailureCause`]. Two failures are equal only if one is a clone of the
+/// other.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error(transparent)]
 pub struct Failure(Arc<FailureCause>);
 
 impl Failure {
-    /// Why the environment failed.
+    /// Returns the reason why the store failed.
     pub fn cause(&self) -> &FailureCause {
         &self.0
     }
@@ -164,7 +171,7 @@ impl PartialEq for Failure {
 
 impl Eq for Failure {}
 
-/// Why an environment failed.
+/// The reason why a read or a commit of the store failed.
 #[derive(Debug, thiserror::Error)]
 pub enum FailureCause {
     /// A page failed its verification. The store must be [salvaged](crate::salvage).
@@ -181,26 +188,26 @@ pub enum FailureCause {
     /// A record did not fit into the journal although its space was checked.
     #[error("a record did not fit into the space that was free in the journal")]
     JournalSpace,
-    /// A probe would have had to wait for the disk.
+    /// A non-blocking read on a [probe](crate::Store::probe) needed a page that is not in memory.
     #[error("a page is not in memory")]
     NotInMemory,
-    /// A read has waited too long.
+    /// A read timed out while waiting for the disk.
     #[error("the disk has not answered for {DISK_READ_TIMEOUT_S} s: check it, or its load")]
     DiskSilent,
-    /// A job of the pool of readers panicked.
+    /// A read panicked on a thread of the reader pool.
     #[error("a read panicked: see the log")]
     ReaderPanicked,
-    /// A row that the transaction depends on cannot be decoded.
+    /// A row that the commit needs to read cannot be decoded.
     #[error("a row of keyspace `{keyspace}` is corrupt: key {key}")]
     Corrupt {
         keyspace: &'static str,
-        /// The row's key in hex, with a sort key as text.
+        /// The row's key in hex. The sort key of an item is shown as text.
         key: String,
     },
     /// A partition's counters do not match its items.
     #[error("a counter of a partition would fall below zero")]
     Miscounted,
-    /// The sum of a transaction's counter deltas overflows.
+    /// The sum of a commit's changes to a partition's counters overflows.
     #[error("the changes of a partition's counters overflow")]
     Overflow,
 }

@@ -11,28 +11,30 @@ use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey};
 
 /// The changes of one commit.
 pub(crate) struct CommitGroup<'w> {
-    /// The final state of items, ascending by key.
+    /// The final state of each changed item, ordered by partition hash and sort key.
     pub(crate) items: Vec<ItemChange<'w>>,
     /// The summed delta of each partition, ascending by bucket and key. Zero deltas are omitted.
     pub(crate) partitions: Vec<(&'w Partition, PartitionDelta)>,
-    /// The new rows of shards.
+    /// The new metadata of each changed shard.
     pub(crate) shards: BTreeMap<ShardIndex, &'w ShardMeta>,
-    /// The new registers of shards, encoded.
+    /// The new encoded Paxos register of each changed shard.
     pub(crate) registers: BTreeMap<ShardIndex, &'w [u8]>,
-    /// The changes to outcomes, in their order.
+    /// The changes to idempotency records, in the order of the writes.
     pub(crate) idempotency_records: Vec<IdempotencyChange<'w>>,
     /// The new rows of the control plane.
     pub(crate) control: BTreeMap<&'w [u8], &'w [u8]>,
-    /// The final state of rows of the schedule, by key; `None` removes one.
+    /// The final state of each changed row of the expiry schedule, by key. `None` removes the row.
     pub(crate) schedule: BTreeMap<Vec<u8>, Option<CountersDelta>>,
-    /// The format version that the store must have.
+    /// The format version to which the store must be raised, if a write requests that.
     pub(crate) format: Option<FormatVersion>,
     /// Whether any write grows the store.
     pub(crate) grows: bool,
-    /// Whether it gets a commit number in the history. The notes of backups and the collection of a
-    /// tombstone need none, because no subscriber sees them.
+    /// Whether the commit gets a number in the store's commit history. Writes of backup sequence
+    /// numbers and the removal of tombstones need no number, because no polling or watching client
+    /// sees them.
     pub(crate) is_change: bool,
-    /// See [`Write::PutAdoptedHistory`].
+    /// The new content of the adopted history, if the group contains a
+    /// [`Write::PutAdoptedHistory`].
     pub(crate) adopted_history: Option<&'w [u8]>,
 }
 
@@ -40,9 +42,9 @@ pub(crate) struct CommitGroup<'w> {
 pub(crate) struct ItemChange<'w> {
     pub(crate) partition: PartitionHash,
     pub(crate) sort_key: &'w str,
-    /// `None` removes it.
+    /// The item's new encoded row, or `None` to remove the row.
     pub(crate) row: Option<&'w [u8]>,
-    /// Whether the stored row may have out-of-line values.
+    /// Whether the currently stored row may refer to large values in separate rows (out of line).
     pub(crate) replaces_out_of_line: bool,
 }
 
@@ -62,14 +64,15 @@ impl<'w> ItemChange<'w> {
     }
 }
 
-/// The summed deltas of a partition overflow. Real values are far too small for that, so a write is
-/// invalid.
+/// The sum of a partition's deltas overflowed. Valid deltas are far too small for that, so one of
+/// the writes is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the changes of a partition's counters overflow")]
 pub(crate) struct DeltaOverflow;
 
 impl<'w> CommitGroup<'w> {
-    /// Sorts the writes, keeps the last one of each row, and sums up the changes of each partition.
+    /// Builds the group from `writes`: sorts them, keeps only the last write of each row, and sums
+    /// the deltas of each partition.
     pub(crate) fn of(
         writes: &mut dyn Iterator<Item = &'w Write>,
     ) -> Result<CommitGroup<'w>, DeltaOverflow> {
@@ -158,7 +161,8 @@ impl<'w> CommitGroup<'w> {
         Ok(group)
     }
 
-    /// Keeps the last change of each item, and sums up the deltas of all.
+    /// Adds item changes to the group. Keeps only the last change of each item, but adds the deltas
+    /// of all changes to their partitions.
     fn add_items(
         &mut self,
         mut changes: Vec<(ItemChange<'w>, &'w Partition, PartitionDelta)>,

@@ -1,8 +1,8 @@
-//! The outcomes of requests with an id (`docs/design/transactions.md`). To the store they are
-//! opaque bytes that never change.
+//! Idempotency records: the stored responses to requests with an idempotency key
+//! (`docs/design/transactions.md`). The store treats them as opaque, immutable bytes.
 //!
-//! The commit that removes an outcome also records its id as *forgotten*. So a store never takes a
-//! request that it has known for a new one, whatever the clocks do.
+//! The commit that purges a record also marks its key as *forgotten*. A store therefore never
+//! mistakes a retry of a recorded request for a new request, however wrong the clocks are.
 
 use super::StoreError;
 use super::keys::idempotency as rows;
@@ -14,52 +14,55 @@ use std::ops::Bound;
 use troupe_base::ids::ShardIndex;
 use troupe_base::limits::FORGOTTEN_SPANS_MAX;
 
-/// A client's request id. Ids are ordered by their time.
+/// The idempotency key of a client's request. Keys are ordered by their timestamp first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct TransactionId {
     /// The client's time, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// A hash of the id's random part, the access key and the partition.
+    /// A hash of the idempotency key's random part, the access key and the partition.
     pub hash: [u8; 16],
 }
 
-/// What one replica knows about an id. Of two replicas, the greater one knows more. The order of
-/// the variants is the wire format.
+/// What one replica knows about an idempotency key. When the states of two replicas are compared,
+/// the greater state has more information. The order of the variants is part of the wire format.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum IdempotencyState {
-    /// It has never stored an outcome for it.
+    /// The replica has never stored a record for the idempotency key.
     Unseen,
-    /// It may have stored one, which is purged or lost.
+    /// The replica may have stored a record for the idempotency key, but that record was purged or
+    /// lost.
     Forgotten,
     Recorded(ByteBuf),
 }
 
-/// Outcomes of one shard, on their way into a store.
+/// A set of one shard's idempotency records that are to be added to a store.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct IdempotencyRecords {
-    /// The outcomes by their ids.
+    /// The encoded responses, each with its idempotency key.
     pub recorded: Vec<(TransactionId, ByteBuf)>,
-    /// The ids that the sender has forgotten.
+    /// The time ranges of the idempotency keys whose records the sender has purged or lost.
     pub forgotten: ForgottenIds,
 }
 
-/// Spans of time that include the times of all purged ids.
+/// A set of time ranges that covers the timestamps of all idempotency keys whose records were
+/// purged.
 ///
-/// A single horizon would be as safe. But after clocks were a year ahead for a while, it would
-/// refuse every id for a year.
+/// A single cutoff time would be equally safe. But if clocks were briefly a year ahead, a cutoff
+/// would reject every idempotency key for a year.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ForgottenIds(Vec<(u64, u64)>);
 
-/// Some of a shard's outcomes, by their ids.
+/// A range of idempotency keys, which selects some of a shard's idempotency records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct IdempotencySpan {
-    /// Only ids above this one.
+    /// The exclusive lower bound, or `None` to start at the first idempotency key.
     pub after: Option<TransactionId>,
-    /// Only ids up to this time.
+    /// The inclusive upper bound for the key's timestamp, in milliseconds since the Unix epoch.
     pub upto_ms: u64,
 }
 
-/// The changes of one commit to the outcomes of a shard: what is added, and what is purged.
+/// One change to a shard's idempotency records: the shard, the records to add, and the keys to
+/// purge.
 pub(crate) type IdempotencyChange<'w> = (ShardIndex, &'w IdempotencyRecords, &'w [TransactionId]);
 
 impl IdempotencyState {
@@ -73,12 +76,13 @@ impl IdempotencyState {
 }
 
 impl IdempotencyRecords {
-    /// Whether storing them changes nothing.
+    /// Returns whether the set has neither records nor forgotten keys, so that storing it would
+    /// change nothing.
     pub fn is_empty(&self) -> bool {
         self.recorded.is_empty() && self.forgotten.0.is_empty()
     }
 
-    /// Their approximate size.
+    /// Returns the approximate size of the records, in bytes.
     pub fn bytes(&self) -> usize {
         self.recorded
             .iter()
@@ -88,24 +92,25 @@ impl IdempotencyRecords {
 }
 
 impl ForgottenIds {
-    /// Covers every id whose time is at most `time_ms`.
+    /// Creates a set that covers every idempotency key whose timestamp is at most `time_ms`.
     pub fn up_to(time_ms: u64) -> ForgottenIds {
         ForgottenIds(vec![(0, time_ms)])
     }
 
-    /// Whether the outcome of `id` may have been purged.
+    /// Returns whether the timestamp of `id` is in one of the ranges, so that its record may have
+    /// been purged.
     pub fn covers(&self, id: TransactionId) -> bool {
         self.0
             .iter()
             .any(|(first, last)| (*first..=*last).contains(&id.time_ms))
     }
 
-    /// Covers `id` too.
+    /// Extends the time ranges to cover the timestamp of `id`.
     pub fn insert(&mut self, id: TransactionId) {
         self.cover(id.time_ms, id.time_ms);
     }
 
-    /// Covers the ids of `other` too.
+    /// Extends the time ranges to cover all ranges of `other`.
     pub fn join(&mut self, other: &ForgottenIds) {
         other
             .0
@@ -113,8 +118,9 @@ impl ForgottenIds {
             .for_each(|(first, last)| self.cover(*first, *last.max(first)));
     }
 
-    /// Keeps the spans ascending and apart. If they are too many, it closes the gap that is
-    /// smallest for its age.
+    /// Adds the time range `first..=last`, and keeps the ranges sorted and disjoint. If there are
+    /// then more than `FORGOTTEN_SPANS_MAX` ranges, merges the two neighbours whose gap is smallest
+    /// relative to its age.
     fn cover(&mut self, first: u64, last: u64) {
         let spans = &mut self.0;
         spans.insert(spans.partition_point(|span| span.0 < first), (first, last));
@@ -152,7 +158,8 @@ impl IdempotencySpan {
     }
 }
 
-/// What the store knows about an id.
+/// Looks up the idempotency key `id` in a shard. Returns its stored response, or else whether the
+/// key is unseen or may have been purged.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -169,7 +176,8 @@ pub fn lookup(
     })
 }
 
-/// The time of the newest id that a shard has recorded or forgotten; `None` if there is none.
+/// Returns the timestamp of the newest idempotency key that a shard has recorded or forgotten, or
+/// `None` if there is no such key.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -189,8 +197,11 @@ pub fn newest_ms(view: &impl RowView, shard: ShardIndex) -> Result<Option<u64>, 
     Ok(recorded.max(forgotten(view, shard)?.0.last().map(|(_, last)| *last)))
 }
 
-/// The first outcomes of a span with the shard's forgotten ids, and whether the span has more. The
-/// page ends with the outcome that reaches one of the limits.
+/// Reads the first page of a shard's idempotency records in `span`. Returns the records together
+/// with the shard's forgotten keys, and whether `span` has more records.
+///
+/// The page ends after `rows_max` records, or with the record that takes its size above
+/// `bytes_max`.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -220,7 +231,7 @@ pub fn page(
     Ok((page, false))
 }
 
-/// The first `rows_max` ids of a span.
+/// Returns the keys of a shard's first `rows_max` idempotency records in `span`.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -237,8 +248,8 @@ pub fn ids(
         .collect()
 }
 
-/// The final state of the rows that a commit changes; `None` removes one. `view` is the store
-/// before the commit.
+/// Returns the final state of each idempotency row that `changes` affect, by key. `None` removes
+/// the row. `view` is the store before the commit.
 pub(crate) fn changed_rows(
     view: &impl RowView,
     changes: &[IdempotencyChange<'_>],

@@ -1,12 +1,12 @@
 //! Local storage: one sorted map of rows on this node's disk. Each kind of row has its own range of
-//! keys, a *keyspace*.
+//! keys, called a *keyspace*.
 //!
-//! Writers go through a [`committer`], which commits everything queued as one group. Readers take a
-//! [`Snapshot`] and never wait for a writer.
+//! Writers send their writes to a [`committer`], which commits everything that is queued as one
+//! group. Readers take a [`Snapshot`] and never wait for a writer.
 //!
-//! There is one implementation, [`journalled`]: a [`journal`] and memtables in front of a [`tree`].
-//! In a node, the journal is a file and the tree is [`lmdb`]. Tests and the simulator substitute
-//! their own for both, from `tests/support/fakes`.
+//! The only implementation is [`journalled`]: a [`journal`] (write-ahead log) and memtables in
+//! front of a [`tree`]. In a node, the journal is a file and the tree is [`lmdb`]. Tests and the
+//! simulator replace both with the fakes in `tests/support/fakes`.
 
 pub mod committer;
 mod deleted_runs;
@@ -59,23 +59,23 @@ use troupe_base::ids::{
 };
 use troupe_causality::{Context, Expiry, Item};
 
-/// Numbers the changes of a shard's items on this node, in ascending order. It is local: it is
-/// neither replicated nor part of a digest.
+/// An ascending number that this node assigns to each change of an item in a shard. The number is
+/// local to the node: it is neither replicated nor part of a digest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct SequenceNumber(pub u64);
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StoredItem<'s> {
-    /// The serial number of its last change on this node.
+    /// The sequence number of the item's last change on this node.
     pub changed: SequenceNumber,
-    /// Its state.
+    /// The item's values and causal context.
     pub item: Item<'s>,
 }
 
 /// The state of this node's replica of a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum ShardState {
-    /// The replica is complete.
+    /// The replica is in sync, so it may count towards a read quorum.
     #[default]
     Live,
     /// The replica is new and is being filled from the other replicas.
@@ -84,32 +84,34 @@ pub enum ShardState {
     Dropping,
     /// The replica lost data and is being repaired from the other replicas.
     Recovering,
-    /// The replica also lost its shard clock, so its remaining rows no longer record what they
-    /// overwrote.
+    /// The replica lost data including its shard clock (the version vector of the writes that it
+    /// has stored), so its remaining rows no longer record which writes they replaced.
     Clockless,
 }
 
 /// A shard's metadata row.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardMeta {
-    /// The epoch in which the newest writer id was drawn.
+    /// The store's [`Epoch`] at the time when the newest writer id was generated.
     pub epoch: Epoch,
-    /// Every writer id that the shard minted from on this node, oldest first.
+    /// Every writer id under which this replica of the shard has issued dots (the ids of writes),
+    /// oldest first.
     pub writers: Vec<WriterId>,
-    /// For each of `writers` but the newest, the time that it had reached when the next one began.
+    /// For each entry of `writers` except the newest, the dot time that the writer id had reached
+    /// when the next writer id replaced it.
     pub ends: Vec<u64>,
-    /// No dot of the newest writer id has a larger time.
+    /// An upper bound for the time of every dot issued under the newest writer id.
     pub watermark: u64,
     /// The shard clock: for each writer id, the time up to which all of its dots in this shard were
     /// stored here when this row was written.
     pub clock: Context,
     pub state: ShardState,
-    /// Tombstones up to this serial number may have been collected.
+    /// The sequence number up to which garbage collection may have removed tombstones.
     pub collected_upto: SequenceNumber,
 }
 
 impl ShardMeta {
-    /// The metadata of a live shard with an empty clock.
+    /// Creates the metadata of a shard in state [`ShardState::Live`], with an empty shard clock.
     pub fn new(epoch: Epoch, writers: Vec<WriterId>, watermark: u64) -> ShardMeta {
         let clock = Context::empty();
         let state = ShardState::Live;
@@ -126,8 +128,11 @@ impl ShardMeta {
     }
 }
 
-/// The notes by which a cluster knows its own backups. A backup outlives a power cut, so they are
-/// synced at any durability.
+/// The id of the internal bucket in which a cluster records the sequence numbers of its backup
+/// manifests, in order to recognise its own backups.
+///
+/// Writes to this bucket are synced even with relaxed durability, because the backup that they
+/// describe survives a power failure.
 pub const BACKUP_SEQUENCE_NUMBERS: BucketId = BucketId(*b"the notes of a cluster's backups");
 
 /// One change to a store.
@@ -135,16 +140,20 @@ pub const BACKUP_SEQUENCE_NUMBERS: BucketId = BucketId(*b"the notes of a cluster
 pub enum Write {
     /// Replaces an item and updates its partition's state.
     PutItem {
-        /// The partition, with the bucket and key that the index needs.
+        /// The item's partition, including the bucket and partition key that the partition index
+        /// needs.
         partition: Partition,
         sort_key: SortKey,
-        /// The new state. Its bytes are shared, and not copied before the commit.
+        /// The item's new state, encoded. The bytes are reference-counted and are not copied before
+        /// the commit.
         row: ItemRow,
-        /// New state minus old state.
+        /// The change of the partition's totals: the item's new contribution minus its old
+        /// contribution.
         delta: PartitionDelta,
-        /// Whether the old state has out-of-line values.
+        /// Whether the item's old state has large values that are stored in separate rows (out of
+        /// line).
         replaces_out_of_line: bool,
-        /// The changes to the item's rows in the schedule of expiries.
+        /// The changes to the item's rows in the expiry schedule.
         schedule: Vec<ScheduleChange>,
         /// Whether the write grows the store ([`Write::grows`]).
         grows: bool,
@@ -154,45 +163,57 @@ pub enum Write {
     RemoveItem {
         partition: Partition,
         sort_key: SortKey,
-        /// An empty state minus the old one.
+        /// The change of the partition's totals, which subtracts the contribution of the removed
+        /// item.
         delta: PartitionDelta,
-        /// As for [`Write::PutItem`].
+        /// Whether the removed item has large values that are stored in separate rows (out of
+        /// line).
         replaces_out_of_line: bool,
-        /// As for [`Write::PutItem`].
+        /// The changes to the item's rows in the expiry schedule.
         schedule: Vec<ScheduleChange>,
     },
     /// Replaces a shard's metadata.
     PutShardMeta { shard: ShardIndex, meta: ShardMeta },
-    /// Replaces the register that orders a shard's conditional writes.
+    /// Replaces a shard's Paxos register, which orders the shard's transactions.
     PutRegister {
         shard: ShardIndex,
         register: Vec<u8>,
-        /// Whether it gains a proposal that adds values.
+        /// Whether the register gains a proposal that adds values. A full store then rejects the
+        /// write.
         grows: bool,
     },
-    /// Adds and purges outcomes of a shard's requests.
+    /// Adds and purges a shard's idempotency records (the stored responses to requests with an
+    /// idempotency key).
     IdempotencyRecords {
         shard: ShardIndex,
-        /// What is added.
+        /// The records to add, and the time ranges of idempotency keys to mark as forgotten.
         added: IdempotencyRecords,
-        /// The ids whose outcomes are removed. They count as forgotten from then on.
+        /// The idempotency keys whose records are removed. Later lookups report these keys as
+        /// forgotten.
         purged: Vec<TransactionId>,
-        /// Whether a full store refuses it.
+        /// Whether the write counts as growing the store, so that a full store rejects it.
         grows: bool,
     },
-    /// Corrects a partition's stored state that differs from its rows. Other writes change rows and
-    /// state alike, so the delta stays valid until it is applied.
+    /// Corrects a partition's stored totals after a recount found that they differ from its items.
+    ///
+    /// Other writes change the items and the totals by the same amount, so the correction stays
+    /// valid even if they are committed first.
     Recount {
         partition: Partition,
-        /// The counted state minus the stored state.
+        /// The recounted totals minus the stored totals.
         delta: PartitionDelta,
     },
-    /// Raises the store to this format version, unless it has it. Older programs refuse the store
-    /// from then on. This precedes the other writes of the commit, and may stay if they fail.
+    /// Raises the store's format version to this version, if it is lower. Builds that do not
+    /// support the version can then no longer open the store.
+    ///
+    /// The version is written before the other writes of the commit, and may remain even if they
+    /// fail.
     RaiseFormat(FormatVersion),
-    /// Replaces the record of what this node vouches for beyond its own timelines.
+    /// Replaces the *adopted history*: the encoded record of the changes of other stores that this
+    /// node can confirm, in addition to its own [commit history](timelines).
     PutAdoptedHistory(Vec<u8>),
-    /// Gives the commit the next number in the history, although no item changes.
+    /// Assigns the next commit number in the store's commit history to this commit, although no
+    /// item changes.
     EmptyChange,
     /// Replaces a row of the control plane.
     PutControl {
@@ -205,8 +226,9 @@ pub enum Write {
 }
 
 impl Write {
-    /// The write that changes an item from `old` to `new` at serial number `changed`. If `new` is
-    /// empty, the row is removed. The new state is copied once, here.
+    /// Creates the write that changes an item from `old` to `new`, with the sequence number
+    /// `changed`. If `new` is empty, the write removes the item's row. This is the only place where
+    /// `new` is copied before the commit.
     pub fn put_item(
         partition: Partition,
         sort_key: SortKey,
@@ -240,23 +262,24 @@ impl Write {
         }
     }
 
-    /// Has the write of an item also remove the item's row for `at` from the schedule.
+    /// Extends an item write so that it also removes the item's row for time `at` from the expiry
+    /// schedule. Does nothing for other kinds of write.
     pub fn unschedule(&mut self, at: Expiry) {
         if let Write::PutItem { schedule, .. } | Write::RemoveItem { schedule, .. } = self {
             schedule.push((at, None));
         }
     }
 
-    /// Whether the write takes more space than it frees. A full store refuses such writes; the
-    /// others may use the reserve.
+    /// Returns whether the write takes more space than it frees. A full store rejects such writes.
+    /// All other writes may use the space that is reserved for deletions.
     pub fn grows(&self) -> bool {
         match self {
             Write::PutItem { grows, .. }
             | Write::PutControl { grows, .. }
             | Write::IdempotencyRecords { grows, .. }
             | Write::PutRegister { grows, .. } => *grows,
-            // Shard metadata grows by a few bytes at the first write after an unclean stop.
-            // Refusing that would block deletions too.
+            // Shard metadata grows by a few bytes at the first write after an unclean shutdown. It
+            // does not count as growth, because rejecting it would block deletions too.
             Write::RemoveItem { .. }
             | Write::PutShardMeta { .. }
             | Write::Recount { .. }
@@ -266,7 +289,7 @@ impl Write {
         }
     }
 
-    /// The approximate size of the written rows.
+    /// Returns the approximate size of the written rows, in bytes.
     pub fn bytes(&self) -> usize {
         match self {
             Write::PutItem {
@@ -296,8 +319,11 @@ impl Write {
     }
 }
 
-/// A new or longer row grows the store, unless a tombstone replaces a value. That can lengthen the
-/// row of a very short value by a few bytes, but only once for each value that was admitted as
+/// Returns whether changing an item from `old` to `new` grows the store, which is the case if the
+/// row is new or becomes longer.
+///
+/// Replacing a value with a tombstone never counts as growth. It can lengthen the row of a very
+/// short value by a few bytes, but only once for each value, and writing that value did count as
 /// growth.
 fn item_grows(old: &Item<'_>, new: &Item<'_>) -> bool {
     let deletes = new.is_tombstone() && !old.is_tombstone();
@@ -311,20 +337,23 @@ pub type StoreSnapshot<'s> = Box<dyn rows::RowView + 's>;
 /// The store of a node, with its tree and journal types erased. One thread commits while any number
 /// take snapshots.
 pub trait Store: Send + Sync + 'static {
-    /// Takes a snapshot. Drop it soon: it keeps replaced pages from being reused.
+    /// Takes a consistent snapshot of the store. Drop the snapshot soon, because pages that later
+    /// commits replace cannot be reused while it exists.
     ///
     /// # Errors
     /// [`StoreError::Unreadable`].
     fn snapshot(&self) -> Result<StoreSnapshot<'_>, StoreError>;
 
-    /// A view whose reads never wait for the disk: one that would fails, and sets `has_missed`. Its
-    /// rows may be inconsistent. `None` if the store expects the next read to find its pages in
-    /// memory. See [`readers`].
+    /// Returns a view for testing whether rows are in memory. A read that would wait for the disk
+    /// fails instead, and sets `has_missed`. The rows of the view may be inconsistent.
+    ///
+    /// Returns `None` if the store expects the next read to find its pages in memory. See
+    /// [`readers`].
     fn probe<'s>(&'s self, _has_missed: &'s AtomicBool) -> Option<StoreSnapshot<'s>> {
         None
     }
 
-    /// Whether any read can wait for a disk.
+    /// Returns whether the store is backed by a disk, so that a read can block on I/O.
     fn has_disk(&self) -> bool {
         false
     }
@@ -332,43 +361,48 @@ pub trait Store: Send + Sync + 'static {
     /// Applies the writes in order and atomically. Blocks until they are as durable as configured.
     ///
     /// # Errors
-    /// [`CommitError`]; none of the writes is stored.
+    /// [`CommitError`]. After [`CommitError::Broken`], either all of the writes or none may be
+    /// stored. After any other error, none of the writes is stored.
     fn commit(&self, writes: &mut dyn Iterator<Item = &Write>) -> Result<(), CommitError>;
 
-    /// Checks whether a growing write would be accepted now. Only the committing thread may call
-    /// this.
+    /// Checks whether a write that grows the store would be accepted now. Only the committing
+    /// thread may call this.
     ///
     /// # Errors
-    /// The [`CommitError`] that the write would be refused with.
+    /// The [`CommitError`] with which such a write would be rejected.
     fn check_free_space(&self) -> Result<(), CommitError>;
 
-    /// About how many bytes of rows still fitted at the last [`Store::check_free_space`]. It does
-    /// not wait for the disk.
+    /// Returns approximately how many more bytes of rows fit into the store, as measured by the
+    /// last [`Store::check_free_space`]. Never waits for the disk.
     fn free_bytes(&self) -> u64 {
         u64::MAX
     }
 
-    /// About how many bytes all outcomes took at the same check.
+    /// Returns the approximate size of all idempotency records in bytes, as measured by the last
+    /// [`Store::check_free_space`].
     fn idempotency_bytes(&self) -> u64 {
         0
     }
 
-    /// The digests of the store's segments, as of its last commit.
+    /// Returns the digests of the store's segments and the totals of its buckets, as of the last
+    /// commit.
     fn digests(&self) -> &SegmentDigests;
 
-    /// The history of the store's changes.
+    /// Returns the store's commit history, which is used to detect that the store was rolled back.
     fn timelines(&self) -> &timelines::Timelines;
 
-    /// The epoch that opening the store began or resumed.
+    /// Returns the current [`Epoch`], which was started or resumed when the store was opened.
     fn epoch(&self) -> Epoch;
 
-    /// Makes the next opening begin a new epoch, even after a clean close. Needed once a batch is
-    /// refused: its dots were minted and perhaps sent to other replicas, but are not stored here.
+    /// Forces a new [`Epoch`] when the store is next opened, even after a clean shutdown.
+    ///
+    /// This is needed after a shard's batch is rejected: the dots of its writes were issued and may
+    /// have been sent to other replicas, but are not stored here.
     fn end_epoch(&self);
 }
 
-/// Reads the rows that staging and committing a write of these items reads. A prefetch for
-/// [`readers`].
+/// Reads the rows that are needed to prepare and commit writes of `items`, in order to load their
+/// pages into memory. Ignores read errors. Use it as a prefetch function for [`readers`].
 pub fn prefetch_writes<'w>(
     snapshot: &StoreSnapshot<'_>,
     items: impl Iterator<Item = (&'w Partition, &'w SortKey)>,
@@ -394,19 +428,20 @@ pub type ControlRows = Vec<(Vec<u8>, Vec<u8>)>;
 /// the read reports it to [`rows::RowView::report_damage`] and fails with [`StoreError::Corrupt`].
 /// A caller must never treat an error as an absent row or as the end of a range.
 pub trait Snapshot {
-    /// One item; `None` if it has no row.
+    /// Returns the item under `key`, or `None` if the item has no row.
     fn item(&self, key: &ItemKey) -> Result<Option<Item<'_>>, StoreError> {
         Ok(self.stored_item(key)?.map(|stored| stored.item))
     }
 
-    /// One item with the serial number of its last change; `None` if it has no row.
+    /// Returns the item under `key` with the sequence number of its last change, or `None` if the
+    /// item has no row.
     fn stored_item(&self, key: &ItemKey) -> Result<Option<StoredItem<'_>>, StoreError>;
 
-    /// Visits a partition's items in `range`, in its direction, until `visit` breaks. Items borrow
-    /// from the snapshot, so a page can be kept without copying values.
+    /// Visits a partition's items in `range`, in the range's direction, until `visit` breaks. Items
+    /// borrow from the snapshot, so the caller can collect them without copying their values.
     ///
     /// # Errors
-    /// [`StoreError`]. The items that were visited before the error are incomplete.
+    /// [`StoreError`]. The items visited before the error are only a part of the range.
     fn scan_items<'s>(
         &'s self,
         partition: PartitionHash,
@@ -414,11 +449,11 @@ pub trait Snapshot {
         visit: &mut dyn FnMut(&'s str, StoredItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
-    /// Like [`Snapshot::scan_items`], but skips all but the first few tombstones of each long run
-    /// of them. Every item that holds a value is visited.
+    /// Visits a partition's items like [`Snapshot::scan_items`], but skips all except the first few
+    /// tombstones of each long run of adjacent tombstones. Never skips an item that has a value.
     ///
     /// # Errors
-    /// [`StoreError`]. The items that were visited before the error are incomplete.
+    /// [`StoreError`]. The items visited before the error are only a part of the range.
     fn scan_items_skipping_runs<'s>(
         &'s self,
         partition: PartitionHash,
@@ -426,11 +461,11 @@ pub trait Snapshot {
         visit: &mut dyn FnMut(&'s str, StoredItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
-    /// Visits a segment's items after `after`, by partition hash and sort key, until `visit`
-    /// breaks.
+    /// Visits a segment's items after `after`, ordered by partition hash and sort key, until
+    /// `visit` breaks.
     ///
     /// # Errors
-    /// [`StoreError`]. The items that were visited before the error are incomplete.
+    /// [`StoreError`]. The items visited before the error are only a part of the segment.
     fn scan_segment<'s>(
         &'s self,
         segment: Segment,
@@ -440,11 +475,11 @@ pub trait Snapshot {
         self.scan_segments(segment..=segment, after, visit)
     }
 
-    /// Like [`Snapshot::scan_segment`], for consecutive segments. One long scan reads further ahead
-    /// than many short ones.
+    /// Visits the items of consecutive segments, like [`Snapshot::scan_segment`]. One long scan
+    /// gets more read-ahead than many short scans.
     ///
     /// # Errors
-    /// [`StoreError`]. The items that were visited before the error are incomplete.
+    /// [`StoreError`]. The items visited before the error are only a part of the segments.
     fn scan_segments<'s>(
         &'s self,
         segments: RangeInclusive<Segment>,
@@ -452,26 +487,29 @@ pub trait Snapshot {
         visit: &mut dyn FnMut(PartitionHash, &'s str, StoredItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
-    /// Like [`Snapshot::scan_segment`], for a whole shard.
+    /// Visits all items of a shard, ordered by partition hash and sort key, until `visit` breaks.
     ///
     /// # Errors
-    /// [`StoreError`]. The items that were visited before the error are incomplete.
+    /// [`StoreError`]. The items visited before the error are only a part of the shard.
     fn scan_shard<'s>(
         &'s self,
         shard: ShardIndex,
         visit: &mut dyn FnMut(PartitionHash, &'s str, StoredItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
-    /// The partition with this hash, if it has any row, tombstones included.
+    /// Returns the bucket, key and totals of the partition with this hash, or `None` if the
+    /// partition has no items, not even tombstones.
     fn partition(&self, hash: PartitionHash) -> Result<Option<StoredPartition>, StoreError>;
 
-    /// The bucket and key of a partition in which the caller has found an item, in this snapshot.
+    /// Returns the bucket and key of the partition with this hash. The caller must have found an
+    /// item of the partition in this snapshot.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] if they are not stored; [`StoreError::Unreadable`].
+    /// [`StoreError::Corrupt`] if the bucket and key are not stored, or [`StoreError::Unreadable`].
     fn partition_of_item(&self, hash: PartitionHash) -> Result<Partition, StoreError>;
 
-    /// Visits a segment's non-empty partitions after `after`, by hash, until `visit` breaks.
+    /// Visits a segment's non-empty partitions after `after`, ordered by hash, until `visit`
+    /// breaks.
     fn scan_segment_partitions(
         &self,
         segment: Segment,
@@ -479,7 +517,7 @@ pub trait Snapshot {
         visit: &mut dyn FnMut(StoredPartition) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
-    /// Like [`Snapshot::scan_segment_partitions`], for a whole shard.
+    /// Visits a shard's non-empty partitions after `after`, ordered by hash, until `visit` breaks.
     fn scan_shard_partitions(
         &self,
         shard: ShardIndex,
@@ -487,7 +525,8 @@ pub trait Snapshot {
         visit: &mut dyn FnMut(StoredPartition) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
-    /// Visits a bucket's listed partitions in `range`, in its direction, until `visit` breaks.
+    /// Visits a bucket's partitions whose keys are in `range`, in the range's direction, until
+    /// `visit` breaks. Omits partitions that contain only tombstones.
     fn scan_partitions(
         &self,
         bucket: BucketId,
@@ -495,8 +534,8 @@ pub trait Snapshot {
         visit: &mut dyn FnMut(&str, PartitionState) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
-    /// Visits the rows of the schedule after `after` that are due at `now`, the earliest first,
-    /// until `visit` breaks.
+    /// Visits the rows of the expiry schedule that follow `after` and are due at `now`, earliest
+    /// first, until `visit` breaks.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -507,22 +546,22 @@ pub trait Snapshot {
         visit: &mut dyn FnMut(ScheduleRow<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
-    /// Whether the schedule has this row.
+    /// Returns whether the expiry schedule has a row under `key`.
     ///
     /// # Errors
     /// [`StoreError::Unreadable`].
     fn is_scheduled(&self, key: &ScheduleKey) -> Result<bool, StoreError>;
 
-    /// A shard's metadata; `None` before its first write.
+    /// Returns a shard's metadata, or `None` before the shard's first write.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] also if a salvage has marked the shard as having lost data. That mark
-    /// is not reported as damage.
+    /// Besides the usual read errors, [`StoreError::Corrupt`] if a [salvage] has marked the shard
+    /// as having lost data. That case is not reported as new damage.
     fn shard_meta(&self, shard: ShardIndex) -> Result<Option<ShardMeta>, StoreError>;
 
-    /// A shard's encoded register; `None` before its first transaction.
+    /// Returns a shard's encoded Paxos register, or `None` before the shard's first transaction.
     fn register(&self, shard: ShardIndex) -> Result<Option<&[u8]>, StoreError>;
 
-    /// Every row of the control plane, by key.
+    /// Returns all rows of the control plane, ordered by key.
     fn control(&self) -> Result<ControlRows, StoreError>;
 }

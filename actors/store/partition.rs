@@ -1,13 +1,13 @@
 //! A partition's state: its counters, the number and size of its rows, and its digest.
 //!
-//! The state changes in the same commit as the items. Which row holds it depends on the partition's
-//! content:
+//! The state changes in the same commit as the items. The partition's content determines which
+//! keyspace stores the state:
 //!
 //! | the partition has | row in `names` | row in `partitions` |
 //! |---|---|---|
-//! | an item that is not only tombstones | its names | counters, rows, digest, size |
-//! | rows, but only tombstones | its names, rows, digest, size | none, but one in `unlisted`: a listing does not come across it |
-//! | no row | none | none |
+//! | at least one value | bucket and key | counters, rows, digest, size |
+//! | only tombstones | bucket and key, rows, digest, size | none, so listings skip the partition; it has a row in `unlisted` instead |
+//! | no items | none | none |
 
 pub use super::digest::item_digest;
 
@@ -16,12 +16,12 @@ use std::collections::BTreeSet;
 use troupe_base::ids::{Partition, PartitionHash, SortKey};
 use troupe_causality::{Expiry, Item};
 
-/// The bytes charged to `stored_bytes` for the dot and length of each sibling. It is part of the
-/// store's format.
+/// The bytes added to `stored_bytes` for the dot and length of each sibling (concurrent value). The
+/// number is part of the on-disk format.
 pub(super) const SIBLING_BYTES: usize = 16;
 
-/// The bytes charged for the two rows that the schedule has for one moment of an item. It is part
-/// of the format too.
+/// Returns the bytes added to `stored_bytes` for the two rows that the expiry schedule stores for
+/// each expiry time of an item. The formula is part of the on-disk format.
 pub(super) const fn schedule_bytes(sort_key_bytes: usize) -> usize {
     2 * (32 + sort_key_bytes)
 }
@@ -29,15 +29,15 @@ pub(super) const fn schedule_bytes(sort_key_bytes: usize) -> usize {
 /// The totals over a partition's items.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct PartitionState {
-    /// The counters that the index reports.
+    /// The counters that `ReadIndex` reports.
     pub counters: PartitionCounters,
-    /// Rows of items, tombstones included.
+    /// The number of item rows, including tombstones.
     pub rows: u64,
     /// XOR of the items' digests ([`item_digest`]).
     #[serde(with = "postcard::fixint::le")]
     pub digest: u64,
-    /// The size of the rows: sort keys, all siblings including duplicates and tombstones, and the
-    /// schedule of expiries.
+    /// The size of the partition's rows in bytes: sort keys, all siblings including duplicates and
+    /// tombstones, and the rows in the expiry schedule.
     pub stored_bytes: u64,
     /// The part of `stored_bytes` that belongs to items without a value.
     pub tombstone_bytes: u64,
@@ -47,18 +47,18 @@ pub struct PartitionState {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PartitionDelta {
     pub counters: CountersDelta,
-    /// Change of `rows`.
+    /// The change in the number of item rows, including tombstones.
     pub rows: i64,
-    /// XOR of the digests before and after.
+    /// The XOR of the partition's digests before and after the change.
     pub digest: u64,
-    /// Change of `stored_bytes`.
+    /// The change of [`PartitionState::stored_bytes`].
     pub stored_bytes: i64,
-    /// Change of `tombstone_bytes`.
+    /// The change of [`PartitionState::tombstone_bytes`].
     pub tombstone_bytes: i64,
 }
 
 impl PartitionState {
-    /// One item's contribution to its partition.
+    /// Returns one item's contribution to its partition's totals.
     pub fn of(partition: PartitionHash, sort_key: &str, item: &Item<'_>) -> PartitionState {
         PartitionState {
             counters: PartitionCounters::of(item),
@@ -69,8 +69,9 @@ impl PartitionState {
         }
     }
 
-    /// Applies a delta. `None` if a number would become negative or counters would remain without
-    /// rows, which means that a write was miscounted.
+    /// Returns the state with `delta` applied. Returns `None` if a number would become negative, or
+    /// if a partition without rows would keep non-zero counters. Either means that a write was
+    /// miscounted.
     pub fn checked_add(self, delta: PartitionDelta) -> Option<PartitionState> {
         let state = PartitionState {
             counters: self.counters.checked_add(delta.counters)?,
@@ -84,7 +85,7 @@ impl PartitionState {
         (state.rows > 0 || !state.is_listed()).then_some(state)
     }
 
-    /// The delta from this state to `other`.
+    /// Returns the delta that turns this state into `other`.
     pub fn to(self, other: PartitionState) -> PartitionDelta {
         let change = |new: u64, old: u64| new.wrapping_sub(old).cast_signed();
         PartitionDelta {
@@ -96,7 +97,7 @@ impl PartitionState {
         }
     }
 
-    /// The state of the union of two disjoint sets of items.
+    /// Returns the combined totals of two disjoint sets of items. Sums saturate.
     #[must_use]
     pub fn and(self, other: PartitionState) -> PartitionState {
         PartitionState {
@@ -108,7 +109,7 @@ impl PartitionState {
         }
     }
 
-    /// How many items hold no value.
+    /// Returns the number of items that have no value.
     pub fn tombstones(&self) -> u64 {
         self.rows.saturating_sub(self.counters.entries)
     }
@@ -123,7 +124,7 @@ impl PartitionState {
 }
 
 impl PartitionDelta {
-    /// The sum of two deltas; `None` on overflow.
+    /// Returns the sum of two deltas, or `None` on overflow.
     pub fn checked_add(self, other: PartitionDelta) -> Option<PartitionDelta> {
         Some(PartitionDelta {
             counters: self.counters.checked_add(other.counters)?,
@@ -134,7 +135,8 @@ impl PartitionDelta {
         })
     }
 
-    /// The delta for an item that changes from `old` to `new`. An empty item has no row.
+    /// Returns the change of the partition's totals when an item changes from `old` to `new`. An
+    /// empty item counts as having no row.
     pub fn between(
         partition: PartitionHash,
         sort_key: &SortKey,
@@ -154,15 +156,16 @@ impl PartitionDelta {
     }
 }
 
-/// A partition that has rows.
+/// The identity and totals of a partition that has at least one item row, which may be a tombstone.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoredPartition {
-    /// Its bucket, key and hash.
+    /// The partition's bucket, key and hash.
     pub partition: Partition,
     pub state: PartitionState,
 }
 
-/// Leaves out the item's context, which differs between replicas that hold the same values.
+/// Returns an item's contribution to [`PartitionState::stored_bytes`]. The item's causal context is
+/// not counted, because it differs between replicas that store the same values.
 fn stored_bytes(sort_key: &str, item: &Item<'_>) -> u64 {
     let siblings = item
         .siblings()
@@ -192,31 +195,31 @@ fn tombstone_bytes(sort_key: &str, item: &Item<'_>) -> u64 {
 /// The counters that `ReadIndex` reports. An item with only tombstones is not counted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct PartitionCounters {
-    /// Items that are not only tombstones.
+    /// The number of items that have at least one value other than a tombstone.
     pub entries: u64,
-    /// Items with two or more distinct values, a tombstone counting as one.
+    /// The number of items with two or more distinct values. A tombstone counts as a value.
     pub conflicts: u64,
-    /// Distinct values that are not tombstones.
+    /// The number of values other than tombstones. Equal values of one item count once.
     pub values: u64,
-    /// Their total length in bytes.
+    /// The total length in bytes of the values that `values` counts.
     pub bytes: u64,
 }
 
 /// A change of [`PartitionCounters`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CountersDelta {
-    /// Change of `entries`.
+    /// The change of [`PartitionCounters::entries`].
     pub entries: i64,
-    /// Change of `conflicts`.
+    /// The change of [`PartitionCounters::conflicts`].
     pub conflicts: i64,
-    /// Change of `values`.
+    /// The change of [`PartitionCounters::values`].
     pub values: i64,
-    /// Change of `bytes`.
+    /// The change of [`PartitionCounters::bytes`].
     pub bytes: i64,
 }
 
 impl PartitionCounters {
-    /// One item's contribution to its partition.
+    /// Returns one item's contribution to its partition's counters.
     pub fn of(item: &Item<'_>) -> PartitionCounters {
         let values = item.values();
         let lengths = values
@@ -231,7 +234,7 @@ impl PartitionCounters {
         }
     }
 
-    /// The sum, saturating.
+    /// Returns the saturating sum of two sets of counters.
     #[must_use]
     pub fn and(self, other: PartitionCounters) -> PartitionCounters {
         PartitionCounters {
@@ -252,8 +255,8 @@ impl PartitionCounters {
         }
     }
 
-    /// Applies a delta. `None` if a counter would become negative, which means that a write was
-    /// miscounted.
+    /// Returns the counters with `delta` applied. Returns `None` if a counter would become
+    /// negative, which means that a write was miscounted.
     pub fn checked_add(self, delta: CountersDelta) -> Option<PartitionCounters> {
         Some(PartitionCounters {
             entries: self.entries.checked_add_signed(delta.entries)?,
@@ -265,7 +268,7 @@ impl PartitionCounters {
 }
 
 impl CountersDelta {
-    /// The sum of two deltas; `None` on overflow.
+    /// Returns the sum of two deltas, or `None` on overflow.
     pub fn checked_add(self, other: CountersDelta) -> Option<CountersDelta> {
         Some(CountersDelta {
             entries: self.entries.checked_add(other.entries)?,
@@ -275,7 +278,7 @@ impl CountersDelta {
         })
     }
 
-    /// The delta for an item that changes from `old` to `new`.
+    /// Returns the change of the partition's counters when an item changes from `old` to `new`.
     pub fn between(old: &Item<'_>, new: &Item<'_>) -> CountersDelta {
         PartitionCounters::of(old).to(PartitionCounters::of(new))
     }

@@ -1,8 +1,8 @@
-//! The store's calls that only Linux has, and what [the portable code](troupe_base::platform) does
-//! instead.
+//! The store's Linux-specific system calls, and their fallbacks in
+//! [portable builds](troupe_base::platform).
 //!
-//! Files need nothing here to be flushed: on macOS, `File::sync_all` and `File::sync_data` use
-//! `F_FULLFSYNC`, which also empties the disk's own cache, as a plain `fsync` there does not.
+//! Syncing a file needs no special code. On macOS, `File::sync_all` and `File::sync_data` use
+//! `F_FULLFSYNC`, which also flushes the disk's own cache, unlike a plain `fsync` on that system.
 
 #![cfg_attr(
     not(target_os = "linux"),
@@ -25,7 +25,8 @@ pub(crate) fn disable_read_ahead(file: &File) {
     }
 }
 
-/// Asks the kernel to fetch a part of the file, and does not wait for it. It is only a hint.
+/// Asks the kernel to load a part of the file into the page cache, without waiting for the result.
+/// This is only a hint.
 pub(crate) fn prefetch(file: &File, offset: u64, bytes: Option<NonZeroU64>) {
     #[cfg(target_os = "linux")]
     if !IS_PORTABLE {
@@ -33,10 +34,12 @@ pub(crate) fn prefetch(file: &File, offset: u64, bytes: Option<NonZeroU64>) {
     }
 }
 
-/// Reads only what is in the page cache, and returns the number of bytes.
+/// Reads from the file without blocking, using only the page cache. Returns the number of bytes
+/// read.
 ///
 /// # Errors
-/// `AGAIN` if the read would wait for the disk, and `OPNOTSUPP` if the system cannot tell.
+/// `AGAIN` if the read would wait for the disk, and `OPNOTSUPP` if the system does not support such
+/// reads.
 pub(crate) fn read_cached(file: &File, bytes: &mut [u8], offset: u64) -> Result<usize, Errno> {
     #[cfg(target_os = "linux")]
     if !IS_PORTABLE {
@@ -46,12 +49,12 @@ pub(crate) fn read_cached(file: &File, bytes: &mut [u8], offset: u64) -> Result<
     Err(Errno::OPNOTSUPP)
 }
 
-/// Allocates blocks for a part of the file, and keeps the file's length.
+/// Allocates disk blocks for a part of the file, without changing the file's length.
 ///
 /// # Errors
 /// `NOSPC` on a full disk, and `OPNOTSUPP` if the system cannot preallocate.
 pub(crate) fn preallocate(file: &File, offset: u64, bytes: u64) -> Result<(), Errno> {
-    // rustix has a `fallocate` for macOS too, but that one panics at this flag.
+    // rustix also has `fallocate` on macOS, but there it panics on `KEEP_SIZE`.
     #[cfg(target_os = "linux")]
     if !IS_PORTABLE {
         return fallocate(file, FallocateFlags::KEEP_SIZE, offset, bytes);
@@ -59,7 +62,7 @@ pub(crate) fn preallocate(file: &File, offset: u64, bytes: u64) -> Result<(), Er
     Err(Errno::OPNOTSUPP)
 }
 
-/// Gives an empty file this length, with blocks for all of it.
+/// Extends an empty file to a length of `bytes`, and allocates disk blocks for all of it.
 ///
 /// # Errors
 /// As for [`preallocate`].
@@ -71,7 +74,8 @@ pub(crate) fn allocate(file: &File, bytes: u64) -> Result<(), Errno> {
     Err(Errno::OPNOTSUPP)
 }
 
-/// Whether an error means that the disk or the file system cannot deliver the stored bytes.
+/// Returns whether an I/O error means that the disk or the file system cannot return the stored
+/// bytes.
 pub(crate) fn is_unreadable(error: &std::io::Error) -> bool {
     // ext4 and XFS report a failed checksum as EBADMSG and damaged metadata as EUCLEAN. ZFS reports
     // a failed checksum as EBADE.
@@ -88,14 +92,16 @@ pub(crate) fn is_unreadable(error: &std::io::Error) -> bool {
     Errno::from_io_error(error).is_some_and(|code| codes.contains(&code))
 }
 
-/// Makes the root page of the last transaction durable. Call it after each commit.
+/// Makes the root page of the last LMDB transaction durable. Call this after each LMDB commit. Does
+/// nothing unless the build uses the portable code, as on macOS.
 ///
-/// LMDB flushes a transaction's other pages with `F_FULLFSYNC`, but writes its root page through a
-/// descriptor with `O_DSYNC`. That suffices on Linux. On macOS the page may stay in the disk's
-/// cache, while the journal already reuses the space of the rows that only this root reaches.
+/// LMDB flushes a transaction's other pages with `F_FULLFSYNC`, but writes the root page through a
+/// descriptor with `O_DSYNC`. That suffices on Linux. On macOS the root page may stay in the disk's
+/// cache, while the journal already overwrites the records of rows that are reachable only from
+/// this root.
 ///
 /// # Errors
-/// The flush failed, so it is unknown which root the disk holds.
+/// The flush failed, so it is unknown which root page is on the disk.
 pub(crate) fn flush_root(env: &Env<WithoutTls>) -> heed::Result<()> {
     if IS_PORTABLE {
         env.force_sync()?;

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 use std::ops::Bound;
 
-/// Keys between two bounds, in byte order. Bounds are bytes: the successor of a prefix need not be
-/// UTF-8.
+/// A range of keys in byte order, with a scan direction. The bounds are bytes because the upper
+/// bound of a prefix need not be valid UTF-8.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyRange {
     pub low: Bound<Vec<u8>>,
@@ -14,7 +14,7 @@ pub struct KeyRange {
 }
 
 impl KeyRange {
-    /// Every key, ascending.
+    /// Returns the ascending range of all keys.
     pub fn all() -> KeyRange {
         KeyRange {
             low: Bound::Unbounded,
@@ -23,7 +23,7 @@ impl KeyRange {
         }
     }
 
-    /// The keys that begin with `prefix`, ascending.
+    /// Returns the ascending range of the keys that begin with `prefix`.
     pub fn prefix(prefix: &str) -> KeyRange {
         KeyRange {
             low: Bound::Included(prefix.as_bytes().to_vec()),
@@ -48,7 +48,8 @@ impl KeyRange {
         above_low && below_high
     }
 
-    /// Whether no key at all can lie in the range.
+    /// Returns whether the low bound is above the high bound, or equal to it with either bound
+    /// excluded. No key lies in such a range.
     pub fn is_empty(&self) -> bool {
         match (&self.low, &self.high) {
             (Bound::Included(low), Bound::Included(high)) => low > high,
@@ -59,17 +60,17 @@ impl KeyRange {
         }
     }
 
-    /// Advances the range past `key`, in its direction.
+    /// Moves the start of the scan to just after `key`, in the range's direction.
     pub fn pass(&mut self, key: &str) {
         self.begin(Bound::Excluded(key.as_bytes().to_vec()));
     }
 
-    /// Advances the range so that it begins with `key`, in its direction.
+    /// Moves the start of the scan to `key` (inclusive), in the range's direction.
     pub fn begin_at(&mut self, key: &str) {
         self.begin(Bound::Included(key.as_bytes().to_vec()));
     }
 
-    /// Shortens the range so that it ends with `key`, in its direction.
+    /// Moves the end of the scan to `key` (inclusive), in the range's direction.
     pub fn end_at(&mut self, key: &str) {
         let end = if self.descending {
             &mut self.low
@@ -79,7 +80,7 @@ impl KeyRange {
         *end = Bound::Included(key.as_bytes().to_vec());
     }
 
-    /// Moves the end of the range at which it is entered.
+    /// Sets the bound at which a scan starts: `high` for a descending range, otherwise `low`.
     pub(super) fn begin(&mut self, bound: Bound<Vec<u8>>) {
         if self.descending {
             self.high = bound;
@@ -89,7 +90,8 @@ impl KeyRange {
     }
 }
 
-/// The smallest byte string above every string that begins with `prefix`; `None` if there is none.
+/// Returns the smallest byte string that is greater than every string that begins with `prefix`, or
+/// `None` if there is no such string.
 pub(crate) fn successor_of_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
     let kept = prefix.iter().rposition(|&byte| byte != 0xff)?;
     let mut successor = prefix[..=kept].to_vec();

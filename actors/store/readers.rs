@@ -1,11 +1,13 @@
-//! A bounded pool of threads that wait for the disk, so that no thread that serves others has to.
+//! A bounded thread pool for blocking disk reads, so that threads that serve requests do not block
+//! on the disk.
 //!
-//! Rows are borrowed from a memory map, and a page that is not in memory stops the thread that
-//! touches it. So a caller first passes a prefetch of its read to [`Readers::fetch`]. That runs it
-//! on a [probe](Store::probe), and once more on the pool if a page was absent. The real read then
-//! finds its pages in memory.
+//! Rows are borrowed from a memory map, and touching a page that is not in memory blocks the
+//! thread. Before a read, the caller therefore passes a *prefetch* function, which reads the same
+//! rows, to [`Readers::fetch`]. That method runs the function on a non-blocking
+//! [probe](Store::probe), and runs it again on the pool if a page was not in memory. The real read
+//! then finds its pages in memory.
 //!
-//! Jobs wait in a [`FairQueue`], and each account is charged the time for which its jobs held a
+//! Jobs wait in a [`FairQueue`], and each tenant is charged for the time that its jobs occupy a
 //! thread.
 
 use crate::{FailureCause, Store, StoreError, StoreSnapshot};
@@ -29,31 +31,35 @@ use troupe_base::request_context::{RequestContext, current_tenant};
 use troupe_base::tenant::{FairQueue, FairSemaphore, Tenant};
 
 thread_local! {
-    /// The requests that this thread resumes before it next looks at its sockets.
+    /// Limits how many requests this thread resumes after a disk wait before it polls its sockets
+    /// again.
     static RESUMING: FairSemaphore = FairSemaphore::new(RESUMED_READS_MAX);
 }
 
-/// The pool of a node. Cheap to clone. Its threads start on demand, and end when they are idle.
+/// A node's thread pool for blocking disk reads. Cheap to clone. Threads start on demand and exit
+/// when they are idle.
 #[derive(Clone)]
 pub struct Readers(Arc<Pool>);
 
-/// What the pool has done since the node started.
+/// Statistics of the reader pool since the node started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ReaderStats {
-    /// Jobs that have run.
+    /// The number of jobs that the pool has processed.
     pub reads: u64,
-    /// Their time in the queue and on a thread.
+    /// The total time that completed jobs spent queued and running.
     pub waited: Duration,
-    /// Jobs that are queued or running now.
+    /// The number of jobs that are queued or running now.
     pub in_flight: usize,
 }
 
-/// Rows on their way into memory. The job is queued already, and dropping this withdraws it.
+/// A handle to a prefetch that loads rows into memory. If the prefetch needs the disk, its job is
+/// already queued, and dropping the handle cancels the job unless it has started.
 #[must_use]
 pub struct Fetch(Option<Queued<()>>);
 
-/// Owns a job until its turn. So a caller that gives up on a silent disk leaves nothing of its
-/// request in the queue.
+/// The caller's handle to a queued job. The handle owns the job and the queue has only a weak
+/// reference, so that a caller that times out on a stalled disk leaves none of its request's data
+/// in the queue.
 struct Queued<T> {
     done: oneshot::Receiver<T>,
     _job: Arc<Job>,
@@ -69,16 +75,16 @@ struct Pool {
 #[derive(Default)]
 struct PoolState {
     jobs: FairQueue<Weak<Job>>,
-    /// The number of jobs at which the withdrawn ones are next removed.
+    /// The queue length at which cancelled jobs are next removed from the queue.
     prune_at: usize,
     threads: usize,
     stats: ReaderStats,
 }
 
-/// Returns how long ago it was queued.
+/// The function that a job runs. It returns the time from queueing the job to its completion.
 type Work = Box<dyn FnOnce() -> Duration + Send>;
 
-/// Empty once it runs.
+/// A job of the reader pool. The thread that runs the job takes the function out, leaving `None`.
 type Job = Mutex<Option<Work>>;
 
 impl Default for Readers {
@@ -97,9 +103,12 @@ impl Readers {
         }))
     }
 
-    /// Brings the rows that a prefetch reads into memory. `prefetch` is called only if the store
-    /// may lack pages. The function that it returns should go on after an error, so that the disk
-    /// gets all of its requests at once.
+    /// Starts loading the rows of an upcoming read into memory. Await [`Fetch::done`] before the
+    /// real read.
+    ///
+    /// `prefetch` builds a function that reads those rows, and is called only if some of the
+    /// store's pages may not be in memory. The function should continue after a read error, so that
+    /// all of its disk requests are issued at once.
     pub fn fetch<R: Fn(&StoreSnapshot<'_>) + Send + 'static>(
         &self,
         store: &Arc<dyn Store>,
@@ -112,8 +121,8 @@ impl Readers {
         let read = prefetch();
         let owner = current_tenant();
 
-        // A probe that misses starts a read of the disk, which would overtake the queues of other
-        // accounts.
+        // Skip the probe if the tenant has a backlog. A probe that misses starts a disk read, which
+        // would bypass the queues of other tenants.
         if !self.0.is_backlogged(owner) {
             read(&probe);
             if !has_missed.load(Ordering::Relaxed) {
@@ -123,17 +132,17 @@ impl Readers {
 
         drop(probe);
         let store = Arc::clone(store);
-        // The real read reports the error.
+        // Errors are ignored here, because the real read reports them.
         Fetch(Some(self.queue(owner, move || {
             store.snapshot().iter().for_each(&read);
         })))
     }
 
-    /// Runs `work`, which reads rows, on the pool. It is skipped if the future is dropped before
-    /// its turn.
+    /// Runs `work`, which reads rows, on the pool and returns its result. `work` is skipped if the
+    /// future is dropped while the job is still queued.
     ///
     /// # Errors
-    /// [`StoreError::Unreadable`] if it panics.
+    /// [`StoreError::Unreadable`] if `work` panics.
     pub async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -145,18 +154,21 @@ impl Readers {
             .map_err(|_| StoreError::Unreadable(FailureCause::ReaderPanicked.into()))
     }
 
-    /// Like [`Readers::run`], for work that keeps a processor busy. One runs at a time, a pause
-    /// follows it, and accounts are queued fairly.
+    /// Runs CPU-intensive `work` on the pool, like [`Readers::run`]. Only one such job runs at a
+    /// time, each job is followed by a delay proportional to its duration, and tenants are queued
+    /// fairly.
     ///
     /// # Errors
-    /// [`StoreError::Unreadable`] if it panics, or after [`DISK_READ_TIMEOUT_S`].
+    /// [`StoreError::Unreadable`] if `work` panics, or if it has not finished after
+    /// [`DISK_READ_TIMEOUT_S`].
     pub async fn run_long<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, StoreError> {
         let run = async {
             let permit = self.0.long_work.acquire(current_tenant(), 1, 1).await;
-            // The job keeps the permit, because it goes on when its caller gives up.
+            // The job owns the permit, because a started job keeps running after its caller times
+            // out.
             let runtime = Handle::current();
             let job = move || {
                 let began = monotonic_now();
@@ -174,7 +186,7 @@ impl Readers {
         waited.map_err(|_| StoreError::Unreadable(FailureCause::DiskSilent.into()))?
     }
 
-    /// What the pool has done.
+    /// Returns the pool's statistics since the node started.
     pub fn stats(&self) -> ReaderStats {
         self.0.state().stats
     }
@@ -205,7 +217,8 @@ impl Readers {
     }
 
     fn add_thread(&self) {
-        // No seed would determine when a real thread answers.
+        // In the simulator, run the jobs on this thread, because a real thread would make the run
+        // nondeterministic.
         if process::is_simulated() {
             return self.0.serve(Duration::ZERO);
         }
@@ -216,7 +229,7 @@ impl Readers {
             .stack_size(READER_STACK_BYTES);
         if let Err(error) = thread.spawn(move || pool.serve(Duration::from_secs(READER_IDLE_S))) {
             log::warn!("the system refuses a thread that waits for the disk: {error}");
-            // Waiting here is better than not reading at all.
+            // Blocking the calling thread is better than not reading at all.
             self.0.serve(Duration::ZERO);
         }
     }
@@ -244,36 +257,39 @@ impl Fetch {
     }
 }
 
-/// A fast disk delivers more rows than a thread can answer. Those requests queue here, where others
-/// can pass them.
+/// Delays a request that has waited for the disk, so that requests for cached rows can run first. A
+/// fast disk delivers rows faster than a thread can process them, and the resulting backlog queues
+/// here.
 async fn yield_to_cached_requests() {
     let resuming = RESUMING.with(FairSemaphore::clone);
     let tenant = current_tenant();
-    // A task of its own, because a response whose client stalls is not polled, and would keep its
-    // permit.
+    // The permit is held by a separate task. A response future is not polled while its client
+    // stalls, so it would keep the permit.
     let task = tokio::spawn(async move {
         let _permit = resuming.acquire(tenant, 1, 1).await;
         tokio::task::yield_now().await;
     });
-    // It fails only if the runtime stops.
+    // Joining the task fails only if the runtime is shutting down.
     let _ = task.await;
 }
 
 impl<T> Queued<T> {
-    /// Fails if the job panics.
+    /// Waits for the job's result. Fails if the job panics.
     async fn result(mut self) -> Result<T, oneshot::error::RecvError> {
         (&mut self.done).await
     }
 }
 
 impl Pool {
-    /// Whether all threads are taken, and `owner` has a job that waits for one.
+    /// Returns whether all threads are busy and `owner` already has a job in the queue.
     fn is_backlogged(&self, owner: Option<Tenant>) -> bool {
         let state = self.state();
         state.stats.in_flight > self.threads_max && state.jobs.len_of(owner) > 0
     }
 
-    /// Runs jobs until there has been none for `time_limit`. The caller was counted as a thread.
+    /// Runs queued jobs on the calling thread until the queue has been empty for `time_limit`. The
+    /// caller must already have incremented `PoolState::threads`, which this function decrements
+    /// when it returns.
     fn serve(&self, time_limit: Duration) {
         let mut state = self.state();
         loop {

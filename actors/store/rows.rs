@@ -1,10 +1,11 @@
-//! Raw rows: the vocabulary shared by the tree, the journal and the memtable.
+//! Raw rows: the types shared by the tree, the journal and the memtable.
 
 use super::StoreError;
 use std::ops::Bound;
 use troupe_base::limits::DELETED_RUN_ROWS_MIN;
 
-/// A keyspace. The numbers are stored in the journal and must never change.
+/// A separate ordered table of the store, for one kind of row. The numbers are stored in the
+/// journal and must never change.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
 pub enum Keyspace {
@@ -17,26 +18,26 @@ pub enum Keyspace {
     Environment = 5,
     /// The bucket and key of each partition, by hash.
     Names = 6,
-    /// Out-of-line values.
+    /// Large values that are stored separately from their item's row (out of line).
     Values = 7,
-    /// Long runs of tombstones.
+    /// The key ranges of long runs of adjacent tombstones, which listings skip.
     DeletedRuns = 8,
-    /// The schedule of expiries.
+    /// The expiry schedule: the items that have expiring values, ordered by expiry time.
     Expiries = 9,
-    /// The id of each bucket, by its first bytes.
+    /// The full id of each bucket, keyed by the first eight bytes of the id.
     Buckets = 10,
-    /// The outcomes of requests with an id.
+    /// The stored responses to requests with an idempotency key.
     IdempotencyRecords = 11,
-    /// The partitions that hold only tombstones.
+    /// The partitions that contain only tombstones, and are therefore omitted from listings.
     Unlisted = 12,
-    /// The schedule of expiries once more, by partition.
+    /// A second copy of the expiry schedule, ordered by partition.
     PartitionExpiries = 13,
-    /// How far each run of the store has come.
+    /// The commit history: the last commit number of each run of the store, from a start to a stop.
     History = 14,
 }
 
 impl Keyspace {
-    /// Every keyspace, by number.
+    /// All keyspaces, ordered by number.
     pub const ALL: [Keyspace; 14] = [
         Keyspace::Items,
         Keyspace::Partitions,
@@ -66,17 +67,17 @@ impl Keyspace {
     }
 }
 
-/// The final state of one row.
+/// A change that sets or removes one row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RowChange<'r> {
     pub keyspace: Keyspace,
-    /// Its key within the keyspace.
+    /// The row's key within the keyspace.
     pub key: &'r [u8],
-    /// Its content; `None` removes it.
+    /// The row's new content, or `None` to remove the row.
     pub value: Option<&'r [u8]>,
 }
 
-/// The final state of a row of [`Keyspace::Environment`].
+/// An owned change that sets or removes a row of [`Keyspace::Environment`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct OwnedRow {
     pub(crate) key: Vec<u8>,
@@ -93,27 +94,27 @@ impl OwnedRow {
     }
 }
 
-/// Two bounds of raw keys.
+/// The lower and upper bound of a range of raw keys.
 pub type RowBounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 
 /// The key and the content of a row.
 pub type RawRow<'v> = (&'v [u8], &'v [u8]);
 
-/// Keys and contents of rows, in the order that was asked for.
+/// An iterator over the keys and contents of rows, in the requested order.
 pub type RowIter<'v> = Box<dyn Iterator<Item = Result<RawRow<'v>, StoreError>> + 'v>;
 
 /// A consistent view of a store's rows. Every `RowView` is a [`Snapshot`](super::Snapshot).
 pub trait RowView {
-    /// The content of one row.
+    /// Returns the content of the row under `key`, or `None` if there is no such row.
     ///
     /// # Errors
     /// [`StoreError::Unreadable`].
     fn row(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<&[u8]>, StoreError>;
 
-    /// The rows between two bounds, ascending by key, or descending.
+    /// Returns an iterator over the rows within `bounds`, in ascending or descending key order.
     ///
     /// # Errors
-    /// [`StoreError::Unreadable`], here or from the iterator.
+    /// [`StoreError::Unreadable`], from this call or from the iterator.
     fn range(
         &self,
         keyspace: Keyspace,
@@ -121,8 +122,9 @@ pub trait RowView {
         descending: bool,
     ) -> Result<RowIter<'_>, StoreError>;
 
-    /// The last row of [`Keyspace::DeletedRuns`] between two bounds, if its run reaches the high
-    /// bound. Otherwise the result may be an earlier row, or none.
+    /// Returns the last row of [`Keyspace::DeletedRuns`] within `bounds`, provided that its run of
+    /// tombstones extends to the upper bound. If no run extends that far, the result may be any
+    /// earlier row or `None`, so the caller must check where the run ends.
     ///
     /// # Errors
     /// [`StoreError::Unreadable`].
@@ -132,7 +134,8 @@ pub trait RowView {
             .transpose()
     }
 
-    /// How many adjacent tombstones make a run in this store.
+    /// Returns the minimum number of adjacent tombstones that this store records as a deleted run,
+    /// which listings skip.
     fn deleted_run_rows_min(&self) -> usize {
         DELETED_RUN_ROWS_MIN
     }

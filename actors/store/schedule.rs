@@ -1,5 +1,5 @@
-//! The schedule: which items have values that expire, ordered by time. It changes in the same
-//! commit as the items.
+//! The expiry schedule: an index of the items that have expiring values, ordered by expiry time.
+//! The schedule changes in the same commit as the items.
 
 use super::keys::expiries;
 use super::partition::{CountersDelta, PartitionCounters};
@@ -12,30 +12,31 @@ use troupe_base::ids::{ItemKey, Partition, PartitionHash};
 use troupe_base::limits::EXPIRY_PROMPT_ITEM_BYTES_MAX;
 use troupe_causality::{Expiry, Item, Value};
 
-/// Names a row of the schedule.
+/// The key of a row in the expiry schedule: an expiry time and an item.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ScheduleKey {
-    /// When values of the item expire.
+    /// The time at which some of the item's values expire.
     pub at: Expiry,
     pub item: ItemKey,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ScheduleRow<'s> {
-    /// When values of the item expire.
+    /// The time at which some of the item's values expire.
     pub at: Expiry,
     pub partition: PartitionHash,
-    /// The item within the partition.
+    /// The item's sort key.
     pub sort_key: &'s str,
-    /// How the partition's counters change then.
+    /// The change of the partition's counters when the values expire at time `at`.
     pub delta: CountersDelta,
 }
 
-/// A change to one of an item's rows in the schedule: its new [`ScheduleRow::delta`], or `None` to
-/// remove it.
+/// A change to one of an item's rows in the expiry schedule: the row's expiry time, and its new
+/// [`ScheduleRow::delta`] or `None` to remove the row.
 pub type ScheduleChange = (Expiry, Option<CountersDelta>);
 
-/// Those of `rows` that the schedule still has, each with its partition.
+/// Returns the entries of `rows` that are still in the expiry schedule, each with its item's
+/// partition.
 pub fn still_scheduled(
     snapshot: &impl Snapshot,
     rows: Vec<ScheduleKey>,
@@ -58,8 +59,8 @@ pub fn still_scheduled(
     Ok(named)
 }
 
-/// The partitions that have rows which are due at `now`; `None` if more than `rows_max` rows are
-/// due.
+/// Returns the partitions that have rows in the expiry schedule that are due at `now`, or `None` if
+/// more than `rows_max` rows are due.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -70,8 +71,8 @@ pub fn due_partitions(
 ) -> Result<Option<BTreeSet<PartitionHash>>, StoreError> {
     let high = now.0.saturating_add(1).to_be_bytes().to_vec();
     let mut due = BTreeSet::new();
-    // Descending, because a backlog begins with the rows that were removed since the last
-    // checkpoint.
+    // Scan in descending order, because an ascending scan would first have to skip all rows that
+    // were removed since the last checkpoint.
     let mut rows = view
         .range(
             Keyspace::Expiries,
@@ -88,8 +89,11 @@ pub fn due_partitions(
     Ok(rows.next().transpose()?.is_none().then_some(due))
 }
 
-/// A partition's stored `counters` without the values that are due at `now`. It reads no row of
-/// another partition. `None` if more than `rows_left` are due, which it counts down.
+/// Returns a partition's stored `counters` minus the values that have expired by `now` but are not
+/// deleted yet. Reads only this partition's rows of the expiry schedule.
+///
+/// Decrements `rows_left` for each due row, and returns `None` if more than `rows_left` rows are
+/// due.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -100,7 +104,7 @@ pub fn without_due(
     now: WallMs,
     rows_left: &mut usize,
 ) -> Result<Option<PartitionCounters>, StoreError> {
-    // Descending, as in `due_partitions`.
+    // Scan in descending order, for the same reason as in `due_partitions`.
     for row in view.range(
         Keyspace::PartitionExpiries,
         expiries::due_bounds(partition, now),
@@ -118,8 +122,8 @@ pub fn without_due(
     Ok(Some(counters))
 }
 
-/// The changes to the schedule when an item changes from `old` to `new`. There are none if no value
-/// expires.
+/// Returns the changes to the expiry schedule when an item changes from `old` to `new`. The result
+/// is empty if neither state has an expiring value.
 pub(super) fn changes(old: &Item<'_>, new: &Item<'_>) -> Vec<ScheduleChange> {
     if old.next_expiry().is_none() && new.next_expiry().is_none() {
         return Vec::new();
@@ -136,7 +140,7 @@ pub(super) fn changes(old: &Item<'_>, new: &Item<'_>) -> Vec<ScheduleChange> {
         .collect()
 }
 
-/// Whether more values of the item expire than before, so that the schedule may grow.
+/// Returns whether `new` has more expiring values than `old`, so that the expiry schedule may grow.
 pub(super) fn grows(old: &Item<'_>, new: &Item<'_>) -> bool {
     let expiring = |item: &Item<'_>| {
         item.siblings()
@@ -146,12 +150,15 @@ pub(super) fn grows(old: &Item<'_>, new: &Item<'_>) -> bool {
     expiring(new) > expiring(old)
 }
 
-/// For each moment at which expired values of the item are deleted, the change of its counters.
+/// Returns an item's rows in the expiry schedule: each time at which its expired values are
+/// deleted, with the resulting change of the counters.
 ///
-/// Each deletion rewrites the whole item. So a large item keeps only the last moment, the second to
-/// last, the fourth to last, and so on. The values in between wait for the next of these.
+/// Each deletion rewrites the whole item. For an item larger than `EXPIRY_PROMPT_ITEM_BYTES_MAX`,
+/// only the last expiry time, the second to last, the fourth to last and so on are therefore
+/// scheduled. Values that expire in between are deleted at the next scheduled time.
 fn rows_of(item: &Item<'_>) -> BTreeMap<Expiry, CountersDelta> {
-    // The values and bytes that end. Of equal values only the last to expire counts.
+    // Count the values and bytes that expire at each time. Equal values count once, at the latest
+    // of their expiry times.
     let times = item
         .siblings()
         .filter_map(|(_, value)| value.expiry())

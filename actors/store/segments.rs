@@ -10,17 +10,18 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use troupe_base::ids::{BucketId, PartitionHash, ShardIndex};
 use troupe_base::limits::{SHARD_COUNT, SHARD_SEGMENTS};
 
-/// One of the [`SHARD_SEGMENTS`] parts of a shard: the partitions whose hashes share the eight
-/// bits after the shard's. It is one contiguous run of rows of items and of names.
+/// One of the [`SHARD_SEGMENTS`] parts of a shard. It consists of the partitions whose hashes have
+/// the same eight bits after the bits that select the shard. A segment's rows are contiguous in the
+/// `items` and `names` keyspaces.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Segment {
     pub shard: ShardIndex,
-    /// Which of its parts, in the order of hashes.
+    /// The segment's position within the shard, in hash order.
     pub index: u8,
 }
 
 impl Segment {
-    /// The segment that a partition lies in.
+    /// Returns the segment that contains `partition`.
     pub fn of(partition: PartitionHash) -> Segment {
         let [_, second, third, ..] = partition.0;
         Segment {
@@ -29,12 +30,12 @@ impl Segment {
         }
     }
 
-    /// The segments of a shard, in order.
+    /// Returns all segments of a shard, in order.
     pub fn all_of(shard: ShardIndex) -> impl Iterator<Item = Segment> {
         (0..=u8::MAX).map(move |index| Segment { shard, index })
     }
 
-    /// The smallest hash in it.
+    /// Returns the smallest partition hash in the segment.
     pub fn first(self) -> PartitionHash {
         let shard = (self.shard.index() as u16) << 6 | u16::from(self.index >> 2);
         let [first, second] = shard.to_be_bytes();
@@ -45,7 +46,8 @@ impl Segment {
         PartitionHash(hash)
     }
 
-    /// The first hash after the segment; `None` for the last segment of the ring.
+    /// Returns the first partition hash after the segment, or `None` for the last segment of the
+    /// last shard.
     pub fn end(self) -> Option<PartitionHash> {
         match self.index.checked_add(1) {
             Some(index) => Some(Segment { index, ..self }.first()),
@@ -56,13 +58,15 @@ impl Segment {
         }
     }
 
-    /// The upper bound of its rows, in keyspaces whose keys begin with the hash.
+    /// Returns the upper key bound of the segment's rows, for keyspaces whose keys begin with the
+    /// partition hash.
     pub(super) fn high(self) -> Bound<Vec<u8>> {
         self.end()
             .map_or(Bound::Unbounded, |end| Bound::Excluded(end.0.to_vec()))
     }
 
-    /// The bounds of the rows of adjacent segments, in the same keyspaces.
+    /// Returns the key bounds of the rows in a shard's segments `indexes`, for keyspaces whose keys
+    /// begin with the partition hash.
     pub(super) fn bounds(shard: ShardIndex, indexes: RangeInclusive<u8>) -> RowBounds {
         let low = Segment {
             shard,
@@ -82,9 +86,10 @@ impl Segment {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct SegmentSum {
-    /// Their number, modulo 2^32. An item without a live dot has a row and no digest.
+    /// The number of item rows in the segment, modulo 2^32. An item with neither values nor
+    /// tombstones is counted here, although it does not affect the digest.
     pub(crate) rows: u32,
-    /// The XOR of their digests.
+    /// The XOR of the digests of the segment's items.
     #[serde(with = "postcard::fixint::le")]
     pub(crate) digest: u64,
 }
@@ -96,12 +101,13 @@ impl SegmentSum {
     }
 }
 
-/// The sums of a shard's segments, in order.
+/// The row count and digest of each segment of a shard, in order.
 pub(crate) type ShardSegments = [SegmentSum; SHARD_SEGMENTS];
 
 const EMPTY: ShardSegments = [SegmentSum { rows: 0, digest: 0 }; SHARD_SEGMENTS];
 
-/// The final state of some sums.
+/// An update of the store's summary: the new absolute values of the segment sums and bucket totals
+/// that changed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct SummaryChange {
     pub(crate) segments: BTreeMap<Segment, SegmentSum>,
@@ -114,7 +120,8 @@ impl SummaryChange {
     }
 }
 
-/// By shard: its segments, if it has held rows.
+/// The segment sums of each shard, indexed by shard. The entry is `None` for a shard that has had
+/// no rows since the store was opened.
 type SegmentsByShard = Vec<Option<Box<ShardSegments>>>;
 
 /// The digests of a store's segments and the totals of its buckets, as of the last commit. Any
@@ -136,17 +143,17 @@ impl Default for SegmentDigests {
 }
 
 impl SegmentDigests {
-    /// The digests of a shard's segments, in order.
+    /// Returns the digests of a shard's segments, in order.
     pub fn segments(&self, shard: ShardIndex) -> [u64; SHARD_SEGMENTS] {
         self.sums(shard).map(|sum| sum.digest)
     }
 
-    /// Whether the shard has held any row since the store was opened.
+    /// Returns whether the shard has had any row since the store was opened.
     pub fn holds_any(&self, shard: ShardIndex) -> bool {
         self.read()[shard.index()].is_some()
     }
 
-    /// The XOR of the digests of a shard's items.
+    /// Returns a shard's digest, which is the XOR of the digests of its items.
     pub fn shard(&self, shard: ShardIndex) -> u64 {
         let shards = self.read();
         shards[shard.index()]
@@ -164,7 +171,7 @@ impl SegmentDigests {
             .unwrap_or(&EMPTY)[usize::from(segment.index)]
     }
 
-    /// The number of a shard's items, modulo 2^32.
+    /// Returns the number of item rows in a shard, modulo 2^32.
     pub(super) fn rows(&self, shard: ShardIndex) -> u32 {
         let shards = self.read();
         let add = |rows: u32, sum: &SegmentSum| rows.wrapping_add(sum.rows);
@@ -173,7 +180,8 @@ impl SegmentDigests {
             .map_or(0, |sums| sums.iter().fold(0, add))
     }
 
-    /// Applies the change of a commit, if `show_rows` succeeds in making its rows visible.
+    /// Calls `show_rows` to make a commit's rows visible and, if that succeeds, applies `change` to
+    /// the digests and totals.
     pub(super) fn commit<E>(
         &self,
         change: &SummaryChange,

@@ -51,7 +51,8 @@ impl<V: RowView> Snapshot for V {
         let rows_min = self.deleted_run_rows_min();
         let mut rest = Cow::Borrowed(range);
         loop {
-            // Scan until there are enough adjacent tombstones for a recorded run.
+            // Scan until there are enough adjacent tombstones that a deleted run may be recorded
+            // for them.
             let mut tombstones = 0;
             let mut long_run_at = None;
             self.scan_items(partition, &rest, &mut |sort_key, stored| {
@@ -72,7 +73,7 @@ impl<V: RowView> Snapshot for V {
                 return Ok(());
             };
 
-            // Continue behind the run, if one is recorded.
+            // If a deleted run is recorded here, continue after its end.
             match deleted_runs::containing(self, partition, sort_key.as_bytes())? {
                 Some(run) => {
                     let edge = if range.descending { run.low } else { run.high };
@@ -239,7 +240,7 @@ impl<V: RowView> Snapshot for V {
     }
 }
 
-/// Decodes an item with its out-of-line values.
+/// Decodes an item's row, and loads the values that are stored in separate rows (out of line).
 fn decode<'v>(
     view: &'v impl RowView,
     key: &[u8],

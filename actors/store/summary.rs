@@ -1,12 +1,14 @@
-//! The stored summary of a store: the sum of each segment, and each bucket's total in each shard.
+//! The store's *summary*: the row count and digest of each segment, and the totals of each bucket
+//! in each shard.
 //!
 //! ```text
-//! commit ──▶ one more row in its record ──▶ checkpoint ──▶ the tree's rows
-//!                     └─────────── a start reads both ──────────┘
+//! commit ──▶ an extra row in its journal record ──▶ checkpoint ──▶ rows in the tree
+//!                           └───────────── startup reads both ───────────┘
 //! ```
 //!
-//! A record holds the final state of the sums that its group changes. So replaying it over the
-//! tree's rows is exact, however many of them an interrupted checkpoint has written.
+//! A journal record contains the new absolute values of the sums that its commit changes, not
+//! deltas. Replaying the record over the tree's rows therefore gives the exact result, even if an
+//! interrupted checkpoint has already written some of the values.
 
 use super::StoreError;
 use super::keys::{environment, names, partitions, summary as layout};
@@ -20,7 +22,8 @@ use troupe_base::ids::{Partition, ShardIndex};
 use troupe_base::limits::{SHARD_COUNT, SHARD_SEGMENTS};
 
 impl SummaryChange {
-    /// The combined change of these rows of records, oldest first.
+    /// Decodes the summary rows of several journal records and merges them into one change. `rows`
+    /// must be ordered oldest first.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`].
@@ -35,7 +38,8 @@ impl SummaryChange {
         Ok(change)
     }
 
-    /// Sets the sums of a shard to zero, so that it can be counted anew.
+    /// Sets a shard's segment sums and bucket totals to zero in this change, so that the shard can
+    /// be recounted.
     fn clear(&mut self, current: &SegmentDigests, shard: ShardIndex) {
         self.segments
             .extend(Segment::all_of(shard).map(|segment| (segment, SegmentSum::default())));
@@ -45,8 +49,8 @@ impl SummaryChange {
             .extend(buckets.map(|(bucket, _)| ((bucket, shard), BucketTotal::default())));
     }
 
-    /// Adds a change of a partition. A sum that is not in here yet begins at its value in
-    /// `current`.
+    /// Adds a partition's `delta` to the sum of its segment and the total of its bucket. A sum that
+    /// is not yet part of this change starts from its value in `current`.
     pub(crate) fn add(
         &mut self,
         current: &SegmentDigests,
@@ -66,7 +70,8 @@ impl SummaryChange {
             .add(partition, delta, listing);
     }
 
-    /// Counts a partition of a shard that was cleared.
+    /// Adds a partition's whole `state` to the sums, as part of recounting a shard after
+    /// [`SummaryChange::clear`].
     fn count(&mut self, current: &SegmentDigests, partition: &Partition, state: PartitionState) {
         let listing = IndexChange::between(false, state.is_listed());
         self.add(
@@ -77,7 +82,8 @@ impl SummaryChange {
         );
     }
 
-    /// The rows that store this change in the tree of `view`, ascending.
+    /// Returns the rows that store this change in the tree, in ascending key order. The sums of
+    /// unchanged segments are read from `view`.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -112,8 +118,9 @@ impl SummaryChange {
     }
 }
 
-/// Whether the tree of `view` has the summary of all shards. A copy of a store has no summary until
-/// an opening has counted its partitions and stored the result.
+/// Returns whether the tree of `view` stores the summary (segment sums and bucket totals) of all
+/// shards. A copy of a store has no summary until it is first opened, which counts its partitions
+/// and stores the result.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -130,9 +137,11 @@ pub(crate) fn completion_row() -> OwnedRow {
     }
 }
 
-/// Loads the summary from the tree's rows and the journal's change. `view` includes the journal's
-/// rows. Returns the change that it made by counting the shards whose summary was missing or
-/// incomplete.
+/// Loads the stored summary into `digests`, and applies the changes `replayed` from the journal.
+/// `view` must include the journal's rows.
+///
+/// Recounts the shards whose summary is missing or incomplete, and returns the recounted sums so
+/// that the caller can store them.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -167,7 +176,8 @@ pub(crate) fn load(
     let mut unknown = unsummarised(digests, view)?;
     unknown.extend(inconsistent(digests));
     if !is_complete(view)? {
-        // The sums that commits have stored may be only a part of their shard's sums.
+        // The summary was never stored in full, so the sums that commits have stored may cover only
+        // a part of their shard.
         unknown.extend(ShardIndex::all().filter(|shard| digests.holds_any(*shard)));
     }
     let counted = count(digests, view, &unknown)?;
@@ -175,8 +185,9 @@ pub(crate) fn load(
     Ok(counted)
 }
 
-/// The shards whose segments and totals have different numbers of items. This happens if an
-/// earlier start could not store the summary that it had counted, and commits then stored a part.
+/// Returns the shards whose segment sums and bucket totals disagree about the number of items. This
+/// happens if an earlier startup could not store its recounted summary, and later commits stored a
+/// part of it.
 fn inconsistent(digests: &SegmentDigests) -> impl Iterator<Item = ShardIndex> {
     let mut items = vec![0_u64; SHARD_COUNT];
     digests.buckets().visit(|shard, total| {
@@ -186,7 +197,7 @@ fn inconsistent(digests: &SegmentDigests) -> impl Iterator<Item = ShardIndex> {
     ShardIndex::all().filter(move |shard| digests.rows(*shard) != items[shard.index()] as u32)
 }
 
-/// The shards that have partitions and no summary, as in a copy of a store.
+/// Returns the shards that have partitions but no summary, as in a copy of a store.
 fn unsummarised(
     digests: &SegmentDigests,
     view: &impl RowView,
@@ -210,7 +221,8 @@ fn unsummarised(
     Ok(found)
 }
 
-/// Counts shards from the states of their partitions. It reads the whole index.
+/// Recomputes the segment sums and bucket totals of `shards` from the stored states of their
+/// partitions. Reads the whole partition index, unless `shards` is empty.
 fn count(
     digests: &SegmentDigests,
     view: &impl RowView,
@@ -242,7 +254,7 @@ fn count(
         }
     }
 
-    // A partition with only tombstones has its state in the row of its names.
+    // The state of a partition with only tombstones is stored in its `names` row.
     for &shard in shards {
         for row in view.range(Keyspace::Names, Segment::bounds(shard, 0..=u8::MAX), false)? {
             let (key, row) = row?;

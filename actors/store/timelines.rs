@@ -1,5 +1,8 @@
-//! The store's own history: how far each of its runs has come. The rows are committed with the
-//! items, so they go back with them. See `docs/design/history.md`.
+//! The store's commit history, which is used to detect rollbacks. A *timeline* is one run of the
+//! store, from a start to a stop, and the history records the last commit number of each timeline.
+//!
+//! The history rows are committed together with the items, so a rollback of the items also rolls
+//! back the history. See `docs/design/history.md`.
 //!
 //! ```text
 //! timeline u64 BE  →  its last commit number u64 BE ‖ CRC32C u32 BE
@@ -23,25 +26,28 @@ pub(crate) const NAME: &str = "history";
 
 const ADOPTED_KEY: &[u8] = b"adopted";
 
-/// How far a store had come when it answered a peer.
+/// A store's position in its commit history at the time when it responded to a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct StoreProgress {
-    /// Tells an answer that was overtaken from one after a rollback.
+    /// The id of the store's current run. It lets a peer distinguish a reordered older response,
+    /// which has the same id, from a response after a rollback.
     pub running: Timeline,
     pub last: StoreChange,
 }
 
-/// The rows of the history, in memory. No method waits for the disk.
+/// An in-memory copy of the store's commit history: the last commit number of each timeline (one
+/// run of the store). No method waits for the disk.
 #[derive(Debug, Default)]
 pub struct Timelines {
     state: Mutex<State>,
-    /// The change of a running [`Timelines::commit_in_one_step`].
+    /// The change that [`Timelines::commit_in_one_step`] is currently committing, if any.
     in_progress: ArcSwapOption<StoreChange>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// With a clock that was started together with it.
+    /// The current timeline, with a clock that was started at the same time and detects whether the
+    /// machine has been suspended since.
     running: Option<(Timeline, LeaseClock)>,
     ends: BTreeMap<Timeline, u64>,
     last: StoreChange,
@@ -49,19 +55,20 @@ struct State {
 }
 
 impl Timelines {
-    /// Records the changes from now on in a new timeline. It gets a row with its first change, so
-    /// the loss of a run in which nothing changed is no loss.
+    /// Starts recording changes under a new `timeline`. The timeline is stored only with its first
+    /// change, so losing a run without changes does not count as a rollback.
     pub fn begin(&self, timeline: Timeline) {
         lock(&self.state).running = Some((timeline, LeaseClock::start()));
     }
 
-    /// Covers every snapshot that was taken before this call. Its commit number is 0 if there is
-    /// none.
+    /// Returns the store's latest change. No snapshot taken before this call contains a later
+    /// change. The commit number is 0 if the store has no changes yet.
     pub fn last_change(&self) -> StoreChange {
         lock(&self.state).last
     }
 
-    /// Covers all that was read or committed before this call.
+    /// Returns the current timeline and the latest change. Nothing that was read or committed
+    /// before this call is newer than that change.
     pub fn progress(&self) -> StoreProgress {
         let state = lock(&self.state);
         let running = state.running.as_ref().map(|(timeline, _)| *timeline);
@@ -71,13 +78,13 @@ impl Timelines {
         }
     }
 
-    /// Whether this store has made the change, and still has it.
+    /// Returns whether this store has committed `change` and has not lost it in a rollback.
     pub fn contains(&self, change: StoreChange) -> bool {
         let end = lock(&self.state).ends.get(&change.timeline).copied();
         end.is_some_and(|end| change.commit_number <= end)
     }
 
-    /// The last change of each timeline, the newest first.
+    /// Returns the last change of each timeline, newest first.
     pub fn ends(&self) -> Vec<StoreChange> {
         let change = |(&timeline, &commit_number)| StoreChange {
             timeline,
@@ -89,7 +96,8 @@ impl Timelines {
         ends
     }
 
-    /// The last [`crate::Write::PutAdoptedHistory`] before the store was opened; empty without one.
+    /// Returns the content of the last [`crate::Write::PutAdoptedHistory`] that was committed
+    /// before the store was opened, or an empty vector if there was no such write.
     pub fn adopted_at_opening(&self) -> Vec<u8> {
         lock(&self.state).adopted_at_opening.clone()
     }
@@ -104,7 +112,7 @@ impl Timelines {
         Ok(())
     }
 
-    /// Returns `None` if the row is damaged.
+    /// Loads one row of the commit history into memory. Returns `None` if the row is damaged.
     pub(crate) fn load_row(&self, key: &[u8], value: &[u8]) -> Option<()> {
         if key == ADOPTED_KEY {
             let (content, sum) = value.split_last_chunk()?;
@@ -121,14 +129,18 @@ impl Timelines {
         Some(())
     }
 
-    /// The change that committing `group` would be. A store's first commit always is one, so that
-    /// a stamp can name a store without items too.
+    /// Returns the timeline and commit number that committing `group` would get, or `None` if the
+    /// group needs no commit number or no timeline has begun.
+    ///
+    /// A store's first commit always gets a number, so that a client's history stamp can identify
+    /// even a store without items.
     pub(crate) fn next_change(&self, group: &CommitGroup<'_>) -> Option<StoreChange> {
         let mut state = lock(&self.state);
         let (timeline, clock) = state.running.as_mut()?;
 
-        // A machine that continues from a snapshot of its memory does not start again: it only
-        // seems to have slept. Its random numbers may repeat, but not the length of that sleep.
+        // Switch to a new timeline after a suspension. A VM that resumes from a memory snapshot
+        // does not restart the process, and only appears to have slept. Its random numbers may
+        // repeat, so the new id is derived from the length of the sleep, which does not.
         if let slept_ms @ 1.. = clock.slept_ms() {
             *timeline = Timeline::new(timeline.number().wrapping_add(slept_ms));
             *clock = LeaseClock::start();
@@ -141,9 +153,12 @@ impl Timelines {
         (group.is_change || next.commit_number == 1).then_some(next)
     }
 
-    /// Runs a commit whose rows become visible as they become durable. Its change can be recorded
-    /// neither before, because it may fail, nor only afterwards, because a reader may be faster.
-    /// So such a reader records it, in [`Timelines::cover`].
+    /// Runs `commit`, whose rows become visible at the moment they become durable, and records
+    /// `change` if it succeeds.
+    ///
+    /// The change cannot be recorded beforehand, because the commit may fail. But a reader may see
+    /// the rows before this function records the change. The change is therefore published in
+    /// `in_progress`, and such a reader records it in [`Timelines::cover`].
     pub(crate) fn commit_in_one_step(
         &self,
         change: Option<StoreChange>,
@@ -158,7 +173,9 @@ impl Timelines {
         result
     }
 
-    /// Ensures that the last change covers a view that has just been taken.
+    /// Records the commit in progress if `view` already contains it, so that
+    /// [`Timelines::last_change`] is never older than the view. Call this right after taking the
+    /// view.
     pub(crate) fn cover(&self, view: &impl RowView) -> Result<(), StoreError> {
         let Some(change) = self.in_progress.load().as_deref().copied() else {
             return Ok(());
@@ -170,7 +187,8 @@ impl Timelines {
         Ok(())
     }
 
-    /// Records a change. A slow reader may repeat this after later changes.
+    /// Records that `change` was committed. Commit numbers never move backwards, so a slow reader
+    /// may safely record the same change again after later changes.
     pub(crate) fn committed(&self, change: StoreChange) {
         let mut state = lock(&self.state);
         let end = state.ends.entry(change.timeline).or_default();
@@ -181,13 +199,13 @@ impl Timelines {
     }
 }
 
-/// The key and value of the row that records a change.
+/// Returns the key and value of the history row that records `change`.
 pub(crate) fn change_row(change: StoreChange) -> ([u8; 8], Vec<u8>) {
     let key = encode_u64(change.timeline.number());
     (key, encode_u64s([change.commit_number]))
 }
 
-/// The key and value of the row with the adopted history.
+/// Returns the key and value of the row that stores the content of a `Write::PutAdoptedHistory`.
 pub(crate) fn adopted_row(content: &[u8]) -> (&'static [u8], Vec<u8>) {
     let sum = crc32c::crc32c(content).to_be_bytes();
     (ADOPTED_KEY, [content, &sum].concat())

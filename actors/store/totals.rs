@@ -1,7 +1,8 @@
-//! The totals of each bucket in a store, kept in memory so that no request scans the partitions.
+//! The totals of each bucket in a store, kept in memory so that no request has to scan the
+//! partitions.
 //!
-//! They are kept for each shard in which the bucket has rows (about 80 bytes each). Nodes hold
-//! different shards, so a cluster's total can only be summed by shard.
+//! Totals are kept for each shard in which the bucket has rows (about 80 bytes each). Nodes store
+//! different shards, so the total of a cluster can only be summed shard by shard.
 
 use super::partition::{PartitionCounters, PartitionDelta, SIBLING_BYTES, schedule_bytes};
 use serde::{Deserialize, Serialize};
@@ -13,22 +14,23 @@ use troupe_base::limits::QUOTA_ITEM_BYTES;
 /// A bucket's totals in one or more shards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct BucketTotal {
-    /// Partitions that the index lists.
+    /// The number of partitions that `ReadIndex` lists, which are the partitions with at least one
+    /// value.
     pub partitions: u64,
-    /// The sums of their counters.
+    /// The sums of the counters of the bucket's partitions.
     pub counters: PartitionCounters,
-    /// Items, including deleted ones until their tombstones are collected.
+    /// The number of items, including deleted items whose tombstones are not collected yet.
     pub stored_items: u64,
-    /// The keys, values and overhead of the items that have a value.
+    /// The bytes of keys, values and overhead of the items that have a value.
     pub stored_bytes: u64,
-    /// The keys and overhead of the others.
+    /// The bytes of keys and overhead of the items that have no value.
     pub tombstone_bytes: u64,
 }
 
-/// A change of the totals that quotas limit.
+/// A change of the bucket totals that quotas limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Growth {
-    /// Change of the items that have a value.
+    /// The change in the number of items that have a value.
     pub items: i64,
     /// Change of [`BucketTotal::stored_bytes`].
     pub bytes: i64,
@@ -37,7 +39,8 @@ pub struct Growth {
 }
 
 impl Growth {
-    /// The growth that a partition's delta causes. Each item is charged for the partition key.
+    /// Returns the change in quota usage that a partition's `delta` causes. Each item is also
+    /// charged for the partition key and a fixed overhead.
     pub fn of(partition: &Partition, delta: PartitionDelta) -> Growth {
         let per_item = QUOTA_ITEM_BYTES + partition.key.as_str().len() as i64;
         let charge = |items: i64, bytes| items.saturating_mul(per_item).saturating_add(bytes);
@@ -52,8 +55,8 @@ impl Growth {
         }
     }
 
-    /// The growth by a new item with one value, and by the tombstone that it may leave. No write of
-    /// that value causes more.
+    /// Returns an upper bound for the quota usage of writing one value: a new item with that value,
+    /// plus the tombstone that deleting the item may leave.
     pub fn of_new_item(
         partition: &Partition,
         sort_key_bytes: usize,
@@ -74,17 +77,18 @@ impl Growth {
         }
     }
 
-    /// The sum, saturating.
+    /// Returns the saturating sum of two changes.
     pub fn and(self, other: Growth) -> Growth {
         self.combine(other, i64::saturating_add)
     }
 
-    /// Applies `f` to each quantity.
+    /// Returns the result of applying `f` to each field.
     pub fn map(self, f: impl Fn(i64) -> i64) -> Growth {
         self.combine(self, |amount, _| f(amount))
     }
 
-    /// Applies `f` to each quantity of both.
+    /// Returns the result of applying `f` to each pair of corresponding fields of `self` and
+    /// `other`.
     pub fn combine(self, other: Growth, f: impl Fn(i64, i64) -> i64) -> Growth {
         Growth {
             items: f(self.items, other.items),
@@ -110,7 +114,7 @@ struct BucketEntry {
     shards: BTreeMap<ShardIndex, BucketTotal>,
 }
 
-/// By bucket, and the stored items of each shard.
+/// The totals of each bucket, and the number of stored items in each shard.
 #[derive(Debug, Default)]
 struct TotalsByBucket(BTreeMap<BucketId, BucketEntry>, BTreeMap<ShardIndex, u64>);
 
@@ -122,8 +126,8 @@ pub(crate) enum IndexChange {
     Ends,
 }
 
-/// The sums, as of the store's last commit. An expired value counts until it is deleted, so that a
-/// quota bounds the disk.
+/// The totals of all buckets in a store, as of the last commit. An expired value counts until it is
+/// deleted, so that a quota limits the actual disk usage.
 #[derive(Debug, Default)]
 pub struct BucketTotals {
     stored: RwLock<TotalsByBucket>,
@@ -138,7 +142,8 @@ impl BucketTotals {
             .unwrap_or_default()
     }
 
-    /// A bucket's total in the selected shards, and in all shards, as of the same commit.
+    /// Returns a bucket's total in the shards that `is_asked` selects, and its total in all shards.
+    /// Both totals are as of the same commit.
     pub fn of_shards(
         &self,
         bucket: BucketId,
@@ -157,12 +162,12 @@ impl BucketTotals {
         (selected, of_bucket.sum)
     }
 
-    /// The items that a shard stores in all buckets, including deleted ones.
+    /// Returns the number of items that a shard stores in all buckets, including tombstones.
     pub fn items_of(&self, shard: ShardIndex) -> u64 {
         self.read().1.get(&shard).copied().unwrap_or(0)
     }
 
-    /// What is stored of each bucket.
+    /// Returns the total of each bucket, summed over all shards of this store.
     pub fn all(&self) -> Vec<(BucketId, BucketTotal)> {
         self.read()
             .0
@@ -171,19 +176,19 @@ impl BucketTotals {
             .collect()
     }
 
-    /// Whether a shard has items that hold no value.
+    /// Returns whether a shard has any item without a value.
     pub fn has_tombstones(&self, shard: ShardIndex) -> bool {
         self.in_shard(shard)
             .iter()
             .any(|(_, total)| total.stored_items > total.counters.entries)
     }
 
-    /// Whether any item of a bucket is stored.
+    /// Returns whether the store has any item of `bucket`, including tombstones.
     pub(super) fn has(&self, bucket: BucketId) -> bool {
         self.read().0.contains_key(&bucket)
     }
 
-    /// What is stored of a bucket in a shard.
+    /// Returns a bucket's total in one shard.
     pub(super) fn stored(&self, bucket: BucketId, shard: ShardIndex) -> BucketTotal {
         self.read()
             .0
@@ -192,7 +197,7 @@ impl BucketTotals {
             .unwrap_or_default()
     }
 
-    /// What is stored of each bucket in a shard.
+    /// Returns the total in `shard` of each bucket that has items there.
     pub(super) fn in_shard(&self, shard: ShardIndex) -> Vec<(BucketId, BucketTotal)> {
         self.read()
             .0
@@ -201,7 +206,7 @@ impl BucketTotals {
             .collect()
     }
 
-    /// Visits what is stored of each bucket in each shard.
+    /// Calls `visit` with the total of each bucket in each shard.
     pub(super) fn visit(&self, mut visit: impl FnMut(ShardIndex, &BucketTotal)) {
         self.read()
             .0
@@ -210,7 +215,8 @@ impl BucketTotals {
             .for_each(|(shard, total)| visit(*shard, total));
     }
 
-    /// Replaces the totals of some buckets in some shards.
+    /// Replaces the total of each bucket and shard in `changed`, and updates the per-bucket and
+    /// per-shard sums.
     pub(super) fn set(&self, changed: &BTreeMap<(BucketId, ShardIndex), BucketTotal>) {
         let mut totals = self.write();
         for (&(bucket, shard), &total) in changed {
@@ -240,7 +246,7 @@ impl BucketTotals {
 }
 
 impl BucketTotal {
-    /// The sum, saturating.
+    /// Returns the saturating sum of two totals.
     #[must_use]
     pub fn and(self, other: BucketTotal) -> BucketTotal {
         BucketTotal {
@@ -252,7 +258,7 @@ impl BucketTotal {
         }
     }
 
-    /// Adds a change of one of its partitions.
+    /// Adds the change of one of the bucket's partitions to this total.
     pub(super) fn add(
         &mut self,
         partition: &Partition,
@@ -277,7 +283,7 @@ impl BucketTotal {
         };
     }
 
-    /// `part` is one of the totals that it is the sum of.
+    /// Returns this total minus `part`, which must have been added to it before.
     fn without(self, part: BucketTotal) -> BucketTotal {
         BucketTotal {
             partitions: self.partitions.saturating_sub(part.partitions),

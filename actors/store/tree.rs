@@ -6,32 +6,34 @@ use std::sync::atomic::AtomicBool;
 
 /// A durable tree of rows with one writer at a time.
 pub trait Tree: Send + Sync + 'static {
-    /// A view as of one transaction.
+    /// A read-only view of the tree as of one committed transaction.
     type View<'t>: RowView
     where
         Self: 't;
 
-    /// A view as of the last transaction before it was taken.
+    /// Returns a view of the tree as of the last committed transaction.
     ///
     /// # Errors
     /// [`StoreError::Unreadable`].
     fn view(&self) -> Result<Self::View<'_>, StoreError>;
 
-    /// See [`Store::probe`](crate::Store::probe).
+    /// Returns a view whose reads fail and set `has_missed` instead of waiting for the disk. See
+    /// [`Store::probe`](crate::Store::probe).
     fn probe<'t>(&'t self, _has_missed: &'t AtomicBool) -> Option<Self::View<'t>> {
         None
     }
 
-    /// Whether any read can wait for a disk.
+    /// Returns whether the tree is backed by a disk, so that a read can block on I/O.
     fn has_disk(&self) -> bool {
         false
     }
 
-    /// Applies rows in one durable transaction. Fastest if they ascend by keyspace and key.
+    /// Applies `rows` in one durable transaction. This is fastest if the rows are sorted by
+    /// keyspace and key.
     ///
     /// # Errors
-    /// [`CommitError`]; then no view shows any of them. After [`CommitError::Broken`], the next
-    /// opening finds all of them or none.
+    /// [`CommitError`]. No view then contains any of the changes. After [`CommitError::Broken`],
+    /// reopening the tree finds either all of the changes or none.
     fn apply(&self, rows: &mut dyn Iterator<Item = RowChange<'_>>) -> Result<(), CommitError>;
 
     /// Reserves space for rows that will be applied later, in addition to the reserve for
@@ -42,51 +44,53 @@ pub trait Tree: Send + Sync + 'static {
     /// [`CommitError::Broken`].
     fn reserve_space(&self, need: SpaceNeed) -> Result<(), CommitError>;
 
-    /// Whether a reservation might fail soon.
+    /// Returns whether the tree is nearly full, so that [`Tree::reserve_space`] might fail soon.
     fn is_low_on_space(&self) -> bool {
         false
     }
 
-    /// About how many bytes of rows still fit.
+    /// Returns approximately how many more bytes of rows fit into the tree.
     fn free_bytes(&self) -> u64 {
         u64::MAX
     }
 
-    /// About how many bytes the rows of outcomes take.
+    /// Returns the approximate size of all idempotency records, in bytes.
     fn idempotency_bytes(&self) -> u64 {
         0
     }
 
-    /// Releases reserved space. Call it only when no row waits for the tree.
+    /// Releases the space that [`Tree::reserve_space`] reserved. Call this only when all committed
+    /// rows have been applied to the tree.
     fn release_space(&self) {}
 
-    /// The epoch that opening the tree began or resumed.
+    /// Returns the current [`Epoch`], which was started or resumed when the tree was opened.
     fn epoch(&self) -> Epoch;
 
-    /// Makes the next opening begin a new epoch.
+    /// Forces a new [`Epoch`] when the tree is next opened, even after a clean shutdown.
     fn end_epoch(&self);
 }
 
 /// The worst-case space that rows take in a tree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SpaceNeed {
-    /// Bytes of rows that share pages with others.
+    /// The bytes of rows that are small enough to share a page with other rows.
     pub shared_bytes: u64,
-    /// Bytes of rows that are too large for that, rounded up to pages of their own.
+    /// The bytes of rows that are too large to share a page, each rounded up to whole pages.
     pub own_bytes: u64,
 }
 
-/// The smallest page in use.
+/// The smallest LMDB page size on any supported system, in bytes.
 const PAGE_BYTES: u64 = 4096;
 
-/// Larger rows get pages of their own, because LMDB needs two rows to fit on a page.
+/// The size of the largest row that shares a page with other rows. Larger rows get their own pages,
+/// because LMDB requires that two rows fit on a page.
 const SHARED_ROW_BYTES_MAX: u64 = 2000;
 
 /// A row's overhead: LMDB's node header and its slot in the page.
 const NODE_BYTES: u64 = 16;
 
 impl SpaceNeed {
-    /// The need of one row.
+    /// Returns the worst-case space for one row. A removal needs no space.
     pub(crate) fn of(row: &RowChange<'_>) -> SpaceNeed {
         let Some(value) = row.value else {
             return SpaceNeed::default();
@@ -114,14 +118,15 @@ impl SpaceNeed {
         }
     }
 
-    /// The need in a tree with pages of this size. LMDB takes the size of the kernel's pages for a
-    /// new file, which is 16 KiB on a Raspberry Pi 5 and on a Mac.
+    /// Converts the estimate, which assumes 4 KiB pages, for a tree with pages of `page_bytes`.
+    /// LMDB uses the kernel's page size for a new file, which is 16 KiB on a Raspberry Pi 5 and on
+    /// a Mac.
     pub(crate) fn with_pages_of(self, page_bytes: u64) -> SpaceNeed {
         if page_bytes <= PAGE_BYTES {
             return self;
         }
-        // A row that was counted with small pages of its own now either shares a page that may be
-        // half empty, or fills at least half of its own pages.
+        // With larger pages, a row that was counted as having its own pages either shares a page
+        // that may be half empty, or fills at least half of its own pages.
         let large_rows = SpaceNeed {
             shared_bytes: self.own_bytes,
             own_bytes: 0,
@@ -132,8 +137,9 @@ impl SpaceNeed {
         }
     }
 
-    /// The need in bytes of pages. A split leaves two half-full pages, and each leaf takes a share
-    /// of a branch page.
+    /// Returns the worst-case size of the pages that the rows need, in bytes. Shared pages count
+    /// double because a split leaves two half-full pages, and each leaf page also takes a share of
+    /// a branch page.
     pub(crate) fn pages_bytes(self) -> u64 {
         self.shared_bytes
             .saturating_mul(2)

@@ -1,4 +1,5 @@
-//! The write set of a group: the encoded rows that the journal records and the tree receives.
+//! The write set of a commit group: the encoded rows that are written to the journal and later to
+//! the tree.
 
 use super::deleted_runs::{self, RunChanges};
 use super::group::CommitGroup;
@@ -12,7 +13,7 @@ use std::ops::Range;
 use troupe_base::ids::Partition;
 use troupe_causality::StoreChange;
 
-/// The rows of a group, each of them once.
+/// The encoded rows that one commit group sets or removes. Each row appears once.
 pub(crate) struct WriteSet<'w> {
     rows: Vec<PendingRow<'w>>,
     /// The buffer for all keys, and for values that are encoded here.
@@ -34,12 +35,12 @@ enum PendingValue<'w> {
 }
 
 impl<'w> WriteSet<'w> {
-    /// Encodes a group and applies its partition deltas to the states in `view`, which is the store
-    /// before the group. `digests` are those of `view`.
+    /// Encodes the rows of `group`, and applies its partition deltas to the states in `view`.
+    /// `view` and `digests` must both show the store just before the group.
     ///
     /// # Errors
-    /// [`CommitError::Broken`] if the store cannot be read, or a write removes more than the
-    /// counters of its partition include.
+    /// [`CommitError::Broken`] if the store cannot be read, or if a write would make a counter of
+    /// its partition negative.
     pub(crate) fn of(
         group: &CommitGroup<'w>,
         view: &impl RowView,
@@ -120,7 +121,8 @@ impl<'w> WriteSet<'w> {
         Ok(rows)
     }
 
-    /// Adds the rows of the history, in which the group is `change`.
+    /// Adds the rows of the commit history: the row for `change` if the group has a commit number,
+    /// and the adopted history if the group replaces it.
     pub(crate) fn push_history(&mut self, group: &CommitGroup<'w>, change: Option<StoreChange>) {
         if let Some((key, row)) = change.map(timelines::change_row) {
             let value = self.encode(|buffer| buffer.extend(row));
@@ -132,7 +134,8 @@ impl<'w> WriteSet<'w> {
         }
     }
 
-    /// Adds the rows of the index, the names and the deleted runs, and sums up their changes.
+    /// Adds the rows that change for each partition of `group`: its index row, its `names` and
+    /// `unlisted` rows, and its deleted runs. Also adds the partition's delta to the summary.
     fn push_partitions(
         &mut self,
         group: &CommitGroup<'w>,
@@ -152,7 +155,8 @@ impl<'w> WriteSet<'w> {
             let listing = IndexChange::between(before.is_listed(), after.is_listed());
             self.summary.add(digests, partition, delta, listing);
 
-            // The state is in the index while the partition is listed, and else with its names.
+            // The state is stored in the index row while the partition has a value, and otherwise
+            // in the `names` row.
             if before.is_listed() || after.is_listed() {
                 self.push_index_row(&mut key, partition, after);
             }
@@ -180,7 +184,8 @@ impl<'w> WriteSet<'w> {
         Ok(())
     }
 
-    /// Records the ids of the buckets that had no items here.
+    /// Adds a row that maps the bucket's tag (id prefix) to its full id, for each bucket of `group`
+    /// that has neither items nor such a row in this store.
     fn push_buckets(
         &mut self,
         group: &CommitGroup<'w>,
@@ -202,7 +207,8 @@ impl<'w> WriteSet<'w> {
         Ok(())
     }
 
-    /// Writes the partition's index row if it is listed, and removes it otherwise.
+    /// Writes the partition's index row if the partition has a value, and removes the row
+    /// otherwise.
     fn push_index_row(&mut self, key: &mut Vec<u8>, partition: &Partition, state: PartitionState) {
         partitions::write_key(key, partition);
         let value = match state.is_listed() {
@@ -226,7 +232,8 @@ impl<'w> WriteSet<'w> {
         self.push(Keyspace::Unlisted, key, value);
     }
 
-    /// Writes the partition's names if it has rows, and removes them otherwise.
+    /// Writes the partition's `names` row (its bucket and key) if the partition has item rows, and
+    /// removes the `names` row otherwise.
     fn push_names_row(&mut self, partition: &Partition, state: PartitionState) {
         let unlisted = (!state.is_listed()).then_some(state);
         let value = match state.rows {
@@ -252,7 +259,7 @@ impl<'w> WriteSet<'w> {
         });
     }
 
-    /// The sums that the group changes.
+    /// Returns the new values of the segment sums and bucket totals that the group changes.
     pub(crate) fn summary(&self) -> &SummaryChange {
         &self.summary
     }

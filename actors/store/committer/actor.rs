@@ -1,4 +1,5 @@
-//! The committer's shell: an actor on its own thread, which blocks during a commit.
+//! The committer's shell: an actor that runs the effects of the committer's state machine. It has
+//! its own thread, which blocks during a commit.
 
 use super::core::{CommitterCore, Effect, Event};
 use super::{Batch, Completion, PersistAll};
@@ -10,13 +11,14 @@ use std::time::Instant;
 use troupe_base::clock::monotonic_now;
 use troupe_base::limits::COMMITTER_BATCHES_MAX;
 
-/// Answered once everything that was queued before it is durable or refused.
+/// A message that the committer responds to once all batches queued before it are committed or
+/// rejected.
 #[derive(Debug, Clone, Copy, Message)]
 #[rtype(result = "()")]
 pub struct Drain;
 
-/// Checks whether a growing write would be accepted. It queues behind earlier batches, so a hung
-/// disk also blocks the answer.
+/// A message that checks whether a write that grows the store would be accepted. It queues behind
+/// earlier batches, so a hung disk also delays the response.
 #[derive(Debug, Clone, Copy, Message)]
 #[rtype(result = "Result<(), CommitError>")]
 pub struct CheckFreeSpace;
@@ -24,7 +26,7 @@ pub struct CheckFreeSpace;
 /// Mailbox slots for messages other than batches.
 const DRAINS_MAX: usize = 16;
 
-/// Called when the store is broken. It should end the process.
+/// A callback for a fatal failure of the store. It should terminate the process.
 pub type OnBroken = Box<dyn Fn(&CommitError) + Send>;
 
 /// The single writer of a store.
@@ -33,12 +35,13 @@ pub struct CommitterActor {
     store: Arc<dyn Store>,
     on_broken: OnBroken,
     started_at: Instant,
-    /// Batches that arrived so far.
+    /// The number of batches that have arrived so far.
     arrived: u64,
 }
 
 impl CommitterActor {
-    /// Starts the committer of `store` on an arbiter that nothing else runs on.
+    /// Starts the committer of `store` on `arbiter`. Nothing else may run on that arbiter, because
+    /// commits block its thread.
     pub fn start_on(
         arbiter: &ArbiterHandle,
         store: Arc<dyn Store>,
@@ -70,7 +73,8 @@ impl CommitterActor {
         }
     }
 
-    /// Runs one effect. A commit is the last effect of its step, and its outcome is the next event.
+    /// Runs one effect. Returns [`Event::Committed`] for a commit, which is always the last effect
+    /// of its step, and `None` for other effects.
     fn run(
         &mut self,
         effect: Effect<Completion>,
@@ -78,8 +82,8 @@ impl CommitterActor {
     ) -> Option<Event<Completion>> {
         match effect {
             Effect::ScheduleFlush => {
-                // The context polls what was spawned only after it drained the mailbox:
-                // `ContextFut::poll` in actix.
+                // actix polls spawned futures only after it has drained the mailbox (see
+                // `ContextFut::poll`), so the flush includes all queued batches.
                 let flush = actix::fut::ready(());
                 ctx.spawn(flush.map(|(), committer: &mut CommitterActor, ctx| {
                     committer.step(Event::Flush, ctx);

@@ -1,13 +1,14 @@
-//! Deleted runs: the long stretches of tombstones between two values, which listings skip.
+//! Deleted runs: recorded key ranges that contain many tombstones and no value, so that listings
+//! can skip them.
 //!
 //! ```text
 //! items   a  † † † † † † † †  m  † †  p  † † † † † † † † † † †
 //! runs      (a ───────────── m)         (p ──────────────── end)
 //! ```
 //!
-//! A commit changes the runs together with the items, so every snapshot has matching ones. Two
-//! rules make skipping safe: no run contains a value, and no two runs overlap. A run that is
-//! missing only makes readers slower. `docs/design/deleted-runs.md` has an example.
+//! A commit updates the runs together with the items, so the runs in every snapshot match its
+//! items. Two invariants make skipping safe: no run contains a value, and no two runs overlap. A
+//! missing run only makes reads slower. `docs/design/deleted-runs.md` has an example.
 
 use super::StoreError;
 use super::group::ItemChange;
@@ -22,10 +23,10 @@ use std::ops::Bound;
 use troupe_base::ids::PartitionHash;
 use troupe_base::limits::DELETED_RUN_SEARCH_ROWS_MAX;
 
-/// The final states of rows of runs, by key; `None` removes the row.
+/// The final state of each changed row of deleted runs, by key. `None` removes the row.
 pub(super) type RunChanges = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-/// The run that contains `sort_key`.
+/// Returns the deleted run (recorded range of tombstones) that contains `sort_key`, if any.
 pub(super) fn containing<'v>(
     view: &'v impl RowView,
     partition: PartitionHash,
@@ -42,11 +43,12 @@ pub(super) fn containing<'v>(
     Ok((sort_key < run.high).then_some(run))
 }
 
-/// Adds to `changes` what a commit does to the runs of one partition. `view` is the store before
-/// the commit, `items` are all items of the commit, and `states` are the partition's before and
-/// after it.
+/// Computes how a commit changes the deleted runs of one partition, and adds the result to
+/// `changes`.
 ///
-/// A partition with too few tombstones for a run costs no lookup.
+/// `view` is the store before the commit, `items` are the commit's items in all partitions, and
+/// `states` are the partition's states before and after the commit. Reads nothing if the partition
+/// has too few tombstones for a run in both states.
 pub(super) fn follow(
     view: &impl RowView,
     partition: PartitionHash,
@@ -78,7 +80,7 @@ pub(super) fn follow(
     }
 }
 
-/// What a commit leaves of an item.
+/// The state of an item's row after a commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum NewRow {
     Value,
@@ -86,13 +88,14 @@ enum NewRow {
     Removed,
 }
 
-/// The items that a commit changes in one partition, over the store before it.
+/// The state for updating one partition's deleted runs: the items that a commit changes in the
+/// partition, and a view of the store before the commit.
 struct PartitionCommit<'a, V> {
     view: &'a V,
     partition: PartitionHash,
-    /// Ascending by sort key.
+    /// The sort key and new state of each changed item, in ascending order.
     items: Vec<(&'a [u8], NewRow)>,
-    /// The sort keys of those that hold a value.
+    /// The sort keys of the changed items that have a value after the commit.
     values: Vec<&'a [u8]>,
     changes: &'a mut RunChanges,
 }
@@ -127,10 +130,10 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
         }
     }
 
-    /// Measures the stretch around each deleted item, and those on both sides of each value that
-    /// splits a run.
+    /// Recomputes the deleted runs that the commit affects: the range of tombstones around each
+    /// deleted or removed item, and the ranges on both sides of each new value that splits a run.
     fn update_runs(&mut self) -> Result<(), StoreError> {
-        // The stretches below this key are done.
+        // All ranges below this key have been processed.
         let mut done = PARTITION_START;
         for at in 0..self.items.len() {
             let (sort_key, row) = self.items[at];
@@ -175,11 +178,14 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
         Ok(())
     }
 
-    /// The nearest stored value after `from` on the way to `limit`, or else `limit`. The commit
-    /// must write no value between the two.
+    /// Searches from `from` towards `limit` for the end of a range of tombstones. Returns the sort
+    /// key of the nearest stored value, or `limit` if there is none. The commit must not write a
+    /// value between `from` and `limit`. Stops early, at a tombstone, after
+    /// `DELETED_RUN_SEARCH_ROWS_MAX` tombstones that are in no recorded run.
     ///
-    /// Adds the tombstones that it passes and the commit leaves alone to `tombstones`. Once they
-    /// are enough for a run, their number no longer matters, and the search skips the stored runs.
+    /// Increments `tombstones` for each visited tombstone that the commit does not change. Once the
+    /// count is high enough for a run, its exact value no longer matters, and the search skips over
+    /// recorded runs.
     fn search(
         &self,
         mut from: &'a [u8],
@@ -240,8 +246,9 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
         }
     }
 
-    /// Replaces the stored runs in a stretch without values by one run, or by none if the stretch
-    /// is short. It has `tombstones` besides those that the commit writes.
+    /// Records `run`, a range without values, as a deleted run, and removes the stored runs that
+    /// overlap it. If the range has too few tombstones, only removes the stored runs. `tombstones`
+    /// is the number of tombstones in the range, excluding the tombstones that the commit writes.
     fn record(&mut self, run: DeletedRun<'_>, tombstones: usize) -> Result<(), StoreError> {
         self.remove_overlapping(run)?;
         let items = &self.items[self.items.partition_point(|(key, _)| *key <= run.low)..];
@@ -274,8 +281,8 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
             };
             let (found, row) = found?;
             self.changes.entry(found.to_vec()).or_insert(None);
-            // Seeking past the run also passes the memtables' removals of the runs that it
-            // absorbed.
+            // Seek to the end of the run. This also skips the memtables' removal entries for older
+            // runs that were merged into this run.
             let run = decode(found, row).ok_or_else(|| damaged(self.view, NAME, found))?;
             from = key(self.partition, run.high);
         }

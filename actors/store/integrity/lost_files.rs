@@ -1,4 +1,5 @@
-//! Detects that a store is missing, before a new one would be created in its place.
+//! Detects that a store's files are missing, so that an empty store is not silently created in
+//! their place.
 
 use super::shutdown_marker;
 use crate::lmdb::{OpenError, checksum_file, data_file, replacement, reserve};
@@ -9,18 +10,21 @@ use std::path::Path;
 /// The part of a store's files that is lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FileLoss {
-    /// The folder of a store that once existed.
+    /// The store once existed, but its directory is missing.
     #[error("the folder is missing")]
     Folder,
     #[error("`data.mdb` is missing from it")]
     Missing,
-    /// The whole content of the data file.
+    /// The data file exists, but is empty.
     #[error("`data.mdb` in it is empty")]
     Empty,
 }
 
-/// Refuses a store's folder from which data is missing. An absent store counts as new unless
-/// `was_made` is set. The error names `home` as the folder to clear in order to start empty.
+/// Checks that the store in `dir` has not lost its directory or data file, and fails with
+/// `OpenError::Lost` otherwise.
+///
+/// A store that is entirely absent counts as new, unless `was_made` says that it once existed. The
+/// error names `home` as the directory to clear in order to start with an empty store.
 pub(crate) fn check(home: &Path, dir: &Path, was_made: bool) -> Result<(), OpenError> {
     match find(dir, was_made).map_err(|source| OpenError::io(dir, source))? {
         None => Ok(()),
@@ -48,8 +52,9 @@ fn find(dir: &Path, was_made: bool) -> io::Result<Option<FileLoss>> {
     }
 }
 
-/// Whether the folder once held an environment. (`in-use` is created earlier, so an interrupted
-/// first opening leaves it too.)
+/// Returns whether `dir` has files that prove that it once contained an LMDB environment. The file
+/// `in-use` is no proof, because it is created earlier, so an interrupted first start also leaves
+/// it behind.
 fn has_traces(dir: &Path) -> io::Result<bool> {
     for name in [checksum_file::NAME, reserve::NAME, shutdown_marker::NAME] {
         if fs::exists(dir.join(name))? {

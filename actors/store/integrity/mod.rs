@@ -3,9 +3,9 @@
 //! | fault | detected by | when |
 //! |---|---|---|
 //! | a missing or empty data file | [`lost_files`] | before the store is opened |
-//! | a damaged, outdated or missing page | its checksum (see [`lmdb`](crate::lmdb)) | before each use of the page |
-//! | a crash, or a restored copy | the witness file (`shutdown_marker`), judged by [`crate::epoch`] | when the store is opened |
-//! | a row that fails its own checksum, or contradicts another row | the read that decodes it, which calls [`RowView::report_damage`](crate::rows::RowView::report_damage) | on every read |
+//! | a damaged, outdated or missing page | the page's checksum (see [`lmdb`](crate::lmdb)) | before each use of the page |
+//! | a crash, or a restored copy | the clean-shutdown marker file (`shutdown_marker`), evaluated by [`crate::epoch`] | when the store is opened |
+//! | a row that fails its own checksum, or contradicts another row | the read that decodes the row, which calls [`RowView::report_damage`](crate::rows::RowView::report_damage) | on every read |
 
 pub mod lost_files;
 pub(crate) mod shutdown_marker;

@@ -1,4 +1,5 @@
-//! The witness file, which proves a clean close (see `store/epoch.rs`).
+//! The clean-shutdown marker: a file that proves that the store was closed cleanly (see
+//! `store/epoch.rs`).
 //!
 //! ```text
 //! closed-cleanly:  nonce u64 BE ‖ inode u64 BE ‖ change time in ns i128 BE
@@ -13,7 +14,8 @@ use troupe_base::whole_file::{self, sync_dir};
 
 pub(super) const NAME: &str = "closed-cleanly";
 
-/// Records that `dir/data.mdb`, in its current state, was closed with `nonce`.
+/// Durably writes the clean-shutdown marker, with `nonce` and the current inode and change time of
+/// `dir/data.mdb`.
 pub(crate) fn write(dir: &Path, nonce: u64) -> io::Result<()> {
     whole_file::write(
         &dir.join(NAME),
@@ -25,12 +27,12 @@ pub(crate) fn write(dir: &Path, nonce: u64) -> io::Result<()> {
     sync_dir(dir)
 }
 
-/// Reads the witness; `None` if it is missing, unreadable or malformed.
+/// Reads the clean-shutdown marker. Returns `None` if the file is missing, unreadable or malformed.
 pub(crate) fn read(dir: &Path) -> Option<CleanShutdownMarker> {
     decode(&fs::read(dir.join(NAME)).ok()?)
 }
 
-/// Removes the witness durably.
+/// Durably removes the clean-shutdown marker, if it exists.
 pub(crate) fn remove(dir: &Path) -> io::Result<()> {
     match fs::remove_file(dir.join(NAME)) {
         Ok(()) => sync_dir(dir),
@@ -39,7 +41,7 @@ pub(crate) fn remove(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// The current identity of `dir/data.mdb`.
+/// Returns the current inode and change time of `dir/data.mdb`.
 pub(crate) fn file_identity(dir: &Path) -> io::Result<FileIdentity> {
     let metadata = fs::metadata(dir.join("data.mdb"))?;
     let changed_ns =

@@ -1,11 +1,12 @@
-//! Reads a record, and corrects one flipped bit in it.
+//! Reads a journal record, and corrects a single flipped bit in it.
 //!
-//! No later record proves that the last one was durable. If a flipped bit made it count as torn,
-//! its acknowledged writes would vanish without an error.
+//! The correction matters most for the last record, because no later record proves that it was
+//! durable. If a flipped bit made that record look torn, its acknowledged writes would vanish
+//! without an error.
 //!
-//! A CRC is linear, so the difference between the stored and the computed CRC32C names the flipped
-//! bit. The difference of a long torn record may name a bit by chance. The record's second checksum
-//! rejects that correction.
+//! A CRC is linear, so the difference between the stored and the computed CRC32C identifies the
+//! flipped bit. For a long torn record, the difference may match a bit by chance. The record's
+//! second checksum rejects such a false correction.
 
 use super::JournalFile;
 use super::record::{self, CHECKSUM, HEAD_BYTES, LENGTH, RecordHead};
@@ -21,7 +22,9 @@ pub(super) struct ReadRecord {
     pub(super) is_corrected: bool,
 }
 
-/// The record that begins at `offset` and ends by `end`; `None` if more than one bit is wrong.
+/// Reads the record that begins at `offset` and ends at or before `end`, and corrects a single
+/// flipped bit in the returned bytes. Returns `None` if no record is there, or if more than one bit
+/// is wrong.
 pub(super) fn read(
     file: &impl JournalFile,
     offset: u64,
@@ -30,8 +33,8 @@ pub(super) fn read(
     let mut stored = [0; HEAD_BYTES];
     file.read_at(&mut stored, offset)?;
 
-    // The checksum cannot locate a bit of the magic, which it does not cover, or of the length, on
-    // which it depends.
+    // Try flipping each bit of the magic and of the length. The checksum cannot locate an error
+    // there, because it does not cover the magic, and the length determines which bytes it covers.
     let guesses = (0..CHECKSUM.start * 8).chain(LENGTH.start * 8..LENGTH.end * 8);
     for guess in std::iter::once(None).chain(guesses.map(Some)) {
         let mut bytes = stored.to_vec();
@@ -67,8 +70,8 @@ pub(super) fn read(
     Ok(None)
 }
 
-/// The bit whose flip makes the CRC32C match; `None` if it matches already, or if there is no such
-/// bit.
+/// Returns the position of the bit that must be flipped to make the record's CRC32C match. Returns
+/// `None` if the checksum already matches, or if there is no such bit.
 fn locate(record: &[u8]) -> Option<usize> {
     let stored = u32::from_be_bytes(record[CHECKSUM].try_into().ok()?);
     let difference = stored ^ crc32c::crc32c(&record[CHECKSUM.end..]);
@@ -76,8 +79,8 @@ fn locate(record: &[u8]) -> Option<usize> {
         0 => None,
         1 => Some(CHECKSUM.start * 8 + difference.swap_bytes().trailing_zeros() as usize),
         _ => {
-            // A flip of the last bit changes the CRC by the polynomial. Each earlier bit is divided
-            // once more.
+            // Flipping the last bit changes the CRC by the polynomial. For each earlier bit, the
+            // change goes through one more step of the polynomial division.
             let divide = |rest: &u32| Some((rest >> 1) ^ ((rest & 1) * POLYNOMIAL));
             let changes = std::iter::successors(Some(POLYNOMIAL), divide);
             let bits = (CHECKSUM.end * 8..record.len() * 8).rev();

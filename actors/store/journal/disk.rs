@@ -1,9 +1,9 @@
-//! A journal on a disk.
+//! The journal's file on disk.
 //!
 //! The file is kept in the page cache as single pages. Large writes and the kernel's read-ahead
-//! would cache it in large folios, and `/proc/PID/io` charges each append with its whole folio,
-//! although the device writes one page. Dropping the cache is no remedy: an append fills only a
-//! part of a page, so it would have to read that page first.
+//! would cache it in large folios, and `/proc/PID/io` would then count a whole folio for each
+//! append, although the device writes only one page. Dropping the cached pages does not help: an
+//! append fills only a part of a page, so the kernel would have to read that page first.
 
 use super::header::JournalHeader;
 use super::{JournalError, JournalFile, SECTOR_BYTES, write_zeros};
@@ -14,13 +14,13 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// The file's name beside `data.mdb`.
+/// The name of the journal file, which is in the same directory as `data.mdb`.
 pub(crate) const NAME: &str = "journal";
 
-/// The journals take at most one part in this many of the disk.
+/// A new journal takes at most `1 / PARTS` of the disk's size.
 const PARTS: u64 = 8;
 
-/// The smallest journal, enough for a few records.
+/// The minimum capacity of a journal in bytes, which is enough for a few records.
 const CAPACITY_BYTES_MIN: u64 = 1 << 16;
 
 #[derive(Debug)]
@@ -36,15 +36,15 @@ impl DiskFile {
             .read(true)
             .write(true)
             .open(dir.join(NAME))?;
-        // No read-ahead: the replay asks for large pieces itself.
+        // Disable read-ahead, because replay issues large reads itself.
         platform::disable_read_ahead(&file);
         Ok(DiskFile(file))
     }
 
-    /// Opens the journal in `dir`, which must have `header`.
+    /// Opens the journal in `dir`, and checks that its header equals `header`.
     ///
     /// # Errors
-    /// [`JournalError::Foreign`] if it has another header, or the I/O error.
+    /// [`JournalError::Foreign`] if the header differs or is invalid, or the I/O error.
     pub(crate) fn open_with(dir: &Path, header: JournalHeader) -> Result<DiskFile, JournalError> {
         let file = DiskFile::open(dir)?;
         if JournalHeader::read(&file)? != Some(header) {
@@ -75,7 +75,7 @@ impl DiskFile {
     }
 }
 
-/// The capacity for a new journal in `dir`: `bytes_max`, or less on a small disk.
+/// Returns the capacity for a new journal in `dir`, in bytes: `bytes_max`, or less on a small disk.
 pub(crate) fn capacity_for(dir: &Path, bytes_max: u64) -> io::Result<u64> {
     let disk = statvfs(dir)?;
     let share = disk.f_blocks.saturating_mul(disk.f_frsize) / PARTS;

@@ -3,31 +3,32 @@
 //! ```text
 //!  0  "TRPJ"
 //!  4  format      u32   of this page and of the records
-//!  8  environment u64   the number that the environment's records carry
-//! 16  capacity    u64   bytes of records that fit after this page
+//!  8  environment u64   the store's random id, which every record repeats
+//! 16  capacity    u64   bytes available for records after this page
 //! 24  CRC32C      u32   of the bytes before it
 //! ```
 
 use std::io;
 
-/// Bytes before the first record: a page, so that no write of a record touches it.
+/// The number of bytes before the first record. The header has a whole page, so that writing a
+/// record never touches it.
 pub const HEADER_BYTES: u64 = 4096;
 
 const MAGIC: &[u8; 4] = b"TRPJ";
 const FORMAT: u32 = 1;
 const LENGTH: usize = 28;
 
-/// The content of the first page.
+/// The content of the journal's first page.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct JournalHeader {
-    /// The number that the environment's records carry.
+    /// The store's random id, which every record of this journal repeats.
     pub environment: u64,
-    /// Bytes of records that the journal holds.
+    /// The size of the journal's record area, in bytes.
     pub capacity: u64,
 }
 
 impl JournalHeader {
-    /// The bytes at the beginning of the file.
+    /// Encodes the header as it is stored at the beginning of the file.
     pub fn encode(self) -> [u8; 28] {
         let mut bytes = [0; LENGTH];
         bytes[..4].copy_from_slice(MAGIC);
@@ -39,7 +40,8 @@ impl JournalHeader {
         bytes
     }
 
-    /// Reads the first page of a journal; `None` if it is not one that this version writes.
+    /// Reads a journal's header. Returns `None` if the file is too short, or if the header is
+    /// damaged or has an unsupported format.
     ///
     /// # Errors
     /// The I/O error.

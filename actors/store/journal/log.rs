@@ -1,4 +1,4 @@
-//! The open journal: appends records, tracks syncs, and releases records that the tree holds.
+//! The open journal: appends records, tracks syncs, and releases records after their checkpoint.
 
 use super::correction;
 use super::header::{HEADER_BYTES, JournalHeader};
@@ -14,14 +14,14 @@ use std::sync::Arc;
 pub(crate) struct Journal<F> {
     file: Arc<F>,
     environment: u64,
-    /// The newest record.
+    /// The log sequence number of the newest record.
     last: Lsn,
-    /// The last sequence that is known to be synced.
+    /// The sequence number of the last record that is known to be synced.
     durable: u64,
     ring: Ring,
 }
 
-/// The journal cannot be read.
+/// The error of replaying a journal: the file cannot be read, or durable records are missing.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReplayError {
     #[error(transparent)]
@@ -30,23 +30,27 @@ pub(crate) enum ReplayError {
     Gap(#[from] JournalGap),
 }
 
-/// The tree's record of its journal, where replay starts.
+/// The journal position that is stored in the tree, and from which replay starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ReplayStart {
-    /// The record up to which the tree holds everything.
+    /// The last record up to which all records are fully checkpointed into the tree.
     pub(crate) applied: Lsn,
-    /// The last sequence of which the tree may hold some rows.
+    /// The sequence number of the last record of which the tree may contain some rows. It is ahead
+    /// of `applied` after an interrupted checkpoint.
     pub(crate) written: u64,
-    /// How often the environment has been opened.
+    /// The number of times that the store has been opened.
     pub(crate) openings: u64,
 }
 
 impl<F: JournalFile> Journal<F> {
-    /// Passes each record that the tree lacks to `apply`, in order and without padding. All of them
-    /// are durable when this returns.
+    /// Opens the journal for appending, and passes each record that is not yet checkpointed to
+    /// `apply`, in order and without padding. All of these records are durable when this returns.
     ///
-    /// Changes only flipped bits. The next record starts a new opening, whose number
-    /// [`Journal::last`] returns. The tree must store that number before a record is appended.
+    /// Records that may not be synced yet are rewritten, with any flipped bit corrected. The file's
+    /// content does not change otherwise.
+    ///
+    /// Also increments the count of openings, which [`Journal::last`] returns. The caller must
+    /// store that count in the tree before it appends a record.
     pub(crate) fn replay(
         file: F,
         header: JournalHeader,
@@ -59,7 +63,8 @@ impl<F: JournalFile> Journal<F> {
         } = header;
         let found = recovery::scan(&file, environment, capacity)?;
 
-        // A tree that is older than the journal has an outdated count of openings.
+        // Take the records' counts into account too, because a tree that is older than the journal
+        // has an outdated count of openings.
         let newest = found
             .iter()
             .map(|found| found.head.stamp.opening)
@@ -96,28 +101,31 @@ impl<F: JournalFile> Journal<F> {
         })
     }
 
-    /// Whether a record with this many bytes of rows fits now.
+    /// Returns whether a record with `rows_bytes` bytes of rows fits into the journal's free space
+    /// now.
     pub(crate) fn has_space_for(&self, rows_bytes: usize) -> bool {
         self.ring.place(padded_bytes(rows_bytes) as u64).is_some()
     }
 
-    /// The number that its records carry.
+    /// Returns the store's random id, which every record of this journal repeats.
     pub(crate) fn environment(&self) -> u64 {
         self.environment
     }
 
-    /// Appends a record, and returns it with its stamp. It is durable after the next sync. `None`
-    /// if it does not fit.
+    /// Appends a record, and returns its encoded bytes and log sequence number, or `None` if the
+    /// record does not fit. The record is durable only after the next sync.
     ///
     /// # Errors
-    /// The I/O error. The record does not count, and the next one overwrites it.
+    /// The I/O error. The journal's position is then unchanged, so the next record overwrites the
+    /// failed write.
     pub(crate) fn append(&mut self, record: RecordBuilder) -> io::Result<Option<(Vec<u8>, Lsn)>> {
         let Some((offset, head)) = self.ring.place(record.padded_bytes() as u64) else {
             return Ok(None);
         };
         let stamp = self.next();
         let bytes = record.finish(self.environment, stamp, self.durable);
-        // Recovery would take a torn record for a loss of synced data.
+        // If a record named itself as durable, recovery would mistake a torn record for a loss of
+        // synced data.
         debug_assert!(
             self.durable < stamp.sequence,
             "a record names only earlier ones as durable"
@@ -138,7 +146,7 @@ impl<F: JournalFile> Journal<F> {
         Ok(Some((bytes, stamp)))
     }
 
-    /// The stamp of the next record.
+    /// Returns the log sequence number of the next record.
     pub(crate) fn next(&self) -> Lsn {
         Lsn {
             sequence: self.last.sequence + 1,
@@ -152,12 +160,12 @@ impl<F: JournalFile> Journal<F> {
         self.durable = self.last.sequence;
     }
 
-    /// The newest record.
+    /// Returns the log sequence number of the newest record.
     pub(crate) fn last(&self) -> Lsn {
         self.last
     }
 
-    /// The newest record that was synced.
+    /// Returns the log sequence number of the newest record that is known to be synced.
     pub(crate) fn last_durable(&self) -> Lsn {
         Lsn {
             sequence: self.durable,
@@ -165,7 +173,7 @@ impl<F: JournalFile> Journal<F> {
         }
     }
 
-    /// Records that everything up to `sequence` is synced.
+    /// Marks all records up to `sequence` as synced.
     pub(crate) fn synced(&mut self, sequence: u64) {
         assert!(
             sequence <= self.last.sequence,
@@ -174,22 +182,24 @@ impl<F: JournalFile> Journal<F> {
         self.durable = self.durable.max(sequence);
     }
 
-    /// Whether everything that was appended is durable.
+    /// Returns whether all appended records are synced.
     pub(crate) fn is_synced(&self) -> bool {
         self.durable >= self.last.sequence
     }
 
-    /// The file, for syncing it without blocking appends.
+    /// Returns the journal's file, so that the caller can sync it without blocking appends.
     pub(crate) fn file(&self) -> &Arc<F> {
         &self.file
     }
 
-    /// The end of the records so far. Pass it to [`Journal::release`] once the tree holds them.
+    /// Returns the position after the last appended record. Pass it to [`Journal::release`] once
+    /// the records before it are checkpointed.
     pub(crate) fn head(&self) -> u64 {
         self.ring.head()
     }
 
-    /// Frees the records before an earlier [`Journal::head`]. The tree must hold them durably.
+    /// Frees the space of the records before `head`, which is an earlier result of
+    /// [`Journal::head`]. The rows of these records must be durable in the tree.
     pub(crate) fn release(&mut self, head: u64) {
         assert!(
             head <= self.ring.head(),
@@ -198,11 +208,11 @@ impl<F: JournalFile> Journal<F> {
         self.ring.release(head);
     }
 
-    /// Overwrites all records with zeros, durably. A crash in between does no harm, because
-    /// recovery needs no released record.
+    /// Overwrites all records with zeros and syncs the file. All records must have been released. A
+    /// crash during the erasure is harmless, because recovery needs no released record.
     ///
     /// # Errors
-    /// The I/O error. If a record is not released, nothing is written.
+    /// The I/O error. Also fails, without writing anything, if a record has not been released.
     pub(crate) fn erase(&mut self) -> io::Result<()> {
         if self.used_bytes() > 0 {
             return Err(io::Error::other("it has records that the tree may lack"));
@@ -211,19 +221,21 @@ impl<F: JournalFile> Journal<F> {
         self.file.sync()
     }
 
-    /// Bytes of records that the tree may lack.
+    /// Returns the bytes occupied by records that are not released yet, because their checkpoint
+    /// has not finished.
     pub(crate) fn used_bytes(&self) -> u64 {
         self.ring.used_bytes()
     }
 
-    /// Bytes of records that fit.
+    /// Returns the size of the journal's record area, in bytes.
     pub(crate) fn capacity(&self) -> u64 {
         self.ring.capacity()
     }
 }
 
-/// Passes each record that the tree lacks to `apply`, like [`Journal::replay`], but does not write
-/// to the file. Returns the marks of a tree that holds all of these records.
+/// Passes each record that is not yet checkpointed to `apply`, like [`Journal::replay`], but does
+/// not write to the file. Returns the journal position to store in a tree that contains all of
+/// these records.
 pub(crate) fn read_unapplied(
     file: &impl JournalFile,
     header: JournalHeader,
@@ -247,8 +259,8 @@ pub(crate) fn read_unapplied(
     })
 }
 
-/// Reads a record that the scan has found. The kernel may since have evicted a page that never
-/// reached the disk.
+/// Reads a record that the recovery scan has found, and checks that it is still the same record.
+/// The check can fail if the kernel has since evicted a page that never reached the disk.
 fn read_again(file: &impl JournalFile, found: &IntactRecord) -> io::Result<Vec<u8>> {
     if let Some(record) = correction::read(file, found.offset, found.end())?
         && record.head == found.head
@@ -267,8 +279,8 @@ fn read_again(file: &impl JournalFile, found: &IntactRecord) -> io::Result<Vec<u
     )))
 }
 
-/// The used part of a journal. `tail` and `head` only grow; an offset in the file is a position
-/// modulo the capacity.
+/// The used part of the journal's ring buffer. The positions `tail` and `head` only grow. A
+/// position modulo the capacity is an offset in the record area of the file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Ring {
     capacity: u64,
@@ -277,8 +289,8 @@ struct Ring {
 }
 
 impl Ring {
-    /// An empty ring whose next record goes to `offset` in the file. A record of at most half the
-    /// capacity always fits into an empty ring.
+    /// Creates an empty ring whose next record starts at `offset` in the file. A record of at most
+    /// half the capacity always fits into an empty ring.
     fn empty(capacity: u64, offset: u64) -> Ring {
         let place = offset.saturating_sub(HEADER_BYTES) % capacity.max(1);
         Ring {
@@ -288,8 +300,8 @@ impl Ring {
         }
     }
 
-    /// A ring whose oldest record begins at one offset in the file, and whose newest ends at
-    /// another.
+    /// Creates a ring whose oldest record begins at the file offset `oldest_offset`, and whose
+    /// newest record ends at `end_offset`.
     fn holding(capacity: u64, oldest_offset: u64, end_offset: u64) -> Ring {
         let tail = oldest_offset - HEADER_BYTES;
         let end = end_offset - HEADER_BYTES;
@@ -300,7 +312,8 @@ impl Ring {
         }
     }
 
-    /// Finds space for a record: returns its offset in the file and the new head.
+    /// Finds space for a record of `bytes`, without reserving it. Returns the record's offset in
+    /// the file and the new head, or `None` if the record does not fit.
     fn place(&self, bytes: u64) -> Option<(u64, u64)> {
         let left_of_round = self.capacity - self.head % self.capacity;
         let start = if bytes <= left_of_round {
@@ -313,7 +326,7 @@ impl Ring {
         fits.then(|| (HEADER_BYTES + start % self.capacity, end))
     }
 
-    /// Commits to the space that [`Ring::place`] found.
+    /// Marks the space that [`Ring::place`] found as used, by moving the head to `head`.
     fn advance(&mut self, head: u64) {
         assert!(
             (self.head..=self.tail + self.capacity).contains(&head),
@@ -322,34 +335,36 @@ impl Ring {
         self.head = head;
     }
 
-    /// Where the next record will begin at the earliest.
+    /// Returns the position after the newest record, which is the earliest position of the next
+    /// record.
     fn head(&self) -> u64 {
         self.head
     }
 
-    /// Frees everything before an earlier head.
+    /// Frees all space before `tail`, which is an earlier result of [`Ring::head`].
     fn release(&mut self, tail: u64) {
         self.tail = self.tail.max(tail.min(self.head));
     }
 
-    /// Bytes of unreleased records, including space skipped at the end of the file.
+    /// Returns the bytes occupied by unreleased records, including space skipped at the end of the
+    /// file.
     fn used_bytes(&self) -> u64 {
         self.head - self.tail
     }
 
-    /// Bytes of records that fit.
+    /// Returns the size of the ring buffer, in bytes.
     fn capacity(&self) -> u64 {
         self.capacity
     }
 }
 
-/// A journal cannot be opened.
+/// The reason why a journal cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
     /// Reading or syncing the file failed.
     #[error(transparent)]
     Io(io::Error),
-    /// The file is missing or cut short.
+    /// The journal file is missing or truncated.
     #[error(
         "it is missing or cut short ({0}): restore it and `data.mdb` together, from one copy. Or {DAMAGE_ADVICE}"
     )]
@@ -357,7 +372,7 @@ pub enum JournalError {
     /// Durable records are missing.
     #[error("{0}: restore it and `data.mdb` together, from one copy. Or {DAMAGE_ADVICE}")]
     Gap(#[from] JournalGap),
-    /// The tree belongs to another journal.
+    /// The journal's header is damaged, or differs from the header that the tree has recorded.
     #[error(
         "it is damaged, or not the journal that belongs to `data.mdb`: restore both together, from one copy. Or \
          {DAMAGE_ADVICE}"

@@ -1,30 +1,30 @@
 //! The journal (write-ahead log): a group of writes becomes durable with one sequential write and
 //! one sync.
 //!
-//! It is a ring buffer in one file of fixed length. The file is filled with zeros when the store is
-//! created. Later writes only overwrite allocated blocks, so they need no file system metadata
-//! update and no free space.
+//! The journal is a ring buffer in one file of fixed length. The file is filled with zeros when the
+//! store is created. Later writes only overwrite allocated blocks, so they need no file system
+//! metadata update and no free space.
 //!
 //! ```text
-//!          tail: oldest record that the tree lacks      head: where the next one goes
+//!          tail: oldest record that the tree lacks      head: position of the next record
 //!            ▼                                            ▼
 //!  ┌────────┬────────────┬──────────┬──────────┬──────────┬─────────────────┐
 //!  │ header │ (released) │ record 7 │ record 8 │ record 9 │ (older records) │
 //!  └────────┴────────────┴──────────┴──────────┴──────────┴─────────────────┘
 //! ```
 //!
-//! A record holds the final state of one group's rows (`record.rs`), so replay is idempotent. A
-//! record starts at a sector boundary and never wraps around the end of the file. Its space is
-//! reused once the tree holds its rows. Only a compaction erases it, so each record identifies
-//! itself:
+//! A record contains the final state of one commit group's rows (`record.rs`), so replay is
+//! idempotent. A record starts at a sector boundary and never wraps around the end of the file. Its
+//! space is reused once a checkpoint has written its rows to the tree. Old records are erased only
+//! after a compaction, so recovery identifies the current records by these fields:
 //!
-//! * *environment*: a random number, so that neither another journal's record nor a client's value
-//!   is mistaken for a record;
-//! * *sequence*: one more than that of the previous record;
-//! * *opening*: how often the environment had been opened. A record lost in a crash leaves its
-//!   sequence to a record of a later opening, and this number tells the two apart;
-//! * *durable*: the last sequence known to be synced when the record was written. It distinguishes
-//!   a crash from corruption (`recovery`).
+//! * *environment*: a random id of the store, so that neither another journal's record nor a
+//!   client's value is mistaken for a record.
+//! * *sequence*: the previous record's sequence number plus one.
+//! * *opening*: the number of times that the store had been opened. If a crash loses a record, its
+//!   sequence number is reused after the restart, and this field distinguishes the two records.
+//! * *durable*: the last sequence number known to be synced when the record was written. It
+//!   distinguishes a crash from corruption (see `recovery`).
 
 mod correction;
 pub mod disk;
@@ -37,11 +37,12 @@ pub use header::{HEADER_BYTES, JournalHeader};
 pub use log::JournalError;
 use std::io;
 
-/// The unit that a disk writes atomically. Records start at multiples of it.
+/// The unit that a disk writes atomically, in bytes. Journal records start at multiples of this
+/// size.
 pub const SECTOR_BYTES: usize = 512;
 
-/// Overwrites the space for `capacity` bytes of records with zeros, without a sync. It writes single
-/// pages, for the reason that [`disk`] gives.
+/// Overwrites the journal's record area of `capacity` bytes with zeros, without syncing. Writes one
+/// page at a time, so that the kernel does not cache the file in large folios (see [`disk`]).
 fn write_zeros(file: &impl JournalFile, capacity: u64) -> io::Result<()> {
     const PAGE_BYTES: usize = 4096;
 
@@ -54,16 +55,18 @@ fn write_zeros(file: &impl JournalFile, capacity: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// A log sequence number. It identifies a record by its opening and sequence.
+/// A log sequence number, which identifies a record in the journal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Lsn {
-    /// Counts the openings of the environment from 1.
+    /// The number of times that the store had been opened when the record was written, starting
+    /// at 1.
     pub opening: u64,
-    /// Counts the groups of the environment from 1: its commit sequence.
+    /// The number of the record's commit group, starting at 1. The numbering continues across
+    /// restarts.
     pub sequence: u64,
 }
 
-/// The file under a journal. Tests substitute files that lose unsynced writes.
+/// The file that stores a journal. Tests substitute files that lose unsynced writes.
 pub trait JournalFile: Send + Sync + 'static {
     /// Reads `bytes.len()` bytes from `offset` on.
     ///
@@ -78,10 +81,10 @@ pub trait JournalFile: Send + Sync + 'static {
     /// The I/O error; any part of the bytes may have been written.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
-    /// Returns once everything that was written before is durable.
+    /// Blocks until all earlier writes are durable.
     ///
     /// # Errors
-    /// The I/O error. It is then unknown which writes are durable, and a later sync does not store
-    /// the others, although reads may still return them.
+    /// The I/O error. It is then unknown which writes are durable. A later successful sync does not
+    /// store the lost writes, although reads may still return them.
     fn sync(&self) -> io::Result<()>;
 }

@@ -1,4 +1,4 @@
-//! A record: the rows of one group in their final state.
+//! A journal record, which contains the final state of the rows that one commit group changes.
 //!
 //! ```text
 //!  0  "TRPR"
@@ -13,7 +13,8 @@
 //!     zeros up to the next sector
 //! ```
 //!
-//! Integers are big-endian. Opening, sequence and durable are explained at the top of `journal`.
+//! Integers are big-endian. The documentation of the `journal` module explains the fields
+//! `environment`, `opening`, `sequence` and `durable`.
 
 use super::{Lsn, SECTOR_BYTES};
 use crate::rows::{Keyspace, RowChange};
@@ -24,10 +25,10 @@ pub(super) const CHECKSUM: Range<usize> = 4..8;
 pub(super) const LENGTH: Range<usize> = 8..12;
 const SECOND_CHECKSUM: Range<usize> = 12..16;
 
-/// Bytes of a record before its rows.
+/// The size of a record's header, in bytes.
 pub(crate) const HEAD_BYTES: usize = 48;
 
-/// Bytes of a row in addition to its key and value.
+/// The size of the header that precedes each row's key and value in a record, in bytes.
 pub(crate) const ROW_HEAD_BYTES: usize = 7;
 
 const REMOVED: u32 = u32::MAX;
@@ -36,13 +37,14 @@ const REMOVED: u32 = u32::MAX;
 pub(crate) struct RecordHead {
     pub(crate) environment: u64,
     pub(crate) stamp: Lsn,
-    /// The last sequence that was known to be synced when the record was written.
+    /// The last sequence number that was known to be synced when the record was written.
     pub(crate) durable: u64,
     pub(crate) rows_bytes: u32,
 }
 
 impl RecordHead {
-    /// Reads the head of what may be a record. Only [`is_intact`] proves it to be one.
+    /// Decodes a record header, or returns `None` if `bytes` is too short or lacks the magic. Does
+    /// not verify the checksums: use [`is_intact`] for that.
     pub(crate) fn decode(bytes: &[u8]) -> Option<RecordHead> {
         let head: &[u8; HEAD_BYTES] = bytes.first_chunk()?;
         if !head.starts_with(MAGIC) {
@@ -59,15 +61,17 @@ impl RecordHead {
         })
     }
 
-    /// Bytes of the record without its padding.
+    /// Returns the size of the record in bytes, without its padding.
     pub(crate) fn bytes(&self) -> usize {
         HEAD_BYTES + self.rows_bytes as usize
     }
 }
 
-/// Whether a sector may begin a record of this environment, if one bit is wrong at most.
+/// Returns whether `sector` could be the start of a record of the store with the id `environment`,
+/// allowing for one flipped bit. This is a cheap filter for the recovery scan.
 pub(super) fn may_begin(sector: &[u8], environment: u64) -> bool {
-    // Three letters of the magic rule out zeros. `RecordHead::decode` checks all of it.
+    // Three bytes of the magic are enough to rule out zeroed sectors. `RecordHead::decode` checks
+    // all four.
     let magic = (u32_at(sector, 0) ^ u32::from_be_bytes(*MAGIC)) >> 8;
     magic.count_ones() + (u64_at(sector, 16) ^ environment).count_ones() <= 1
 }
@@ -79,12 +83,13 @@ pub(crate) fn is_intact(record: &[u8]) -> bool {
         && record[SECOND_CHECKSUM] == crc32fast::hash(&record[SECOND_CHECKSUM.end..]).to_be_bytes()
 }
 
-/// The space that a record with this many bytes of rows takes in the journal.
+/// Returns the space that a record with `rows_bytes` bytes of rows takes in the journal, including
+/// its header and padding.
 pub(crate) fn padded_bytes(rows_bytes: usize) -> usize {
     (HEAD_BYTES + rows_bytes).next_multiple_of(SECTOR_BYTES)
 }
 
-/// Bytes of a row in a record.
+/// Returns the encoded size of a row in a journal record, in bytes.
 pub(crate) fn row_bytes(row: &RowChange<'_>) -> usize {
     ROW_HEAD_BYTES + row.key.len() + row.value.map_or(0, <[u8]>::len)
 }
@@ -94,7 +99,7 @@ pub(crate) fn row_bytes(row: &RowChange<'_>) -> usize {
 pub(crate) struct RecordBuilder(Vec<u8>);
 
 impl RecordBuilder {
-    /// An empty record with capacity for this many bytes of rows.
+    /// Creates an empty record with capacity for `rows_bytes` bytes of rows.
     pub(crate) fn with_capacity(rows_bytes: usize) -> RecordBuilder {
         let mut bytes = Vec::with_capacity(padded_bytes(rows_bytes));
         bytes.extend_from_slice(MAGIC);
@@ -102,8 +107,8 @@ impl RecordBuilder {
         RecordBuilder(bytes)
     }
 
-    /// Adds a row. Keys are shorter than 64 KiB, values and records than 4 GiB: LMDB takes no
-    /// longer ones.
+    /// Adds a row to the record. The key must be shorter than 64 KiB, and the value and the whole
+    /// record shorter than 4 GiB. LMDB accepts no longer keys or values either.
     pub(crate) fn push(&mut self, row: &RowChange<'_>) {
         let value_bytes = row.value.map_or(REMOVED, |value| value.len() as u32);
         self.0
@@ -114,12 +119,13 @@ impl RecordBuilder {
         self.0.extend_from_slice(row.value.unwrap_or_default());
     }
 
-    /// Bytes that the record takes in a journal.
+    /// Returns the space that the record takes in the journal in bytes, including padding.
     pub(crate) fn padded_bytes(&self) -> usize {
         self.0.len().next_multiple_of(SECTOR_BYTES)
     }
 
-    /// The whole record, padding included.
+    /// Fills in the header and the checksums, and returns the encoded record, padded to whole
+    /// sectors.
     pub(crate) fn finish(mut self, environment: u64, stamp: Lsn, durable: u64) -> Vec<u8> {
         let rows_bytes = (self.0.len() - HEAD_BYTES) as u32;
         self.0[LENGTH].copy_from_slice(&rows_bytes.to_be_bytes());
@@ -137,7 +143,8 @@ impl RecordBuilder {
     }
 }
 
-/// The row that begins at `at` in a record, and where the next one does; `None` if none is there.
+/// Decodes the row at offset `at` of a record. Returns the row and the offset of the next row, or
+/// `None` if no valid row begins there.
 pub(crate) fn row_at(record: &[u8], at: usize) -> Option<(RowChange<'_>, usize)> {
     let head: &[u8; ROW_HEAD_BYTES] = record.get(at..)?.first_chunk()?;
     let key_bytes = usize::from(u16::from_be_bytes([head[0], head[1]]));

@@ -1,4 +1,4 @@
-//! The store of a node: its place in the node's folder, and its opening.
+//! Opening the store of a node, and the location of its files in the node's directory.
 
 use super::{Durability, JournalledStore, NodeStats, marks};
 use crate::integrity::{lost_files, shutdown_marker};
@@ -19,36 +19,38 @@ use troupe_base::whole_file::{self, sync_dir};
 pub struct StoreOptions {
     /// The size limit of the tree, in bytes.
     pub map_size: usize,
-    /// When a commit returns.
+    /// Whether a commit waits for the journal to be synced.
     pub durability: Durability,
-    /// The size of a new journal, in bytes.
+    /// The size of a newly created journal, in bytes. A small disk gets a smaller journal.
     pub journal_bytes_max: u64,
-    /// A random number, new for each call.
+    /// The epoch to use if the previous epoch cannot be resumed. It must be a new random number
+    /// each time a store is opened.
     pub fresh_epoch: Epoch,
-    /// Whether a clean close lets the epoch go on. False for a node with peers: see
-    /// [`crate::epoch`].
+    /// Whether the previous epoch is resumed after a clean shutdown. Must be false for a node with
+    /// peers, because a rollback of the whole disk is undetectable: see [`crate::epoch`].
     pub may_resume_epoch: bool,
 }
 
-/// The folder of the store, inside the node's folder.
+/// The name of the store's directory, inside the node's directory.
 const FOLDER: &str = "store";
 
-/// The folder of the store's files, inside [`FOLDER`].
+/// The name of the directory with the store's files, inside [`FOLDER`].
 const FILES: &str = "db";
 
-/// A file next to [`FOLDER`], written once the store exists. With it a missing store is lost;
-/// without it the store was never finished.
+/// The name of a marker file next to [`FOLDER`], which is written once the store has been created.
+/// If the marker exists, a missing store has been lost. Otherwise the store's creation never
+/// finished.
 const MADE: &str = "has-store";
 
 const MADE_TEXT: &str =
     "This node keeps what it stores in the folder `store`. If that is missing, restore it.\n";
 
 impl NodeStore {
-    /// Opens or creates the store of the node whose folder is `home`. A damaged store is
+    /// Opens or creates the store in the node directory `home`. A damaged store is
     /// [salvaged](crate::salvage) first, which takes about as long as writing all of its items.
     ///
     /// # Errors
-    /// [`OpenError`]; no stored row is lost.
+    /// [`OpenError`]. No stored row is lost.
     pub fn open_in(home: &Path, options: &StoreOptions) -> Result<NodeStore, OpenError> {
         let dir = &store_folder(home);
         let was_made = fs::exists(home.join(MADE)).map_err(|source| OpenError::io(home, source))?;
@@ -80,21 +82,21 @@ impl NodeStore {
         };
 
         if !was_made {
-            // Syncing the parent makes the new folders survive a crash.
+            // Sync the parent directory, so that the new directories survive a crash.
             sync_dir(dir).map_err(|source| OpenError::io(dir, source))?;
             mark_made(home).map_err(|source| OpenError::io(home, source))?;
         }
         Ok(store)
     }
 
-    /// Replaces the store of the stopped node in `home` with an empty one. The old files move to a
-    /// folder `damaged-N`, with `reason` as their [report](salvage::reports). To its peers, the node
-    /// then looks as if it had a new disk.
+    /// Replaces the store of the stopped node in `home` with an empty store. The old files move to
+    /// a directory `damaged-N`, with `reason` as their [report](salvage::reports). To its peers,
+    /// the node then looks as if it had a new disk.
     ///
-    /// Call it only after [`OpenError::Unusable`], and only if other replicas have all the data.
+    /// Call this only after [`OpenError::Unusable`], and only if other replicas have all the data.
     ///
     /// # Errors
-    /// [`OpenError`]; the old store is then still in place.
+    /// [`OpenError`]. The old store is then still in place.
     pub fn replace_with_empty(
         home: &Path,
         options: &StoreOptions,
@@ -105,17 +107,17 @@ impl NodeStore {
         salvage::replace_with_empty(home, options, reason)
     }
 
-    /// Copies the current content of the store into `home`, a new folder that a node can start
-    /// from. The copy blocks no writer, but keeps replaced pages from being reused while it runs.
+    /// Copies the current content of the store into `home`, a new directory from which a node can
+    /// start. Copying blocks no writer, but prevents the reuse of replaced pages while it runs.
     ///
-    /// `on_progress` receives the bytes copied after each transaction. It may sleep, or cancel the
-    /// copy.
+    /// `on_progress` receives the number of bytes copied after each LMDB transaction. It may sleep,
+    /// or cancel the copy.
     ///
-    /// An unfinished copy cannot be opened. A finished one opens with a new epoch and journal, so
-    /// other nodes recognise it as another store.
+    /// An unfinished copy cannot be opened. A finished copy opens with a new epoch and a new
+    /// journal, so other nodes recognise it as a different store.
     ///
     /// # Errors
-    /// [`CopyError`]; the partial copy is left in place.
+    /// [`CopyError`]. The partial copy is left in place.
     pub fn copy_to(
         &self,
         home: &Path,
@@ -124,19 +126,21 @@ impl NodeStore {
         let dir = home.join(FOLDER);
         let failed = |source| CopyError::from(OpenError::io(home, source));
         fs::create_dir_all(&dir).map_err(failed)?;
-        // Written first, so that a missing store counts as lost and is not created empty.
+        // Write the marker first, so that opening an unfinished copy reports a lost store instead
+        // of creating an empty store.
         mark_made(home).map_err(failed)?;
         copy_rows(&self.snapshot()?, &dir.join(FILES), on_progress)?;
         sync_dir(&dir).map_err(failed)
     }
 }
 
-/// The folder of the store of the node in `home`.
+/// Returns the store's directory inside the node directory `home`.
 pub(crate) fn store_folder(home: &Path) -> PathBuf {
     home.join(FOLDER)
 }
 
-/// The folder of the files of that store.
+/// Returns the directory that contains the store's LMDB and journal files, inside the node
+/// directory `home`.
 pub(crate) fn files_folder(home: &Path) -> PathBuf {
     store_folder(home).join(FILES)
 }
@@ -151,18 +155,18 @@ pub type NodeStore = JournalledStore<LmdbTree, DiskFile>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct JournalOptions {
-    /// The size of a new journal, in bytes. A small disk gets a smaller one.
+    /// The size of a newly created journal, in bytes. A small disk gets a smaller journal.
     pub bytes_max: u64,
-    /// When a commit returns.
+    /// Whether a commit waits for the journal to be synced.
     pub durability: Durability,
 }
 
 impl NodeStore {
-    /// Opens or creates the store in `dir`. A tree without a journal, such as a backup, gets a new
-    /// one.
+    /// Opens or creates the store in `dir`, and replays its journal. If the tree has never had a
+    /// journal, as in a copy of a store, a new journal is created.
     ///
     /// # Errors
-    /// [`OpenError`]; stored data is unchanged.
+    /// [`OpenError`]. The stored data is unchanged.
     pub fn open(
         dir: &Path,
         options: &LmdbOptions,
@@ -175,12 +179,15 @@ impl NodeStore {
         JournalledStore::recover(tree, file, header, journal.durability).map_err(failed)
     }
 
-    /// Checkpoints and marks the store as closed cleanly, so that the next opening resumes the
-    /// epoch. All writers must have stopped. A finished compaction takes effect now, and erases the
-    /// journal.
+    /// Runs a final checkpoint and marks the store as shut down cleanly, so that the epoch can be
+    /// resumed when the store is next opened. All writers must have stopped. If a compaction has
+    /// finished, also erases the journal and switches to the compacted file.
+    ///
+    /// If the checkpoint fails, logs a warning and returns `Ok` without marking the store.
     ///
     /// # Errors
-    /// The store is not marked, and the next opening begins a new epoch. No data is lost.
+    /// The store could not be marked, so a new epoch begins when it is next opened. No data is
+    /// lost.
     pub fn close_clean(&self) -> Result<(), OpenError> {
         if let Err(error) = self.checkpoint() {
             log::warn!("the last checkpoint failed, so its rows stay in the journal: {error}");
@@ -188,8 +195,9 @@ impl NodeStore {
             return Ok(());
         }
 
-        // The journal's old records hold deleted values too. They go first, so that none is left
-        // once the compacted file is in place. A full disk needs that file even if this fails.
+        // The journal's old records contain deleted values too. Erase them first, so that no
+        // deleted value remains once the compacted file is in place. Continue if that fails,
+        // because a full disk needs the compacted file anyway.
         if self.tree().is_compacted()
             && let Err(error) = self.erase_journal()
         {
@@ -215,8 +223,8 @@ impl NodeStore {
     }
 }
 
-/// Verifies the rows that the engine reads when it starts, so that damage there leads to a salvage
-/// and not to a failed start.
+/// Reads the shard and control-plane rows, which the engine needs at startup, to verify their
+/// pages. Damage there then leads to a salvage instead of a failed start.
 fn verify_rows_of_start(tree: &LmdbTree) -> Result<(), StoreError> {
     let view = tree.view()?;
     for keyspace in [Keyspace::Shards, Keyspace::Control] {
@@ -226,7 +234,8 @@ fn verify_rows_of_start(tree: &LmdbTree) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Opens the tree's journal. If the tree has no record of one, any existing file is replaced.
+/// Opens the journal file that belongs to `tree`. If the tree has never had a journal, creates a
+/// new journal and replaces any existing file.
 fn open_file(
     dir: &Path,
     tree: &LmdbTree,

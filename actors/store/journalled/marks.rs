@@ -1,5 +1,5 @@
-//! The rows in which a tree records its journal: its identity, its openings, and how much of it is
-//! applied.
+//! The metadata rows that link a tree to its journal: the journal's header, the number of times
+//! that the store was opened, and the position of the last checkpoint.
 
 use crate::journal::log::ReplayStart;
 use crate::journal::{JournalError, JournalHeader, Lsn};
@@ -9,7 +9,8 @@ use crate::tree::Tree;
 use crate::{CommitError, StoreError};
 use troupe_base::format::FormatVersion;
 
-/// The header of the tree's journal; `None` if it never had one.
+/// Returns the journal header that is recorded in the tree, or `None` if the tree has never had a
+/// journal.
 pub(crate) fn journal_of(view: &impl RowView) -> Result<Option<JournalHeader>, StoreError> {
     Ok(
         numbers(view, JOURNAL_KEY)?.map(|[environment, capacity]| JournalHeader {
@@ -19,7 +20,8 @@ pub(crate) fn journal_of(view: &impl RowView) -> Result<Option<JournalHeader>, S
     )
 }
 
-/// Reads where replay starts. Fails if the tree belongs to another journal.
+/// Reads from the tree the position at which journal replay starts. Fails with
+/// `JournalError::Foreign` if the tree has recorded a journal header other than `header`.
 pub(crate) fn read(
     view: &impl RowView,
     header: JournalHeader,
@@ -36,7 +38,8 @@ pub(crate) fn read(
     })
 }
 
-/// Records the journal's identity and the number of this opening.
+/// Stores the journal's header in the tree, together with `opening`, the number of times that the
+/// store has been opened.
 pub(crate) fn write_opening<T: Tree>(
     tree: &T,
     header: JournalHeader,
@@ -56,13 +59,14 @@ pub(crate) fn write_format(tree: &impl Tree, version: FormatVersion) -> Result<(
     )))
 }
 
-/// Encodes the `applied` row: the last record that the tree holds completely, and the last of which
-/// it may hold some rows.
+/// Encodes the `applied` row, which stores the checkpoint position. `applied` is the last journal
+/// record that is fully in the tree, and `written` is the sequence number of the last record of
+/// which the tree may contain some rows.
 pub(crate) fn encode_applied(applied: Lsn, written: u64) -> Vec<u8> {
     environment::encode_u64s([applied.opening, applied.sequence, written])
 }
 
-/// Applies rows in one transaction with the `applied` row.
+/// Writes `rows` and the encoded checkpoint position `applied` to the tree, in one transaction.
 pub(crate) fn apply<'r, T: Tree>(
     tree: &T,
     rows: impl Iterator<Item = RowChange<'r>>,

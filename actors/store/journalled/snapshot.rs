@@ -1,11 +1,12 @@
 //! A consistent view of the memtables and the tree.
 //!
 //! A snapshot loads the memtables, takes a view of the tree, and then checks that no memtable was
-//! frozen or dropped in between; otherwise it retries. If none was, rows can have reached the tree
-//! only from the loaded frozen memtable, which still hides them, and every memtable dropped earlier
-//! is in the view.
+//! frozen or dropped in between. If the check fails, it retries. If the check passes, any rows that
+//! reached the tree in between came from the loaded frozen memtable, which still shadows them, and
+//! the view contains every memtable that was dropped earlier.
 //!
-//! Without the check, old memtables would hide some newer rows of the view and expose others.
+//! Without the check, outdated memtables would shadow some newer rows of the view and expose
+//! others.
 
 use crate::StoreError;
 use crate::lmdb::LmdbSnapshot;
@@ -19,7 +20,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use troupe_base::limits::DELETED_RUN_ROWS_MIN;
 
-/// A view of a journalled store.
+/// A read-only view of a journalled store, which merges the memtables with a view of the tree.
 pub struct JournalledSnapshot<V> {
     tables: Arc<Memtables>,
     tree: V,
@@ -29,8 +30,9 @@ pub struct JournalledSnapshot<V> {
 }
 
 impl<V: RowView> JournalledSnapshot<V> {
-    /// A view for [`Store::probe`](crate::Store::probe). Its rows may contradict each other if a
-    /// memtable was frozen or dropped meanwhile, so it reports no damage.
+    /// Creates a view for [`Store::probe`](crate::Store::probe), without checking that `tables` and
+    /// `tree` are consistent. Its rows may contradict each other if a memtable was frozen or
+    /// dropped in between, so the view never reports damage.
     pub(super) fn probe(
         tables: Arc<Memtables>,
         tree: V,
@@ -82,7 +84,8 @@ impl<V: RowView> JournalledSnapshot<V> {
 }
 
 impl<V: RowView> JournalledSnapshot<V> {
-    /// The net number of rows that the memtables add to a keyspace.
+    /// Returns the net number of rows that the memtables add to a keyspace. The result is negative
+    /// if they remove more rows than they add.
     fn rows_added_by_memtables(&self, keyspace: Keyspace) -> Result<i64, StoreError> {
         let mut more = 0;
         let everything = (Bound::Unbounded, Bound::Unbounded);
@@ -104,7 +107,7 @@ impl<V: RowView> JournalledSnapshot<V> {
 }
 
 impl JournalledSnapshot<LmdbSnapshot<'_>> {
-    /// How many rows a keyspace has.
+    /// Returns the number of rows in a keyspace, taking the memtables into account.
     pub(super) fn rows(&self, keyspace: Keyspace) -> Result<u64, StoreError> {
         let beyond = self.rows_added_by_memtables(keyspace)?;
         Ok(self.tree.rows(keyspace).saturating_add_signed(beyond))
@@ -140,8 +143,12 @@ impl<V: RowView> RowView for JournalledSnapshot<V> {
         Ok(Box::new(MergedRows::new(layers, descending)))
     }
 
-    /// The runs of one layer do not overlap, so a run that reaches the high bound is the last one
-    /// of its layer. Merging the layers instead would pass every older run that it absorbed.
+    /// Finds the last deleted run by looking only at the last run of each layer (each memtable and
+    /// the tree).
+    ///
+    /// The runs of one layer do not overlap, so a run that reaches the upper bound is the last run
+    /// of its layer. A merged scan of the layers would have to step over every older run that was
+    /// merged into that run.
     fn last_deleted_run(&self, bounds: RowBounds) -> Result<Option<RawRow<'_>>, StoreError> {
         let stored = self.tree.last_deleted_run(bounds.clone())?;
         let last_rows = self
@@ -187,16 +194,16 @@ fn layer<'v>(
 /// An immutable pair of memtables.
 #[derive(Clone, Debug)]
 pub(super) struct Memtables {
-    /// Rows written since the last freeze.
+    /// The memtable with the rows that were written since the last checkpoint began.
     pub(super) active: Memtable,
-    /// Rows that a checkpoint is writing to the tree.
+    /// The memtable that a checkpoint is currently writing to the tree, if any.
     pub(super) frozen: Option<Arc<Memtable>>,
     /// Incremented when a memtable is frozen or dropped.
     pub(super) generation: u64,
 }
 
 impl Memtables {
-    /// Replaces the active memtable.
+    /// Returns a copy of the pair with `active` as the active memtable.
     pub(super) fn with_active(&self, active: Memtable) -> Memtables {
         Memtables {
             active,
@@ -205,7 +212,8 @@ impl Memtables {
         }
     }
 
-    /// Freezes the active memtable.
+    /// Returns the pair for the start of a checkpoint: `frozen` as the frozen memtable, and an
+    /// empty active memtable.
     pub(super) fn with_frozen(&self, frozen: Arc<Memtable>) -> Memtables {
         Memtables {
             active: Memtable::default(),
@@ -214,7 +222,8 @@ impl Memtables {
         }
     }
 
-    /// Drops the frozen memtable after its checkpoint.
+    /// Returns a copy of the pair without the frozen memtable, for use after its checkpoint has
+    /// finished.
     pub(super) fn without_frozen(&self) -> Memtables {
         Memtables {
             active: self.active.clone(),
@@ -223,43 +232,48 @@ impl Memtables {
         }
     }
 
-    /// The newest entry for a row: `None` if there is none, `Some(None)` if the row was removed.
+    /// Returns the newest memtable entry for a row: `None` if neither memtable has an entry, and
+    /// `Some(None)` if the row was removed.
     pub(super) fn row(&self, keyspace: Keyspace, key: &[u8]) -> Option<Option<&[u8]>> {
         self.active
             .row(keyspace, key)
             .or_else(|| self.frozen.as_ref()?.row(keyspace, key))
     }
 
-    /// Whether the tree holds everything.
+    /// Returns whether both memtables are empty, which means that all committed rows are in the
+    /// tree.
     pub(super) fn are_empty(&self) -> bool {
         self.layers().next().is_none()
     }
 
-    /// The non-empty memtables, newest first.
+    /// Returns the non-empty memtables, newest first.
     pub(super) fn layers(&self) -> impl Iterator<Item = &Memtable> {
         std::iter::once(&self.active)
             .chain(self.frozen.as_deref())
             .filter(|table| !table.is_empty())
     }
 
-    /// Approximate memory use.
+    /// Returns the approximate memory use of both memtables, in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.layers().map(Memtable::bytes).sum()
     }
 }
 
-/// The rows of one layer in merge order. A removed row has no value.
+/// An iterator over the rows of one layer (a memtable or the tree), in scan order. A removed row
+/// has the value `None`.
 type RowLayer<'v> = Box<dyn Iterator<Item = Result<(&'v [u8], Option<&'v [u8]>), StoreError>> + 'v>;
 
-/// An iterator over the visible rows.
+/// An iterator that merges the rows of the memtables and the tree. It yields the newest state of
+/// each row, and omits removed rows.
 struct MergedRows<'v> {
-    /// The newest first.
+    /// The iterators of the memtables and the tree, newest first.
     layers: Vec<Peekable<RowLayer<'v>>>,
     descending: bool,
 }
 
 impl<'v> MergedRows<'v> {
-    /// Merges layers, the newest first. Each must be ascending by key, or each descending.
+    /// Creates an iterator that merges `layers`, which must be ordered newest first. Every layer
+    /// must yield its keys in the direction that `descending` specifies.
     fn new(layers: Vec<RowLayer<'v>>, descending: bool) -> MergedRows<'v> {
         MergedRows {
             layers: layers.into_iter().map(Iterator::peekable).collect(),
@@ -267,7 +281,7 @@ impl<'v> MergedRows<'v> {
         }
     }
 
-    /// The key that comes next.
+    /// Returns the next key in scan order among all layers, without consuming it.
     fn next_key(&mut self) -> Option<Result<&'v [u8], StoreError>> {
         let mut next: Option<&'v [u8]> = None;
         for layer in &mut self.layers {

@@ -45,15 +45,17 @@ pub struct JournalledStore<T, F> {
     idempotency_bytes: AtomicU64,
     /// Held while the journal is written and synced.
     writer: Mutex<WriteState<F>>,
-    /// A copy of the writer's figures, for callers that must not wait for the disk.
+    /// A copy of the statistics in `writer`, for callers that must not wait for the disk, as
+    /// locking `writer` might.
     progress: Mutex<WriteProgress>,
-    /// Held during [`JournalledStore::sync_journal`]. The kernel reports a failure to only one of
-    /// two concurrent syncs.
+    /// Serializes the calls of [`JournalledStore::sync_journal`], because the kernel reports a
+    /// failure to only one of two concurrent syncs.
     syncing: Mutex<()>,
-    /// Held during a commit, so that groups become durable in order. Holds the store's format
-    /// version.
+    /// The store's format version. The lock is held during a commit, so that groups become durable
+    /// in order.
     committing: Mutex<FormatVersion>,
-    /// The checkpoint in progress. Lock it before `writer`, never after.
+    /// The checkpoint in progress, if any. To avoid deadlocks, take this lock before `writer`,
+    /// never after.
     checkpoint: Mutex<Option<Checkpoint>>,
     /// Wakes the checkpoint thread.
     to_checkpointer: Condvar,
@@ -68,26 +70,29 @@ pub struct JournalledStore<T, F> {
 struct WriteState<F> {
     journal: Journal<F>,
     active: Memtable,
-    /// The record up to which the tree holds everything.
+    /// The last journal record up to which all records are fully checkpointed into the tree.
     applied: Lsn,
     /// When the oldest row of the active memtable was inserted.
     active_since: Option<Instant>,
-    /// Whether a writer waits for journal space.
+    /// Whether a commit is waiting for journal space, so that a checkpoint must start immediately.
     is_urgent: bool,
-    /// Whether a thread runs checkpoints.
+    /// Whether a background thread is running checkpoints. If not, a commit that needs journal
+    /// space runs the checkpoint itself.
     has_checkpointer: bool,
-    /// Set while the tree is full.
+    /// The error that blocks checkpoints while the tree is full. The next successful checkpoint
+    /// step clears it.
     stalled: Option<CommitError>,
-    /// Set after a fatal error.
+    /// The fatal error after which the store rejects all commits and checkpoints, if any.
     broken: Option<CommitError>,
     last_checkpoint: Duration,
-    /// Statistics since the store was opened.
+    /// Totals over the commits since the store was opened.
     commits: Commits,
     /// Whether background threads must return.
     is_stopping: bool,
 }
 
-/// What [`WriteState`] reports.
+/// A copy of the positions and statistics in [`WriteState`], which can be read without waiting for
+/// a commit.
 #[derive(Clone, Copy, Debug)]
 struct WriteProgress {
     environment: u64,
@@ -104,25 +109,27 @@ struct WriteProgress {
 #[derive(Debug)]
 struct Checkpoint {
     table: Arc<Memtable>,
-    /// The last record whose rows are in the memtable.
+    /// The last journal record whose rows are in the frozen memtable.
     last: Lsn,
-    /// The end of that record in the journal.
+    /// The journal position after the frozen memtable's last record. The checkpoint releases the
+    /// journal up to this position when it finishes.
     head: u64,
-    /// The last row written to the tree, as keyspace and key.
+    /// The keyspace and key of the last row that this checkpoint has written to the tree. The next
+    /// step resumes after this row.
     done: Option<Vec<u8>>,
-    /// The rows of the summary that remain to be written after the memtable's; `None` before they
-    /// are encoded.
+    /// The summary rows (segment sums and bucket totals) that remain to be written after the
+    /// memtable's rows. `None` until the first step encodes them.
     summary: Option<Vec<OwnedRow>>,
-    /// Whether the memtable's records are durable.
+    /// Whether the journal records of the frozen memtable are synced.
     is_synced: bool,
 }
 
-/// The result of one transaction of a checkpoint.
+/// The result of one step of a checkpoint, which is one transaction in the tree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CheckpointStep {
-    /// The tree already holds everything.
+    /// There was nothing to checkpoint, because all committed rows are already in the tree.
     Idle,
-    /// More rows of the frozen memtable remain.
+    /// The step wrote some rows, and more rows of the checkpoint remain.
     Partial,
     /// The frozen memtable is in the tree, and its space in the journal is free.
     Finished,
@@ -136,11 +143,12 @@ enum Wakeup {
 }
 
 impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
-    /// Opens the journal in `file`, whose header is `header`, in front of `tree`. Records that the
-    /// tree lacks are replayed into the active memtable. A tree without a journal adopts this one.
+    /// Opens a store from `tree` and the journal in `file`, whose header is `header`. Replays the
+    /// records that are not yet checkpointed into the active memtable. A tree that has never had a
+    /// journal is linked to this journal.
     ///
     /// # Errors
-    /// [`JournalError`]; the stored items are unchanged.
+    /// [`JournalError`]. The stored items are unchanged.
     pub fn recover(
         tree: T,
         file: F,
@@ -195,8 +203,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         Ok(store)
     }
 
-    /// Replaces [`DELETED_RUN_ROWS_MIN`], so that tests with few items have runs. `rows_min` is at
-    /// least one, and the same at every opening of a store.
+    /// Overrides [`DELETED_RUN_ROWS_MIN`], so that tests with few items have deleted runs.
+    /// `rows_min` must be at least 1, and must be the same each time a store is opened.
     #[must_use]
     #[cfg(test)]
     pub(crate) fn with_deleted_run_rows_min(self, rows_min: usize) -> JournalledStore<T, F> {
@@ -211,13 +219,15 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         &self.tree
     }
 
-    /// The random number that identifies this store and its journal.
+    /// Returns the random number that identifies this store and its journal.
     pub fn environment_number(&self) -> u64 {
         self.progress().environment
     }
 
-    /// The newest group that may have been acknowledged. A group whose sync failed is excluded: a
-    /// peer that learned of it would conclude after the next start that this node lost data.
+    /// Returns the log sequence number of the newest commit that may have been acknowledged.
+    ///
+    /// With strict durability, a commit whose sync failed is excluded. If a peer learned of such a
+    /// commit, it would conclude after this node's next start that the node had lost data.
     pub fn last_commit(&self) -> Lsn {
         match self.durability {
             Durability::Strict => self.progress().last_durable,
@@ -225,13 +235,14 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         }
     }
 
-    /// Whether every commit is durable. Never waits for the disk.
+    /// Returns whether every commit is synced to disk. Never waits for the disk.
     pub fn is_synced(&self) -> bool {
         let progress = self.progress();
         progress.last == progress.last_durable
     }
 
-    /// [`Store::snapshot`] with its concrete type.
+    /// Takes a consistent snapshot, like [`Store::snapshot`], but returns the concrete type instead
+    /// of a box.
     ///
     /// # Errors
     /// [`StoreError::Unreadable`].
@@ -242,7 +253,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         Ok(snapshot)
     }
 
-    /// How far the tree is behind. Never waits for the disk.
+    /// Returns statistics about the journal, the memtables and the checkpoint lag. Never waits for
+    /// the disk.
     pub fn journal_stats(&self) -> JournalStats {
         let progress = self.progress();
         let tables = self.tables.load();
@@ -263,13 +275,15 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         *lock(&self.progress)
     }
 
-    /// Call it after changing a figure of [`WriteProgress`], before the writer's lock is released.
+    /// Copies the writer's positions and statistics to `progress`. Call this after changing any
+    /// value that [`WriteProgress`] contains, before releasing the `writer` lock.
     fn publish(&self, writer: &WriteState<F>) {
         *lock(&self.progress) = writer.progress();
     }
 
     fn writer(&self) -> MutexGuard<'_, WriteState<F>> {
-        // A panic in a committer or a checkpoint ends the process.
+        // Lock poisoning can be ignored, because a panic in a commit or a checkpoint terminates the
+        // process.
         lock(&self.writer)
     }
 }
@@ -382,7 +396,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         journalled().for_each(|row| record.push(&row));
         let mut writer = self.wait_for_space(rows_bytes)?;
         let record = self.append(&mut writer, record, rows_bytes)?;
-        // Before any snapshot has the rows, so that a stamp covers what was read before it.
+        // Record the change before any snapshot can see its rows, so that a history stamp covers
+        // everything that was read before the stamp was taken.
         if let Some(change) = change {
             self.timelines.committed(change);
         }
@@ -407,7 +422,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         }
         drop(writer);
 
-        // A backup outlives a power cut, so its notes are synced at any durability.
+        // A backup survives a power failure, so its sequence numbers are synced even with relaxed
+        // durability.
         let has_sequence_number = || {
             group
                 .partitions
@@ -421,8 +437,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         }
     }
 
-    /// Writes the format version past the journal, so that an older program finds it before it
-    /// reads a record.
+    /// Writes the new format version directly to the tree, bypassing the journal, so that an older
+    /// build sees the version before it reads any journal record.
     fn raise_format(&self, version: FormatVersion) -> Result<(), CommitError> {
         let _no_checkpoint_runs = lock(&self.checkpoint);
         if let Some(broken) = &self.writer().broken {
@@ -434,7 +450,10 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         Ok(())
     }
 
-    /// Appends and syncs the record. Freezing takes the same lock, so a frozen memtable never holds
+    /// Appends `record` to the journal and, with strict durability, syncs it. Returns the record's
+    /// bytes without padding.
+    ///
+    /// Freezing a memtable also takes the `writer` lock, so a frozen memtable never contains only a
     /// part of a record.
     fn append(
         &self,
@@ -462,14 +481,15 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         Ok(bytes.into())
     }
 
-    /// Reserves space in the tree for `need` and for all acknowledged rows that the tree still
-    /// lacks.
+    /// Reserves space in the tree for `need` and for all committed rows that are not yet
+    /// checkpointed. If the tree is full, runs a checkpoint and tries once more.
     fn reserve_space(&self, need: SpaceNeed) -> Result<(), CommitError> {
         if let Some(cause) = &self.writer().stalled {
             return Err(cause.clone());
         }
         match self.tree.reserve_space(self.pending_need().and(need)) {
-            // Pending rows are counted at their worst case, so a checkpoint may free up space.
+            // The space for pending rows is a worst-case estimate, so checkpointing them may leave
+            // enough room.
             Err(CommitError::MapFull | CommitError::DiskFull)
                 if !self.tables.load().are_empty() =>
             {
@@ -488,8 +508,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             .fold(SpaceNeed::default(), SpaceNeed::and)
     }
 
-    /// Waits until a record fits into the journal. Adds a delay as back pressure when the journal
-    /// is filling up.
+    /// Waits until a record with `rows_bytes` bytes of rows fits into the journal, and returns the
+    /// `writer` lock. Adds a delay as back pressure when the journal is more than half full.
     fn wait_for_space(
         &self,
         rows_bytes: usize,
@@ -529,8 +549,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         }
     }
 
-    /// Commits a group that is too large for the journal: checkpoints everything before it, then
-    /// writes its rows and its sequence to the tree in one transaction.
+    /// Commits a group that is too large for the journal. Checkpoints all earlier commits, and then
+    /// writes the group's rows and sequence number directly to the tree in one transaction.
     fn commit_to_tree(&self, rows: &WriteSet<'_>) -> Result<(), CommitError> {
         let mut running = lock(&self.checkpoint);
         self.checkpoint_all(&mut running)?;
@@ -567,21 +587,23 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         self.checkpoint_all(&mut running)
     }
 
-    /// Runs one checkpoint transaction of up to `rows_max` rows. Freezes the active memtable if no
-    /// checkpoint is in progress.
+    /// Runs one step of a checkpoint: writes up to `rows_max` memtable rows to the tree in one
+    /// transaction. Freezes the active memtable first if no checkpoint is in progress.
     ///
     /// # Errors
-    /// [`CommitError`]: the transaction was not applied and can be retried.
+    /// [`CommitError`]. The step can be retried if the tree or the disk was full, but not after
+    /// [`CommitError::Broken`].
     pub fn checkpoint_step(&self, rows_max: usize) -> Result<CheckpointStep, CommitError> {
         let mut running = lock(&self.checkpoint);
         self.step(&mut running, rows_max)
     }
 
-    /// Overwrites the journal's records with zeros, durably, because they hold deleted values too.
-    /// It must follow a [checkpoint](Self::checkpoint), and no commit may follow it.
+    /// Overwrites the journal's records with zeros and syncs the file, because old records still
+    /// contain deleted values. Call this after a [checkpoint](Self::checkpoint), and do not commit
+    /// afterwards.
     ///
     /// # Errors
-    /// The I/O error, or the tree lacks a record. No data is lost.
+    /// The I/O error. Also fails if a record is not checkpointed yet. No data is lost.
     pub fn erase_journal(&self) -> io::Result<()> {
         self.writer().journal.erase()
     }
@@ -607,7 +629,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         running: &mut Option<Checkpoint>,
         rows_max: usize,
     ) -> Result<CheckpointStep, CommitError> {
-        // It is unknown whether the failed transaction was applied, so no other may follow it.
+        // After a fatal error it is unknown whether the failed transaction was applied, so no
+        // further transaction may run.
         if let Some(broken) = &self.writer().broken {
             return Err(broken.clone());
         }
@@ -640,7 +663,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         };
         let is_last = is_table_done && summary_rows == summary.len();
 
-        // Until the last step, a recovery must replay all records of the memtable.
+        // Advance `applied` only in the last step, so that recovery after an earlier step replays
+        // all records of the memtable.
         let applied = if is_last {
             checkpoint.last
         } else {
@@ -667,8 +691,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             return Ok(CheckpointStep::Partial);
         }
 
-        // The tree holds everything durably, so readers do not need the memtable and recovery does
-        // not need the records.
+        // All rows are durable in the tree, so readers no longer need the memtable and recovery no
+        // longer needs the records.
         writer.applied = checkpoint.last;
         self.tables
             .store(Arc::new(self.tables.load().without_frozen()));
@@ -684,7 +708,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         Ok(CheckpointStep::Finished)
     }
 
-    /// Releases the tree's reserved space if no row waits for it.
+    /// Releases the tree's reserved space, if both memtables are empty and no commit is running.
     fn release_space(&self) {
         // A running commit has reserved space for rows that are not in a memtable yet.
         let Ok(_no_commit_runs) = self.committing.try_lock() else {
@@ -695,7 +719,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         }
     }
 
-    /// Freezes the active memtable, unless it is empty.
+    /// Starts a checkpoint by freezing the active memtable. Returns `None` if the active memtable
+    /// is empty.
     fn freeze(&self) -> Option<Checkpoint> {
         let mut writer = self.writer();
         if writer.active.is_empty() {
@@ -719,8 +744,9 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         })
     }
 
-    /// Syncs the memtable's records before any row reaches the tree. Otherwise a crash could leave
-    /// part of a group.
+    /// Syncs the frozen memtable's journal records, unless they are already synced. This must
+    /// happen before any of their rows reaches the tree, because otherwise a crash could leave only
+    /// a part of a commit.
     fn sync_before(&self, checkpoint: &mut Checkpoint) -> Result<(), CommitError> {
         if !checkpoint.is_synced {
             self.sync_journal()?;
@@ -729,14 +755,15 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         Ok(())
     }
 
-    /// Makes everything that was appended so far durable.
+    /// Syncs the journal, which makes all records appended so far durable.
     ///
     /// # Errors
     /// [`CommitError::Broken`]: the store accepts no more writes.
     pub fn sync_journal(&self) -> Result<(), CommitError> {
         let _syncing = lock(&self.syncing);
         let writer = self.writer();
-        // A sync after a failed one succeeds without storing what that one dropped.
+        // Never sync after a failure. A later sync would succeed without storing the pages that the
+        // failed sync dropped.
         if let Some(broken) = &writer.broken {
             return Err(broken.clone());
         }
@@ -779,8 +806,9 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         result
     }
 
-    /// Syncs a relaxed journal every [`RELAXED_SYNC_INTERVAL_MS`] until
-    /// [`JournalledStore::stop_background`]. Returns at once with [`Durability::Strict`].
+    /// With relaxed durability, syncs the journal every [`RELAXED_SYNC_INTERVAL_MS`] until
+    /// [`JournalledStore::stop_background`] is called. Returns immediately with
+    /// [`Durability::Strict`].
     ///
     /// # Errors
     /// [`CommitError::Broken`]: the journal failed, and the store accepts no more writes.
@@ -803,7 +831,9 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         self.to_background.notify_all();
     }
 
-    /// Waits until a checkpoint is due, or the oldest active row has waited long enough.
+    /// Waits until a checkpoint should start, or until the store is stopping. A checkpoint starts
+    /// when `is_checkpoint_due` is true, or when the oldest row of the active memtable is older
+    /// than the checkpoint interval.
     fn wait_until_due(&self) -> Wakeup {
         let interval = Duration::from_millis(CHECKPOINT_INTERVAL_MS);
         let mut writer = self.writer();
@@ -832,7 +862,9 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         }
     }
 
-    /// One checkpoint, with pauses.
+    /// Runs one checkpoint in steps, and sleeps between the steps to leave disk bandwidth for
+    /// commits. Adapts the step size `rows` to the duration of each step. If the tree is full,
+    /// keeps retrying with smaller steps.
     fn checkpoint_paced(&self, rows: &mut StepRows) -> Result<(), CommitError> {
         let began = monotonic_now();
         loop {
@@ -881,7 +913,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         }
     }
 
-    /// Records that the tree is full. Writers that wait for journal space get this error.
+    /// Records that checkpoints are blocked because the tree is full. Commits that grow the store
+    /// or wait for journal space then fail with `cause`.
     fn stall(&self, cause: CommitError) {
         log::warn!("the store's tree cannot take what the journal holds: {cause}");
         self.writer().stalled = Some(cause);
@@ -903,9 +936,10 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     }
 }
 
-/// The summary.
+/// Loading the summary (segment digests and bucket totals).
 impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
-    /// Loads the digests and totals. Those that had to be counted are stored for the next start.
+    /// Loads the segment digests and bucket totals into memory. Any that had to be recounted are
+    /// stored in the tree for the next start.
     fn load_summary(&self) -> Result<(), StoreError> {
         let replayed = SummaryChange::of_records(self.tables.load().active.summaries())?;
         let counted = summary::load(&self.digests, &self.snapshot()?, &replayed)?;
@@ -913,7 +947,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         if !summary::is_complete(&self.tree.view()?)? {
             rows.insert(0, summary::completion_row());
         }
-        // One transaction, because a part of the rows could look consistent.
+        // Use one transaction, because a partly stored summary could look consistent.
         if !rows.is_empty()
             && let Err(error) = self.tree.apply(&mut rows.iter().map(OwnedRow::change))
         {
@@ -940,7 +974,9 @@ impl<F: JournalFile> WriteState<F> {
         }
     }
 
-    /// Whether a checkpoint should start before the interval has passed.
+    /// Returns whether a checkpoint should start before the regular interval has passed: a commit
+    /// is waiting for journal space, or the removed items or the journal's usage have reached their
+    /// threshold.
     fn is_checkpoint_due(&self) -> bool {
         self.is_urgent
             || self.active.item_removals() >= CHECKPOINT_ITEM_REMOVALS
@@ -962,7 +998,9 @@ impl<F: JournalFile> WriteState<F> {
     }
 }
 
-/// The memtable's next rows after `done`, and whether they are the last.
+/// Returns the memtable's rows after the key `done` for one checkpoint step, and whether they are
+/// the memtable's last rows. The step is limited by `rows_max`, `CHECKPOINT_STEP_BYTES_MAX` and
+/// `CHECKPOINT_STEP_PARTITIONS_MAX`, but includes at least one row if any remain.
 fn next_rows<'t>(
     table: &'t Memtable,
     done: Option<&[u8]>,
@@ -991,28 +1029,31 @@ fn next_rows<'t>(
     (rows, true)
 }
 
-/// The delay before a group is appended. It is zero until the journal is half full and then grows,
-/// until writers match the tree's speed.
+/// Returns the back-pressure delay before a commit is appended to the journal. The delay is zero
+/// until the journal is half full, and then grows quadratically to `BACK_PRESSURE_MS_MAX`, so that
+/// writers slow down to the speed of checkpoints.
 fn write_delay(used_bytes: u64, capacity: u64) -> Duration {
     let half = (capacity / 2).max(1);
     let beyond = (used_bytes.saturating_sub(half) as f64 / half as f64).min(1.0);
     Duration::from_secs_f64(BACK_PRESSURE_MS_MAX as f64 / 1000.0 * beyond * beyond)
 }
 
-/// The pause after a checkpoint transaction that took `took`. It shrinks from `took` with an empty
-/// journal to zero when writers are delayed. A stalled transaction counts as [`REST_MS_MAX`].
+/// Returns how long to sleep after a checkpoint step of duration `took`. The delay shrinks from
+/// `took` for an empty journal to zero for a half-full journal, where back pressure on writers
+/// begins. `took` is capped at [`REST_MS_MAX`], so that a disk stall is not followed by an equally
+/// long sleep.
 pub(super) fn rest(took: Duration, used_bytes: u64, capacity: u64) -> Duration {
     let half = (capacity / 2).max(1);
     let took = took.min(Duration::from_millis(REST_MS_MAX));
     took.mul_f64(1.0 - (used_bytes as f64 / half as f64).min(1.0))
 }
 
-/// How many rows the next transaction of a checkpoint writes.
+/// The adaptive number of rows that the next step of a checkpoint writes in one transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct StepRows {
     rows: usize,
-    /// What a transaction costs however small it is: its flushes. The smallest ones measure it, and
-    /// any may lower it.
+    /// The estimated fixed cost of a transaction, which is the time of its syncs. A step of the
+    /// minimum size sets the estimate, and any faster step lowers it.
     overhead: Duration,
 }
 
@@ -1026,7 +1067,7 @@ impl Default for StepRows {
 }
 
 impl StepRows {
-    /// The maximum.
+    /// Returns the maximum step size.
     fn most() -> StepRows {
         StepRows {
             rows: *CHECKPOINT_STEP_ROWS.end(),
@@ -1034,13 +1075,14 @@ impl StepRows {
         }
     }
 
-    /// The number.
+    /// Returns the number of rows for the next checkpoint step.
     fn get(self) -> usize {
         self.rows
     }
 
-    /// Adapts the size to the duration of the last transaction. Fewer rows do not shorten its
-    /// flushes, so these do not count.
+    /// Returns the step size to use after a step of duration `took`: doubled if the step was fast,
+    /// and halved if it was slow. The fixed cost of the syncs is subtracted first, because fewer
+    /// rows would not reduce it.
     fn after(self, took: Duration) -> StepRows {
         let is_smallest = self.rows <= *CHECKPOINT_STEP_ROWS.start();
         let overhead = if is_smallest {
@@ -1063,8 +1105,9 @@ impl StepRows {
         }
     }
 
-    /// The last transaction of a checkpoint may have had few rows, so its duration only bounds the
-    /// overhead.
+    /// Updates the estimate of the fixed cost after a checkpoint's last step, and keeps the step
+    /// size. The last step may have had few rows, so its duration is only an upper bound for the
+    /// fixed cost.
     fn after_last(self, took: Duration) -> StepRows {
         StepRows {
             overhead: self.overhead.min(took),
@@ -1072,8 +1115,9 @@ impl StepRows {
         }
     }
 
-    /// Shrinks the size after a transaction ran out of space: LMDB copies pages on write, so fewer
-    /// rows need fewer free pages. `None` if the size was already one row.
+    /// Returns a quarter of the step size, for a retry after a step ran out of space. LMDB copies
+    /// pages on write, so fewer rows need fewer free pages. Returns `None` if the size is already
+    /// one row.
     fn after_no_space(self) -> Option<StepRows> {
         (self.rows > 1).then_some(StepRows {
             rows: (self.rows / 4).max(1),

@@ -1,11 +1,12 @@
-//! The id of every bucket that has had a partition here, by its tag.
+//! The `buckets` keyspace, which maps a bucket's tag to its full id, for every bucket that has had
+//! a partition in this store.
 //!
 //! ```text
 //! tag[8]  →  bucket[32] ‖ checksum[2]
 //! ```
 //!
-//! A bucket's tag is the first eight bytes of its id. The rows of partitions have the tag instead
-//! of the id. The control plane refuses an id whose tag is taken.
+//! A bucket's *tag* is the first eight bytes of its id. Partition rows contain the tag instead of
+//! the full id. The control plane rejects a bucket id whose tag is already in use.
 
 use super::{short_checksum, verified};
 use crate::StoreError;
@@ -14,25 +15,27 @@ use troupe_base::ids::BucketId;
 
 pub(crate) const NAME: &str = "buckets";
 
-/// The bytes of an id by which the index tells buckets apart.
+/// The length of a bucket's tag: the prefix of the bucket id that identifies the bucket in the
+/// partition index.
 pub const TAG_BYTES: usize = 8;
 
-/// A bucket's tag, which is the key of its row.
+/// Returns a bucket's tag (the first eight bytes of its id), which is the key of the bucket's row.
 pub(crate) fn tag(bucket: &BucketId) -> &[u8] {
     &bucket.0[..TAG_BYTES]
 }
 
-/// The row's content.
+/// Encodes a bucket's row: the full bucket id and a checksum.
 pub(crate) fn encode(bucket: BucketId) -> Vec<u8> {
     [&bucket.0[..], &short_checksum(tag(&bucket), &bucket.0)].concat()
 }
 
-/// The inverse of [`encode`]; `None` if the row is damaged.
+/// Decodes the bucket id from the row under `tag`. Returns `None` if the row is damaged.
 pub(crate) fn decode(tag: &[u8], row: &[u8]) -> Option<BucketId> {
     verified(tag, row)?.try_into().ok().map(BucketId)
 }
 
-/// The bucket with this tag; `None` if it has no row.
+/// Returns the full id of the bucket whose id begins with `tag`, or `None` if the store has no row
+/// for the tag.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -52,7 +55,7 @@ pub(super) mod tests {
     use crate::tests::{MemorySnapshot, MemoryTree};
     use crate::tree::Tree;
 
-    /// A view that knows one bucket.
+    /// Returns a view of a tree that contains only the row of `bucket`.
     pub(in crate::keys) fn view_with(bucket: BucketId) -> MemorySnapshot {
         let tree = MemoryTree::default();
         let row = encode(bucket);

@@ -1,41 +1,45 @@
-//! Deleted runs: ranges of a partition that hold many tombstones and no value.
+//! Deleted runs: key ranges of a partition that contain many tombstones and no value.
 //!
 //! ```text
 //! hash[16] ‖ low  →  checksum u32 BE ‖ high
 //! ```
 //!
-//! The run consists of the sort keys strictly between `low` and `high`. An empty `low` is the
-//! beginning of the partition, and the `high` 0xff is its end. The checksum is the CRC32C of the
-//! key and `high`.
+//! A run consists of the sort keys strictly between `low` and `high`. An empty `low` means the
+//! beginning of the partition, and a `high` of 0xff means its end. The checksum is the CRC32C of
+//! the key and `high`.
 
 use troupe_base::ids::PartitionHash;
 
 pub(crate) const NAME: &str = "deleted runs";
 
-/// Sorts below every sort key, because none is empty.
+/// The lower bound of a run that starts at the beginning of a partition. It sorts below every sort
+/// key, because sort keys are never empty.
 pub(crate) const PARTITION_START: &[u8] = b"";
 
-/// Sorts above every sort key, because UTF-8 does not use this byte.
+/// The upper bound of a run that extends to the end of a partition. It sorts above every sort key,
+/// because UTF-8 never uses this byte.
 pub(crate) const PARTITION_END: &[u8] = b"\xff";
 
-/// The sort keys strictly between two bounds.
+/// A range of sort keys that contains no value, only tombstones. Both bounds are exclusive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct DeletedRun<'k> {
     pub(crate) low: &'k [u8],
     pub(crate) high: &'k [u8],
 }
 
-/// The key of the run that begins after `low`. It is also the key of the item `low`.
+/// Returns the row key of the deleted run that begins after the sort key `low`. The item with the
+/// sort key `low` has the same row key in the `items` keyspace.
 pub(crate) fn key(partition: PartitionHash, low: &[u8]) -> Vec<u8> {
     [&partition.0, low].concat()
 }
 
-/// The content of the row `key` for a run that ends before `high`.
+/// Encodes the row under `key` for a deleted run that ends before the sort key `high`.
 pub(crate) fn encode(key: &[u8], high: &[u8]) -> Vec<u8> {
     [&checksum(key, high), high].concat()
 }
 
-/// `None` if the row is not what was stored under this key.
+/// Decodes a deleted run from its row. Returns `None` if the checksum does not match the key and
+/// content, or if the bounds are invalid.
 pub(crate) fn decode<'r>(key: &'r [u8], row: &'r [u8]) -> Option<DeletedRun<'r>> {
     let (stored, high) = row.split_first_chunk()?;
     let low = key.get(size_of::<PartitionHash>()..)?;

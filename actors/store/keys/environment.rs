@@ -1,18 +1,18 @@
-//! The store's own metadata. (The keyspace [`CONTROL`] has no layout here: the control plane
-//! encodes its rows.)
+//! The store's own metadata. (The layout of the keyspace [`CONTROL`] is not defined here, because
+//! the control plane encodes its own rows.)
 //!
 //! ```text
 //! "format"  →  u32 BE                        the format version of the store and its journal
-//! "epoch"   →  u64 BE                        random, new after possible data loss
-//! "clean"   →  u64 BE                        only while closed: the nonce that the witness file repeats
-//! "journal" →  u64 BE number ‖ u64 BE bytes  the number that its records carry, and how many bytes of them it holds
-//! "opening" →  u64 BE                        how often it was opened since it has a journal
+//! "epoch"   →  u64 BE                        random, replaced after a possible data loss
+//! "clean"   →  u64 BE                        only while closed: the nonce in the clean-shutdown marker file
+//! "journal" →  u64 BE number ‖ u64 BE bytes  the store id in the journal's records, and the journal's capacity
+//! "opening" →  u64 BE                        how many times the store was opened since it got a journal
 //! "applied" →  u64 BE opening ‖ u64 BE sequence ‖ u64 BE written
-//!                                            the last record that the tree holds whole; it holds rows up to `written`
+//!                                            the last fully checkpointed record; the tree may have rows up to `written`
 //! "segments", "totals"                       see [`summary`](super::summary)
 //! ```
 //!
-//! "journal", "opening" and "applied" end with the CRC32C of their numbers, u32 BE.
+//! The rows "journal", "opening" and "applied" end with the CRC32C of their numbers, as u32 BE.
 
 use crate::StoreError;
 use crate::rows::{Keyspace, RowView, damaged};
@@ -42,7 +42,7 @@ pub(crate) fn decode_format(row: &[u8]) -> Option<FormatVersion> {
     }
 }
 
-/// The format version of an open store.
+/// Reads the store's format version. Returns the oldest supported version if no version is stored.
 pub(crate) fn read_format(view: &impl RowView) -> Result<FormatVersion, StoreError> {
     let Some(row) = view.row(Keyspace::Environment, FORMAT_KEY)? else {
         return Ok(SUPPORTED.oldest);
@@ -50,7 +50,7 @@ pub(crate) fn read_format(view: &impl RowView) -> Result<FormatVersion, StoreErr
     decode_format(row).ok_or_else(|| damaged(view, NAME, FORMAT_KEY))
 }
 
-/// An epoch or a nonce.
+/// Encodes a number, such as an epoch or a nonce, in big-endian order without a checksum.
 pub(crate) fn encode_u64(number: u64) -> [u8; 8] {
     number.to_be_bytes()
 }
@@ -59,7 +59,8 @@ pub(crate) fn decode_u64(row: &[u8]) -> Option<u64> {
     row.try_into().ok().map(u64::from_be_bytes)
 }
 
-/// Several numbers in a row, with their checksum.
+/// Encodes several numbers as the content of one row: each in big-endian order, followed by a
+/// CRC32C.
 pub(crate) fn encode_u64s<const N: usize>(numbers: [u64; N]) -> Vec<u8> {
     let mut row: Vec<u8> = numbers
         .iter()

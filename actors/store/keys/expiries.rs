@@ -1,11 +1,12 @@
-//! The schedule of expiries: one row for each item and each moment at which values of it expire.
+//! The expiry schedule: one row for each item and each time at which some of the item's values
+//! expire.
 //!
 //! ```text
 //! Unix milliseconds u64 BE ‖ hash[16] ‖ sort key  →  entries ‖ conflicts ‖ values ‖ bytes      (zigzag varints)
 //! hash[16] ‖ Unix milliseconds u64 BE ‖ sort key  →  the same, in a second keyspace
 //! ```
 //!
-//! The row holds the change of the partition's counters at that moment.
+//! A row contains the change of the partition's counters at that time.
 
 use crate::partition::CountersDelta;
 use crate::rows::RowBounds;
@@ -16,10 +17,10 @@ use troupe_causality::Expiry;
 
 pub(crate) const NAME: &str = "expiries";
 
-/// The keyspace that orders the same rows by partition.
+/// The name of the keyspace with a second copy of the expiry schedule, ordered by partition.
 pub(crate) const BY_PARTITION: &str = "partition-expiries";
 
-/// The key of a row.
+/// Returns the key of an item's row for time `at` in the expiry schedule.
 pub(crate) fn key(at: Expiry, partition: PartitionHash, sort_key: &str) -> Vec<u8> {
     [
         &at.unix_ms().to_be_bytes()[..],
@@ -35,13 +36,14 @@ pub(crate) fn by_partition(mut key: Vec<u8>) -> Vec<u8> {
     key
 }
 
-/// The rows of a partition in [`BY_PARTITION`] that are due at `now`.
+/// Returns the key bounds of a partition's rows in [`BY_PARTITION`] that are due at `now`.
 pub(crate) fn due_bounds(partition: PartitionHash, now: WallMs) -> RowBounds {
     let high = [&partition.0[..], &now.0.saturating_add(1).to_be_bytes()].concat();
     (Bound::Included(partition.0.to_vec()), Bound::Excluded(high))
 }
 
-/// The parts of a key; `None` if it is damaged.
+/// Splits a key of the expiry schedule into the expiry time, the partition hash and the sort key.
+/// Returns `None` if the key is malformed.
 pub(crate) fn split_key(key: &[u8]) -> Option<(Expiry, PartitionHash, &str)> {
     let (at, item) = key.split_first_chunk()?;
     let (hash, sort_key) = item.split_first_chunk()?;
@@ -52,7 +54,7 @@ pub(crate) fn split_key(key: &[u8]) -> Option<(Expiry, PartitionHash, &str)> {
     ))
 }
 
-/// The content of a row.
+/// Encodes `delta` as the content of a row in the expiry schedule.
 pub(crate) fn encode(delta: CountersDelta) -> Vec<u8> {
     let CountersDelta {
         entries,
@@ -63,7 +65,7 @@ pub(crate) fn encode(delta: CountersDelta) -> Vec<u8> {
     postcard::to_allocvec(&[entries, conflicts, values, bytes]).expect("postcard knows numbers")
 }
 
-/// Reads the content of a row; `None` if it is damaged.
+/// Decodes the content of a row in the expiry schedule. Returns `None` if the row is malformed.
 pub(crate) fn decode(row: &[u8]) -> Option<CountersDelta> {
     let [entries, conflicts, values, bytes] = postcard::from_bytes::<[i64; 4]>(row).ok()?;
     Some(CountersDelta {

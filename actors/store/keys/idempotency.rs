@@ -1,7 +1,8 @@
-//! The outcomes of requests with an id, and the ids whose outcomes were purged.
+//! The layout of idempotency records, and of the time ranges of idempotency keys whose records were
+//! purged.
 //!
 //! ```text
-//! shard u16 BE ‖ the id's time u64 BE ‖ its hash[16]  →  outcome ‖ CRC32C of key and outcome, u32 BE
+//! shard u16 BE ‖ the id's time u64 BE ‖ its hash[16]  →  response ‖ CRC32C of key and response, u32 BE
 //! ff ‖ shard u16 BE                                   →  postcard: [(first ms, last ms)] ‖ CRC32C, likewise
 //! ```
 
@@ -10,29 +11,33 @@ use troupe_base::ids::ShardIndex;
 
 pub(crate) const NAME: &str = "idempotency";
 
-/// The key of an outcome.
+/// Returns the row key of an idempotency record.
 pub(crate) fn key(shard: ShardIndex, time_ms: u64, hash: &[u8; 16]) -> Vec<u8> {
     [&shards::key(shard)[..], &time_ms.to_be_bytes(), hash].concat()
 }
 
-/// The time and the hash in the key of an outcome; `None` if it is malformed.
+/// Returns the timestamp and the hash in the row key of an idempotency record, or `None` if the key
+/// is malformed.
 pub(crate) fn split_key(key: &[u8]) -> Option<(u64, [u8; 16])> {
     let (time_ms, hash) = key.get(2..)?.split_first_chunk()?;
     Some((u64::from_be_bytes(*time_ms), hash.try_into().ok()?))
 }
 
-/// The key of a shard's forgotten ids. These keys follow those of all outcomes.
+/// Returns the key of the row with the time ranges of a shard's purged idempotency keys. These rows
+/// sort after all idempotency records.
 pub(crate) fn forgotten_key(shard: ShardIndex) -> [u8; 3] {
     let [high, low] = shards::key(shard);
     [0xff, high, low]
 }
 
-/// A row of either kind.
+/// Encodes a row of the `idempotency` keyspace: `content`, followed by a checksum of `key` and
+/// `content`.
 pub(crate) fn encode(key: &[u8], content: &[u8]) -> Vec<u8> {
     [content, &checksum(key, content)].concat()
 }
 
-/// The inverse of [`encode`]; `None` if the row is damaged.
+/// Verifies the checksum of a row of the `idempotency` keyspace, and returns the row's content.
+/// Returns `None` if the row is damaged.
 pub(crate) fn decode<'r>(key: &[u8], row: &'r [u8]) -> Option<&'r [u8]> {
     let (content, sum) = row.split_last_chunk()?;
     (*sum == checksum(key, content)).then_some(content)

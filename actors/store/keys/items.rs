@@ -1,16 +1,16 @@
-//! Items.
+//! The layout of item rows.
 //!
 //! ```text
 //! hash[16] ‖ sort key  →  2 ‖ checksum u32 BE ‖ changed u64 BE ‖ postcard(Item)
 //!                         3 ‖ checksum u32 BE ‖ changed u64 BE ‖ n u32 BE ‖ (sibling u32 BE ‖ checksum u32 BE)[n] ‖ postcard(Item)
 //! ```
 //!
-//! The second kind omits the values of n siblings, given by ascending index from 0. They are empty
-//! in the encoded item and stored out of line ([`values`](super::values)), with their checksums
-//! here.
+//! The second kind of row omits the values of n siblings, which it lists by ascending zero-based
+//! index. These values are empty in the encoded item, and are stored *out of line* in separate rows
+//! ([`values`](super::values)). Their checksums are stored in the item's row.
 //!
 //! A partition is a contiguous range of rows in sort key order. Segments and shards are contiguous
-//! too, because they are the top bits of the hash. The checksum is the CRC32C of the key and the
+//! too, because the top bits of the hash select them. The checksum is the CRC32C of the key and the
 //! rest of the row, so a row under the wrong key counts as damaged.
 
 use super::raw_bounds;
@@ -26,10 +26,10 @@ pub(crate) const NAME: &str = "items";
 
 const HASH_BYTES: usize = 16;
 
-/// Row kind: all values are inline.
+/// The first byte of an item row that contains all of the item's values.
 const INLINE: u8 = 2;
 
-/// Row kind: some values are out of line.
+/// The first byte of an item row whose large values are stored in separate rows (out of line).
 const OUT_OF_LINE: u8 = 3;
 
 const CHECKSUM_AT: usize = 1;
@@ -43,7 +43,8 @@ const REFERENCE_BYTES: usize = 8;
 pub struct ItemRow(Bytes);
 
 impl ItemRow {
-    /// The row of the item `sort_key` that changed at `changed`.
+    /// Encodes `item` with all values inline. `changed` is the sequence number of the change.
+    /// `partition` and `sort_key` are included in the row's checksum.
     pub fn new(
         partition: PartitionHash,
         sort_key: &SortKey,
@@ -60,32 +61,33 @@ impl ItemRow {
         ItemRow(Bytes::from(row))
     }
 
-    /// The bytes that are stored.
+    /// Returns the whole encoded row, including its header.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// The encoded item in it.
+    /// Returns the encoded item, without the row's header.
     pub fn item(&self) -> Bytes {
         self.0.slice(ITEM_AT..)
     }
 
-    /// The serial number of the change on this node.
+    /// Returns the sequence number of the item's change on this node.
     pub fn changed(&self) -> SequenceNumber {
         SequenceNumber(changed(&self.0))
     }
 }
 
-/// A reference to an out-of-line value.
+/// A reference from an item's row to a large value that is stored in a separate row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct OutOfLineValue {
-    /// The sibling's index in the item.
+    /// The index of the value among the item's siblings (concurrent values).
     pub(crate) sibling: u32,
-    /// The CRC32C of its bytes.
+    /// The CRC32C of the value's bytes.
     pub(crate) checksum: u32,
 }
 
-/// Encodes the row for `key` of an item whose out-of-line values were emptied.
+/// Encodes the row under `key` for an item whose large values are stored in separate rows.
+/// `references` lists these values, which must already be empty in `item`.
 pub(crate) fn encode_out_of_line(
     key: &[u8],
     changed: SequenceNumber,
@@ -111,10 +113,12 @@ pub(crate) fn encode_out_of_line(
     row
 }
 
-/// Decodes and verifies the row under `key`. Also returns the references to its out-of-line values.
+/// Verifies and decodes the item row under `key`. Also returns the references to the values that
+/// are stored in separate rows (out of line), which are empty in the returned item.
 ///
 /// # Errors
-/// [`StoreError::Corrupt`] if it is not what was stored under this key.
+/// [`StoreError::Corrupt`] if the checksum does not match the key and content, or if the row is
+/// malformed.
 pub(crate) fn decode<'r>(
     key: &[u8],
     row: &'r [u8],
@@ -161,7 +165,8 @@ fn split(row: &[u8]) -> Option<(Vec<OutOfLineValue>, &[u8])> {
     }
 }
 
-/// The error for a damaged row. It names the partition's hash and the sort key.
+/// Returns the corruption error for the item row under `key`. The error names the partition's hash
+/// and the sort key.
 pub(crate) fn corrupt(key: &[u8]) -> StoreError {
     match (hash_of(key), sort_key(key)) {
         (Some(hash), Some(sort_key)) => StoreError::Corrupt {
@@ -172,7 +177,8 @@ pub(crate) fn corrupt(key: &[u8]) -> StoreError {
     }
 }
 
-/// `row` must be at least as long as its header; `key` is the checksum of its key.
+/// Computes an item row's checksum, which covers the row's key and all of `row` except the checksum
+/// field. `key` is the CRC32C of the row's key. `row` must be at least as long as its header.
 fn checksum(key: u32, row: &[u8]) -> u32 {
     crc32c::crc32c_append(
         crc32c::crc32c_append(key, &row[..CHECKSUM_AT]),
@@ -186,7 +192,7 @@ fn changed(row: &[u8]) -> u64 {
         .map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
-/// Replaces the content of `key` with an item's key.
+/// Overwrites the buffer `key` with an item's row key: the partition hash followed by the sort key.
 pub(crate) fn write_key(key: &mut Vec<u8>, partition: PartitionHash, sort_key: &str) {
     key.clear();
     key.extend_from_slice(&partition.0);
@@ -206,7 +212,7 @@ pub(crate) fn hash_of(key: &[u8]) -> Option<PartitionHash> {
     key.first_chunk().copied().map(PartitionHash)
 }
 
-/// The rows of a partition's items in `range`.
+/// Returns the raw key bounds for a partition's items whose sort keys are in `range`.
 pub(crate) fn bounds(
     partition: PartitionHash,
     range: &KeyRange,

@@ -1,7 +1,8 @@
-//! The on-disk format. Each keyspace has one file with its layout, its codec and golden bytes.
+//! The on-disk format. Each keyspace has one source file with its layout, its encoder and decoder,
+//! and tests that pin the encoded bytes.
 //!
-//! Integers in keys are big-endian, so that the order of bytes is the order of numbers.
-//! [`troupe_base::format`] counts the changes of these layouts.
+//! Integers in keys are big-endian, so that byte order equals numeric order.
+//! [`troupe_base::format`] defines the format versions that track changes to these layouts.
 
 pub(crate) mod buckets;
 pub(crate) mod deleted_runs;
@@ -20,8 +21,8 @@ use super::range::{KeyRange, successor_of_prefix};
 use crate::rows::Keyspace;
 use std::ops::Bound;
 
-/// The raw bounds of the rows `prefix ‖ key` with `key` in `range`, where no key is longer than
-/// `key_bytes_max`.
+/// Converts `range` into bounds for raw keys of the form `prefix ‖ key`. No stored `key` may be
+/// longer than `key_bytes_max`.
 fn raw_bounds(
     prefix: &[u8],
     key_bytes_max: usize,
@@ -43,14 +44,16 @@ fn raw_bounds(
     (low, high)
 }
 
-/// The checksum of a row of a partition: the low half of the CRC32C of its key and content. These
-/// rows are many, and can be rebuilt from the items.
+/// Returns the two-byte checksum of a partition or bucket row: the low half of the CRC32C of its
+/// key and content. The checksum is short because partition rows are numerous and can be rebuilt
+/// from the items.
 fn short_checksum(key: &[u8], content: &[u8]) -> [u8; 2] {
     let [.., high, low] = crc32c::crc32c_append(crc32c::crc32c(key), content).to_be_bytes();
     [high, low]
 }
 
-/// The content of a row that ends with its [`short_checksum`]; `None` if it is damaged.
+/// Verifies a row that ends with its [`short_checksum`], and returns the content without the
+/// checksum. Returns `None` if the row is damaged.
 fn verified<'r>(key: &[u8], row: &'r [u8]) -> Option<&'r [u8]> {
     let (content, checksum) = row.split_last_chunk()?;
     (*checksum == short_checksum(key, content)).then_some(content)

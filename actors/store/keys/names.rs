@@ -1,13 +1,15 @@
-//! The bucket and key of every partition that has rows (tombstones included), by hash.
+//! The `names` keyspace, which maps a partition's hash to its bucket and key, for every partition
+//! that has item rows (including tombstones).
 //!
 //! ```text
-//! hash[16]  →  bucket tag[8] ‖ 0 ‖ partition key        the rest is in its row in `partitions`
+//! hash[16]  →  bucket tag[8] ‖ 0 ‖ partition key        the partition's state is in `partitions`
 //!              bucket tag[8] ‖ 2 ‖ rows u64 BE ‖ digest u64 BE ‖ stored bytes u64 BE ‖ partition key
-//!                                                       it holds only tombstones, and has no such row
+//!                                                       only tombstones, so no row in `partitions`
 //! ```
 //!
-//! Two bytes of checksum follow. A write to a partition that stays listed changes no row here. A
-//! listing never visits partitions with only tombstones, such as those a queue leaves behind.
+//! A two-byte checksum ends each row. A write to a partition that has values both before and after
+//! the write changes no row here. A partition with only tombstones, such as an emptied queue,
+//! stores its state here, so that listings never visit it.
 
 use super::{buckets, partitions, short_checksum, verified};
 use crate::StoreError;
@@ -20,15 +22,17 @@ pub(crate) const NAME: &str = "names";
 const LISTED: u8 = 0;
 const UNLISTED: u8 = 2;
 
-/// A decoded row.
+/// A decoded row of the `names` keyspace, which maps a partition's hash to its bucket and key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct NamesRow {
     pub(crate) partition: Partition,
-    /// The partition's state, if it has no index row.
+    /// The partition's state if the partition has only tombstones, and therefore no row in the
+    /// partition index.
     pub(crate) unlisted: Option<PartitionState>,
 }
 
-/// Appends the row's content to `row`. The state's counters are zero, and are not stored.
+/// Appends the encoded `names` row of `partition` to `row`. `unlisted` is the state of a partition
+/// that has only tombstones. Its counters are zero, and are not stored.
 pub(crate) fn encode(partition: &Partition, unlisted: Option<PartitionState>, row: &mut Vec<u8>) {
     let start = row.len();
     row.extend_from_slice(buckets::tag(&partition.bucket));
@@ -45,10 +49,11 @@ pub(crate) fn encode(partition: &Partition, unlisted: Option<PartitionState>, ro
     row.extend(short_checksum(&partition.hash.0, &row[start..]));
 }
 
-/// The inverse of [`encode`]; `None` if the row is damaged or its bucket is unknown.
+/// Decodes a row of the `names` keyspace, and looks up the full bucket id in `view`. Returns `None`
+/// if the row is damaged or its bucket is unknown.
 ///
 /// # Errors
-/// [`StoreError`] if the row of the bucket cannot be read.
+/// [`StoreError`] if the bucket's row cannot be read.
 pub(crate) fn decode(
     view: &impl RowView,
     hash: PartitionHash,
@@ -63,8 +68,8 @@ pub(crate) fn decode(
     }))
 }
 
-/// Verifies a row, and returns its bucket tag, the state of an unlisted partition, and the
-/// partition key. Returns `None` if the row is damaged.
+/// Verifies a `names` row, and returns its bucket tag, the partition's state if the row contains
+/// it, and the partition key. Returns `None` if the row is damaged.
 pub(crate) fn split(
     hash: PartitionHash,
     row: &[u8],
@@ -75,7 +80,8 @@ pub(crate) fn split(
     Some((tag, unlisted, key))
 }
 
-/// Like [`decode`], but reports a damaged row and fails.
+/// Decodes a `names` row like [`decode`], but reports the damage and returns an error where
+/// [`decode`] returns `None`.
 pub(crate) fn decode_intact(
     view: &impl RowView,
     hash: PartitionHash,
@@ -114,7 +120,8 @@ fn split_state(row: &[u8]) -> Option<(Option<PartitionState>, &[u8])> {
     }
 }
 
-/// Reads a partition's state from whichever row holds it; `None` if the partition has no rows.
+/// Reads a partition's state from the partition index, or from its `names` row if it has only
+/// tombstones. Returns `None` if the partition has no item rows.
 pub(crate) fn read_state(
     view: &impl RowView,
     partition: &Partition,

@@ -1,4 +1,4 @@
-//! The index: the state of each partition that holds a value or a conflict.
+//! The partition index: the state of each partition that has at least one value.
 //!
 //! ```text
 //! bucket tag[8] ‖ partition key  →  postcard(PartitionState): entries, conflicts, values, bytes, rows as varints ‖ digest u64 LE
@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A partition whose counters are all zero has no row here and is never listed. Its state is then
-//! in [`names`](super::names).
+//! stored in [`names`](super::names).
 
 use super::buckets::{self, TAG_BYTES};
 use super::{raw_bounds, short_checksum, verified};
@@ -20,10 +20,12 @@ use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
 
 pub(crate) const NAME: &str = "partitions";
 
-/// Seven varints of up to ten bytes, and the digest.
+/// The maximum encoded size of a partition's state: seven varints of up to ten bytes each, and the
+/// eight-byte digest.
 const STATE_BYTES_MAX: usize = 78;
 
-/// Replaces the content of `key` with a partition's key.
+/// Overwrites the buffer `key` with a partition's key in the index: the bucket's tag followed by
+/// the partition key.
 pub(crate) fn write_key(key: &mut Vec<u8>, partition: &Partition) {
     key.clear();
     key.extend_from_slice(buckets::tag(&partition.bucket));
@@ -38,10 +40,11 @@ pub(crate) fn partition_key(key: &[u8]) -> Option<&str> {
         .then_some(name)
 }
 
-/// The partition that a row's key names; `None` if the key is malformed or its bucket is unknown.
+/// Returns the partition that an index row's key identifies, or `None` if the key is malformed or
+/// its bucket is unknown.
 ///
 /// # Errors
-/// [`StoreError`] if the row of the bucket cannot be read.
+/// [`StoreError`] if the bucket's row cannot be read.
 pub(crate) fn partition_of(
     view: &impl RowView,
     key: &[u8],
@@ -52,21 +55,24 @@ pub(crate) fn partition_of(
     Ok(buckets::read(view, &key[..TAG_BYTES])?.map(|bucket| Partition::new(bucket, name)))
 }
 
-/// The rows of a bucket's partitions in `range`.
+/// Returns the raw key bounds for the index rows of a bucket's partitions whose keys are in
+/// `range`.
 pub(crate) fn bounds(bucket: BucketId, range: &KeyRange) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
     raw_bounds(buckets::tag(&bucket), PARTITION_KEY_BYTES_MAX, range)
 }
 
-/// Appends the content of the row `key` to `row`.
+/// Encodes a partition's `state` for the index row under `key`, and appends the result and its
+/// checksum to `row`.
 pub(crate) fn encode(key: &[u8], state: PartitionState, row: &mut Vec<u8>) {
     let mut buffer = [0; STATE_BYTES_MAX];
-    // The buffer holds the longest encoding, so that serialising into it cannot fail.
+    // The buffer is large enough for the longest encoding, so serialising into it cannot fail.
     let content: &[u8] = postcard::to_slice(&state, &mut buffer).map_or(&[], |content| content);
     row.extend_from_slice(content);
     row.extend(short_checksum(key, content));
 }
 
-/// The inverse of [`encode`]; `None` if the row is damaged.
+/// Decodes a partition's state from the index row under `key`. Returns `None` if the row is
+/// damaged.
 pub(crate) fn decode(key: &[u8], row: &[u8]) -> Option<PartitionState> {
     let (state, rest) = postcard::take_from_bytes(verified(key, row)?).ok()?;
     rest.is_empty().then_some(state)

@@ -1,4 +1,5 @@
-//! The committer's core: decides when to commit, which batches to refuse, and which to retry.
+//! The committer's core: a state machine without I/O that decides when to commit, which batches to
+//! reject, and which to retry.
 
 mod queue;
 #[cfg(test)]
@@ -13,50 +14,55 @@ use troupe_base::limits::FULL_PROBE_INTERVAL_MS;
 /// An input of the committer.
 #[derive(PartialEq, Eq, Debug)]
 pub enum Event<B> {
-    /// A batch came out of the mailbox.
+    /// A batch was received from the mailbox.
     Arrived(Batch<B>),
-    /// The mailbox is empty, or a drain was requested.
+    /// The mailbox is empty or a drain was requested, so the queued batches should be committed.
     Flush,
     /// The last [`Effect::Commit`] finished.
     Committed {
-        /// The group, in the same order.
+        /// The batches of the commit, in the same order as in [`Effect::Commit`].
         group: Vec<Batch<B>>,
         result: Result<(), CommitError>,
     },
 }
 
-/// An action for the shell. Effects run in order.
+/// An action that the committer actor must perform. Effects run in order.
 #[derive(PartialEq, Eq, Debug)]
 pub enum Effect<B> {
-    /// Send [`Event::Flush`] once the mailbox is drained. At most one is pending. Also follows a
-    /// commit that left batches waiting, because smaller ones may have arrived meanwhile.
+    /// Send [`Event::Flush`] once the mailbox is drained. At most one flush is scheduled at a time.
+    ///
+    /// A commit that leaves batches waiting is also followed by this effect, so that the next group
+    /// can include smaller batches that arrived during the commit.
     ScheduleFlush,
-    /// Store the group in one transaction, then send [`Event::Committed`]. Always the last effect
-    /// of a step, and the only one that blocks.
+    /// Store the batches in one atomic commit, then send [`Event::Committed`]. This is always the
+    /// last effect of a step, and the only effect that blocks.
     Commit(Vec<Batch<B>>),
-    /// Make the next opening begin a new epoch, because a shard minted dots for a refused batch.
-    /// Precedes the refusal's answer.
+    /// Force a new epoch when the store is next opened, because a shard issued dots for a rejected
+    /// batch, and they are not stored. This effect precedes the [`Effect::Answer`] that reports the
+    /// rejection.
     EndEpoch,
-    /// Answer a batch: a success after its commit, a refusal after all earlier batches of its owner
-    /// were answered. After a refusal the owner continues from the stored state.
+    /// Deliver a batch's result to its owner. A success is delivered after the commit, and a
+    /// rejection after the results of the owner's earlier batches. After a rejection, the owner
+    /// continues from the stored state.
     Answer(Batch<B>, Result<(), PersistError>),
-    /// End the process, because the store is broken. Precedes every answer that reports the
-    /// failure.
+    /// Terminate the process, because the store has failed fatally. This effect precedes every
+    /// [`Effect::Answer`] that reports the failure.
     ReportBroken(Failure),
 }
 
 #[derive(Debug)]
 pub struct CommitterCore<B> {
     pending: BatchQueue<B>,
-    /// Groups that ran out of space, to be retried without growing batches or in halves. They
-    /// precede `pending`.
+    /// Groups whose commit failed. After running out of space, a group is retried without its
+    /// growing batches, or in halves. Retries are handled before `pending`.
     retries: VecDeque<Vec<Batch<B>>>,
-    /// Refused batches, answered once no earlier batch awaits a retry.
+    /// Rejected batches. Their errors are delivered once no earlier batch is waiting for a retry.
     refusals: Vec<(Batch<B>, PersistError)>,
     flush_is_scheduled: bool,
     is_committing: bool,
-    /// The fence and arrival order of each owner's refused batch. Later batches under that fence
-    /// are refused too.
+    /// For each owner, the fence and arrival order of the first rejected batch under its highest
+    /// rejected fence. Later batches with that fence, and all batches with a lower fence, are
+    /// rejected too.
     refused: BTreeMap<Owner, (Fence, u64)>,
     condition: StoreHealth,
 }
@@ -66,7 +72,8 @@ pub struct CommitterCore<B> {
 enum StoreHealth {
     /// All writes are accepted.
     Writable,
-    /// The last growing group ran out of space.
+    /// The last commit that would have grown the store ran out of space. Growing batches are
+    /// rejected until `probe_at_ms`, when one group is tried again.
     Full {
         cause: CommitError,
         probe_at_ms: u64,
@@ -107,7 +114,7 @@ impl<B> CommitterCore<B> {
             }
         }
 
-        // The shell takes the next event from the last effect.
+        // The actor keeps only the event that the last effect returns.
         debug_assert!(
             !effects
                 .iter()
@@ -131,7 +138,8 @@ impl<B> CommitterCore<B> {
         );
     }
 
-    /// Whether nothing waits for a transaction or an answer.
+    /// Returns whether no batch is queued, being committed, or waiting for the delivery of its
+    /// result.
     pub fn is_idle(&self) -> bool {
         self.pending.is_empty()
             && self.retries.is_empty()
@@ -139,8 +147,8 @@ impl<B> CommitterCore<B> {
             && !self.is_committing
     }
 
-    /// Queues a batch. Groups are formed only once the mailbox is drained, so that small batches at
-    /// its end are included.
+    /// Queues a batch and schedules a flush. Groups are formed only once the mailbox is drained, so
+    /// that small batches at the end of the mailbox are included.
     fn arrived(&mut self, batch: Batch<B>, effects: &mut Vec<Effect<B>>) {
         self.pending.push(batch);
         self.schedule_flush(effects);
@@ -153,7 +161,8 @@ impl<B> CommitterCore<B> {
         }
     }
 
-    /// Commits the next group that has something left to store.
+    /// Starts the commit of the next group, taking retries first. Skips groups whose batches are
+    /// all rejected.
     fn flush(&mut self, now_ms: u64, effects: &mut Vec<Effect<B>>) {
         self.retry(now_ms, effects);
         while !self.is_committing {
@@ -166,7 +175,8 @@ impl<B> CommitterCore<B> {
         }
     }
 
-    /// After a commit, runs pending retries and then schedules the batches that arrived meanwhile.
+    /// Continues after a commit: starts the next retry if there is one. Otherwise delivers the
+    /// pending rejections, and schedules a flush if batches are waiting.
     fn after_commit(&mut self, now_ms: u64, effects: &mut Vec<Effect<B>>) {
         self.retry(now_ms, effects);
         if !self.is_committing {
@@ -230,7 +240,11 @@ impl<B> CommitterCore<B> {
         );
     }
 
-    /// Refuses the batches that cannot be stored, in order, and returns the others.
+    /// Returns the batches of `group` that may be committed, in order. Rejects batches that are
+    /// fenced, batches that would grow a full store, and all batches if the store is broken.
+    ///
+    /// For a full store, one group with growing batches is admitted every `FULL_PROBE_INTERVAL_MS`
+    /// to test whether space has been freed.
     fn admit(&mut self, now_ms: u64, group: Vec<Batch<B>>) -> Vec<Batch<B>> {
         let refuses_growth = match &mut self.condition {
             StoreHealth::Writable => None,
@@ -270,11 +284,13 @@ impl<B> CommitterCore<B> {
             })
     }
 
-    /// Refuses a batch and fences off the batches that depend on it.
+    /// Rejects a batch, and records its fence so that the batches that depend on it are rejected
+    /// too.
     fn refuse(&mut self, batch: Batch<B>, error: PersistError) {
         let refusal = (batch.fence, batch.order);
         let known = self.refused.entry(batch.owner).or_insert(refusal);
-        // A retried batch may be refused after later batches of its fence were.
+        // Keep the earliest rejection under the highest fence. A retried batch may be rejected
+        // after later batches with the same fence.
         if batch.fence > known.0 || (batch.fence == known.0 && batch.order < known.1) {
             *known = refusal;
         }
@@ -308,8 +324,11 @@ impl<B> CommitterCore<B> {
         }
     }
 
-    /// Handles a group that ran out of space. Growing batches are refused and the others retried. A
-    /// group without growing batches is retried in halves.
+    /// Handles a group whose commit ran out of space.
+    ///
+    /// If the group has batches that grow the store, marks the store as full and retries the group
+    /// without them. Otherwise retries the group in two halves, or rejects it if it is a single
+    /// batch.
     fn out_of_space(&mut self, now_ms: u64, mut group: Vec<Batch<B>>, cause: CommitError) {
         if group.iter().any(|batch| batch.grows) {
             let probe_at_ms = now_ms.saturating_add(FULL_PROBE_INTERVAL_MS);

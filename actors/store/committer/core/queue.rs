@@ -1,16 +1,16 @@
 //! Selects the waiting batches for the next commit.
 //!
-//! The oldest batch is always taken, however large, so that none starves. The smallest ones follow,
-//! up to [`COMMIT_GROUP_BYTES_MAX`], so that a small write does not wait for all large ones before
-//! it. An owner's batches keep their order: a batch is a candidate only after its predecessors are
-//! taken.
+//! The oldest batch is always selected, however large, so that no batch starves. The smallest
+//! batches follow, up to [`COMMIT_GROUP_BYTES_MAX`], so that a small write does not wait for all
+//! large writes before it. An owner's batches keep their order: a batch is a candidate only after
+//! the owner's earlier batches are selected.
 
 use crate::committer::{Batch, Owner};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use troupe_base::knob::Knob;
 use troupe_base::limits::{COMMIT_GROUP_BATCHES_MAX, COMMIT_GROUP_BYTES_MAX};
 
-/// Batches in the order of arrival.
+/// The batches that wait for a commit, in order of arrival.
 #[derive(Debug)]
 pub(super) struct BatchQueue<B>(VecDeque<Batch<B>>);
 
@@ -29,7 +29,8 @@ impl<B> BatchQueue<B> {
         self.0.is_empty()
     }
 
-    /// Takes the next group out, in the order of arrival; empty if nothing waits.
+    /// Removes the batches of the next commit from the queue, and returns them in order of arrival.
+    /// The result is empty if the queue is empty.
     pub(super) fn take_group(&mut self) -> Vec<Batch<B>> {
         if self.fits_whole() {
             return std::mem::take(&mut self.0).into();
@@ -77,18 +78,19 @@ impl<B> BatchQueue<B> {
             && bytes <= COMMIT_GROUP_BYTES_MAX
     }
 
-    /// The indices of the next group's batches.
+    /// Returns the queue positions of the batches for the next commit: the oldest batch, and then
+    /// the smallest batches that fit, without reordering any owner's batches.
     fn choose(&self) -> BTreeSet<usize> {
         let mut of_owner: BTreeMap<Owner, VecDeque<usize>> = BTreeMap::new();
         for (at, batch) in self.0.iter().enumerate() {
             of_owner.entry(batch.owner).or_default().push_back(at);
         }
 
-        // The next batch of each owner, by its size.
+        // The candidates: the next batch of each owner, ordered by size.
         let mut heads = BTreeSet::new();
         let mut chosen = BTreeSet::new();
         for places in of_owner.values_mut() {
-            // The oldest of all is the first of its owner.
+            // Always select the oldest batch, which is necessarily the first batch of its owner.
             let oldest = places.pop_front_if(|at| *at == 0);
             chosen.extend(oldest);
             heads.extend(places.pop_front().map(|at| (self.0[at].bytes, at)));

@@ -1,9 +1,10 @@
-//! Recovery: finds the records that the tree lacks, and distinguishes a crash from corruption.
+//! Recovery: finds the journal records that are not yet checkpointed, and distinguishes a crash
+//! from corruption.
 //!
 //! A crash may lose or tear any sector written after the last sync, so the journal ends at the
-//! first missing or damaged record. Intact records after it are either old ones or were written
-//! before any later sync. But if such a record names the missing one as *durable*, the disk lost
-//! synced data. The journal is then corrupt and is refused.
+//! first missing or damaged record. After a crash, intact records beyond that point are either old
+//! or were not synced either. But if such a record names the missing record as *durable*, the disk
+//! has lost synced data. The journal is then corrupt, and recovery fails.
 
 use super::correction;
 use super::header::HEADER_BYTES;
@@ -14,54 +15,59 @@ use std::io;
 /// The size of each read during the scan.
 const WINDOW_BYTES: usize = 1 << 20;
 
-/// A record that is intact, or is once a flipped bit is corrected.
+/// The header and location of a journal record whose checksums match, possibly after correcting one
+/// flipped bit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct IntactRecord {
     pub(crate) head: RecordHead,
-    /// Where it begins in the file.
+    /// The record's offset in the journal file.
     pub(crate) offset: u64,
 }
 
 impl IntactRecord {
-    /// Where the next record may begin.
+    /// Returns the file offset after the record and its padding, where the next record may begin.
     pub(crate) fn end(&self) -> u64 {
         self.offset + record::padded_bytes(self.head.rows_bytes as usize) as u64
     }
 }
 
-/// Records that were durable are missing.
+/// The error for a journal that lacks records which were already durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum JournalGap {
-    /// A later record proves the loss.
+    /// A record is missing or damaged, although a later record proves that it had been synced.
     #[error(
         "record {missing} should begin at byte {expected_at} and is missing or damaged, yet record {later} at byte \
          {later_at} was written after it was durable"
     )]
     Damaged {
-        /// The sequence of the first record that is missing.
+        /// The sequence number of the first missing record.
         missing: u64,
-        /// Where it should be; 0 if the record before it is not in the journal either.
+        /// The file offset at which the missing record should begin, or 0 if the preceding record
+        /// is not in the journal either.
         expected_at: u64,
-        /// The sequence of an intact record after it.
+        /// The sequence number of an intact later record that names the missing record as durable.
         later: u64,
-        /// Where that one begins.
+        /// The file offset of the record `later`.
         later_at: u64,
     },
-    /// The tree holds rows of records that the journal lacks.
+    /// The journal is older than the tree: the tree contains rows of records that the journal
+    /// lacks.
     #[error(
         "it ends before record {missing} at byte {expected_at}, yet rows up to record {written} are in the tree"
     )]
     Older {
-        /// The sequence of the first record that is missing.
+        /// The sequence number of the first missing record.
         missing: u64,
-        /// Where it should be; 0 if the record before it is not in the journal either.
+        /// The file offset at which the missing record should begin, or 0 if the preceding record
+        /// is not in the journal either.
         expected_at: u64,
-        /// The sequence of the last record of which the tree holds rows.
+        /// The sequence number of the last record of which the tree may contain rows.
         written: u64,
     },
 }
 
-/// Finds every intact record of an environment in the file.
+/// Scans the whole journal file, and returns every intact record that has the store id
+/// `environment`.
 pub(crate) fn scan<F: JournalFile>(
     file: &F,
     environment: u64,
@@ -98,8 +104,9 @@ pub(crate) fn scan<F: JournalFile>(
     Ok(found)
 }
 
-/// Returns the unbroken chain of records after `applied`. The tree may hold some rows of records up
-/// to `written`.
+/// Selects the records to replay from `found`: the records that follow `applied` with consecutive
+/// sequence numbers. The chain must reach at least `written`, because the tree may already contain
+/// rows of the records up to that number.
 ///
 /// # Errors
 /// [`JournalGap`] if durable records are missing.
@@ -108,7 +115,7 @@ pub(crate) fn follow(
     applied: Lsn,
     written: u64,
 ) -> Result<Vec<IntactRecord>, JournalGap> {
-    // Of two records with the same sequence, the one from the later opening counts.
+    // If two records have the same sequence number, the record from the later opening wins.
     found.sort_unstable_by_key(|found| (found.head.stamp.sequence, found.head.stamp.opening));
 
     let mut chain: Vec<IntactRecord> = Vec::new();
@@ -134,7 +141,7 @@ pub(crate) fn follow(
     let proof = found
         .iter()
         .find(|record| record.head.durable >= missing && record.head.stamp.opening >= last.opening);
-    // A later record names the missing one as durable, so no crash has torn it.
+    // A later record names the missing record as durable, so a crash cannot explain the loss.
     if let Some(later) = proof {
         let later_at = later.offset;
         let later = later.head.stamp.sequence;
@@ -146,7 +153,7 @@ pub(crate) fn follow(
         });
     }
 
-    // The tree holds rows of records that the journal lacks.
+    // The tree contains rows of records that the journal lacks.
     if last.sequence < written {
         return Err(JournalGap::Older {
             missing,
