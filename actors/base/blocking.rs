@@ -1,7 +1,7 @@
-//! Runs blocking work off the actors' threads, each job on a thread of its own.
+//! Runs blocking work outside the actors' threads, on a new thread for each call.
 //!
-//! Tokio's blocking pool panics if the system refuses its first thread, which can happen at any
-//! time under a memory or thread limit. This module returns an error instead.
+//! Tokio's blocking pool panics if the operating system cannot start the pool's first thread, which
+//! can happen at any time under a memory or thread limit. This module returns an error instead.
 
 use crate::lock;
 use crate::process;
@@ -10,21 +10,22 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use tokio::sync::oneshot;
 
-/// Why a blocking job returned no result.
+/// The reason why a blocking task returned no result.
 #[derive(Debug, thiserror::Error)]
 pub enum BlockingError {
-    /// The job was not started.
+    /// The operating system could not start a thread, so the task did not run.
     #[error("the system refuses a thread, nothing was done, try again: {0}")]
     NoThread(#[from] io::Error),
     #[error("a background job panicked: see the log")]
     Panicked,
 }
 
-/// Runs `work` on a thread of its own.
+/// Runs `work` on a new thread and returns its result. In the simulator, `work` runs on the calling
+/// thread.
 pub async fn run<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, BlockingError> {
-    // A thread would end at a moment that no seed determines.
+    // A real thread would finish at a nondeterministic time, so a seed could not reproduce the run.
     if process::is_simulated() {
         return Ok(work());
     }
@@ -38,11 +39,11 @@ pub async fn run<T: Send + 'static>(
     result.await.map_err(|_| BlockingError::Panicked)
 }
 
-/// Runs `work` on a thread of its own, or on the calling thread if none can be started. For work
-/// that must finish before the node exits.
+/// Runs `work` on a new thread, or on the calling thread if no thread can be started. Use this for
+/// work that must finish before the node exits.
 ///
 /// # Errors
-/// [`BlockingError::Panicked`].
+/// [`BlockingError::Panicked`] if `work` panicked on the new thread.
 pub async fn run_or_inline<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, BlockingError> {

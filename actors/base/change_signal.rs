@@ -1,13 +1,14 @@
-//! Tells tasks that something has changed, in the order in which they began to wait.
+//! Notifies tasks of a change, and wakes them in the order in which they began to wait.
 //!
-//! Tokio's `watch` wakes several tasks in a random order, which no seed of the simulator could
-//! replay. Within the engine, it is only for channels on which one task waits.
+//! Tokio's `watch` channel wakes multiple tasks in a random order, which the simulator cannot
+//! reproduce from a seed. Within the engine, use `watch` only if a single task waits on the
+//! channel.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Notify;
 
-/// Clones share it.
+/// The sending side of a change notification. All clones notify the same listeners.
 #[derive(Clone, Debug, Default)]
 pub struct ChangeSignal(Arc<Shared>);
 
@@ -17,7 +18,7 @@ struct Shared {
     waiters: Notify,
 }
 
-/// Receives a [`ChangeSignal`]. The default receives nothing.
+/// The receiving side of a [`ChangeSignal`]. A default listener is never notified.
 #[derive(Clone, Debug, Default)]
 pub struct ChangeListener {
     shared: Arc<Shared>,
@@ -25,13 +26,14 @@ pub struct ChangeListener {
 }
 
 impl ChangeSignal {
-    /// Call it after the change.
+    /// Wakes all listeners. Call this after making the change, so that the listeners can see the
+    /// change.
     pub fn notify(&self) {
         self.0.changes.fetch_add(1, Ordering::SeqCst);
         self.0.waiters.notify_waiters();
     }
 
-    /// A listener for the changes from now on.
+    /// Returns a listener that is notified of all changes after this call.
     pub fn subscribe(&self) -> ChangeListener {
         ChangeListener {
             shared: Arc::clone(&self.0),
@@ -41,10 +43,12 @@ impl ChangeSignal {
 }
 
 impl ChangeListener {
-    /// Waits for a change that it has not reported yet. Cancelling it loses nothing.
+    /// Waits until there is a change that this listener has not seen yet, and marks all changes as
+    /// seen. This method is cancel safe.
     pub async fn changed(&mut self) {
         loop {
-            // Created first, so that it catches a change right after the comparison.
+            // Create the future before the comparison, so that a change right after the comparison
+            // is not missed.
             let notified = self.shared.waiters.notified();
             let changes = self.shared.changes.load(Ordering::SeqCst);
             if changes != self.seen {
@@ -55,12 +59,13 @@ impl ChangeListener {
         }
     }
 
-    /// Counts all changes so far as reported.
+    /// Marks all changes so far as seen, so that `changed` waits for the next change.
     pub fn mark_unchanged(&mut self) {
         self.seen = self.shared.changes.load(Ordering::SeqCst);
     }
 
-    /// Checks `is_so` now and after each change, until it holds.
+    /// Waits until `is_so` returns true. The condition is checked immediately and after each
+    /// change.
     pub async fn wait_for(&mut self, is_so: impl Fn() -> bool) {
         while !is_so() {
             self.changed().await;

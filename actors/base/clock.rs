@@ -1,14 +1,16 @@
-//! Reads this machine's clocks for the engine. Cores take the time as an argument.
+//! Access to this machine's clocks. The engine's cores (state machines without I/O) do not read a
+//! clock, but take the time as an argument.
 
 use crate::limits::{CLOCK_JUMP_MS_MIN, WALL_MS_MAX};
 use arc_swap::ArcSwap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Milliseconds since the Unix epoch by this machine's wall clock.
+/// A wall-clock time, in milliseconds since the Unix epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct WallMs(pub u64);
 
-/// Reads the wall clock. A clock set before 1970 reads as 0: dot times stay monotone without it.
+/// Returns the current wall-clock time. A clock set before 1970 reads as 0, which is safe because
+/// the times in dots (write identifiers) increase even if the clock does not.
 #[expect(
     clippy::disallowed_methods,
     reason = "the one place that reads the wall clock"
@@ -30,8 +32,8 @@ pub fn wall_now() -> WallMs {
     )
 }
 
-/// Reads the monotone clock, for durations. It stands still while the machine is suspended: see
-/// [`LeaseClock`].
+/// Returns the current monotonic time, for measuring durations. The monotonic clock stops while the
+/// machine is suspended: see [`LeaseClock`].
 #[expect(
     clippy::disallowed_methods,
     reason = "the one place that reads the monotone clock"
@@ -43,9 +45,11 @@ pub fn monotonic_now() -> Instant {
     Instant::now()
 }
 
-/// Ages a permission that must end in time. It takes each leap ahead of the wall clock for a
-/// suspension, because no other clock counts the pause of a virtual machine. So an age may be too
-/// high, but not too low.
+/// A clock for measuring the age of a lease, or of another permission that must not expire late.
+///
+/// Every forward jump of the wall clock counts as time during which the machine was suspended,
+/// because no other clock advances while a virtual machine is paused. A measured age can therefore
+/// be too high, but not too low.
 #[derive(Debug)]
 pub struct LeaseClock {
     started: Instant,
@@ -54,9 +58,11 @@ pub struct LeaseClock {
 
 #[derive(Clone, Copy, Debug)]
 struct Sleeps {
-    /// The wall clock minus the uptime.
+    /// The wall-clock time minus the uptime. An increase indicates a forward jump of the wall
+    /// clock.
     offset_ms: i64,
-    /// The sum of the leaps, and the uptime at which the last one was noticed.
+    /// The sum of all forward jumps of the wall clock. `woke_ms` is the uptime at which the last
+    /// jump was detected.
     slept_ms: u64,
     woke_ms: u64,
 }
@@ -74,22 +80,28 @@ impl LeaseClock {
         }
     }
 
-    /// The monotone time since the start.
+    /// Returns the monotonic time since this clock was started, which excludes suspensions.
     pub fn uptime_ms(&self) -> u64 {
         self.read().0
     }
 
-    /// The sum of all suspensions since the start.
+    /// Returns the total time that the machine may have been suspended since this clock was
+    /// started: the sum of all forward jumps of the wall clock.
     pub fn slept_ms(&self) -> u64 {
         self.read().1.slept_ms
     }
 
-    /// The uptime at which the last suspension was noticed; zero without one.
+    /// Returns the uptime at which the last suspension (a forward jump of the wall clock) was
+    /// detected, or zero if there was none.
     pub fn woke_ms(&self) -> u64 {
         self.read().1.woke_ms
     }
 
-    /// The uptime that a permission which was given at the uptime `since_ms` must assume.
+    /// Returns the uptime to use when checking the expiry of a permission that was granted at the
+    /// uptime `since_ms`.
+    ///
+    /// If a suspension was detected at or after `since_ms`, the total of all suspensions is added
+    /// to the current uptime, so that the permission cannot expire late.
     pub fn latest_uptime_ms(&self, since_ms: u64) -> u64 {
         let (
             uptime_ms,
@@ -112,7 +124,7 @@ impl LeaseClock {
             .cast_signed()
             .saturating_sub_unsigned(uptime_ms);
 
-        // The monotonic clock stops during a sleep, so the wall clock leaps ahead of it.
+        // The monotonic clock stops during a suspension, so the wall clock appears to jump forward.
         let follow = |known: &Sleeps| {
             let leap_ms = u64::try_from(offset_ms - known.offset_ms).unwrap_or(0);
             let woke_ms = if leap_ms > 0 {
@@ -143,12 +155,13 @@ fn simulated() -> Option<(WallMs, tokio::time::Instant)> {
 }
 
 thread_local! {
-    /// The wall time and Tokio's time at the call of [`simulate_clocks`].
+    /// The simulated wall-clock time and Tokio's time when [`simulate_clocks`] was called. `None`
+    /// if this thread uses the real clocks.
     static SIMULATED: std::cell::Cell<Option<(WallMs, tokio::time::Instant)>> = const { std::cell::Cell::new(None) };
 }
 
-/// Makes both clocks of this thread follow Tokio's time, which a test can pause. The wall clock
-/// starts at `wall`.
+/// Makes the wall clock and the monotonic clock of this thread follow Tokio's time, which a test
+/// can pause. The wall clock starts at `wall`.
 ///
 /// # Panics
 /// In a build without debug assertions.

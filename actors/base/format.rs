@@ -1,29 +1,30 @@
-//! The format version: one number for everything that a cluster stores and sends.
+//! The format version: a single version number for all of a cluster's on-disk and wire formats.
 //!
 //! | version | first release | what it means |
 //! |---|---|---|
 //! | 1 to 11 | none | Development builds. No release reads them. |
 //! | 12 | 0.1.0 | The first formats of frames, messages, the store, its checksums and journal, control rows, tokens and backups. |
 //!
-//! A change is a method of [`FormatVersion`], which the code asks before it writes the new form.
-//! `docs/design/upgrades.md` explains how a cluster's version rises, and how to add one.
+//! Each format change gets a method on [`FormatVersion`], which the code checks before it writes
+//! the new format. `docs/design/upgrades.md` explains how a cluster's version is raised, and how to
+//! add a version.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The versions that this program reads and writes: the last of the table, and the one before it if
-/// that was released.
+/// The format versions that this build can read and write: the newest version in the module's
+/// table, and the previous version if that was released.
 pub const SUPPORTED: FormatRange = FormatRange {
     oldest: FormatVersion::FIRST,
     newest: FormatVersion::FIRST,
 };
 
-/// A row of the table above.
+/// A version of the on-disk and wire formats. The module documentation lists all versions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct FormatVersion(pub u8);
 
 impl FormatVersion {
-    /// The version of the first release.
+    /// The format version of the first release.
     pub const FIRST: FormatVersion = FormatVersion(12);
 }
 
@@ -33,22 +34,23 @@ impl fmt::Display for FormatVersion {
     }
 }
 
-/// The versions that a program supports.
+/// The inclusive range of format versions that a build supports.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct FormatRange {
-    /// The first of them.
+    /// The oldest supported format version.
     pub oldest: FormatVersion,
-    /// The last of them.
+    /// The newest supported format version.
     pub newest: FormatVersion,
 }
 
 impl FormatRange {
-    /// Whether the program supports `version`.
+    /// Returns whether `version` is within this range.
     pub fn contains(self, version: FormatVersion) -> bool {
         (self.oldest..=self.newest).contains(&version)
     }
 
-    /// The range of the program that adds the next version.
+    /// Returns the range that a build would support after adding one format version: from the
+    /// current newest version to its successor.
     #[must_use]
     pub const fn next(self) -> FormatRange {
         FormatRange {

@@ -1,4 +1,5 @@
-//! Identifiers and keys as newtypes: validated once at the edge, trusted inside.
+//! Newtypes for identifiers and keys. Values are validated once, when they enter the node, and are
+//! trusted after that.
 
 use crate::limits::{PARTITION_KEY_BYTES_MAX, SHARD_COUNT, SORT_KEY_BYTES_MAX};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -6,7 +7,7 @@ use sha2::{Digest, Sha256};
 use std::fmt;
 use std::sync::Arc;
 
-/// One of the [`SHARD_COUNT`] parts of the hash ring.
+/// Identifies a shard: one of the [`SHARD_COUNT`] ranges of the hash ring.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct ShardIndex(u16);
 
@@ -14,7 +15,7 @@ impl ShardIndex {
     /// The shard at index zero.
     pub const FIRST: ShardIndex = ShardIndex(0);
 
-    /// The shard at `index`, if there is one.
+    /// Returns the shard at `index`, or `None` if `index` is not below `SHARD_COUNT`.
     pub fn new(index: usize) -> Option<ShardIndex> {
         u16::try_from(index)
             .ok()
@@ -22,12 +23,12 @@ impl ShardIndex {
             .map(ShardIndex)
     }
 
-    /// All shards, in order.
+    /// Returns all shards in ascending order.
     pub fn all() -> impl Iterator<Item = ShardIndex> {
         (0..SHARD_COUNT).filter_map(ShardIndex::new)
     }
 
-    /// The position in `0..SHARD_COUNT`.
+    /// Returns the shard's number, in `0..SHARD_COUNT`.
     pub fn index(self) -> usize {
         usize::from(self.0)
     }
@@ -39,21 +40,24 @@ impl fmt::Display for ShardIndex {
     }
 }
 
-/// Identifies the writer that mints the dots of one shard on one node in one epoch. Random, and
-/// never reused after a possible data loss.
+/// Identifies the writer of one shard on one node during one epoch. Each write is identified by a
+/// *dot*: a writer id and a time issued by that writer.
+///
+/// A writer id is random, and is never reused after the node may have lost data.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
 )]
 pub struct WriterId(pub u64);
 
 impl WriterId {
-    /// The writer id of a replicated shard's conditional writes. It belongs to no node and never
-    /// ends: Paxos orders its dots. All shards use this id, so its dots are unique within a shard
-    /// only.
+    /// The writer id used for the conditional writes of a replicated shard.
+    ///
+    /// This id belongs to no node and is never retired, because Paxos orders its dots (write
+    /// identifiers). All shards use the same id, so its dots are unique only within a shard.
     pub const REGISTER: WriterId = WriterId(u64::from_be_bytes(*b"register"));
 }
 
-/// A bucket's identity: 32 random bytes. Names are aliases.
+/// A bucket's id: 32 random bytes. Bucket names are aliases for this id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BucketId(pub [u8; 32]);
 
@@ -61,7 +65,7 @@ pub struct BucketId(pub [u8; 32]);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId(pub [u8; 32]);
 
-/// A cluster's identity: 32 random bytes, drawn with its first layout.
+/// A cluster's id: 32 random bytes, generated when the cluster's first layout is created.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub [u8; 32]);
 
@@ -82,7 +86,7 @@ macro_rules! hex_identity {
         impl std::str::FromStr for $name {
             type Err = hex::FromHexError;
 
-            /// Reads 64 hex digits.
+            /// Parses an id from 64 hex digits.
             fn from_str(digits: &str) -> Result<$name, hex::FromHexError> {
                 let mut bytes = [0; 32];
                 hex::decode_to_slice(digits, &mut bytes)?;
@@ -98,15 +102,15 @@ hex_identity!(ClusterId);
 /// Why a key sent by a client is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// Keys have at least one byte.
+    /// The key is empty. The field names the kind of key.
     #[error("a {0} may not be empty")]
     Empty(&'static str),
     /// The key has more bytes than the limit.
     #[error("a {what} may have at most {bytes_max} bytes")]
     TooLong {
-        /// Which kind of key.
+        /// The kind of key: "partition key" or "sort key".
         what: &'static str,
-        /// The limit.
+        /// The maximum length for this kind of key, in bytes.
         bytes_max: usize,
     },
 }
@@ -118,10 +122,10 @@ macro_rules! key {
         pub struct $name(Arc<str>);
 
         impl $name {
-            /// Checks the length: 1 byte up to the limit.
+            /// Creates a key, after checking that `key` is neither empty nor longer than the limit.
             ///
             /// # Errors
-            /// [`KeyError`] names the violated bound.
+            /// [`KeyError`] names the violated limit.
             pub fn new(key: &str) -> Result<$name, KeyError> {
                 if key.is_empty() {
                     return Err(KeyError::Empty($what));
@@ -132,7 +136,7 @@ macro_rules! key {
                 Ok($name(key.into()))
             }
 
-            /// The key's text. Keys are ordered by its bytes.
+            /// Returns the key as a string. Keys are ordered bytewise.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -152,13 +156,13 @@ macro_rules! key {
     };
 }
 key!(
-    /// The first key: names a partition within its bucket.
+    /// The first key of an item, which identifies a partition within a bucket.
     PartitionKey,
     "partition key",
     PARTITION_KEY_BYTES_MAX
 );
 key!(
-    /// The second key: names an item within its partition.
+    /// The second key of an item, which identifies the item within its partition.
     SortKey,
     "sort key",
     SORT_KEY_BYTES_MAX
@@ -194,7 +198,7 @@ impl PartitionHash {
         PartitionHash(place)
     }
 
-    /// The shard that owns the position: its top ten bits.
+    /// Returns the shard that contains this hash. The shard number is the top ten bits of the hash.
     pub fn shard(self) -> ShardIndex {
         ShardIndex(u16::from_be_bytes([self.0[0], self.0[1]]) >> 6)
     }
@@ -207,24 +211,24 @@ pub struct Partition {
     pub bucket: BucketId,
     /// The partition key.
     pub key: PartitionKey,
-    /// The [`PartitionHash::of`] bucket and key.
+    /// The hash of the bucket id and the partition key: see [`PartitionHash::of`].
     pub hash: PartitionHash,
 }
 
 impl Partition {
-    /// The partition `key` of `bucket`.
+    /// Creates the partition `key` of `bucket`, and computes its hash.
     pub fn new(bucket: BucketId, key: PartitionKey) -> Partition {
         let hash = PartitionHash::of(bucket, &key);
         Partition { bucket, key, hash }
     }
 
-    /// The shard that owns it.
+    /// Returns the shard that contains this partition.
     pub fn shard(&self) -> ShardIndex {
         self.hash.shard()
     }
 }
 
-/// An item's full address inside a node.
+/// The full key of an item within a node: its partition's hash and its sort key.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct ItemKey {
     /// The hash of the item's partition.

@@ -1,15 +1,15 @@
-//! The runner of background jobs: their loop, their pacing, their progress and their cancellation.
+//! Utilities for background tasks: their loop, pacing, progress reporting and cancellation.
 //!
-//! A job is a *pass*: a function that does some work, and returns the pause before its next call.
-//! [`repeat`] runs it. A pass that blocks for long does its work in
-//! [`blocking::run`](crate::blocking::run).
+//! A background task is written as a *pass*: a function that does some work, and returns the delay
+//! before its next call. [`repeat`] runs the passes. A pass that blocks for a long time should do
+//! its work in [`blocking::run`](crate::blocking::run).
 //!
-//! | need | here |
+//! | to | use |
 //! |---|---|
-//! | run passes | [`repeat`], or [`every`] if the pause is fixed |
-//! | leave time for clients | [`delay_for_share`] and [`delay_for_rate`]; within a pass, [`rest`] and [`Pace`] |
-//! | report to operators | [`Progress`] |
-//! | end with the node | a job ends with its task; blocking work asks [`Stop`] |
+//! | run passes | [`repeat`], or [`every`] for a fixed interval |
+//! | leave capacity for clients | [`delay_for_share`] and [`delay_for_rate`]; within a pass, [`rest`] and [`Pace`] |
+//! | report progress to operators | [`Progress`] |
+//! | stop with the node | nothing for async work, which ends with its Tokio task; [`Stop`] for blocking work |
 
 use crate::clock::monotonic_now;
 use crate::limits::REST_MS_MAX;
@@ -22,14 +22,15 @@ use tokio::sync::watch;
 use tokio::task::yield_now;
 use tokio::time::{sleep, sleep_until};
 
-/// The longest sleep of a [`Pace`] between checks of whether its job was stopped.
+/// The longest time that a [`Pace`] sleeps before it checks again whether the background task was
+/// cancelled.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// Runs `pass` now, and again after the pause that it returns. `None` ends the job. Other tasks get
-/// a turn between two passes, also if the pause is zero.
+/// Calls `pass` in a loop, sleeping after each call for the delay that the call returns, until
+/// `pass` returns `None`. Yields to other tasks between calls, even if the delay is zero.
 pub async fn repeat(mut pass: impl AsyncFnMut() -> Option<Duration>) {
     while let Some(pause) = pass().await {
-        // The timer would round a pause of zero up to its next millisecond.
+        // Tokio's timer would round a zero delay up to the next millisecond.
         if pause.is_zero() {
             yield_now().await;
         } else {
@@ -38,7 +39,7 @@ pub async fn repeat(mut pass: impl AsyncFnMut() -> Option<Duration>) {
     }
 }
 
-/// Repeats `pass` forever, with `pause` before each run.
+/// Calls `pass` forever, sleeping for `pause` before each call.
 pub async fn every(pause: Duration, mut pass: impl AsyncFnMut()) {
     sleep(pause).await;
     repeat(async move || {
@@ -48,52 +49,57 @@ pub async fn every(pause: Duration, mut pass: impl AsyncFnMut()) {
     .await;
 }
 
-/// Sleeps for at most a second. All callers on a thread wake together, which costs an idle node one
-/// wake-up.
+/// Sleeps until the next tick of a per-thread timer that ticks once per second. All callers on a
+/// thread wake together, so that an idle node needs only one wake-up for all of them.
 pub async fn next_second() {
     thread_local!(static ORIGIN: Instant = monotonic_now());
     let origin = ORIGIN.with(|origin| *origin);
     sleep_until((origin + Duration::from_secs(origin.elapsed().as_secs() + 1)).into()).await;
 }
 
-/// A pause that is `factor` times as long as the work since `began` took, up to [`REST_MS_MAX`].
+/// Returns `factor` times the time elapsed since `began`, capped at [`REST_MS_MAX`]. Sleeping this
+/// long after each step limits background work to `1 / (factor + 1)` of the time.
 pub fn delay_for_share(began: Instant, factor: u32) -> Duration {
     let took = monotonic_now().saturating_duration_since(began);
     (took * factor).min(Duration::from_millis(REST_MS_MAX))
 }
 
-/// The time that `bytes` take at a rate. A rate of zero counts as one.
+/// Returns the time needed to process `bytes` at the rate `bytes_per_s`. A rate of zero is treated
+/// as one byte per second.
 pub fn delay_for_rate(bytes: u64, bytes_per_s: u64) -> Duration {
     Duration::from_micros(bytes.saturating_mul(1_000_000) / bytes_per_s.max(1))
 }
 
-/// Sleeps for [`delay_for_share`].
+/// Throttles background work by sleeping `factor` times as long as the work since `began` took: see
+/// [`delay_for_share`].
 pub async fn rest(began: Instant, factor: u32) {
     sleep(delay_for_share(began, factor)).await;
 }
 
-/// The counters of a job, which the job changes and reports read. Clones share them.
+/// The progress counters of a background task. The task updates them, and status reports read them.
+/// Clones share the same counters.
 #[derive(Clone, Debug, Default)]
 pub struct Progress<T>(Arc<Mutex<T>>);
 
 impl<T: Clone> Progress<T> {
-    /// Counters that begin at `start`.
+    /// Creates counters with the initial value `start`.
     pub fn new(start: T) -> Progress<T> {
         Progress(Arc::new(Mutex::new(start)))
     }
 
-    /// A copy of the counters.
+    /// Returns a copy of the current counters.
     pub fn get(&self) -> T {
         self.lock().clone()
     }
 
-    /// The counters, for a change. Reports wait for the guard, so do not hold it during I/O.
+    /// Locks the counters for an update. Do not hold the guard during I/O, because status reports
+    /// need the same lock.
     pub fn lock(&self) -> MutexGuard<'_, T> {
         lock(&self.0)
     }
 }
 
-/// Whether a stop has begun. Clones share it.
+/// A flag that asks work to stop, like a cancellation token. Clones share the same flag.
 #[derive(Clone, Debug, Default)]
 pub struct Stop(Arc<StopInner>);
 
@@ -104,18 +110,19 @@ struct StopInner {
 }
 
 impl Stop {
-    /// Asks the work to end at its next step.
+    /// Sets the stop flag and wakes all waiters. The work stops when it next checks the flag.
     pub fn begin(&self) {
         self.0.has_begun.store(true, Ordering::Relaxed);
         self.0.waiters.send_replace(true);
     }
 
-    /// Whether [`Stop::begin`] was called. It takes no lock, so every request may ask.
+    /// Returns whether [`Stop::begin`] was called. This takes no lock, so it is cheap enough to
+    /// call for every request.
     pub fn has_begun(&self) -> bool {
         self.0.has_begun.load(Ordering::Relaxed)
     }
 
-    /// Returns once the stop has begun.
+    /// Waits until [`Stop::begin`] has been called.
     pub async fn wait(&self) {
         // The channel stays open, because `self` holds its sender.
         let _ = self
@@ -127,7 +134,8 @@ impl Stop {
     }
 }
 
-/// The rate limit within a pass that blocks: the bytes read in the current period, and its start.
+/// A blocking rate limiter for background reads. It tracks the start of the current period and the
+/// bytes read in that period.
 pub struct Pace {
     began: Instant,
     bytes: u64,
@@ -143,7 +151,8 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// Sleeps as long as the current rate requires for the bytes read, or until the job is stopped.
+    /// Records that `bytes` were read, and blocks the thread until the average rate is within
+    /// `bytes_per_s`. Returns `Break` if `is_wanted` returns false before or during the wait.
     pub fn spend(
         &mut self,
         bytes: usize,
@@ -154,7 +163,7 @@ impl Pace {
         loop {
             let owed =
                 delay_for_rate(self.bytes, bytes_per_s()).saturating_sub(self.began.elapsed());
-            // Very short sleeps would overshoot.
+            // A very short sleep would take longer than requested, so let the delay accumulate.
             if owed < PAUSE_MAX / 10 {
                 return ControlFlow::Continue(());
             }

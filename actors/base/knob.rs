@@ -1,12 +1,13 @@
-//! Knobs: limits that the simulator lowers, so that its few items fill pages, batches and queues.
+//! Knobs: limits that the simulator lowers, so that its small data sets fill pages, batches and
+//! queues.
 //!
 //! Only the simulator calls [`lower`]. Without debug assertions, [`Knob::or`] returns its argument.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-/// A limit on whose value no guarantee depends. Each is named after its constant in
-/// [`limits`](crate::limits), and has that unit.
+/// A limit that the simulator may lower, because no guarantee depends on its value. Each variant is
+/// named after a constant in [`limits`](crate::limits), and has the same unit.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Knob {
     AntiEntropyListRows,
@@ -36,7 +37,8 @@ thread_local! {
 }
 
 impl Knob {
-    /// The simulator's value on this thread, or else `usual`.
+    /// Returns the value that the simulator has set for this limit on the current thread, or
+    /// `usual` if there is no override.
     #[inline]
     pub fn or(self, usual: usize) -> usize {
         if !cfg!(debug_assertions) {
@@ -46,7 +48,8 @@ impl Knob {
     }
 }
 
-/// Gives these knobs a value on this thread, and all others their usual one.
+/// Overrides the limits in `knobs` on the current thread, and resets all other limits to their
+/// usual values.
 pub fn lower(knobs: BTreeMap<Knob, usize>) {
     LOWERED.set(knobs);
 }

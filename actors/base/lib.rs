@@ -1,21 +1,22 @@
-//! What all crates of Troupe share.
+//! Types, limits and utilities that all crates of Troupe share.
 //!
 //! | module | contents |
 //! |---|---|
 //! | [`ids`] | a type for every key and id |
-//! | [`tenant`] | who causes a piece of work |
-//! | [`limits`] | most bounds of the engine, each with its reason |
-//! | [`mod@format`] | the version of all stored and sent formats |
+//! | [`tenant`] | the tenant that a piece of work is charged to, and fair queueing between tenants |
+//! | [`limits`] | most limits of the engine, each with its reason |
+//! | [`mod@format`] | the version of all on-disk and wire formats |
 //! | [`clock`] | this machine's clocks |
-//! | [`cluster_time`] | the time that the nodes agree on, by which values expire |
-//! | [`process`] | what a process has only once, such as its clocks; each simulated node has its own |
+//! | [`cluster_time`] | the time that the nodes agree on, which decides when values expire |
+//! | [`process`] | process-wide state, such as clocks, which the simulator keeps per simulated node |
 //! | [`knob`] | limits that the simulator lowers |
-//! | [`request_context`] | the request that a task works for: its id, its account, and where it has waited for how long |
-//! | [`job`] | the loop, pacing, progress and cancellation of background jobs |
-//! | [`probation`] | how long a disk or a link that has failed is distrusted |
+//! | [`request_context`] | the request that a task is serving: its id, its tenant, and its wait times |
+//! | [`job`] | the loop, pacing, progress and cancellation of background tasks |
+//! | [`change_signal`] | change notifications that wake tasks in a deterministic order |
+//! | [`probation`] | how long a disk or a link is considered unreliable after a failure |
 //! | [`machine`] | the memory that the process may use |
-//! | [`platform`] | the choice between Linux's own calls and the portable code |
-//! | [`blocking`], [`wake`], [`whole_file`] | threads and files, for shells |
+//! | [`platform`] | the choice between Linux-specific system calls and portable code |
+//! | [`blocking`], [`wake`], [`whole_file`] | thread and file utilities for the code that does I/O |
 
 #[cfg(not(any(target_os = "linux", target_os = "macos")))]
 compile_error!(
@@ -23,8 +24,7 @@ compile_error!(
      systems, run it in a container (deploy/Dockerfile)"
 );
 
-// The store maps its whole file into the address space, and reads LMDB's pages in their 64-bit
-// layout.
+// The store memory-maps its whole file, and parses LMDB's pages assuming their 64-bit layout.
 #[cfg(not(target_pointer_width = "64"))]
 compile_error!(
     "the server needs a 64-bit system: on a Raspberry Pi, install Raspberry Pi OS (64-bit)"
@@ -48,7 +48,7 @@ pub mod tenant;
 pub mod wake;
 pub mod whole_file;
 
-/// Locks a mutex, also after a panic of its last holder.
+/// Locks a mutex, ignoring poisoning (a panic of the thread that last held the lock).
 pub fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex
         .lock()

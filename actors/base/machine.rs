@@ -1,18 +1,21 @@
-//! What the machine, or the container, gives this process.
+//! The resources that the machine or container makes available to this process.
 
 use crate::platform;
 use std::path::Path;
 
-/// The machine's memory, or the limit of the process's cgroup if that is lower. The page cache
-/// counts towards it.
+/// Returns the memory available to this process: the machine's RAM, or the cgroup's memory limit if
+/// that is lower. The page cache counts towards this limit.
 pub fn memory_limit_bytes() -> u64 {
     let ram = platform::ram_bytes();
     let groups = platform::process_file("cgroup").unwrap_or_default();
     cgroup_limit_bytes(&groups, Path::new("/sys/fs/cgroup")).map_or(ram, |limit| limit.min(ram))
 }
 
-/// The lowest limit of the `groups` and of their ancestors, in cgroup v1 or v2. In a container the
-/// named folder may not exist, and the root of the mount is the container's group.
+/// Returns the lowest memory limit of the cgroups (v1 or v2) listed in `groups` and of their
+/// ancestors. `groups` is the content of `/proc/self/cgroup`.
+///
+/// In a container, a listed directory may not exist under `mount`. The root of the mount is then
+/// the container's cgroup.
 fn cgroup_limit_bytes(groups: &str, mount: &Path) -> Option<u64> {
     let of_line = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
@@ -24,7 +27,7 @@ fn cgroup_limit_bytes(groups: &str, mount: &Path) -> Option<u64> {
         };
         let folders = Path::new(group).ancestors().map(|group| root.join(group));
         let paths = folders.flat_map(|folder| files.iter().map(move |file| folder.join(file)));
-        // Without a limit, v2 has the word `max` and v1 a huge number.
+        // If there is no limit, the file contains `max` in v2 and a huge number in v1.
         paths
             .filter_map(|path| read(&path)?.trim().parse::<u64>().ok())
             .min()

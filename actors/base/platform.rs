@@ -1,31 +1,30 @@
-//! What is particular to Linux, and the choice between it and the portable code.
+//! Linux-specific code, and the switch between that code and the portable code.
 //!
-//! Production needs Linux. The portable code lets a developer run a node on macOS. Each crate that
-//! calls something which only Linux has does so in its own module `platform`, in a function of this
-//! shape:
+//! Production requires Linux. The portable code lets a developer run a node on macOS. Each crate
+//! keeps its Linux-only calls in its own `platform` module, in functions of this form:
 //!
 //! ```text
 //! #[cfg(target_os = "linux")]
 //! if !IS_PORTABLE {
-//!     return the_call_of_linux();
+//!     return linux_implementation();
 //! }
-//! what_macos_does_instead()
+//! portable_implementation()
 //! ```
 //!
-//! So a build for Linux compiles both. The feature `portable` selects the portable code there too,
-//! so that the tests can run it without a Mac.
+//! A Linux build therefore compiles both variants. The `portable` feature selects the portable code
+//! on Linux too, so that it can be tested without a Mac.
 
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// Whether this build does without the calls that only Linux has.
+/// Whether this build uses the portable code instead of Linux-only system calls.
 pub const IS_PORTABLE: bool = cfg!(any(not(target_os = "linux"), feature = "portable"));
 
-/// The memory of a machine that does not tell: that of the smallest Mac.
+/// The RAM size to assume if the real size cannot be determined. It matches the smallest Mac.
 const ASSUMED_RAM_BYTES: u64 = 8 << 30;
 
-/// The text of `/proc/self/NAME`, in which Linux describes this process. `None` if it is
-/// unreadable, and in the portable code.
+/// Returns the content of the file `name` in `/proc/self`. Returns `None` if the file cannot be
+/// read, and always in a portable build.
 pub fn process_file(name: &str) -> Option<String> {
     if IS_PORTABLE {
         return None;
@@ -33,7 +32,7 @@ pub fn process_file(name: &str) -> Option<String> {
     std::fs::read_to_string(format!("/proc/self/{name}")).ok()
 }
 
-/// The machine's memory.
+/// Returns the size of the machine's RAM in bytes.
 pub(crate) fn ram_bytes() -> u64 {
     #[cfg(target_os = "linux")]
     if !IS_PORTABLE {
@@ -46,7 +45,8 @@ pub(crate) fn ram_bytes() -> u64 {
     *BYTES.get_or_init(|| ram_bytes_of_macos().unwrap_or(ASSUMED_RAM_BYTES))
 }
 
-/// Asks a program, because the system call would need `unsafe`.
+/// Returns the RAM size on macOS. Runs the `sysctl` command, because the system call would need
+/// `unsafe`.
 fn ram_bytes_of_macos() -> Option<u64> {
     let mut sysctl = Command::new("/usr/sbin/sysctl");
     let printed = sysctl.args(["-n", "hw.memsize"]).output().ok()?.stdout;

@@ -1,11 +1,15 @@
-//! The time for which a disk or a link is distrusted after it has failed.
+//! Probation: the period after a failure during which a disk or a link is considered unreliable.
 
 use crate::limits::{PROBATION_S, SLOW_COMMIT_FACTOR, SLOW_COMMIT_MS};
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 
-/// Each failure begins the term anew. The term doubles whenever trust was given back and then
-/// broken, so something that keeps failing is tried ever more seldom.
+/// Tracks the probation of a disk or link: the period after a failure during which it is considered
+/// unreliable.
+///
+/// Each failure restarts the period. If a failure occurs soon after a probation has ended, the
+/// period doubles (up to a maximum), so a component that keeps failing is retried less and less
+/// often.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Probation {
     term: Duration,
@@ -30,26 +34,31 @@ impl Probation {
         self.last = Some(now);
     }
 
-    /// The failures since the probation began; 0 once it is over.
+    /// Returns the number of failures during the current probation, or 0 if the probation has
+    /// ended.
     pub fn failures(&self, now: Instant) -> u32 {
         self.failed_at(now).map_or(0, |_| self.failures)
     }
 
-    /// The time of the last of them.
+    /// Returns the time of the most recent failure, or `None` if the disk or link is not on
+    /// probation at `now`.
     pub fn failed_at(&self, now: Instant) -> Option<Instant> {
         self.last.filter(|last| now < *last + self.term)
     }
 }
 
-/// What a node reports about itself in each ping, so that all nodes rank it alike as a leader.
+/// The health of a node's disk and links. The node sends this in each ping, so that all nodes rank
+/// the candidates for leader in the same order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RecentHealth {
-    /// The time of a commit. It exceeds [`SLOW_COMMIT_MS`] only if
-    /// the disk has stalled, or has failed and not recovered, so one late commit moves no leader.
+    /// The duration of a commit on the node's disk. It exceeds [`SLOW_COMMIT_MS`] only if the disk
+    /// is stalled, or has failed and not recovered yet, so a single slow commit does not cause a
+    /// leader change.
     pub commit_ms: u64,
-    /// Whether its disk has recovered, and is still on probation.
+    /// Whether the node's disk has recovered from a recent failure, but is still on probation.
     pub was_slow: bool,
-    /// Whether most of its links are on probation.
+    /// Whether more than half of the node's links, and at least two, are on probation after a
+    /// recent failure.
     pub was_cut_off: bool,
 }
 
@@ -60,7 +69,8 @@ impl RecentHealth {
         other.commit_ms < self.commit_ms.saturating_sub(SLOW_COMMIT_MS) / SLOW_COMMIT_FACTOR
     }
 
-    /// Sets `was_cut_off` from the probations of the node's links to all its peers.
+    /// Returns a copy with `was_cut_off` computed from `links`, the probation states of the node's
+    /// links to all its peers.
     #[must_use]
     pub fn with_links(self, links: impl Iterator<Item = Probation>, now: Instant) -> RecentHealth {
         let mut all = 0;
@@ -70,7 +80,7 @@ impl RecentHealth {
             lost += usize::from(link.failures(now) > 0);
         }
 
-        // The loss of one link does not tell which of its ends is at fault.
+        // A single failed link does not show which of its two nodes is at fault.
         let was_cut_off = lost > 1 && 2 * lost > all;
         RecentHealth {
             was_cut_off,

@@ -1,9 +1,11 @@
-//! The client's request that a task works for: its id, its account, and where it spends its time.
+//! The context of the client request that a task is serving: the request's id, its tenant, and its
+//! wait times.
 //!
-//! [`RequestContext::scope`] puts the context into a task-local variable. The log takes the id from
-//! there, fair queues take the account, and code that makes the request wait adds the time. The
-//! transport sends a [`RequestOrigin`] with each request to a peer, which serves it in a context of
-//! its own. A spawned task has no context unless it is given one.
+//! [`RequestContext::scope`] stores the context in a task-local variable. Logging reads the id from
+//! there, fair queues read the tenant, and code that makes the request wait records the wait time.
+//! The transport sends a [`RequestOrigin`] with each request to a peer, and the peer creates its
+//! own context from it. A spawned task does not inherit the context, which must be passed
+//! explicitly.
 
 use crate::clock::monotonic_now;
 use crate::ids::NodeId;
@@ -16,19 +18,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
-/// The target of the log lines that follow a request through the cluster.
+/// The log target for the lines that trace a request through the cluster.
 pub const REQUEST_LOG_TARGET: &str = "troupe::request";
 
 tokio::task_local! {
     static CURRENT_REQUEST: RequestContext;
 }
 
-/// Names the account of the current request. Only the first call counts.
+/// Sets the tenant that the current request is charged to. Does nothing if the tenant is already
+/// set, or outside a request.
 pub fn set_current_tenant(tenant: Tenant) {
     let _ = CURRENT_REQUEST.try_with(|context| context.0.tenant.set(tenant));
 }
 
-/// Runs `work` on an account, outside the request that has caused it.
+/// Runs `work` in a new request context that is charged to `tenant`. The new context keeps the
+/// current request ids, but its wait times are not added to the current request.
 pub fn for_tenant<F: Future>(
     tenant: Option<Tenant>,
     work: F,
@@ -40,7 +44,8 @@ pub fn for_tenant<F: Future>(
     .scope(work)
 }
 
-/// The account of the current request; `None` outside a client's request.
+/// Returns the tenant that the current request is charged to. Returns `None` outside a client
+/// request, or if no tenant has been set.
 pub fn current_tenant() -> Option<Tenant> {
     CURRENT_REQUEST
         .try_with(|context| context.0.tenant.get().copied())
@@ -48,7 +53,8 @@ pub fn current_tenant() -> Option<Tenant> {
         .flatten()
 }
 
-/// The id of the current request; of a batch, the first one.
+/// Returns the id of the current request, or the first id if the task is serving a batch of
+/// requests.
 pub fn current_correlation_id() -> Option<CorrelationId> {
     CURRENT_REQUEST
         .try_with(|context| context.ids().iter().next())
@@ -56,22 +62,24 @@ pub fn current_correlation_id() -> Option<CorrelationId> {
         .flatten()
 }
 
-/// Names the client's W3C `traceparent` for the current request. Only the first call counts.
+/// Stores the client's W3C `traceparent` header in the current request context. Only the first call
+/// has an effect.
 pub fn set_current_traceparent(traceparent: &str) {
     let _ = CURRENT_REQUEST.try_with(|context| context.0.traceparent.set(traceparent.into()));
 }
 
-/// The part of a context that travels with a request to a peer. The default stands for a node's own
-/// work.
+/// The part of a request context that is sent along with a request to a peer. The default value
+/// represents the node's own work, which no client requested.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RequestOrigin {
-    /// The account that the work is charged to.
+    /// The tenant that the work is charged to.
     pub tenant: Option<Tenant>,
-    /// The clients' requests that it is done for.
+    /// The ids of the client requests that caused the work.
     pub ids: CorrelationIds,
 }
 
-/// One request at one node, or a batch of them. Clones share it.
+/// The ids, tenant and wait times of one client request, or of a batch of requests, on one node.
+/// Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct RequestContext(Arc<SharedContext>);
 
@@ -92,18 +100,20 @@ struct PeerWaits {
     open: usize,
     since: Option<Instant>,
     waited: Duration,
-    /// The longest wait for one node.
+    /// The duration of the longest wait for a single peer, and that peer.
     slowest: Option<(Duration, NodeId)>,
 }
 
-/// Times one write on its way to the disk.
+/// Measures the queueing, commit and replication times of one write, and records them in the
+/// request's context.
 #[derive(Clone, Debug)]
 pub struct TimedWrite {
     context: RequestContext,
     sent: Instant,
 }
 
-/// Times one request to a peer, until it is dropped.
+/// A guard that measures the wait for one peer request. Dropping the guard records the wait in the
+/// request's context.
 #[derive(Debug)]
 pub struct TimedPeerRequest {
     context: RequestContext,
@@ -135,7 +145,7 @@ impl From<RequestOrigin> for RequestContext {
 }
 
 impl RequestContext {
-    /// The context of these requests, without an account so far.
+    /// Creates a context for the requests `ids`, with no tenant yet.
     pub fn new(ids: impl Into<CorrelationIds>) -> RequestContext {
         RequestOrigin {
             tenant: None,
@@ -144,54 +154,58 @@ impl RequestContext {
         .into()
     }
 
-    /// The context that this task runs in, if any.
+    /// Returns the request context of the current task, if there is one.
     pub fn current() -> Option<RequestContext> {
         CURRENT_REQUEST.try_with(RequestContext::clone).ok()
     }
 
-    /// The ids that log lines in this context carry.
+    /// Returns the request ids that are attached to log lines in this context.
     pub fn ids(&self) -> &CorrelationIds {
         &self.0.ids
     }
 
-    /// The client's W3C `traceparent`. Only the node that the client called knows it.
+    /// Returns the client's W3C `traceparent` header. It is available only on the node that
+    /// received the client's request.
     pub fn traceparent(&self) -> Option<&str> {
         self.0.traceparent.get().map(|text| &**text)
     }
 
-    /// Calls `work` in this context.
+    /// Calls `work` with this context as the current request context.
     pub fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
         CURRENT_REQUEST.sync_scope(self.clone(), work)
     }
 
-    /// Runs `request` in this context.
+    /// Runs the future `request` with this context as the current request context.
     pub fn scope<F: Future>(&self, request: F) -> impl Future<Output = F::Output> + use<F> {
         CURRENT_REQUEST.scope(self.clone(), request)
     }
 
-    /// The longest time that one of the request's writes was queued in a shard and a committer.
+    /// Returns the longest time that any of the request's writes waited in the queues of its shard
+    /// and the committer before its commit began.
     pub fn queue(&self) -> Duration {
         Duration::from_micros(self.0.queue_us.load(Ordering::Relaxed))
     }
 
-    /// The longest time that one of the request's writes took to commit on this node.
+    /// Returns the longest time that any of the request's writes took to commit on this node.
     pub fn journal(&self) -> Duration {
         Duration::from_micros(self.0.journal_us.load(Ordering::Relaxed))
     }
 
-    /// The time spent waiting for rows that were not in this node's memory.
+    /// Returns the total time that the request waited for this node to read uncached rows from
+    /// disk.
     pub fn disk(&self) -> Duration {
         Duration::from_micros(self.0.disk_us.load(Ordering::Relaxed))
     }
 
-    /// Adds to [`RequestContext::disk`] of the current request, if there is one.
+    /// Adds `time` to the current request's disk wait time ([`RequestContext::disk`]). Does nothing
+    /// outside a request.
     pub fn waited_for_disk(time: Duration) {
         let us = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let _ =
             CURRENT_REQUEST.try_with(|context| context.0.disk_us.fetch_add(us, Ordering::Relaxed));
     }
 
-    /// The time spent waiting for peers.
+    /// Returns the time that the request spent waiting for peers. Overlapping waits count once.
     pub fn peers(&self) -> Duration {
         self.peers_now().waited
     }
@@ -216,17 +230,18 @@ impl TimedWrite {
         })
     }
 
-    /// The request that the write belongs to.
+    /// Returns the context of the request that the write belongs to.
     pub fn context(&self) -> &RequestContext {
         &self.context
     }
 
-    /// The account of the write's request.
+    /// Returns the tenant that the write is charged to.
     pub fn tenant(&self) -> Option<Tenant> {
         self.context.0.tenant.get().copied()
     }
 
-    /// Records when the write's transaction began and ended.
+    /// Records the write's queueing time and commit time, given when its local commit `began` and
+    /// `ended`.
     pub fn committed(&self, began: Instant, ended: Instant) {
         let longest = |time: &AtomicU64, from: Instant, to: Instant| {
             let us =
@@ -237,14 +252,15 @@ impl TimedWrite {
         longest(&self.context.0.journal_us, began, ended);
     }
 
-    /// Records that the reply of `peer` was the last thing that the write waited for.
+    /// Records that the response of `peer` was the last thing that the write waited for. This makes
+    /// `peer` the request's slowest peer, unless a longer wait is already recorded.
     pub fn decided_by(&self, peer: NodeId) {
         let mut peers = self.context.peers_now();
         peers.slowest = peers.slowest.max(Some((self.sent.elapsed(), peer)));
     }
 
-    /// Records that the write was answered. Time not spent on the local queue or journal counts as
-    /// waiting for peers.
+    /// Records that the write has completed. Time not spent in the local queues or the local commit
+    /// counts as waiting for peers.
     pub fn answered(&self) {
         let here = self.context.queue() + self.context.journal();
         let peers = self.sent.elapsed().saturating_sub(here);
@@ -283,13 +299,16 @@ impl Drop for TimedPeerRequest {
     }
 }
 
-/// The `x-amz-request-id` of an answer. The node that receives a request draws it at random, so it
-/// tells nothing about other requests. It is not the id that a client chooses to have a request
-/// applied only once.
+/// A request id, which is logged and returned in the `x-amz-request-id` response header.
+///
+/// The node that receives a request generates the id at random, so the id reveals nothing about
+/// other requests. This is not the idempotency key, which a client chooses to make a write safe to
+/// retry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CorrelationId(pub [u8; 8]);
 
-/// The requests that some work is done for: one, which needs no allocation, or those of a batch.
+/// The ids of the client requests that caused a piece of work: a single id, which needs no
+/// allocation, or the ids of a batch of requests.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct CorrelationIds {
     first: Option<CorrelationId>,
@@ -297,7 +316,7 @@ pub struct CorrelationIds {
 }
 
 impl CorrelationId {
-    /// Its text: 16 lower-case hex digits.
+    /// Returns the id as 16 lower-case hex digits in ASCII.
     pub fn digits(self) -> [u8; 16] {
         let number = u64::from_be_bytes(self.0);
         std::array::from_fn(|at| b"0123456789abcdef"[(number >> (60 - 4 * at) & 15) as usize])
@@ -311,12 +330,12 @@ impl fmt::Display for CorrelationId {
 }
 
 impl CorrelationIds {
-    /// Whether the work is for no client.
+    /// Returns whether there are no ids, which means that no client request caused the work.
     pub fn is_empty(&self) -> bool {
         self.first.is_none()
     }
 
-    /// The ids, in the order in which they were added.
+    /// Returns the ids in the order in which they were added.
     pub fn iter(&self) -> impl Iterator<Item = CorrelationId> {
         self.first.iter().chain(&self.others).copied()
     }
@@ -331,7 +350,7 @@ impl From<CorrelationId> for CorrelationIds {
     }
 }
 
-/// Leaves out an id that equals the one before it, and those beyond [`CORRELATION_IDS_MAX`].
+/// Appends ids, skipping consecutive duplicates. Ids beyond [`CORRELATION_IDS_MAX`] are dropped.
 impl Extend<CorrelationId> for CorrelationIds {
     fn extend<I: IntoIterator<Item = CorrelationId>>(&mut self, ids: I) {
         for id in ids {
@@ -351,7 +370,7 @@ impl FromIterator<CorrelationId> for CorrelationIds {
     }
 }
 
-/// Separated by commas.
+/// Formats the ids as a comma-separated list.
 impl fmt::Display for CorrelationIds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.iter()

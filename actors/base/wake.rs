@@ -1,9 +1,10 @@
-//! Wakes another thread once for all the messages that this thread has for it.
+//! Batches cross-thread wake-ups, so that another thread is woken once for all the messages that
+//! this thread has for it.
 //!
-//! A thread that is woken for the first message handles it alone and sleeps again. Each message
-//! then costs a system call and a context switch, and a message to another node also a packet. So a
-//! thread that [batches its wake-ups](batch_wakes) first runs all its tasks that are ready. No
-//! timer is involved: a single request waits for nothing.
+//! A thread that is woken for the first message handles only that message and sleeps again. Each
+//! message then costs a system call and a context switch, and a message to another node also costs
+//! a packet. To avoid this, a thread that [batches its wake-ups](batch_wakes) first runs all its
+//! ready tasks. No timer is involved, so a single request is not delayed.
 
 use futures_util::task::AtomicWaker;
 use std::cell::RefCell;
@@ -16,23 +17,27 @@ thread_local! {
 }
 
 struct PendingWakes {
-    /// The task of [`batch_wakes`].
+    /// The waker of the [`batch_wakes`] task.
     task: Waker,
     targets: Vec<Arc<AtomicWaker>>,
 }
 
-/// Ends the batching when its task is dropped.
+/// A guard that disables batching and delivers the pending wake-ups when the `batch_wakes` task is
+/// dropped.
 struct Batching;
 
 impl Drop for Batching {
     fn drop(&mut self) {
-        // The variable is gone already if the thread is ending.
+        // The thread-local variable is already destroyed if the thread is exiting.
         let _ = PENDING.try_with(|pending| wake_all(pending.take()));
     }
 }
 
-/// Delivers this thread's wake-ups of links. Spawn it on a single-threaded runtime whose tasks
-/// never wait for those without yielding. It runs until it is dropped.
+/// Enables batching of wake-ups on this thread, and delivers the wake-ups that `wake_soon` has
+/// deferred. Runs until it is dropped.
+///
+/// Spawn this on a single-threaded runtime. No task on that runtime may block while it waits for
+/// the target of a wake-up, because the wake-up would never be delivered.
 pub async fn batch_wakes() {
     let _batching = Batching;
     poll_fn(|context| {
@@ -45,8 +50,8 @@ pub async fn batch_wakes() {
     .await;
 }
 
-/// Wakes `target` after this thread's ready tasks if it batches its wake-ups, and otherwise at
-/// once.
+/// Wakes `target`. If this thread runs `batch_wakes`, the wake-up is deferred until the tasks that
+/// are currently ready have run.
 pub fn wake_soon(target: &Arc<AtomicWaker>) {
     let defer = |pending: &RefCell<Option<PendingWakes>>| {
         let mut pending = pending.borrow_mut();

@@ -13,15 +13,16 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-/// What a disk writes as a whole or not at all.
+/// The size of a disk sector, which the disk is assumed to write atomically.
 const SECTOR_BYTES: usize = 512;
 
-/// A file that is saved often. Clones share it.
+/// A handle to a small file that is often replaced atomically. Clones share the cached content and
+/// its lock.
 #[derive(Clone, Debug)]
 pub struct WholeFile {
     folder: PathBuf,
     name: &'static str,
-    /// The content, if it is known to be durable.
+    /// The last saved content, or `None` if the content on disk is not known to be durable.
     saved: Arc<Mutex<Option<Vec<u8>>>>,
 }
 
@@ -34,8 +35,9 @@ impl WholeFile {
         }
     }
 
-    /// Like [`replace`], but a change within one sector is made in place, with one flush instead of
-    /// three.
+    /// Atomically and durably replaces the file's content with `bytes`, like [`replace`]. If the
+    /// length is unchanged and at most one sector differs, the file is overwritten in place, which
+    /// needs one flush instead of three.
     ///
     /// # Errors
     /// As for [`replace`].
@@ -48,7 +50,8 @@ impl WholeFile {
         Ok(())
     }
 
-    /// Returns whether `new` is durable.
+    /// Overwrites the file in place if that is atomic: `old` and `new` must have the same length
+    /// and differ in at most one sector. Returns whether `new` was written and synced.
     fn overwrite(&self, old: &[u8], new: &[u8]) -> bool {
         let sectors = old.chunks(SECTOR_BYTES).zip(new.chunks(SECTOR_BYTES));
         let is_atomic =
@@ -73,21 +76,22 @@ pub fn replace(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let path = folder.join(name);
     let new = folder.join(format!("{name}.new"));
     let folder = File::open(folder)?;
-    // If the last call did not get its swap to the disk, a crash would make the file that is
-    // overwritten now the current one.
+    // If the previous call's swap is not durable yet, a crash could make the file that is about to
+    // be overwritten the current version again.
     folder.sync_all()?;
     write(&new, bytes)?;
-    // Swap the two files, so that the older one keeps its blocks.
+    // Swap the two files, so that the old version's blocks stay allocated for the next call.
     if renameat_with(CWD, &new, CWD, &path, RenameFlags::EXCHANGE).is_err() {
         fs::rename(&new, &path)?;
-        // If the disk is full now, the next version has to allocate its own blocks.
+        // Allocate blocks for the next call. If the disk is full now, the next call must allocate
+        // them.
         let _ = write(&new, bytes);
     }
     folder.sync_all()
 }
 
-/// Creates `folder` unless it exists. It creates no parent, because that may be on a disk that is
-/// not mounted.
+/// Creates the directory `folder` unless it exists. Does not create missing parents, because a
+/// missing parent may mean that a disk is not mounted.
 ///
 /// # Errors
 /// An I/O error.
@@ -101,7 +105,7 @@ pub fn create_dir(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// Makes new and removed names in a folder durable.
+/// Syncs a directory, which makes the creation and removal of its entries durable.
 ///
 /// # Errors
 /// An I/O error.
@@ -109,8 +113,8 @@ pub fn sync_dir(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-/// Overwrites or creates a file and syncs it, but not its folder. It keeps its blocks, and a crash
-/// may tear it.
+/// Creates or overwrites a file and syncs it, but does not sync its directory. An existing file is
+/// overwritten in place, so it keeps its disk blocks, and a crash can leave it partly written.
 ///
 /// # Errors
 /// An I/O error.

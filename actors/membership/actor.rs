@@ -1,4 +1,5 @@
-//! The membership actor, its handle, and the service through which the transport reaches it.
+//! The membership actor, its handle, and the service through which the transport delivers messages
+//! to the actor.
 
 use super::core::{Effect, Event, MembershipCore, Now};
 use super::identity::{About, MemberId, Members};
@@ -20,7 +21,7 @@ use troupe_base::ids::NodeId;
 use troupe_base::limits::MEMBERSHIP_INBOX_MAX;
 use troupe_transport::{LinkState, PeerService, Peers, Refusal, Subsystem};
 
-/// A handle to the current members. Cheap to clone.
+/// A handle to the membership actor, which provides the current list of members. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Membership {
     members: Arc<ArcSwap<Members>>,
@@ -29,8 +30,11 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// Starts the actor on the current arbiter. It reports the wall clock in each peer's gossip to
-    /// `time`, and passes the messages of data loss detection to `incarnation`.
+    /// Starts the membership actor on the current Actix arbiter. Returns its handle, and the
+    /// service to register with the transport.
+    ///
+    /// The service passes the clock report in each peer's gossip to `time`, and data loss detection
+    /// messages to `incarnation`.
     pub fn start(
         peers: Peers,
         own: MemberId,
@@ -72,17 +76,19 @@ impl Membership {
         (membership, service)
     }
 
-    /// The other nodes as of now.
+    /// Returns a snapshot of the current state of all other nodes.
     pub fn members(&self) -> Arc<Members> {
         self.members.load_full()
     }
 
-    /// The time elapsed since a member's [`Member::since`](super::Member::since).
+    /// Returns the time elapsed since `since`, which is a member's
+    /// [`Member::since`](super::Member::since).
     pub fn ago(&self, since: Duration) -> Duration {
         self.started.elapsed().saturating_sub(since)
     }
 
-    /// Notifies the others that this node stops. Returns once the transport has the messages.
+    /// Notifies the other nodes that this node is stopping. Returns once the messages have been
+    /// handed to the transport.
     pub async fn leave(&self) {
         if self.events.send(Event::Leave).await.is_ok() {
             // The actor closes its inbox once it has left.
@@ -109,17 +115,19 @@ impl MembershipService {
         let source = ReportSource {
             peer,
             boot: link.map_or(0, |link| link.boot),
-            // The whole round trip, because one direction may take most of it.
+            // Use the whole round trip, because one direction may account for most of it.
             transit_ms: link.and_then(|link| link.round_trip_us).unwrap_or(0) / 1000,
         };
         self.time.report(source, report);
     }
 
-    /// Sends the time ahead of every answer on a new link. The peer may have been paused, and must
-    /// learn that before it acknowledges a write. Gossip from the actor could come too late.
+    /// Sends this node's clock report to `peer` on a new link, before any response uses the link.
+    ///
+    /// The peer may have been paused, and must learn that from the report before it acknowledges a
+    /// write. The actor's regular gossip could arrive too late.
     fn tell_clock(&self, peer: NodeId) {
         let message = Message::gossip(self.time.own_report(), Vec::new());
-        // If the link is lost again, it carries no answer either.
+        // If sending fails because the link is down again, no response is sent over it either.
         let _ = self
             .peers
             .tell(peer, Subsystem::Membership, message.encode());
@@ -162,12 +170,13 @@ impl PeerService for MembershipService {
             }
         };
 
-        // A message that finds the inbox full is dropped, like any packet on the network.
+        // If the inbox is full, the message is dropped, like a packet lost in the network.
         let _ = self.events.try_send(event);
     }
 
     fn on_untrusted_tell(&self, from: NodeId, body: Bytes) {
-        // Other messages about incarnations could convince this node that it lost its disk.
+        // Other incarnation messages would let an untrusted peer convince this node that it has
+        // lost data.
         let is_allowed = matches!(
             Message::decode(&body),
             Ok(Message::Gossip { .. }
@@ -193,7 +202,8 @@ impl PeerService for MembershipService {
     }
 }
 
-/// The shell of a [`MembershipCore`]: it sends messages, sets timers and publishes the members.
+/// The actor that runs a [`MembershipCore`] and performs its I/O: it sends messages, sets timers
+/// and publishes the member list.
 struct MembershipActor {
     core: MembershipCore,
     peers: Peers,
@@ -226,7 +236,8 @@ impl StreamHandler<Event> for MembershipActor {
 }
 
 impl MembershipActor {
-    /// Reports the state of every link to the core. Peers that are already members simply answer
+    /// Reports the current state of every link to the core, at startup or after link events were
+    /// dropped. Repeating an event is harmless: a peer that is already a member just responds
     /// again.
     fn sync_links(&mut self, context: &mut Context<Self>) {
         for (peer, link) in self.peers.links().iter() {

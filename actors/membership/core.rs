@@ -17,33 +17,34 @@ use troupe_base::limits::{
     PING_INTERVAL_MS,
 };
 
-/// The smallest change of a peer's clock offset that is published, in milliseconds.
+/// The granularity of a peer's clock offset, in milliseconds. A new offset causes the member list
+/// to be republished only if it crosses a multiple of this step.
 const CLOCK_STEP_MS: u64 = 500;
 
-/// Changes within this interval are published together. When a thousand nodes start at once, a new
-/// table for each update would take most of a node's time.
+/// The minimum interval between publications of the member list. When a thousand nodes start at
+/// once, rebuilding the list for each update would take most of a node's time.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How often this node announces itself to linked peers that it does not consider up. The first
 /// announcement may be lost, and foca does not repeat it for a node that knows no live member.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The time of an event.
+/// The clock readings at the time of a membership event.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Now {
     /// Monotonic time from an arbitrary origin, for durations.
     pub monotone: Duration,
-    /// The clocks as other nodes are told them.
+    /// This node's clock report, which is sent to peers with each gossip packet.
     pub clock: ClockReport,
 }
 
 /// An input of the membership protocol.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// A link to a node came up. This node announces itself to it.
+    /// A link to the given peer came up. This node then announces itself to the peer.
     LinkUp(NodeId),
-    /// The last link to a node went down. The node is not suspected for that, as others may still
-    /// reach it.
+    /// The last link to the given peer went down. This alone does not make the peer suspected,
+    /// because other nodes may still reach it.
     LinkDown(NodeId),
     /// A node sent a [`Message::Gossip`].
     Gossip {
@@ -57,23 +58,24 @@ pub enum Event {
     About {
         /// The sender, as authenticated by the link.
         from: NodeId,
-        /// Its description of itself.
+        /// The sender's build version and host name.
         about: About,
     },
-    /// The worst times among the links that are up. Reported before each tick.
+    /// The worst timing measurements among the links that are up. Reported before each tick.
     Links {
-        /// How long ago a peer last answered a ping.
+        /// The longest time since any linked peer last answered a ping.
         silence: Duration,
-        /// See [`troupe_transport::LinkState::transit`].
+        /// The longest transit time of any link. See [`troupe_transport::LinkState::transit`].
         transit: Duration,
     },
-    /// The time that the last [`Effect::WakeAt`] named has come.
+    /// The timer set by the last [`Effect::WakeAt`] has fired.
     Tick,
-    /// This node stops, and notifies the others so that they need not detect it.
+    /// This node is stopping. It notifies the other nodes, so that they need not detect a failure.
     Leave,
 }
 
-/// An action for the shell. Only packets to the same node must keep their order.
+/// An action that the membership actor must perform. The order matters only for packets to the same
+/// node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
     /// Send a message, which may be lost.
@@ -94,10 +96,10 @@ pub enum Effect {
 /// Why a message was dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Dropped {
-    /// It is not a packet.
+    /// The packet cannot be parsed.
     #[error("it cannot be read")]
     Malformed,
-    /// It names another sender than the link's peer.
+    /// The sender in the packet's header is not the node that the link has authenticated.
     #[error("it names another sender than the node that the link belongs to")]
     AnotherSender,
     /// The member table is full.
@@ -107,7 +109,8 @@ pub enum Dropped {
 
 type Protocol = Foca<MemberId, PostcardCodec, StdRng, NoCustomBroadcast>;
 
-/// One node's view of which nodes are up.
+/// The membership state machine, which tracks one node's view of which nodes are up. It wraps the
+/// SWIM implementation `foca`, and does no I/O.
 pub struct MembershipCore {
     foca: Protocol,
     about: About,
@@ -124,14 +127,16 @@ pub struct MembershipCore {
     publish_at: Duration,
     wake_at: Option<Duration>,
     announce_at: Duration,
-    /// When this node last resumed after a pause.
+    /// The time at which this process last resumed after being stopped, suspended or starved of
+    /// CPU.
     resumed_at: Duration,
-    /// The factor of all waits for an answer: 1, unless the links are too slow for
-    /// [`PROBE_PERIOD`].
+    /// The multiplier for all probe and suspicion timeouts. It is 1, unless the links are too slow
+    /// for [`PROBE_PERIOD`].
     stretch: f64,
-    /// Until then every linked peer is known to run.
+    /// The time until which recent link pings confirm that every linked peer is alive.
     confirmed_until: Duration,
-    /// Until then no probe is put off, because a link or this node's clock has changed.
+    /// The time until which probes must not be postponed, because a link or this node's clock has
+    /// recently changed.
     probes_until: Duration,
     probed_at: Duration,
     /// The offsets of this node's wall clock and of its trusted time from the monotonic clock, as
@@ -140,7 +145,7 @@ pub struct MembershipCore {
 }
 
 impl MembershipCore {
-    /// Creates a node that knows no members yet. The same seed gives the same choices.
+    /// Creates the state of a node that knows no members yet. `seed` determines all random choices.
     pub fn new(own: MemberId, about: About, seed: u64) -> MembershipCore {
         MembershipCore {
             foca: Foca::new(own, config(), StdRng::seed_from_u64(seed), PostcardCodec),
@@ -169,7 +174,7 @@ impl MembershipCore {
         self.foca.identity()
     }
 
-    /// The other members.
+    /// Returns the last published snapshot of the other members.
     pub fn members(&self) -> &Arc<Members> {
         &self.members
     }
@@ -282,7 +287,8 @@ impl MembershipCore {
         self.finish(now, effects)
     }
 
-    /// Returns whether a member was probed. While the cluster `is_quiet`, the probe is postponed.
+    /// Runs foca's timers that are due, and returns whether a member was probed. If `is_quiet` is
+    /// set, a due probe is postponed instead.
     fn run_due_timers(foca: &mut Protocol, is_quiet: bool, runtime: &mut FocaRuntime<'_>) -> bool {
         let now = runtime.now.monotone;
         let mut has_probed = false;
@@ -300,7 +306,7 @@ impl MembershipCore {
         }
 
         if let Some(probe) = postponed {
-            // It shares the wake-up of the next gossip.
+            // Reuse the wake-up for the next gossip, instead of adding one.
             let latest = now + GOSSIP_PERIOD;
             let next = runtime.timers.next();
             let at = next.map_or(latest, |next| next.min(latest));
@@ -309,7 +315,8 @@ impl MembershipCore {
         has_probed
     }
 
-    /// Whether the next probe can wait, because the links' pings show what it would.
+    /// Returns whether the next SWIM probe can be postponed, because the transport's own pings
+    /// already confirm the state of every member.
     fn is_quiet(&self, now: Duration) -> bool {
         let is_confirmed = |(node, member): (NodeId, &Member)| {
             member.state
@@ -325,7 +332,8 @@ impl MembershipCore {
         (self.probes_until..until).contains(&now) && self.members.iter().all(is_confirmed)
     }
 
-    /// Whether the peers' knowledge of this node's clock is outdated. The caller then announces it.
+    /// Returns whether this node's clock has changed noticeably since it was last announced, and if
+    /// so records the new offsets. The caller must then announce the clock to all peers.
     fn has_clock_changed(&mut self, now: Now) -> bool {
         let offset_ms = i128::from(now.clock.wall.0) - now.monotone.as_millis().cast_signed();
         let clock_ms = [offset_ms, offset_ms - i128::from(now.clock.untrusted_ms)];
@@ -338,10 +346,11 @@ impl MembershipCore {
         has_changed
     }
 
-    /// The members that have been suspected for too long, marked as down. Only the node that raised
-    /// a suspicion waits for its refutation. If that node stops or renews its identity, the others
-    /// would suspect forever a member that never learned of the suspicion. A live member that is
-    /// declared down rejoins.
+    /// Returns the members that have been suspected for too long, with their state set to down.
+    ///
+    /// In foca, only the node that raised a suspicion runs its timeout. If that node stops or
+    /// renews its identity, the other nodes would forever suspect a member that never learned of
+    /// the suspicion. Declaring a live member down is safe, because the member rejoins.
     fn abandoned_suspects(&mut self, now: Now) -> Vec<foca::Member<MemberId>> {
         if self.timers.pause(now.monotone).is_some() {
             self.resumed_at = now.monotone;
@@ -367,8 +376,9 @@ impl MembershipCore {
             .collect()
     }
 
-    /// Announces this node `to_all` linked peers, or to those that it does not consider up, as each
-    /// may have declared the other down.
+    /// Announces this node to all linked peers if `to_all` is set, and otherwise only to linked
+    /// peers that it does not consider up. The latter lets two nodes recover after each has
+    /// declared the other down.
     fn announce_to_linked(
         foca: &mut Protocol,
         linked: &BTreeSet<NodeId>,
@@ -428,7 +438,8 @@ impl MembershipCore {
         );
     }
 
-    /// Rebuilds the members, if they changed since they were last published.
+    /// Rebuilds and returns the member list if it has changed since it was last published.
+    /// Otherwise returns `None`.
     fn refreshed(&mut self, now: Now) -> Option<Arc<Members>> {
         let fingerprint = self.fingerprint();
         if fingerprint == self.fingerprint && !self.is_stale {
@@ -470,7 +481,7 @@ impl MembershipCore {
         Some(Arc::clone(&self.members))
     }
 
-    /// An order-independent hash of all member states in foca.
+    /// Returns an order-independent hash of all member states in foca.
     fn fingerprint(&self) -> u64 {
         let mixed = |known: &foca::Member<MemberId>| {
             let word = known
@@ -501,7 +512,8 @@ impl std::fmt::Debug for MembershipCore {
     }
 }
 
-/// The reason to drop a packet, if there is one.
+/// Returns the reason to drop a gossip `packet` received from the node `from`, or `None` if the
+/// packet is acceptable.
 fn drop_reason(members: &Members, from: NodeId, packet: &[u8]) -> Option<Dropped> {
     match postcard::take_from_bytes::<Header<MemberId>>(packet) {
         Err(_) => Some(Dropped::Malformed),
@@ -513,7 +525,8 @@ fn drop_reason(members: &Members, from: NodeId, packet: &[u8]) -> Option<Dropped
     }
 }
 
-/// A clock offset, rounded to the precision that is published.
+/// Returns the sign of a peer's clock offset and its size in whole `CLOCK_STEP_MS` steps, so that
+/// small fluctuations compare as equal.
 fn clock_steps(ahead_ms: i64) -> (bool, u64) {
     (ahead_ms < 0, ahead_ms.unsigned_abs() / CLOCK_STEP_MS)
 }
@@ -526,7 +539,8 @@ fn state_of(state: State) -> MemberState {
     }
 }
 
-/// Collects foca's messages and timers.
+/// The adapter through which foca sends packets and sets timers. It collects them instead of doing
+/// I/O.
 struct FocaRuntime<'c> {
     now: Now,
     stretch: f64,
@@ -571,15 +585,15 @@ impl Runtime<MemberId> for FocaRuntime<'_> {
 /// CPU.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 
-/// The timers that foca has set, the earliest last.
+/// The pending timers that foca has set, sorted so that the earliest is last.
 #[derive(Debug, Default)]
 struct Timers {
     waiting: Vec<(Duration, Timer<MemberId>)>,
 }
 
 impl Timers {
-    /// Sets `timer` for `due`. Only one removal timer is kept per node, so a flapping node costs
-    /// one timer.
+    /// Schedules `timer` at the time `due`. A `RemoveDown` timer replaces any earlier such timer
+    /// for the same node, so that a flapping node does not accumulate timers.
     fn insert(&mut self, due: Duration, timer: Timer<MemberId>) {
         if let Timer::RemoveDown(down) = &timer {
             self.waiting.retain(
@@ -592,8 +606,9 @@ impl Timers {
         self.waiting.insert(place, (due, timer));
     }
 
-    /// Takes the timers that are due. After a pause, suspicion timers are extended by its length,
-    /// because this node could not receive refutations.
+    /// Removes and returns the timers that are due. If the process was paused, suspicion timers are
+    /// first extended by the length of the pause, because this node could not receive refutations
+    /// meanwhile.
     fn due(&mut self, now: Duration) -> Vec<Timer<MemberId>> {
         if let Some(pause) = self.pause(now) {
             let (suspicions, others) = std::mem::take(&mut self.waiting)
@@ -617,53 +632,58 @@ impl Timers {
             .collect()
     }
 
-    /// The length of the pause, if the next timer is so late that the process must have been
-    /// paused.
+    /// Returns how late the next timer is, if it is so late (at least `PAUSE_MIN`) that the process
+    /// must have been paused.
     fn pause(&self, now: Duration) -> Option<Duration> {
         self.next()
             .map(|due| now.saturating_sub(due))
             .filter(|late| *late >= PAUSE_MIN)
     }
 
-    /// When the next timer is due.
+    /// Returns the time at which the next timer is due, if there is one.
     fn next(&self) -> Option<Duration> {
         self.waiting.last().map(|(due, _)| *due)
     }
 }
 
-/// The probe period. A member that has not answered by its end is suspected. It holds a direct and
-/// an indirect probe, which are three round trips. If four measured ones take longer, this and the
-/// following waits grow in proportion.
+/// The SWIM probe period. A member that has not responded by the end of the period is suspected.
+///
+/// The period must cover a direct and an indirect probe, which take three round trips. If four
+/// measured round trips take longer than this, the probe and suspicion timeouts are scaled up in
+/// proportion.
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
 
-/// The probe period while every member answers the pings of its link. These probes only keep the
-/// clocks known.
+/// The longer probe period that is used while every member answers the transport's pings. These
+/// probes are only needed to exchange clock reports.
 const QUIET_PROBE_PERIOD: Duration = Duration::from_secs(10);
 
-/// How long a pong shows that its sender runs: until the next one should have come and been
-/// published.
+/// How long a pong counts as proof that its sender is alive: until the next pong should have
+/// arrived and been published in the link state.
 const PONG_OVERDUE: Duration = Duration::from_millis(PING_INTERVAL_MS + 2 * LINK_TICK_MS);
 
 /// How long a direct probe waits before other members are asked to probe indirectly. A later answer
 /// still counts.
 const PROBE_ROUND_TRIP: Duration = Duration::from_millis(400);
 
-/// How long a suspect has to refute. The suspicion must reach it and its refutation must reach all
-/// members, each in some ten gossip rounds in a cluster of a thousand.
+/// How long a suspected member has to refute the suspicion. The suspicion must reach the member,
+/// and the refutation must reach all members. Each takes about ten gossip rounds in a cluster of a
+/// thousand nodes.
 const SUSPICION: Duration = Duration::from_secs(3);
 
-/// How long the other members wait for the verdict of the member that raised a suspicion. The
-/// verdict comes after [`SUSPICION`] and reaches all members within some ten gossip rounds.
+/// How long a node waits for the result of a suspicion that another node raised, before it declares
+/// the suspected member down itself. The result is normally decided after [`SUSPICION`], and
+/// reaches all members within about ten gossip rounds.
 const SUSPICION_OF_OTHERS: Duration = Duration::from_secs(10);
 
-/// How long a member that is down is remembered. It comes back with a higher generation at any
-/// time.
+/// How long a member that is down stays in the member list. The member can rejoin with a higher
+/// generation at any time.
 const DOWN_REMEMBERED: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How often pending updates are gossiped.
 const GOSSIP_PERIOD: Duration = Duration::from_millis(200);
 
-/// How often each member transmits one update: enough to reach a cluster of thousands.
+/// The number of times that each member gossips one update. This is enough to reach a cluster of
+/// thousands of nodes.
 const TRANSMISSIONS: u8 = 12;
 
 pub(super) fn config() -> Config {

@@ -23,7 +23,7 @@ pub struct AdvertisedAddr(Arc<str>);
 pub struct AddrTooLong;
 
 impl AdvertisedAddr {
-    /// Checks the length.
+    /// Creates an address from `addr`. Fails if `addr` is longer than `PEER_ADDR_BYTES_MAX`.
     pub fn new(addr: &str) -> Result<AdvertisedAddr, AddrTooLong> {
         if addr.len() > PEER_ADDR_BYTES_MAX {
             return Err(AddrTooLong);
@@ -31,7 +31,7 @@ impl AdvertisedAddr {
         Ok(AdvertisedAddr(addr.into()))
     }
 
-    /// As `host:port`.
+    /// Returns the address as `host:port`.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -57,21 +57,24 @@ impl fmt::Display for AdvertisedAddr {
     }
 }
 
-/// One generation of a node. Of two ids of the same node, the one with the higher
+/// A node's identity in the membership protocol: its node id and a generation, which increases when
+/// the node restarts or rejoins. Of two identities of the same node, the higher
 /// [`MemberId::generation`] wins.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MemberId {
     pub node: NodeId,
-    /// Its boot number, which increases with each start unless its clock steps back.
+    /// The node's boot number, which increases with each start unless the node's clock has moved
+    /// backwards.
     pub boot: u64,
-    /// The amount added to the boot number since the start: see [`MemberId::renewed`].
+    /// The amount that rejoins since this start have added to the generation: see
+    /// [`MemberId::renewed`].
     pub renewal: u64,
-    /// Its advertised address, if one is configured.
+    /// The node's advertised address, if one is configured.
     pub addr: Option<AdvertisedAddr>,
 }
 
 impl MemberId {
-    /// A node that has just started.
+    /// Creates the identity of a node that has just started.
     pub fn new(node: NodeId, boot: u64, addr: Option<AdvertisedAddr>) -> MemberId {
         MemberId {
             node,
@@ -81,18 +84,23 @@ impl MemberId {
         }
     }
 
-    /// The addressee of a first packet: the node in any generation.
+    /// Returns a placeholder identity for addressing the first packet to `node`, whose generation
+    /// is not known yet.
     pub(super) fn any(node: NodeId) -> MemberId {
         MemberId::new(node, 0, None)
     }
 
-    /// Increases with each start and each renewal.
+    /// Returns the generation, which increases each time the node starts or rejoins after being
+    /// declared down.
     pub fn generation(&self) -> u64 {
         self.boot.saturating_add(self.renewal)
     }
 
-    /// The node's next generation. The step doubles each time, so a node whose clock was set back
-    /// by an hour exceeds its earlier generation after some twenty round trips.
+    /// Returns this identity with a higher generation, for rejoining after the node was declared
+    /// down.
+    ///
+    /// The increment doubles each time, so a node whose clock has moved backwards by an hour
+    /// exceeds its earlier generation after about twenty round trips.
     #[must_use]
     pub fn renewed(&self) -> MemberId {
         let renewal = self.renewal.saturating_mul(2).saturating_add(1);
@@ -122,16 +130,16 @@ impl foca::Identity for MemberId {
     }
 }
 
-/// A node's description of itself, for display only.
+/// A node's build version and host name, which it sends to its peers for display only.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct About {
     pub version: String,
-    /// The host name of its machine.
+    /// The host name of the node's machine.
     pub hostname: String,
 }
 
 impl About {
-    /// Whether both texts are within their limit.
+    /// Returns whether the version and the host name are each at most `ABOUT_BYTES_MAX` bytes long.
     pub fn is_short(&self) -> bool {
         self.version.len() <= ABOUT_BYTES_MAX && self.hostname.len() <= ABOUT_BYTES_MAX
     }
@@ -141,9 +149,9 @@ impl About {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum MemberState {
     Up,
-    /// It missed a probe, and has a few seconds to refute the suspicion.
+    /// The member missed a probe, and has a few seconds to refute the suspicion.
     Suspected,
-    /// It left, or did not refute a suspicion.
+    /// The member left the cluster, or did not refute a suspicion in time.
     Down,
 }
 
@@ -157,38 +165,39 @@ impl fmt::Display for MemberState {
     }
 }
 
-/// A node other than this one.
+/// This node's view of another node in the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
     pub state: MemberState,
-    /// When this node learned of that state, by the monotonic clock that the core is given.
+    /// When this node learned of the member's current `state`, on the monotonic clock of the
+    /// membership core.
     pub since: Duration,
     pub boot: u64,
     pub generation: u64,
     pub addr: Option<AdvertisedAddr>,
-    /// How far its wall clock is ahead of this node's, in milliseconds, give or take the time of a
-    /// message; `None` before the first message.
+    /// How far the member's wall clock is ahead of this node's wall clock, in milliseconds,
+    /// accurate to within a message's transit time. `None` until the first message from the member.
     pub clock_ahead_ms: Option<i64>,
-    /// Its description of itself, once received.
+    /// The member's build version and host name, once they have been received.
     pub about: Option<Arc<About>>,
 }
 
-/// An immutable snapshot of the other nodes.
+/// An immutable snapshot of the membership state of all other nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Members(pub(super) BTreeMap<NodeId, Member>);
 
 impl Members {
-    /// The entry of `node`. `None` for an unknown node and for this node.
+    /// Returns the entry for `node`, or `None` if `node` is unknown or is the local node.
     pub fn get(&self, node: NodeId) -> Option<&Member> {
         self.0.get(&node)
     }
 
-    /// All members, ordered by id.
+    /// Returns all members, ordered by node id.
     pub fn iter(&self) -> impl Iterator<Item = (NodeId, &Member)> {
         self.0.iter().map(|(node, member)| (*node, member))
     }
 
-    /// The state of `node`. An unknown node counts as down.
+    /// Returns the state of `node`. An unknown node counts as down.
     pub fn state(&self, node: NodeId) -> MemberState {
         self.0
             .get(&node)

@@ -1,9 +1,10 @@
-//! Which nodes are up, as this node sees it.
+//! Cluster membership: tracks which nodes are up, as seen by this node.
 //!
-//! Each node regularly pings a random other one. A node that does not answer is first suspected,
-//! and is declared down if it does not object in time. Such news travels along with the pings. The
-//! protocol is SWIM (Das, Gupta, Motivala: "SWIM: Scalable weakly-consistent infection-style
-//! process group membership protocol", DSN 2002), by the crate `foca`.
+//! Each node regularly pings a random peer. A node that does not respond is first suspected, and is
+//! declared down if it does not refute the suspicion in time. State changes are piggybacked on the
+//! pings. The protocol is SWIM (Das, Gupta, Motivala: "SWIM: Scalable weakly-consistent
+//! infection-style process group membership protocol", DSN 2002), as implemented by the crate
+//! `foca`.
 //!
 //! ```text
 //! link up, packet, time ──▶ MembershipCore ──▶ Tell ──▶ transport
@@ -13,14 +14,15 @@
 //! Invariants:
 //!
 //! * **Membership is informational.** It moves no data, and does not decide which replicas a
-//!   request asks: the router goes by the state of its own connections.
-//! * **A node that was declared down rejoins by itself.** Its identity carries a generation, which
-//!   it raises when it learns that it is down. Each start also begins with a higher generation.
+//!   request is sent to. The router uses the state of its own connections for that.
+//! * **A node that was declared down rejoins by itself.** Its identity contains a generation, which
+//!   the node increases when it learns that it was declared down. Each start also begins with a
+//!   higher generation.
 //! * **The core is deterministic.** Time, randomness and packets are passed in, and the same inputs
 //!   give the same effects.
 //!
-//! A second actor, [`incarnation`], detects that this node has lost data. Its messages travel with
-//! those of membership.
+//! A second actor, [`incarnation`], detects whether this node has lost data. Its messages are
+//! carried by the membership subsystem.
 
 mod actor;
 mod core;

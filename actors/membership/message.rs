@@ -24,21 +24,25 @@ pub enum Message {
     Gossip {
         /// The sender's wall clock when it was sent, in milliseconds since the Unix epoch.
         wall_ms: u64,
-        /// How far that clock is ahead of the time that the sender is certain of.
+        /// How far `wall_ms` is ahead of the time that the sender is certain has passed. Zero if
+        /// the sender trusts its clock.
         untrusted_ms: i64,
-        /// The sender's monotonic clock, by which the receiver notices that it was paused.
+        /// The sender's monotonic clock, which lets the receiver detect that the receiver's own
+        /// machine was paused.
         monotonic_ms: u64,
-        /// The packet from foca. Empty in the first message of a link, which only tells the time.
+        /// The packet from foca. Empty in the first message on a link, which only carries the clock
+        /// report.
         #[serde(with = "serde_bytes")]
         packet: Vec<u8>,
     },
-    /// The sender's description of itself, sent once per link.
+    /// The sender's build version and host name, sent once per link.
     About(About),
-    /// A message of data loss detection.
+    /// A message of the protocol that detects data loss.
     Incarnation(incarnation::Message),
 }
 
-/// A message cannot be decoded: its sender is newer, or is not a node.
+/// The error for a membership message that cannot be decoded. The sender runs a newer version, or
+/// is not a Troupe node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("a message about membership cannot be read")]
 pub struct MembershipDecodeError;
@@ -53,14 +57,15 @@ impl Message {
         }
     }
 
-    /// The body to send.
+    /// Encodes the message as the body of a transport message.
     pub fn encode(&self) -> Bytes {
         postcard::to_allocvec(self)
             .expect("sequences know their lengths, and a vector grows")
             .into()
     }
 
-    /// Reads a body.
+    /// Decodes the body of a transport message. Fails if the body is malformed, has trailing bytes,
+    /// or exceeds a size limit.
     pub fn decode(body: &[u8]) -> Result<Message, MembershipDecodeError> {
         match postcard::take_from_bytes(body) {
             Ok((Message::About(about), _)) if !about.is_short() => Err(MembershipDecodeError),

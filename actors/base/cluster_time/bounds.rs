@@ -1,37 +1,44 @@
-//! The cluster's time as its users get it: bounds, each of which errs to the safe side of one use.
+//! The cluster time as callers see it: a set of bounds, each of which errs on the safe side for one
+//! purpose.
 
 use crate::clock::WallMs;
 use crate::limits::{CLOCK_CORRECTION_MS_MAX, CLOCK_OFF_MS};
 
-/// What a node knows of the time: how late it is at the earliest, and at the latest. The times
-/// ascend up to `latest`.
+/// A reading of the cluster time: lower and upper bounds for the true time, and a best estimate.
+/// The time fields from `deletes_upto` to `latest` are in ascending order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClusterTime {
-    /// Values are deleted in the background by this time: `agreed`, or this node's clock if that is
-    /// earlier.
+    /// Values that expire up to this time may be deleted in the background. It is `agreed`, or this
+    /// node's clock if that is earlier.
     pub deletes_upto: WallMs,
-    /// The latest time that a majority of *all* nodes have reached and trust; zero while no
-    /// majority is known.
+    /// The latest time that a majority of *all* nodes have reached and trust. Zero while the clocks
+    /// of a majority are not known.
     pub agreed: WallMs,
-    /// Dots follow this time: `earliest`, but only as far as this node trusts its clock while no
-    /// majority is known.
+    /// The time to use in new dots (write identifiers). It equals `earliest`, but while the clocks
+    /// of a majority are not known, it is capped at the time that this node is certain has passed.
     pub for_dots: WallMs,
-    /// The latest time that a majority of the *known* clocks have reached. Values are hidden by it.
+    /// A lower bound for the time: the latest time that a majority of the *known* clocks have
+    /// reached. Reads hide the values that have expired by this time.
     pub earliest: WallMs,
-    /// The median of the known clocks, or the later of the two in the middle. A time to live begins
-    /// at it.
+    /// An upper bound for the time: the median of the known clocks (the later one, if there are two
+    /// in the middle). A new time to live is counted from this time. An error if no upper bound is
+    /// known.
     pub latest: Result<WallMs, TimeUnknown>,
-    /// How far `latest` is after `earliest` because of an untrusted clock: this node's was set
-    /// back, or one of two has leapt ahead. Zero if the clocks agree.
+    /// The part of the gap between `earliest` and `latest` that is caused by an untrusted clock:
+    /// this node's clock has moved backwards, or one of two clocks has jumped forward. Zero if the
+    /// clocks agree.
     pub untrusted_ms: u64,
-    /// The time for clients: this node's clock, unless it is behind or outvoted by more than
+    /// The best estimate of the time, which clients see. It is this node's wall clock, unless that
+    /// clock is known to be behind, or differs from the median of the clocks by more than
     /// [`CLOCK_OFF_MS`].
     pub estimate: WallMs,
-    /// The highest `estimate` since the last correction, also before a restart.
+    /// The highest value that `estimate` has had since the last recorded clock correction. It is
+    /// preserved across restarts.
     pub highest: WallMs,
 }
 
-/// Any time may have passed since [`ClusterTime::earliest`].
+/// The error for an operation that needs the current time while the node has no usable upper bound
+/// for it. Any amount of time may have passed since [`ClusterTime::earliest`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "this depends on the time, and the node cannot trust its clock: try again, or see `troupe status`"
@@ -39,9 +46,11 @@ pub struct ClusterTime {
 pub struct TimeUnknown;
 
 impl ClusterTime {
-    /// Whether the `estimate` has reached `unix_ms`. Fails if it has not, but a clock that is far
-    /// ahead of it may have. Of two nodes that show 12:00 and 12:30, the first cannot tell whether
-    /// credentials have expired at 12:15.
+    /// Returns whether the estimated time has reached `unix_ms`.
+    ///
+    /// Fails with `TimeUnknown` if the estimate has not reached `unix_ms`, but a clock that is far
+    /// ahead of the estimate may have. For example, if two nodes show 12:00 and 12:30, the first
+    /// node cannot tell whether credentials that expire at 12:15 are still valid.
     pub fn has_passed(&self, unix_ms: u64) -> Result<bool, TimeUnknown> {
         if unix_ms <= self.estimate.0 {
             return Ok(true);
@@ -52,22 +61,27 @@ impl ClusterTime {
         Ok(false)
     }
 
-    /// The `estimate`, if it is at most [`CLOCK_OFF_MS`] before the latest time, not counting a
-    /// correction of the clock.
+    /// Returns `estimate` if it is reliable, and otherwise fails with `TimeUnknown`.
+    ///
+    /// The estimate is reliable if it is at most [`CLOCK_OFF_MS`] before the upper bound `latest`.
+    /// The tolerance grows by the size of a recent clock correction (`untrusted_ms`, up to ten
+    /// minutes).
     pub fn current(&self) -> Result<WallMs, TimeUnknown> {
         let corrected_ms = self.untrusted_ms.min(CLOCK_CORRECTION_MS_MAX);
         let is_near = self.latest?.0 <= self.estimate.0 + corrected_ms + CLOCK_OFF_MS;
         is_near.then_some(self.estimate).ok_or(TimeUnknown)
     }
 
-    /// The date of a revocation that is made now. It is the [current](ClusterTime::current) time,
-    /// unless a clock was set back by up to [`CLOCK_CORRECTION_MS_MAX`]: credentials may then carry
-    /// a later date. Those of 12:04 would survive a revocation of 12:01, made after a step from
-    /// 12:05 to 12:00.
+    /// Returns the timestamp for a revocation of credentials that is made now.
+    ///
+    /// This is normally the [current](ClusterTime::current) time. If a clock has moved backwards by
+    /// up to [`CLOCK_CORRECTION_MS_MAX`], a later time is returned, because existing credentials
+    /// may have a later issue time. Otherwise, after a step from 12:05 to 12:00, credentials issued
+    /// at 12:04 would survive a revocation made at 12:01.
     pub fn for_revocations(&self) -> Result<WallMs, TimeUnknown> {
         let mut date = self.current()?;
 
-        // A date that is further ahead might lock the user out for years.
+        // A timestamp that is further in the future could lock the user out for years.
         if self.highest.0 <= date.0 + CLOCK_CORRECTION_MS_MAX {
             date = date.max(self.highest);
         }
@@ -79,14 +93,16 @@ impl ClusterTime {
         Ok(date)
     }
 
-    /// Whether the time is known, and more than [`CLOCK_CORRECTION_MS_MAX`] before `then`. Values
-    /// that were hidden then may be shown again, although no write has touched them.
+    /// Returns whether the time is known and has moved backwards to more than
+    /// [`CLOCK_CORRECTION_MS_MAX`] before `then`. Values that had expired at `then` may now be
+    /// visible again, without any write to them.
     pub fn is_rolled_back_from(&self, then: WallMs) -> bool {
         self.latest.is_ok() && self.earliest.0 + CLOCK_CORRECTION_MS_MAX < then.0
     }
 
-    /// Whether the times are in their order: a value is hidden before it is deleted, and a time to
-    /// live begins no earlier than values are hidden.
+    /// Checks the invariant that the bounds are in ascending order. The order ensures that an
+    /// expired value is hidden before it is deleted, and that a new time to live does not start
+    /// before the time used for hiding values.
     pub(super) fn ascends(&self) -> bool {
         let latest = self.latest.unwrap_or(self.earliest);
         let times = [
@@ -101,7 +117,7 @@ impl ClusterTime {
 }
 
 impl From<WallMs> for ClusterTime {
-    /// The time of a cluster whose clocks all show `now`.
+    /// Returns the cluster time for the case that all clocks show `now`.
     fn from(now: WallMs) -> ClusterTime {
         ClusterTime {
             deletes_upto: now,

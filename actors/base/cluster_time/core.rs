@@ -1,19 +1,21 @@
-//! Keeps this node's clock and those of its peers, and checks them against each other.
+//! Tracks the clocks of this node and its peers, and checks them against each other.
 //!
-//! What the node knows of a peer advances with its own monotonic clock. So all of it lags if this
-//! machine has stood still, which it can do in two ways:
+//! Between two reports, the node assumes that a peer's clock advances with the local monotonic
+//! clock. All these estimates therefore lag if this machine stops running, which can happen in two
+//! ways:
 //!
-//! * In a *sleep*, only the monotonic clock stops. The wall clock seems to leap: see [`Wakefulness`].
-//! * In a *pause*, both clocks stop. Only a peer can reveal that.
+//! * During a *sleep*, only the monotonic clock stops, so the wall clock appears to jump forward.
+//!   See [`Wakefulness`].
+//! * During a *pause*, both clocks stop. Only a peer's report can reveal a pause.
 //!
 //! | evidence | conclusion | in |
 //! |---|---|---|
-//! | the wall clock leaps ahead | `MayHaveSlept`; each further jump starts its wait again | `Wakefulness::at` |
-//! | the wall clock returns | `Awake` | `Wakefulness::at` |
-//! | a peer reports, [`PEER_CLOCK_BACKWARD_STEP_MS`] after the leap | `Awake` | `report` |
-//! | a peer's monotonic clock has outrun this node's | a pause: the other peers' clocks lag | `record_interval` |
-//! | most peers trust the time that this clock went back to | the clock is trusted, and `Awake` | `tick` |
-//! | most peers trust a time as late as this clock's | its stops and leaps are trusted | `tick` |
+//! | the wall clock jumps forward | `MayHaveSlept`; each further jump restarts the wait for a report | `Wakefulness::at` |
+//! | the wall clock jumps back again | `Awake` | `Wakefulness::at` |
+//! | a report arrives at least [`PEER_CLOCK_BACKWARD_STEP_MS`] after the jump | `Awake` | `report` |
+//! | a peer's monotonic clock has advanced more than this node's | a pause: the estimates of the other peers' clocks lag | `record_interval` |
+//! | most peers trust the time that this clock moved back to | the clock is trusted, and `Awake` | `tick` |
+//! | most peers trust a time at least as late as this clock's | the downtime and forward jumps are confirmed | `tick` |
 //! | an operator confirms the clock | the clock is trusted, and `Awake` | `trust` |
 
 use super::bounds::ClusterTime;
@@ -25,40 +27,43 @@ use crate::ids::NodeId;
 use crate::limits::{CLOCK_CORRECTION_MS_MAX, CLOCK_JUMP_MS_MIN, PEER_CLOCK_BACKWARD_STEP_MS};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a node knows of the clocks of its cluster.
+/// The state machine that tracks a node's own clock and the clocks reported by its peers. It does
+/// no I/O, and takes each clock reading as an argument.
 #[derive(Clone, Debug)]
 pub struct ClockCore {
     own: OwnClock,
-    /// See [`SavedTime::highest`].
+    /// The highest time that this node may have used as a timestamp. See [`SavedTime::highest`].
     highest: WallMs,
-    /// The offset of [`ClusterTime::estimate`] at the last tick.
+    /// [`ClusterTime::estimate`] at the last tick, as an offset from the monotonic clock.
     ticked: i64,
     wakefulness: Wakefulness,
-    /// See [`ClockEstimate::pauses`].
+    /// The number of detected pauses of this machine. See [`ClockEstimate::pauses`].
     pauses: u64,
-    /// The other nodes whose clocks count.
+    /// The other nodes whose clocks count towards the cluster time.
     peers: BTreeSet<NodeId>,
-    /// The reported clocks, also of members that do not count yet. So a majority is still known
-    /// when they get a role.
+    /// The last reported clock of each node. This includes nodes that are not in `peers` yet, so
+    /// that the clocks of a majority are still known when those nodes get a role in the layout.
     clocks: BTreeMap<NodeId, PeerClock>,
 }
 
-/// Whether this machine may have slept since it has heard its peers.
+/// Whether this machine may have been suspended since it last received a clock report from a peer.
 #[derive(Clone, Copy, Debug)]
 enum Wakefulness {
-    /// It has not. The wall clock has this offset.
+    /// No suspension is suspected. The field is the wall clock's offset from the monotonic clock.
     Awake(i64),
-    /// The wall clock has leapt `from` one offset `to` another, by a sleep or because it was set.
+    /// The wall clock has jumped forward, because the machine was suspended or because the clock
+    /// was set. `from` and `to` are its offsets from the monotonic clock before and after the jump.
     MayHaveSlept {
         from: i64,
         to: i64,
-        /// The monotonic time at which the leap was noticed.
+        /// The monotonic time at which the jump was detected.
         noticed_ms: u64,
     },
 }
 
 impl ClockCore {
-    /// A node by itself. It has nothing to compare its wall clock with, and so trusts it.
+    /// Creates the state of a node without peers. The node trusts its wall clock, because there is
+    /// nothing to compare the clock with.
     pub fn new(now: ClockReading) -> ClockCore {
         ClockCore {
             own: OwnClock::trusted(now),
@@ -71,37 +76,42 @@ impl ClockCore {
         }
     }
 
-    /// The node has just started, and has read what [`ClockCore::to_save`] returned in its previous
-    /// run.
+    /// Restores the state that [`ClockCore::to_save`] returned before the node restarted, and
+    /// checks the wall clock against the saved time. Call this at startup.
     pub fn resume(&mut self, now: ClockReading, saved: SavedTime) {
         self.own = OwnClock::resumed(now, saved);
         self.highest = self.highest.max(saved.highest);
     }
 
-    /// What the next run needs.
+    /// Returns the state to persist, so that the node can check its wall clock after a restart.
     pub fn to_save(&self, now: ClockReading) -> SavedTime {
         let ClusterTime {
             agreed, highest, ..
         } = self.estimate().at(now);
         let mut saved = self.own.at(now).to_save(now, highest);
 
-        // If this clock shows 2030 and the other two 2027, a saved 2030 would make the corrected
-        // clock look three years behind at the next start.
+        // Prefer the majority's time. If this clock shows 2030 and the other two show 2027, saving
+        // 2030 would make the corrected clock look three years behind at the next start.
         if agreed > WallMs(0) {
             saved.trusted = agreed;
         }
         saved
     }
 
-    /// The time, if it is known and more than [`CLOCK_CORRECTION_MS_MAX`] before one that this node
-    /// has gone by. Something may then be dated in the future.
+    /// Returns the current time if it is known and is more than [`CLOCK_CORRECTION_MS_MAX`] before
+    /// the highest time that this node has used. In that case, stored timestamps may now lie in the
+    /// future.
     pub fn moved_back_to(&self, now: ClockReading) -> Option<WallMs> {
         let current = self.estimate().at(now).current().ok()?;
         (current.0 + CLOCK_CORRECTION_MS_MAX < self.highest.0).then_some(current)
     }
 
-    /// A correction to `time` is recorded, so the dates that are far after it have been dealt with.
-    /// Nearer ones still count [for revocations](ClusterTime::for_revocations).
+    /// Accepts that the cluster time was corrected backwards to `time`, and lowers the highest used
+    /// time to `time`. Call this after the correction has been recorded, which takes care of
+    /// timestamps far in the future.
+    ///
+    /// After a correction of up to ten minutes, the highest used time is kept, because it is still
+    /// needed [for revocations](ClusterTime::for_revocations).
     pub fn accept_moved_back(&mut self, now: ClockReading, time: WallMs) {
         self.tick(now);
         if time.0 + CLOCK_CORRECTION_MS_MAX < self.highest.0 {
@@ -109,13 +119,14 @@ impl ClockCore {
         }
     }
 
-    /// Names the other nodes whose clocks count.
+    /// Sets the other nodes whose clocks count towards the cluster time.
     pub fn set_peers(&mut self, peers: impl IntoIterator<Item = NodeId>) {
         self.peers = peers.into_iter().collect();
     }
 
-    /// Notes a jump of this node's wall clock, and trusts the clock once time or the peers have
-    /// confirmed it.
+    /// Checks this node's wall clock for a jump, and trusts the clock again once it has run for
+    /// long enough or the peers have confirmed it. Also updates the highest used time, and drops
+    /// obsolete peer clocks.
     pub fn tick(&mut self, now: ClockReading) {
         self.own = self.own.at(now);
         self.wakefulness = self.wakefulness.at(now);
@@ -135,14 +146,16 @@ impl ClockCore {
             self.peers.contains(node) && clock.trust_unless_behind()
         });
 
-        // A clock that went back from 12:30 to 12:00, while the peers trust 12:00, has been corrected.
+        // If this clock moved back from 12:30 to 12:00 and the peers trust 12:00, the step was a
+        // correction.
         let wall = offset(now.wall, now);
         if self.own.is_rolled_back() && self.is_confirmed(|peer| peer.confirms(wall)) {
             self.trust(now);
         }
 
-        // The node stopped at 12:00, and its clock now shows 20:00. If the peers trust 20:00 too, the
-        // stop was as long as it seemed, and deletions need not wait for the hour.
+        // Suppose that the node stopped at 12:00, and its clock now shows 20:00. If the peers trust
+        // 20:00 too, the downtime was real, and deletions need not wait until the clock has run for
+        // an hour.
         let earliest = self.own.earliest();
         let has_reached =
             |peer: &PeerClock| peer.vote().is_some_and(|vote| !is_ahead(earliest, vote));
@@ -152,18 +165,20 @@ impl ClockCore {
         self.assert_invariants(now);
     }
 
-    /// Takes this node's wall clock as right, whether or not it has jumped.
+    /// Accepts this node's wall clock as correct, even if it has jumped.
     pub fn trust(&mut self, now: ClockReading) {
         self.own = OwnClock::trusted(now);
         self.wakefulness = Wakefulness::awake(now);
     }
 
-    /// A peer's message has arrived, with the peer's clock when it was sent.
+    /// Records a peer's clock `report`, and uses it to detect whether this machine was paused. A
+    /// report that shows an unexpectedly early time is ignored at first, because it may only have
+    /// been delayed.
     pub fn report(&mut self, now: ClockReading, source: ReportSource, report: ClockReport) {
         let counts = self.peers.contains(&source.peer);
 
-        // A report of 12:00 can lie in the socket while the machine sleeps until 20:00. So only one
-        // that arrives three seconds after the leap shows what the peers' clocks are now.
+        // A report sent at 12:00 can wait in the socket while the machine sleeps until 20:00. So a
+        // report is taken as fresh only if it arrives at least three seconds after the jump.
         self.wakefulness = self.wakefulness.at(now);
         if counts && self.wakefulness.waited_ms(now) >= PEER_CLOCK_BACKWARD_STEP_MS {
             self.wakefulness = Wakefulness::awake(now);
@@ -182,7 +197,8 @@ impl ClockCore {
         self.assert_invariants(now);
     }
 
-    /// The estimate that holds until the next change.
+    /// Returns an immutable snapshot from which the cluster time can be computed. The snapshot is
+    /// valid until this state changes.
     pub fn estimate(&self) -> ClockEstimate {
         ClockEstimate {
             own: self.own,
@@ -198,7 +214,8 @@ impl ClockCore {
     }
 
     fn assert_invariants(&self, now: ClockReading) {
-        // The estimate sees only the offset, and infers from it that the machine may have slept.
+        // `ClockEstimate` stores only the offset, and infers from it whether the machine may have
+        // slept.
         debug_assert_eq!(
             matches!(self.wakefulness, Wakefulness::MayHaveSlept { .. }),
             is_ahead(offset(now.wall, now), self.wakefulness.last_awake()),
@@ -206,27 +223,33 @@ impl ClockCore {
         );
     }
 
-    /// The known clocks that count.
+    /// Returns the clocks of the peers that count towards the cluster time and have sent a report.
     fn peer_clocks(&self) -> impl Iterator<Item = &PeerClock> {
         self.peers.iter().filter_map(|peer| self.clocks.get(peer))
     }
 
-    /// Whether a majority `agrees` without this node, or its only peer does.
+    /// Returns whether the peers whose clocks satisfy `agrees` form a majority of all nodes, not
+    /// counting this node's vote. In a two-node cluster, the only peer is enough.
     fn is_confirmed(&self, agrees: impl Fn(&PeerClock) -> bool) -> bool {
         let confirming = self.peer_clocks().filter(|peer| agrees(peer));
         let needed = majority_of(self.peers.len() + 1).min(self.peers.len());
         confirming.count() >= needed.max(1)
     }
 
-    /// One peer's word raises only the latest time, so it makes nothing expire.
+    /// Records that this machine was paused, by raising the upper bounds of the peers' clocks.
+    /// Increments `pauses` if this raises the upper bound of the cluster time by more than a
+    /// second.
+    ///
+    /// The lower bounds do not change, so a single peer's report cannot make values expire.
     fn record_interval(&mut self, now: ClockReading, pause: Pause) {
         let before = self.estimate().at(now).latest;
         for clock in self.clocks.values_mut() {
             clock.allow_for(pause);
         }
 
-        // In a pause from 12:00 to 12:10, the latest time stood at 12:00, and calls have dated by it.
-        // After a sleep it does not rise here, because the wall clock has gone on to 12:10 already.
+        // During a pause from 12:00 to 12:10, `latest` stayed at 12:00, and requests have used that
+        // stale time. After a sleep, `latest` does not rise here, because the wall clock has
+        // already advanced to 12:10.
         if let (Ok(before), Ok(after)) = (before, self.estimate().at(now).latest)
             && before.0 + CLOCK_JUMP_MS_MIN < after.0
         {
@@ -240,7 +263,8 @@ impl Wakefulness {
         Wakefulness::Awake(offset(now.wall, now))
     }
 
-    /// The state after another reading.
+    /// Returns the state updated for the clock reading `now`. A sleep is suspected while the wall
+    /// clock is ahead of where it would be without a jump.
     fn at(self, now: ClockReading) -> Wakefulness {
         let wall = offset(now.wall, now);
         let from = self.last_awake();
@@ -258,14 +282,16 @@ impl Wakefulness {
         }
     }
 
-    /// The wall clock's offset when the machine was last known to be awake.
+    /// Returns the wall clock's offset from the monotonic clock before the suspected sleep, or its
+    /// last offset if no sleep is suspected.
     fn last_awake(self) -> i64 {
         match self {
             Self::Awake(from) | Self::MayHaveSlept { from, .. } => from,
         }
     }
 
-    /// The time since the leap; zero without one.
+    /// Returns the milliseconds since the wall clock's forward jump was detected, or zero if no
+    /// sleep is suspected.
     fn waited_ms(self, now: ClockReading) -> u64 {
         match self {
             Self::Awake(_) => 0,

@@ -1,13 +1,14 @@
-//! Computes the cluster's time from the known clocks. Nothing here changes a state.
+//! Computes the cluster time from the known clocks. This module has no side effects.
 //!
-//! Each clock gives an earliest time, a vote for deletions and a latest time. Each field of
-//! [`ClusterTime`] combines them so that a minority of wrong clocks does no harm:
+//! Each clock provides a lower bound, an upper bound, and a *vote*: the time up to which its node
+//! agrees to delete expired values. Each field of [`ClusterTime`] combines them so that a minority
+//! of wrong clocks does no harm:
 //!
 //! | field | rule | so that |
 //! |---|---|---|
-//! | `agreed` | what the votes of a majority of all nodes have reached | nothing is deleted early |
-//! | `earliest` | the lower median of the earliest times | nothing is hidden early |
-//! | `latest` | the upper median of the latest times; unknown if the time is far beyond it | no time to live is cut short |
+//! | `agreed` | the time that the votes of a majority of all nodes have reached | nothing is deleted early |
+//! | `earliest` | the lower median of the lower bounds | nothing is hidden early |
+//! | `latest` | the upper median of the upper bounds; unknown if the time appears to be far beyond it | no time to live is cut short |
 //! | `estimate` | this node's clock, unless it is behind or far from the medians | clients get a steady time |
 
 use super::bounds::{ClusterTime, TimeUnknown};
@@ -16,28 +17,31 @@ use super::peer::ClockReport;
 use crate::clock::WallMs;
 use crate::limits::{CLOCK_CORRECTION_MS_MAX, CLOCK_OFF_MS};
 
-/// The state of a [`ClockCore`](super::ClockCore) in the form that tells the time in a few steps.
+/// An immutable snapshot of a [`ClockCore`](super::ClockCore), from which the cluster time can be
+/// computed cheaply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClockEstimate {
     pub(super) own: OwnClock,
     /// [`ClusterTime::highest`] at the last tick.
     pub(super) highest: WallMs,
-    /// The offset of [`ClusterTime::estimate`] at the last tick.
+    /// [`ClusterTime::estimate`] at the last tick, as an offset from the monotonic clock.
     pub(super) ticked: i64,
-    /// The wall clock's offset when the machine was last known to be awake.
+    /// The wall clock's offset from the monotonic clock before any suspected sleep of the machine.
     pub(super) awake: i64,
     pub(super) pauses: u64,
-    /// The offsets of the peers that have reported, each list ascending.
+    /// The lower bounds of the peers' clocks. Like the next two lists, this contains offsets from
+    /// the local monotonic clock, in ascending order, for the peers that have reported.
     pub(super) peers_earliest: Vec<i64>,
     pub(super) peers_trusted: Vec<i64>,
-    /// A clock that is behind gives `None`. That sorts first, so a median ignores a minority of them.
+    /// The upper bounds of the peers' clocks, with `None` for a clock that is behind. `None` sorts
+    /// first, so the median ignores a minority of such clocks.
     pub(super) peers_latest: Vec<Option<i64>>,
-    /// The number of nodes whose clocks count, this one included.
+    /// The number of nodes whose clocks count towards the cluster time, including this node.
     pub(super) nodes: usize,
 }
 
 impl ClockEstimate {
-    /// The cluster's time at `now`.
+    /// Computes the cluster time for the local clock reading `now`.
     pub fn at(&self, now: ClockReading) -> ClusterTime {
         let own = self.own.at(now);
         let wall = offset(now.wall, now);
@@ -46,13 +50,14 @@ impl ClockEstimate {
         let trusted_median = upper_median(&self.peers_trusted, own.certain()).max(earliest);
         let latest = self.latest(own.latest(), wall, median);
 
-        // A clock that fell from 13:00 to 12:00 has no vote. It may be right now, and a vote for
-        // 13:00 would then help to delete values an hour early.
+        // A clock that moved back from 13:00 to 12:00 has no vote. The new time may be correct, and
+        // a vote for 13:00 would then help to delete values an hour early.
         let vote = own.latest().map(|_| own.certain());
         let agreed = majority_time(self.nodes, &self.peers_trusted, vote);
 
-        // Clients get this node's clock, which is steadier than the peers' reports. If those show
-        // 12:00, it may show up to 12:01. At 12:30 it is outvoted, and clients get 12:00.
+        // Clients get this node's clock, which is steadier than the peers' reports. If the peers
+        // show 12:00, this clock is used up to 12:01. If it shows 12:30, it is outvoted, and
+        // clients get 12:00.
         let estimate = match wall.clamp(earliest, median) {
             _ if own.latest().is_none() => latest.unwrap_or(earliest),
             _ if self.is_just_corrected(wall, median) => wall,
@@ -60,8 +65,8 @@ impl ClockEstimate {
             _ => wall,
         };
 
-        // The clock showed 12:05:00 at the last tick, 0.8 s ago, and shows 12:00 now. Credentials may
-        // have been issued at 12:05:00.7, so the highest time is 12:05:00.8.
+        // Suppose that the clock showed 12:05:00 at the last tick, 0.8 s ago, and shows 12:00 now.
+        // Credentials may have been issued at 12:05:00.7, so the highest time must be 12:05:00.8.
         let reached = if is_ahead(self.ticked, estimate) {
             self.ticked
         } else {
@@ -98,18 +103,19 @@ impl ClockEstimate {
         cluster_time
     }
 
-    /// How often peers have revealed that this machine was paused with both its clocks. If that
-    /// changes during a call, the call may have dated something too early.
+    /// Returns how many times peers' reports have revealed that this machine was paused with both
+    /// its clocks stopped. If the count changes during a request, the request may have used a stale
+    /// time.
     pub fn pauses(&self) -> u64 {
         self.pauses
     }
 
-    /// Why this node's clock is untrusted at `now`.
+    /// Returns the reasons why this node's wall clock is untrusted at `now`, if any.
     pub fn untrusted(&self, now: ClockReading) -> UntrustedClock {
         self.own.at(now).untrusted()
     }
 
-    /// What this node tells its peers at `now`.
+    /// Returns the clock report that this node sends to its peers at `now`.
     pub fn own_report(&self, now: ClockReading) -> ClockReport {
         ClockReport {
             wall: now.wall,
@@ -118,23 +124,27 @@ impl ClockEstimate {
         }
     }
 
-    /// The upper bound of the time, given the `median` of the clocks' lower bounds.
+    /// Returns the upper bound of the cluster time, or `TimeUnknown` if the clocks give no usable
+    /// bound. `median` is the median of the clocks' lower bounds. All times are offsets from the
+    /// monotonic clock.
     fn latest(&self, own_latest: Option<i64>, wall: i64, median: i64) -> Result<i64, TimeUnknown> {
         let bound = upper_median(&self.peers_latest, own_latest).ok_or(TimeUnknown)?;
 
-        // This node's clock raises the median in two cases. If it has leapt from 12:00 to 20:00, the
-        // machine may have slept, and then the peers only seem to show 12:00. And if it is within a
-        // second of their bound, it is more exact than their reports, which have been on their way.
+        // This node's clock overrides an earlier median in two cases. If the clock has jumped from
+        // 12:00 to 20:00, the machine may have slept, and the peers then only appear to show 12:00.
+        // And if the clock is at most a second past the peers' bound, it is more accurate than
+        // their reports, which were delayed in transit.
         let may_have_slept = is_ahead(wall, self.awake);
         let reached = match own_latest {
             Some(own) if may_have_slept || !is_ahead(own, bound) => median.max(own),
             Some(_) | None => median,
         };
 
-        // After that leap, the peers' reports say "at most 12:00", and this clock says "20:00". A
-        // session of one hour would end at 13:00 by the first, which may be long over, and at 21:00
-        // by the second, which may be eight hours too long. So the time is unknown until a peer
-        // reports again. A leap to 12:05 costs at most five minutes, and the node goes by 12:05.
+        // After such a jump, the peers' reports say "at most 12:00", and this clock says "20:00".
+        // By the reports, a one-hour session would end at 13:00, which may be long past. By this
+        // clock it would end at 21:00, which may be eight hours too late. So the time is unknown
+        // until a peer reports again. A jump to 12:05 causes an error of at most five minutes, so
+        // the node uses 12:05.
         let passed = if self.is_just_corrected(wall, median) {
             median
         } else {
@@ -147,20 +157,21 @@ impl ClockEstimate {
         }
     }
 
-    /// Whether this node's clock has leapt a few minutes ahead of the others, and no peer has been
-    /// heard since. After a correction and after a short sleep alike, it is then the right one.
+    /// Returns whether this node's wall clock has jumped forward to at most ten minutes past
+    /// `median`, and no peer has reported since. The local clock is then preferred, because it is
+    /// correct both after a clock correction and after a short sleep.
     fn is_just_corrected(&self, wall: i64, median: i64) -> bool {
         let furthest = median.saturating_add_unsigned(CLOCK_CORRECTION_MS_MAX);
         is_ahead(wall, self.awake) && (median..=furthest).contains(&wall)
     }
 }
 
-/// The latest time that the clocks of a majority of `nodes` nodes have reached; `None` if too few
-/// clocks are known.
+/// Returns the latest time that the clocks of a majority of `nodes` nodes have reached, or `None`
+/// if too few clocks are known.
 ///
-/// `peers` are the known clocks of other nodes, ascending. `own` is this node's clock, if the node
-/// is one of `nodes`. A minority of wrong clocks cannot move the result beyond the right ones, if
-/// all right ones are known.
+/// `peers` are the known clocks of the other nodes, in ascending order. `own` is this node's clock,
+/// if the node is one of `nodes`. If all correct clocks are known, a minority of wrong clocks
+/// cannot move the result outside their range.
 pub fn majority_time<T: Ord + Copy>(nodes: usize, peers: &[T], own: Option<T>) -> Option<T> {
     debug_assert!(peers.is_sorted(), "the clocks ascend");
     let rank = (peers.len() + usize::from(own.is_some())).checked_sub(majority_of(nodes))?;
@@ -171,17 +182,20 @@ pub(super) fn majority_of(nodes: usize) -> usize {
     nodes / 2 + 1
 }
 
-/// The median of `own` and the ascending `peers`, or the earlier of the two in the middle.
+/// Returns the median of `own` and the sorted `peers`. For an even count, returns the earlier of
+/// the two middle values.
 fn lower_median(peers: &[i64], own: i64) -> i64 {
     ranked(peers, peers.len() / 2, own)
 }
 
-/// The median of `own` and the ascending `peers`, or the later of the two in the middle.
+/// Returns the median of `own` and the sorted `peers`. For an even count, returns the later of the
+/// two middle values.
 fn upper_median<T: Ord + Copy>(peers: &[T], own: T) -> T {
     ranked(peers, peers.len().div_ceil(2), own)
 }
 
-/// The clock at `rank`, counted from the earliest, among `own` and the ascending `peers`.
+/// Returns the element that would be at index `rank` if `own` were inserted into the sorted list
+/// `peers`.
 fn ranked<T: Ord + Copy>(peers: &[T], rank: usize, own: T) -> T {
     let not_below = rank
         .checked_sub(1)

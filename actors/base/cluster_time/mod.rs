@@ -1,7 +1,9 @@
-//! The cluster's time, by which values and credentials expire. One wrong clock ends nothing early.
+//! The cluster time, which decides when values and credentials expire. It is computed from all
+//! nodes' clocks, so that one wrong clock makes nothing expire early.
 //!
-//! [`ClusterTime`] tells it, [`ClockCore`] keeps the clocks, and [`ClusterClock`] is the handle
-//! that reads this machine's clocks for it. `docs/design/time.md` gives the reasons.
+//! [`ClusterTime`] is a reading of the cluster time. [`ClockCore`] tracks the clocks of all nodes,
+//! and [`ClusterClock`] is the handle that feeds it with this machine's clocks.
+//! `docs/design/time.md` explains the design.
 //!
 //! ```text
 //! own.rs   this node's clock ─┬─▶ core.rs ────────▶ estimate.rs ─▶ bounds.rs
@@ -29,7 +31,8 @@ use arc_swap::ArcSwap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
-/// Tells the cluster's time without a lock. Cheap to clone.
+/// A shared handle to a node's view of the cluster time. Reading the time takes no lock, and
+/// cloning is cheap.
 #[derive(Clone, Debug)]
 pub struct ClusterClock {
     shared: Arc<Shared>,
@@ -43,7 +46,7 @@ struct Shared {
 }
 
 impl ClusterClock {
-    /// The clock of a node that has no peers yet.
+    /// Creates a cluster clock with no peers, which trusts the local wall clock.
     pub fn start() -> ClusterClock {
         let started = monotonic_now();
         let core = ClockCore::new(read(started));
@@ -61,7 +64,8 @@ impl ClusterClock {
         self.shared.estimate.load().at(read(self.shared.started))
     }
 
-    /// See [`ClockEstimate::untrusted`].
+    /// Returns the reasons why the local wall clock is untrusted, if any. See
+    /// [`ClockEstimate::untrusted`].
     pub fn untrusted(&self) -> UntrustedClock {
         self.shared
             .estimate
@@ -69,12 +73,12 @@ impl ClusterClock {
             .untrusted(read(self.shared.started))
     }
 
-    /// See [`ClockEstimate::pauses`].
+    /// Returns the number of detected pauses of this machine. See [`ClockEstimate::pauses`].
     pub(crate) fn pauses(&self) -> u64 {
         self.shared.estimate.load().pauses()
     }
 
-    /// See [`ClockEstimate::own_report`].
+    /// Returns the clock report to send to peers. See [`ClockEstimate::own_report`].
     pub fn own_report(&self) -> ClockReport {
         self.shared
             .estimate
@@ -82,42 +86,46 @@ impl ClusterClock {
             .own_report(read(self.shared.started))
     }
 
-    /// See [`ClockCore::resume`].
+    /// Restores the clock state that was saved before a restart. See [`ClockCore::resume`].
     pub fn resume(&self, saved: SavedTime) {
         self.change(|core, now| core.resume(now, saved));
     }
 
-    /// See [`ClockCore::to_save`].
+    /// Returns the clock state to persist for the next start. See [`ClockCore::to_save`].
     pub fn to_save(&self) -> SavedTime {
         self.core().to_save(read(self.shared.started))
     }
 
-    /// See [`ClockCore::moved_back_to`].
+    /// Returns the current time if the cluster time has moved far backwards. See
+    /// [`ClockCore::moved_back_to`].
     pub fn moved_back_to(&self) -> Option<WallMs> {
         self.core().moved_back_to(read(self.shared.started))
     }
 
-    /// See [`ClockCore::accept_moved_back`].
+    /// Accepts that the cluster time was corrected backwards to `time`. See
+    /// [`ClockCore::accept_moved_back`].
     pub fn accept_moved_back(&self, time: WallMs) {
         self.change(|core, now| core.accept_moved_back(now, time));
     }
 
-    /// See [`ClockCore::set_peers`].
+    /// Sets the peers whose clocks count towards the cluster time. See [`ClockCore::set_peers`].
     pub fn set_peers(&self, peers: impl IntoIterator<Item = NodeId>) {
         self.change(|core, _| core.set_peers(peers));
     }
 
-    /// See [`ClockCore::tick`]. The hour after a jump begins with the first call after it.
+    /// Checks the local wall clock for jumps, and updates whether it is trusted. After a jump, the
+    /// clock is untrusted for an hour, counted from the call that detects the jump. See
+    /// [`ClockCore::tick`].
     pub fn tick(&self) {
         self.change(ClockCore::tick);
     }
 
-    /// See [`ClockCore::trust`].
+    /// Accepts the local wall clock as correct, even after a jump. See [`ClockCore::trust`].
     pub fn trust(&self) {
         self.change(ClockCore::trust);
     }
 
-    /// See [`ClockCore::report`].
+    /// Records a clock report received from a peer. See [`ClockCore::report`].
     pub fn report(&self, source: ReportSource, report: ClockReport) {
         self.change(|core, now| core.report(now, source, report));
     }

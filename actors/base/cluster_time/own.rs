@@ -1,9 +1,10 @@
-//! How far a node believes its own wall clock. `docs/design/time.md` gives the rules.
+//! Decides how far a node trusts its own wall clock. `docs/design/time.md` gives the rules.
 //!
-//! Every time is kept as its *offset* from the monotonic clock. So it advances by itself, and a
-//! jump of the wall clock shows as a change of that clock's offset. If the machine has been awake for
-//! two hours at 12:00, the offset is 10:00. It stays 10:00 while both clocks run, and becomes 09:58
-//! when a time server sets the wall clock back by two minutes.
+//! Every time is stored as its *offset* from the monotonic clock. A stored time therefore advances
+//! by itself, and a jump of the wall clock shows as a change of the wall clock's offset. For
+//! example, if the machine has been running for two hours at 12:00, the offset is 10:00. The offset
+//! stays 10:00 while both clocks run, and becomes 09:58 when a time server sets the wall clock back
+//! by two minutes.
 
 use crate::clock::WallMs;
 use crate::limits::{
@@ -11,39 +12,43 @@ use crate::limits::{
     CLOCK_UNTRUSTED_MS, WALL_MS_MAX,
 };
 
-/// Both clocks of this node at one moment.
+/// A simultaneous reading of this node's wall clock and monotonic clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClockReading {
     pub wall: WallMs,
-    /// The monotonic clock, in milliseconds since any fixed moment.
+    /// The monotonic clock, in milliseconds since an arbitrary fixed point.
     pub monotonic_ms: u64,
 }
 
 /// Why a node's own wall clock is untrusted. All fields are `None` if it is trusted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct UntrustedClock {
-    /// How far the clock has been set back.
+    /// How far the wall clock has moved backwards, in milliseconds.
     pub moved_back_ms: Option<u64>,
-    /// How far it has moved ahead in stops and leaps. Deletion lags by this much.
+    /// How far the wall clock has advanced through unconfirmed downtime and forward jumps, in
+    /// milliseconds. The deletion of expired values lags by this much.
     pub gap_ms: Option<u64>,
-    /// The time that a clock which is behind has to pass.
+    /// If the wall clock is behind (it shows a time that is known to be long past): the last
+    /// trusted time, which the clock must pass.
     pub mark: Option<WallMs>,
 }
 
-/// What a node remembers of the time across a stop.
+/// The clock state that a node persists, so that it can check its wall clock after a restart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SavedTime {
-    /// The latest time that had certainly come.
+    /// The latest time that was certain to have passed when the state was saved.
     pub trusted: WallMs,
-    /// How long the node has run since an untrusted stop or leap; zero only if there is none.
+    /// How long the node has run since its wall clock became untrusted because of downtime or a
+    /// forward jump. Zero only if there is no such unconfirmed gap.
     pub waited_ms: u64,
-    /// The highest time by which the node may have dated something, since the last correction.
+    /// The highest time that the node may have used as a timestamp since the last recorded clock
+    /// correction.
     pub highest: WallMs,
 }
 
 impl SavedTime {
-    /// Whether the clock has jumped or the time has gone back since `before`, so that saving must
-    /// not wait.
+    /// Returns whether the clock has jumped, or the time has moved backwards, since the state
+    /// `before`. If so, this state should be saved immediately instead of at the next regular save.
     pub fn has_jumped_since(&self, before: &SavedTime) -> bool {
         (before.waited_ms == 0 && self.waited_ms > 0)
             || before.trusted.0.saturating_sub(self.trusted.0) > CLOCK_OFF_MS
@@ -51,61 +56,72 @@ impl SavedTime {
     }
 }
 
-/// This node's wall clock, and the times that it has left without proof.
+/// This node's wall clock, together with what the time would be without the clock's unconfirmed
+/// jumps. Times are stored as offsets from the monotonic clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct OwnClock {
-    /// The wall clock at the last reading.
+    /// The wall clock's offset from the monotonic clock at the last reading.
     wall: i64,
-    /// The wall clock as if it had not been set back.
+    /// The offset that the wall clock would have if it had not moved backwards.
     without_moved_back: i64,
-    /// The time as if none had passed in stops and leaps ahead; `None` unless these are untrusted.
+    /// The offset that the wall clock would have if no time had passed during downtime and forward
+    /// jumps. `None` if there are no such unconfirmed gaps.
     without_gaps: Option<i64>,
-    /// The monotonic time from which the wall clock is believed.
+    /// The monotonic time at which an untrusted wall clock becomes trusted again.
     trusted_from_ms: u64,
     behind: Option<Behind>,
 }
 
-/// The wall clock shows a time that was over already.
+/// The state of a wall clock that is *behind*: it shows a time that is known to be long past.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Behind {
-    /// The last time that was certain. It does not advance, so every running clock passes it.
+    /// The last time that was certain to have passed. This mark does not advance, so every running
+    /// clock eventually passes it.
     mark: WallMs,
-    /// Nobody has set such a clock, so an hour without a jump is no reason to believe it.
+    /// Whether the clock was already behind when the node started. Such a clock has never been set,
+    /// so it does not become trusted by running for an hour without a jump.
     since_start: bool,
 }
 
-/// What a new reading shows the wall clock to be. In the examples, the node last trusted 12:00.
+/// The classification of a new wall-clock reading. In the examples, the last time that the node
+/// trusted is 12:00.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ClockState {
-    /// It was behind at the start, and still is: the machine has booted in 1970.
+    /// The clock was behind the saved time at startup, and still is. For example, the machine has
+    /// booted in 1970.
     BehindSinceStart,
-    /// It was behind at the start, and has reached its mark: a time server has set it to 14:00.
-    /// That looks like a start after a stop of two hours, and is treated as one.
+    /// The clock was behind at startup, and has now reached the last trusted time. For example, a
+    /// time server has set it to 14:00. This is treated like a start after two hours of downtime.
     CaughtUp,
-    /// It shows the time that is proven, has passed its mark, or has run for an hour without a jump.
+    /// The clock can be trusted: it matches the proven time (the last trusted time plus the run
+    /// time since), has passed its mark after being behind, or has run for an hour without a jump.
     Trusted,
-    /// It has jumped to more than ten minutes before the proven time, say to 11:30. It gets the mark
-    /// 12:00, and keeps that through further jumps.
+    /// The clock has jumped to more than ten minutes before the proven time, for example to 11:30.
+    /// It must pass the mark 12:00, which stays the same through further jumps.
     Behind(Behind),
-    /// It has leapt a year ahead, and is now corrected to 12:20. That is no setback by a year,
-    /// because nobody has trusted the year.
+    /// The clock had jumped far ahead, for example by a year, and is now corrected to 12:20. This
+    /// does not count as moving backwards by a year, because the wrong time was never trusted.
     LeapUndone,
-    /// It shows 11:58. Either time may be right, so the node keeps both.
+    /// The clock has moved backwards by at most ten minutes, for example to 11:58. Either time may
+    /// be correct, so the node tracks both.
     MovedBack,
-    /// It shows 20:00. The machine has probably slept, so the node serves by 20:00. But the clock may
-    /// be wrong, so it deletes by 12:00.
+    /// The clock has jumped forward, for example to 20:00. The machine has probably slept, so the
+    /// node serves requests using 20:00. But the clock may be wrong, so the node deletes only
+    /// values that had expired by 12:00.
     LeaptAhead,
-    /// It runs on from an earlier stop or leap, which is not trusted yet.
+    /// The clock is running normally after earlier downtime or a forward jump that is not confirmed
+    /// yet.
     RunningOn,
 }
 
-/// Where the wall clock is, compared with the times that the node has gone by.
+/// The position of the wall clock relative to the times that the node has used before.
 enum Distance {
-    /// More than ten minutes before [`OwnClock::proven`].
+    /// The clock is more than ten minutes before [`OwnClock::proven`].
     FarBeforeProven,
-    /// Within a second of it.
+    /// The clock is within a second of `OwnClock::proven`.
     AtProven,
-    /// Neither, and this many milliseconds after [`OwnClock::without_moved_back`].
+    /// Any other position. The field is the clock's distance from [`OwnClock::without_moved_back`]
+    /// in milliseconds, negative if the clock is earlier.
     FromShown(i64),
 }
 
@@ -114,7 +130,7 @@ const JUMP_BACK_MS: i64 = -JUMP_AHEAD_MS;
 const FAR_BACK_MS: i64 = -CLOCK_CORRECTION_MS_MAX.cast_signed();
 
 impl OwnClock {
-    /// A clock that is taken as right.
+    /// Creates the state of a wall clock that is accepted as correct at the reading `now`.
     pub(super) fn trusted(now: ClockReading) -> OwnClock {
         let wall = offset(now.wall, now);
         OwnClock {
@@ -126,7 +142,9 @@ impl OwnClock {
         }
     }
 
-    /// The clock of a node that starts, given what it has `saved` in its previous run.
+    /// Creates the clock state at startup, by comparing the wall clock with the time `saved` before
+    /// the restart. The clock is untrusted if it is well before the saved time, or if the downtime
+    /// appears long.
     pub(super) fn resumed(now: ClockReading, saved: SavedTime) -> OwnClock {
         let mut clock = OwnClock::trusted(now);
         let before = offset(saved.trusted, now);
@@ -139,9 +157,9 @@ impl OwnClock {
             return clock;
         }
 
-        // A node that saved 12:00 and starts at 20:00 was switched off, or its clock is ahead. A stop
-        // until 12:03 is believed, unless the clock was untrusted already: a restart must not be a
-        // way around the hour.
+        // If a node saved 12:00 and starts at 20:00, either it was switched off, or its clock is
+        // ahead. A short downtime, say until 12:03, is accepted unless the clock was already
+        // untrusted, because a restart must not bypass the one-hour wait.
         let stop_ms_max = if saved.waited_ms > 0 {
             CLOCK_JUMP_MS_MIN
         } else {
@@ -150,16 +168,17 @@ impl OwnClock {
         let is_long = clock.wall > before.saturating_add_unsigned(stop_ms_max);
         clock.without_gaps = is_long.then_some(before);
 
-        // After 40 minutes and a restart, 20 minutes of the hour are left. But if the clock has moved
-        // by more than five minutes during the stop, it shows a time which nobody has had a chance
-        // to correct, and the hour begins again.
+        // After 40 minutes and a restart, 20 minutes of the one-hour wait remain. But if the clock
+        // has advanced by more than five minutes during the downtime, nobody has had a chance to
+        // correct the new time, so the wait starts again.
         let is_restart = now.wall.0 <= saved.highest.0.saturating_add(CLOCK_START_GAP_MS_MAX);
         let waited_ms = if is_restart { saved.waited_ms } else { 0 };
         clock.trusted_from_ms = now.monotonic_ms + CLOCK_UNTRUSTED_MS.saturating_sub(waited_ms);
         clock
     }
 
-    /// The clock after another reading. All other methods speak of the last reading.
+    /// Returns the clock state updated for the reading `now`. The other methods describe the state
+    /// at the last reading.
     pub(super) fn at(mut self, now: ClockReading) -> OwnClock {
         let certain_before = time(self.certain(), now);
         self.take_reading(now);
@@ -191,22 +210,24 @@ impl OwnClock {
         self
     }
 
-    /// Trusts the length of the stops and leaps.
+    /// Accepts the time that the wall clock gained during downtime and forward jumps as real.
     pub(super) fn confirm_gaps(&mut self) {
         self.without_gaps = None;
     }
 
-    /// Whether the wall clock is more than [`CLOCK_OFF_MS`] earlier than the node expected.
+    /// Returns whether the wall clock has moved backwards by more than [`CLOCK_OFF_MS`].
     pub(super) fn is_rolled_back(&self) -> bool {
         is_behind(self.wall, self.without_moved_back)
     }
 
-    /// The offset that the time has reached, whatever the wall clock has done.
+    /// Returns the time that has certainly been reached, even if the wall clock's jumps were wrong,
+    /// as an offset from the monotonic clock.
     pub(super) fn certain(&self) -> i64 {
         self.earliest().min(self.proven())
     }
 
-    /// The offset that the time has reached, if the clock was right after each stop and leap.
+    /// Returns a lower bound for the time, as an offset from the monotonic clock. The bound assumes
+    /// that the wall clock was correct after each downtime and forward jump.
     pub(super) fn earliest(&self) -> i64 {
         match self.behind {
             Some(_) => self.proven(),
@@ -214,7 +235,8 @@ impl OwnClock {
         }
     }
 
-    /// The offset that the time has not passed; `None` if the clock is behind.
+    /// Returns an upper bound for the time, as an offset from the monotonic clock. Returns `None`
+    /// if the wall clock is behind, because any amount of time may then have passed.
     pub(super) fn latest(&self) -> Option<i64> {
         self.behind.is_none().then_some(self.without_moved_back)
     }
@@ -243,12 +265,13 @@ impl OwnClock {
         }
     }
 
-    /// Notes the wall clock, and starts the hour again if that has jumped.
+    /// Stores the new wall-clock reading. If the clock has jumped, restarts the hour for which it
+    /// is untrusted.
     fn take_reading(&mut self, now: ClockReading) {
         let wall = offset(now.wall, now);
 
-        // A time server may step a drifting clock by 2 s every ten minutes. If each step started the
-        // hour again, it would never end. So it goes on through steps of up to a minute.
+        // A time server may step a drifting clock by 2 s every ten minutes. If each step restarted
+        // the hour, the clock would never be trusted. So steps of up to a minute do not restart it.
         let is_untrusted = is_jump(self.proven(), self.wall);
         let hour_goes_on = is_untrusted && self.wall.abs_diff(wall) <= CLOCK_OFF_MS;
         if is_jump(self.wall, wall) && !hour_goes_on {
@@ -257,8 +280,8 @@ impl OwnClock {
         self.wall = wall;
     }
 
-    /// The state of the reading that was just taken. `certain_before` is the mark for a clock that
-    /// has only now fallen behind.
+    /// Classifies the reading that `take_reading` has just stored. If the clock has fallen behind
+    /// with this reading, `certain_before` becomes the mark that it must pass.
     fn state(&self, now: ClockReading, certain_before: WallMs) -> ClockState {
         let behind = self.behind.unwrap_or(Behind {
             mark: certain_before,
@@ -291,13 +314,15 @@ impl OwnClock {
         }
     }
 
-    /// The clock is not behind, and would have this offset if it had not been set back.
+    /// Marks the clock as not behind, and stores the offset that the clock would have if it had not
+    /// moved backwards.
     fn go_on_from(&mut self, without_moved_back: i64) {
         self.without_moved_back = without_moved_back;
         self.behind = None;
     }
 
-    /// The last trusted time, plus the time for which the node has run since.
+    /// Returns the last trusted time plus the time for which the node has run since, as an offset
+    /// from the monotonic clock.
     fn proven(&self) -> i64 {
         self.without_moved_back
             .min(self.without_gaps.unwrap_or(i64::MAX))
@@ -319,12 +344,14 @@ fn is_jump(from: i64, to: i64) -> bool {
     from.abs_diff(to) > CLOCK_JUMP_MS_MIN
 }
 
-/// Whether `offset` is later than `other` by more than right clocks differ.
+/// Returns whether `offset` is later than `other` by more than `CLOCK_JUMP_MS_MIN`, the normal
+/// difference between correct clocks.
 pub(super) fn is_ahead(offset: i64, other: i64) -> bool {
     offset > other.saturating_add_unsigned(CLOCK_JUMP_MS_MIN)
 }
 
-/// Whether `offset` is so much earlier than `other` that one of them is wrong.
+/// Returns whether `offset` is earlier than `other` by more than `CLOCK_OFF_MS`, which means that
+/// one of the two clocks is wrong.
 pub(super) fn is_behind(offset: i64, other: i64) -> bool {
     offset.saturating_add_unsigned(CLOCK_OFF_MS) < other
 }

@@ -1,16 +1,16 @@
-//! What a node knows of the clock of one peer.
+//! A node's estimate of one peer's clock.
 //!
-//! The clock is kept as its *offset* from this node's monotonic clock. So it stays true when this
-//! node's wall clock jumps, and when the peer falls silent.
+//! The peer's clock is stored as its *offset* from this node's monotonic clock. The estimate
+//! therefore stays valid when this node's wall clock jumps, and when the peer stops reporting.
 //!
-//! A peer reports the time that it *shows*, and the one that it is *certain* of. Their difference is
-//! its [`Trust`], which decides how the clock counts:
+//! A peer reports the time that its clock *shows*, and the time that it is *certain* has passed.
+//! Their difference determines the [`Trust`] state, which decides how the clock is used:
 //!
-//! | state | `earliest` | `vote` for deletions | `latest` | after an hour of silence |
+//! | state | `earliest` | `vote` for deletions | `latest` | after an hour without a report |
 //! |---|---|---|---|---|
-//! | `Trusted` | shown | shown | shown, plus the lag | stays |
+//! | `Trusted` | shown | shown | shown, plus the lag | unchanged |
 //! | `Ahead` | shown | certain | shown, plus the lag | `Trusted` |
-//! | `Behind` | certain | none | none | is forgotten |
+//! | `Behind` | certain | none | none | removed |
 
 use super::own::{ClockReading, is_behind, offset};
 use crate::clock::WallMs;
@@ -20,59 +20,65 @@ use crate::limits::{
     PEER_CLOCK_DELAY_MS_MAX, WALL_MS_MAX,
 };
 
-/// What a node tells its peers of its clocks.
+/// The clock readings that a node sends to its peers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ClockReport {
     pub wall: WallMs,
-    /// How far it is ahead of the time that the node is certain of; negative if the clock is behind
-    /// that.
+    /// How far `wall` is ahead of the time that the sender is certain has passed. Zero if the
+    /// sender trusts its clock, and negative if the clock is behind that time.
     pub untrusted_ms: i64,
-    /// The monotonic clock, which compares only with other reports of the same process.
+    /// The sender's monotonic clock. It is comparable only with other reports from the same
+    /// process.
     pub monotonic_ms: u64,
 }
 
-/// Where a [`ClockReport`] has come from.
+/// The sender and the transit time of a [`ClockReport`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReportSource {
     pub peer: NodeId,
-    /// The boot number of its process.
+    /// The boot number of the sender's process, which changes when the sender restarts.
     pub boot: u64,
-    /// How long the report may have been on its way.
+    /// The longest time that the report may have spent in transit.
     pub transit_ms: u64,
 }
 
-/// A peer's clock, by its last report that was admitted.
+/// The estimate of a peer's clock, based on the last accepted report. Wall-clock times are stored
+/// as offsets from the local monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PeerClock {
     shown: i64,
     trust: Trust,
-    /// How far the report may lag: by its transit, or by a pause of this machine.
+    /// How far the peer's real clock may be ahead of `shown`, because of the report's transit time
+    /// or a pause of this machine.
     lag_ms: u64,
-    /// [`ReportSource::boot`].
+    /// The boot number of the peer's process ([`ReportSource::boot`]).
     boot: u64,
-    /// [`ClockReport::monotonic_ms`].
+    /// The peer's monotonic time when it sent the report ([`ClockReport::monotonic_ms`]).
     sent_ms: u64,
     /// This node's monotonic time when the report arrived.
     arrived_ms: u64,
-    /// This node's monotonic time since which all further reports have shown too early a time.
+    /// The local monotonic time since which every newer report has shown an unexpectedly early
+    /// time. `None` if no such report has arrived.
     early_since_ms: Option<u64>,
 }
 
-/// What the peer makes of its own wall clock.
+/// Whether a peer trusts its own wall clock. `certain` is the time that the peer is certain has
+/// passed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Trust {
     Trusted,
-    /// The clock has moved ahead, in a stop or a leap that is not confirmed yet.
+    /// The peer's clock has advanced through downtime or a forward jump that is not confirmed yet.
     Ahead {
         certain: i64,
     },
-    /// The clock shows a time that is long over.
+    /// The peer's clock shows a time that the peer knows to be long past.
     Behind {
         certain: i64,
     },
 }
 
-/// This machine has stood still, which has moved a peer's clock `from` one offset `to` another.
+/// A detected pause of this machine. `from` and `to` are the offsets of the reporting peer's clock
+/// from the local monotonic clock, before and after the pause.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pause {
     from: i64,
@@ -102,7 +108,8 @@ impl PeerClock {
         }
     }
 
-    /// The offset that the time has reached, if the clock was right after each stop and leap.
+    /// Returns the peer's lower bound for the time, as an offset from the local monotonic clock.
+    /// The bound assumes that the peer's clock was correct after each downtime and forward jump.
     pub(super) fn earliest(&self) -> i64 {
         match self.trust {
             Trust::Trusted | Trust::Ahead { .. } => self.shown,
@@ -110,7 +117,8 @@ impl PeerClock {
         }
     }
 
-    /// The offset up to which the peer agrees to deletions.
+    /// Returns the time up to which the peer agrees that expired values may be deleted, as an
+    /// offset from the local monotonic clock. Returns `None` if the peer's clock is behind.
     pub(super) fn vote(&self) -> Option<i64> {
         match self.trust {
             Trust::Trusted => Some(self.shown),
@@ -119,7 +127,8 @@ impl PeerClock {
         }
     }
 
-    /// The offset that the time has not passed.
+    /// Returns the peer's upper bound for the time, as an offset from the local monotonic clock.
+    /// Returns `None` if the peer's clock is behind.
     pub(super) fn latest(&self) -> Option<i64> {
         match self.trust {
             Trust::Trusted | Trust::Ahead { .. } => {
@@ -129,16 +138,17 @@ impl PeerClock {
         }
     }
 
-    /// Whether the peer trusts its clock, and that is near the offset `wall`.
+    /// Returns whether the peer trusts its own clock, and that clock is within `CLOCK_OFF_MS` of
+    /// the local wall clock, whose offset is `wall`.
     pub(super) fn confirms(&self, wall: i64) -> bool {
         self.trust == Trust::Trusted && self.shown.abs_diff(wall) <= CLOCK_OFF_MS
     }
 
-    /// Notes the `next` report, and returns whether it replaces this one.
+    /// Returns whether the report `next` should replace this report.
     ///
-    /// A report of 12:00:00 that is delayed until 12:00:02 looks like a clock that was set back by
-    /// two seconds. So a report that is earlier than expected counts only if those of the following
-    /// three seconds are too.
+    /// A report of 12:00:00 that is delayed until 12:00:02 looks like a clock that has moved
+    /// backwards by two seconds. So an unexpectedly early report is accepted only after the reports
+    /// have been early for three seconds. This method records when the first early report arrived.
     pub(super) fn admit(&mut self, next: &PeerClock) -> bool {
         if self.shown <= next.shown.saturating_add_unsigned(PEER_CLOCK_DELAY_MS_MAX) {
             return true;
@@ -147,11 +157,11 @@ impl PeerClock {
         next.arrived_ms.saturating_sub(since_ms) >= PEER_CLOCK_BACKWARD_STEP_MS
     }
 
-    /// The pause of this machine since the peer's `earlier` report, if there was one.
+    /// Detects whether this machine was paused between the peer's `earlier` report and this report.
     ///
-    /// If two reports were sent 600 s apart by the peer's monotonic clock, and have arrived 1 s apart
-    /// by this node's, this machine has stood still for 599 s. The peer's wall clock proves nothing,
-    /// even if the peer trusts it, because it may have been set.
+    /// If two reports were sent 600 s apart by the peer's monotonic clock, and arrived 1 s apart by
+    /// this node's monotonic clock, this machine was paused for 599 s. The peer's wall clock is no
+    /// evidence of a pause, even if the peer trusts it, because it may have been set.
     pub(super) fn pause_since(&self, earlier: &PeerClock) -> Option<Pause> {
         let there_ms = self.sent_ms.saturating_sub(earlier.sent_ms);
         let here_ms = self.arrived_ms.saturating_sub(earlier.arrived_ms);
@@ -166,21 +176,27 @@ impl PeerClock {
         Some(Pause { from, to })
     }
 
-    /// A clock that agreed with the one which has revealed a pause may have moved as far. If one peer
-    /// has gone from 12:00 to 12:10, another that seems to show 12:00 counts as "at most 12:10" until
-    /// it reports again. Otherwise it would outvote the first, together with this node's clock.
+    /// Raises the upper bound of this peer's clock after another peer's report has revealed a pause
+    /// of this machine. Does nothing if this clock was far behind the other peer's clock before the
+    /// pause.
+    ///
+    /// For example, if the other peer has advanced from 12:00 to 12:10, a peer that still appears
+    /// to show 12:00 counts as "at most 12:10" until it reports again. Otherwise its stale time and
+    /// this node's clock would outvote the correct time.
     pub(super) fn allow_for(&mut self, pause: Pause) {
         if !is_behind(self.shown, pause.from) && self.shown < pause.to {
             self.lag_ms = self.lag_ms.max(pause.to.abs_diff(self.shown));
         }
     }
 
-    /// Whether the peer has been silent for as long as a clock stays untrusted.
+    /// Returns whether the peer's last accepted report is at least `CLOCK_UNTRUSTED_MS` (an hour)
+    /// old.
     pub(super) fn is_long_silent(&self, now: ClockReading) -> bool {
         now.monotonic_ms.saturating_sub(self.arrived_ms) >= CLOCK_UNTRUSTED_MS
     }
 
-    /// Returns whether the clock is trusted now.
+    /// Changes the state `Ahead` to `Trusted`, and returns whether the peer's clock is now trusted.
+    /// Only a clock that is behind stays untrusted.
     pub(super) fn trust_unless_behind(&mut self) -> bool {
         if let Trust::Ahead { .. } = self.trust {
             self.trust = Trust::Trusted;

@@ -1,59 +1,75 @@
-//! The limits of fair queueing and of admission.
+//! The limits of fair queueing and of admission control.
 
 use super::{COMMIT_GROUP_BYTES_MAX, COMMITTER_BATCHES_MAX, COMMITTER_BYTES_MAX};
 
-/// The accounts without waiting work whose past use one fork of a fair queue remembers. Beyond it,
-/// the smallest debt is forgiven.
+/// The maximum number of idle tenants whose past usage a fair queue remembers at one node of its
+/// hierarchy. If exceeded, the tenant with the least usage is forgotten.
 pub const IDLE_DEBTORS_MAX: usize = 128;
 
-/// Microseconds that a thread gives to long requests before it looks for new ones. Each look is a
-/// system call.
+/// The CPU time that a thread spends on long-running requests before it polls for new requests, in
+/// microseconds. Each poll is a system call.
 pub const CPU_ROUND_US: u64 = 500;
 
-/// The least that a time slice of a request is expected to take, and the most that it is charged,
-/// in microseconds. During a longer one the system has usually run another thread.
+/// The bounds for the accounting of a request's time slice, in microseconds. The scheduler expects
+/// a slice to take at least the lower bound, and charges at most the upper bound, because a longer
+/// slice usually means that the thread was preempted.
 pub const TIME_SLICE_US: std::ops::RangeInclusive<u64> = 25..=4000;
 
-/// The cost of a write is the bytes of its values, and this much for each item.
+/// The fixed cost per item for admission control and fair queueing. The cost of a write is the size
+/// of its values in bytes, plus this amount for each item.
 pub const ITEM_COST: usize = 1 << 10;
 
-/// The cost of each shard that a batch writes to: the least that a part takes of the committer.
+/// The admission cost added for each shard that a batch writes to. It equals the committer's byte
+/// limit divided by its batch limit, because each shard's part takes one batch slot.
 pub const PART_COST: usize = COMMITTER_BYTES_MAX / COMMITTER_BATCHES_MAX;
 
-/// The cost up to which a user's write needs no admission, and may use the second half of a shard's
-/// or the committer's bytes.
+/// The highest cost (roughly, size in bytes) at which a write with temporary credentials counts as
+/// small. A small write bypasses admission control, and is accepted even if the shard's or the
+/// committer's queue is more than half full.
 pub const SMALL_WRITE_COST_MAX: usize = 32 << 10;
 
-/// The cost of users' batches and transactions that run on a node at once, besides small ones and
-/// one large one: two commits of the committer. Further ones wait.
+/// The maximum total cost (roughly, size in bytes) of the medium-sized batches and transactions
+/// with temporary credentials that run concurrently on a node. This equals two group commits.
+/// Further writes wait. Small writes and one large write run in addition.
 pub const ADMITTED_COST_MAX: usize = 2 * COMMIT_GROUP_BYTES_MAX;
 
-/// The cost from which a write holds a shard's thread for milliseconds. Those of users run one at a
-/// time on a node.
+/// The cost (roughly, size in bytes) from which a write counts as large, because it occupies a
+/// shard's thread for milliseconds. A node runs large writes with temporary credentials one at a
+/// time.
 pub const LARGE_WRITE_COST_MIN: usize = 2 << 20;
 
-/// The pace of users' large writes while the node has other requests: about a tenth of what one
-/// thread can do.
+/// The rate limit for large writes with temporary credentials while the node is serving other
+/// requests, in cost units (roughly, bytes) per millisecond. This is about a tenth of one thread's
+/// throughput.
 pub const LARGE_WRITE_COST_PER_MS: usize = 32 << 10;
 
-/// Milliseconds without another request after which the next large write need not keep that pace.
+/// If a node has received no other request for this many milliseconds, the next large write is
+/// exempt from the rate limit `LARGE_WRITE_COST_PER_MS`.
 pub const LARGE_WRITE_QUIET_MS: u64 = 50;
 
-/// Seconds that a user's write waits for admission. It follows the patience of clients, not the
-/// disk: a slower cluster should refuse more of a backlog. Beyond it: 503, nothing applied.
+/// How long a write with temporary credentials waits for admission, in seconds. On timeout, the
+/// write fails with 503 and is not applied.
+///
+/// The value is based on client timeouts instead of disk speed, so that a slower cluster rejects
+/// more of a backlog.
 pub const ADMISSION_TIMEOUT_S: u64 = 10;
 
-/// The same for a transaction, in milliseconds: while a backup waits for its bucket, and otherwise.
-/// It counts as a running batch already, so the backup would hold back the batches of others.
+/// How long a transaction with temporary credentials waits for admission, in milliseconds: `start`
+/// while a backup is pausing its bucket's batch writes, and `end` otherwise.
+///
+/// A waiting transaction already counts as a running batch. A longer wait would therefore delay the
+/// backup, which meanwhile blocks other clients' batches.
 pub const TRANSACTION_ADMISSION_MS: std::ops::Range<u64> = 100..2000;
 
-/// The cost of a group of transactions that other accounts may have to wait for, unless a single
-/// one costs more.
+/// The maximum cost (roughly, size in bytes) of a transaction group that other tenants may have to
+/// wait for. A single transaction with a higher cost is still processed.
 pub const SHARED_GROUP_COST_MAX: usize = 512 << 10;
 
-/// Partitions with large items that the leader of one shard remembers. Beyond it, the one with the
-/// smallest is forgotten.
+/// The maximum number of partitions for which a shard's leader remembers that a transaction read
+/// large items, in order to estimate the cost of later transactions. If exceeded, the partition
+/// with the smallest read is forgotten.
 pub const LARGE_READS_MAX: usize = 32;
 
-/// Milliseconds for which it remembers them: longer than a transaction waits for admission.
+/// How long a shard's leader remembers that a transaction read large items in a partition, in
+/// milliseconds. This is longer than a transaction waits for admission.
 pub const LARGE_READ_KEPT_MS: u64 = 2000 * ADMISSION_TIMEOUT_S;

@@ -1,8 +1,10 @@
-//! Most limits of the engine, each with its reason and with what a caller sees at the limit.
+//! Most limits of the engine, each with its reason and with what a caller sees when the limit is
+//! reached.
 //!
-//! A time that waits for a peer or a disk follows a measurement, or says why it is a constant. A
-//! constant must hold on a *slow cluster*: round trips of 110 ms, uplinks of 2 Mbit/s, and flushes
-//! of 250 ms. A commit takes up to 0.5 s there, because it waits for the one before it.
+//! A timeout for a peer or a disk either adapts to measurements, or its comment explains why it is
+//! a constant. A constant must work on the reference *slow cluster*, which has round trips of 110
+//! ms, uplinks of 2 Mbit/s, and flushes of 250 ms. A commit takes up to 0.5 s there, because it
+//! waits for the previous commit.
 
 mod anti_entropy;
 mod committer;

@@ -1,92 +1,106 @@
 //! The limits of expiry and clocks.
 
-/// The latest time of expiry, in Unix milliseconds: the end of the year 9999. A later one gets 400.
-/// Most likely the client has sent milliseconds for seconds.
+/// The latest allowed expiry time, in Unix milliseconds: the end of the year 9999. A later time is
+/// rejected with 400, because the client has most likely sent milliseconds instead of seconds.
 pub const EXPIRY_UNIX_MS_MAX: u64 = 253_402_300_799_999;
 
-/// Time from one pass over the due values to the next. Range polls and watches learn of an expiry
-/// this late. A pass that finds any costs a commit.
+/// The interval between passes that delete expired values, in milliseconds. Range polls and watches
+/// may learn of an expiry this much later. A pass that finds expired values costs a commit.
 pub const EXPIRY_PASS_INTERVAL_MS: u64 = 100;
 
-/// The same while no value is about to expire. Only a value with a shorter life is deleted later
-/// for that.
+/// The interval between passes that delete expired values while no value is about to expire, in
+/// milliseconds. The longer interval only delays the deletion of new values with a shorter time to
+/// live.
 pub const EXPIRY_IDLE_INTERVAL_MS: u64 = 1000;
 
-/// Time after a pass that failed. The next one counts all due values again.
+/// The delay after a failed pass of deleting expired values, in milliseconds. The next pass
+/// recounts all expired values.
 pub const EXPIRY_RETRY_MS: u64 = 1000;
 
-/// Items whose expired values one step deletes.
+/// The maximum number of items from which one step of the expiry pass deletes expired values.
 pub const EXPIRY_STEP_ROWS: usize = 512;
 
-/// Items of a step that are deleted in one commit. Clients' writes wait behind at most one.
+/// The maximum number of items from which expired values are deleted in one commit. A client's
+/// write waits behind at most one such commit.
 pub const EXPIRY_COMMIT_ROWS: usize = 96;
 
-/// A step whose values have been due for this long is a single commit. So the deletion catches up
-/// on a disk with slow syncs.
+/// If values expired at least this many milliseconds ago, a whole step of the expiry pass is
+/// written in one commit instead of several. This lets deletion catch up on a disk with slow syncs.
 pub const EXPIRY_LATE_MS: u64 = 30_000;
 
-/// Bytes of expired values after which a step takes no more items. The shards read a value to
-/// delete it.
+/// The bytes of expired values after which a step of the expiry pass takes no more items. The size
+/// matters because a shard must read a value to delete it.
 pub const EXPIRY_STEP_BYTES: u64 = 4 << 20;
 
-/// Bytes of values up to which an item is rewritten whenever one of them expires. A larger item is
-/// rewritten when half of its moments of expiry have passed. Reads hide its values on time all the
-/// same.
+/// The total size of an item's values up to which the item is rewritten each time one of the values
+/// expires, in bytes. A larger item is rewritten only when half of its expiry times have passed. In
+/// both cases, reads hide expired values on time.
 pub const EXPIRY_PROMPT_ITEM_BYTES_MAX: usize = 16 << 10;
 
-/// A prefix of partition keys is a backlog if it has one in this many rows of a full page of due
-/// rows. Other rows overtake it.
+/// A partition key prefix counts as an expiry backlog if it accounts for at least this fraction
+/// (1/n) of a full page of expired rows. Rows outside such a backlog are deleted first.
 pub const EXPIRY_BACKLOG_DIVISOR: usize = 16;
 
-/// Rows of one full page that overtake. The rest wait, so that a backlog cannot hold up the cursor
-/// that passes it.
+/// The maximum number of rows from one full page of expired rows that are deleted out of order,
+/// ahead of an expiry backlog. The remaining rows wait, so that a backlog cannot slow down the
+/// cursor that scans past it.
 pub const EXPIRY_OUT_OF_ORDER_ROWS_MAX: usize = 64;
 
-/// A page of the index with up to this many partitions looks up the due values of each. A longer
-/// one first asks which partitions have any.
+/// If a page of a bucket's index has at most this many partitions, the expired values of each
+/// partition are looked up directly, to subtract them from the counters. A larger page first finds
+/// out which partitions have expired values.
 pub const EXPIRY_INDEX_LOOKUPS_MAX: usize = 64;
 
-/// Expired values that a page of the index subtracts on the thread that serves it, which is about
-/// one time slice. A page with more waits for a thread of its own.
+/// The maximum number of expired values that are subtracted from the counters of one index page on
+/// the thread that serves the request. This is about one time slice. A page with more expired
+/// values waits for a separate thread.
 pub const EXPIRY_INDEX_ROWS_MAX: usize = 1024;
 
-/// After such a page, that thread pauses this many times as long as the page took. So it takes a
-/// quarter of a processor at most.
+/// After a long read (an index page with many expired values), the thread that ran it sleeps this
+/// many times as long as the read took. Such reads therefore use at most a quarter of a CPU core.
 pub const LONG_READ_DELAY_FACTOR: u32 = 3;
 
-/// After each commit, the deletion of expired values pauses this many times as long as that took.
-/// So it takes at most half of a committer's time.
+/// After each commit, the deletion of expired values sleeps this many times as long as the commit
+/// took. It therefore uses at most half of the committer's time.
 pub const EXPIRY_DELAY_FACTOR: u32 = 1;
 
-/// A wall clock that moves by more than this against the monotonic clock has jumped. Time servers
-/// correct a running clock by less.
+/// A change of the wall clock relative to the monotonic clock counts as a jump if it exceeds this
+/// many milliseconds. Time servers adjust a running clock by less.
 pub const CLOCK_JUMP_MS_MIN: u64 = 1000;
 
-/// How long a wall clock is untrusted after a jump or a long stop, unless its peers or an operator
-/// confirm it. Expired values are deleted late meanwhile.
+/// How long a wall clock is untrusted after a jump or a long downtime, in milliseconds, unless the
+/// node's peers or an operator confirm the clock. Meanwhile, the deletion of expired values is
+/// delayed.
 pub const CLOCK_UNTRUSTED_MS: u64 = 60 * 60 * 1000;
 
-/// How far a running node's clock may be set back without any request being refused. It covers
-/// months of drift without a time server. Beyond it the clock counts as behind.
+/// How far a running node's clock may move backwards without causing requests to be rejected, in
+/// milliseconds. This covers months of drift without a time server. After a larger step, the clock
+/// counts as behind, and the node no longer trusts it to tell the time.
 pub const CLOCK_CORRECTION_MS_MAX: u64 = 10 * 60_000;
 
-/// How far `issued` in a policy and `now` in a revocation may be ahead of the node's clock.
-/// Credentials from the future would escape revocations, and a revocation from the future would
-/// lock its user out. Beyond it: 400.
+/// How far `issued` in a credentials policy and `now` in a revocation may be ahead of the node's
+/// clock, in milliseconds. A later time is rejected with 400.
+///
+/// Credentials dated in the future would escape revocations, and a revocation dated in the future
+/// would lock its user out.
 pub const ISSUED_AHEAD_MS_MAX: u64 = 15 * 60_000;
 
-/// How often a node saves the time that it trusts. It saves a jump within a second.
+/// The interval at which a node persists its trusted time, in milliseconds. After a clock jump, the
+/// time is persisted within a second.
 pub const CLOCK_SAVE_INTERVAL_MS: u64 = 240_000;
 
-/// A node trusts its clock at a start if it is at most this far ahead of the saved time, as after a
-/// reboot. Otherwise the saved time counts for deletions for [`CLOCK_UNTRUSTED_MS`], unless its
-/// peers or an operator confirm the clock.
+/// At startup, a node trusts its clock if the clock is at most this many milliseconds ahead of the
+/// saved time, as after a reboot.
+///
+/// Otherwise, expired values are deleted according to the saved time for [`CLOCK_UNTRUSTED_MS`],
+/// unless the node's peers or an operator confirm the clock.
 pub const CLOCK_START_GAP_MS_MAX: u64 = 5 * 60_000;
 
-/// A peer's clock that seems to have fallen back by more than this is taken for a delayed message
-/// at first.
+/// If a peer's clock report is earlier than expected by more than this many milliseconds, the
+/// report is at first ignored as a delayed message.
 pub const PEER_CLOCK_DELAY_MS_MAX: u64 = 100;
 
-/// How long a peer's clock must seem to have fallen back before that is believed. A queue of
-/// delayed messages drains sooner.
+/// How long a peer's clock reports must keep showing an unexpectedly early time before the node
+/// accepts that the clock has moved backwards, in milliseconds. A queue of delayed messages drains
+/// in less time.
 pub const PEER_CLOCK_BACKWARD_STEP_MS: u64 = 3000;

@@ -1,9 +1,9 @@
-//! Divides the time of a thread among accounts.
+//! Divides a thread's CPU time fairly among tenants.
 //!
-//! Work that can be long is [`time_sliced`]. Each poll of it is a *time slice*, whose length is
-//! measured. When the slices of a round have had [`CPU_ROUND_US`], further ones wait in a
-//! [`FairQueue`]. The thread then looks at its sockets and serves the short requests, which never
-//! queue, before it begins the next round.
+//! Work that can take long is wrapped in [`time_sliced`]. Each poll of that future is a *time
+//! slice*, whose duration is measured. Once the slices of a scheduling round have used
+//! [`CPU_ROUND_US`], further slices wait in a [`FairQueue`]. Before the next round, the thread
+//! polls its sockets and serves short requests, which are never queued.
 
 use super::{FairQueue, Tenant};
 use crate::clock::monotonic_now;
@@ -17,11 +17,12 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 thread_local! {
-    /// `None` on a thread without [`run_scheduler`], and during a slice.
+    /// This thread's scheduler. `None` on a thread without [`run_scheduler`], and while a time
+    /// slice is running.
     static SCHEDULER: RefCell<Option<Box<Scheduler>>> = const { RefCell::new(None) };
 }
 
-/// The future of [`time_sliced`].
+/// The future returned by [`time_sliced`].
 #[must_use]
 pub struct TimeSliced<F> {
     work: F,
@@ -32,20 +33,22 @@ pub struct TimeSliced<F> {
 
 #[derive(Default)]
 struct Scheduler {
-    /// Each with the time of its last slice.
+    /// The tasks waiting for a time slice, each with the duration of its last slice in
+    /// microseconds.
     waiting: FairQueue<(u64, oneshot::Sender<()>)>,
-    /// The slices of this round, and their time.
+    /// The number of time slices run in the current round. `spent_us` is their total duration.
     slices: u64,
     spent_us: u64,
-    /// The task of [`run_scheduler`], while nothing waits.
+    /// The waker of the [`run_scheduler`] task, set while that task sleeps because no slice is
+    /// waiting.
     sleeping: Option<Waker>,
 }
 
-/// Puts this into [`SCHEDULER`] when it is dropped, also by a panic.
+/// A guard that stores its content in [`SCHEDULER`] when it is dropped, even during a panic.
 struct Restore(Option<Box<Scheduler>>);
 
-/// Runs `work` on the current account's share of this thread. Long work must yield now and then,
-/// which ends a slice.
+/// Wraps `work` so that it runs within the current tenant's fair share of this thread. Each poll is
+/// one time slice, so long work must yield regularly.
 pub fn time_sliced<F: Future + Unpin>(work: F) -> TimeSliced<F> {
     TimeSliced {
         work,
@@ -55,8 +58,10 @@ pub fn time_sliced<F: Future + Unpin>(work: F) -> TimeSliced<F> {
     }
 }
 
-/// Runs the rounds of this thread until it is dropped. Spawn it on a single-threaded runtime, in
-/// the same way as the tasks that serve requests. Without it, no slice waits.
+/// Runs this thread's fair scheduler for `time_sliced` futures, until it is dropped.
+///
+/// Spawn this on a single-threaded runtime, in the same way as the tasks that serve requests. On a
+/// thread without a scheduler, time slices run immediately.
 pub async fn run_scheduler() {
     let _restore = Restore(SCHEDULER.replace(Some(Box::default())));
     loop {
@@ -73,7 +78,8 @@ pub async fn run_scheduler() {
 }
 
 impl<F> TimeSliced<F> {
-    /// The time of its slices so far. Zero on a thread without [`run_scheduler`].
+    /// Returns the time charged for polling this future so far. Always zero on a thread without
+    /// [`run_scheduler`].
     pub fn spent(&self) -> Duration {
         Duration::from_micros(self.spent_us)
     }
@@ -95,12 +101,14 @@ impl<F: Future + Unpin> Future for TimeSliced<F> {
                 with_scheduler(|it| it.queue_if_busy(current_tenant(), *last_slice_us)).flatten();
         }
         if let Some(wakeup) = wakeup {
-            // It fails if the thread's scheduler has ended.
+            // Receiving fails if the thread's scheduler has ended, and the slice then runs
+            // immediately.
             let _ = ready!(Pin::new(wakeup).poll(context));
         }
         let has_waited = wakeup.take().is_some();
 
-        // Work within this slice finds no scheduler, so it does not queue again.
+        // Take the scheduler out, so that nested `time_sliced` work within this slice does not
+        // queue again.
         let mut scheduler = Restore(SCHEDULER.take());
         let Some(scheduler) = &mut scheduler.0 else {
             return Pin::new(work).poll(context);
@@ -136,7 +144,8 @@ impl Scheduler {
         Some(wakeup)
     }
 
-    /// The time of this round so far, once a slice waits.
+    /// Returns `Pending` until a time slice is waiting, and then the microseconds used in the
+    /// current round.
     fn poll_waiting(&mut self, context: &Context<'_>) -> Poll<u64> {
         if self.waiting.is_empty() {
             self.sleeping = Some(context.waker().clone());
@@ -145,9 +154,10 @@ impl Scheduler {
         Poll::Ready(self.spent_us)
     }
 
-    /// Wakes as many slices as are likely to fill a round. Other work has had `others_us` since the
-    /// last one. A round gets at least half as much, so that a flood of short requests cannot
-    /// starve the long ones.
+    /// Starts a scheduling round, by waking as many waiting time slices as are expected to fill it.
+    ///
+    /// `others_us` is the time that other work has used since the last round. The round is at least
+    /// half that long, so that a flood of short requests cannot starve long requests.
     fn begin_round(&mut self, others_us: u64) {
         let usual_us = (self.spent_us / self.slices.max(1)).max(*TIME_SLICE_US.start());
         self.slices = 0;
@@ -156,7 +166,8 @@ impl Scheduler {
         while left_us > 0
             && let Some((_, (last_slice_us, begin))) = self.waiting.pop()
         {
-            // Nothing waits for the slice to run: a response whose client stalls is not polled.
+            // Do not wait for the slice to run, because a response whose client has stalled is not
+            // polled.
             if begin.send(()).is_ok() {
                 left_us = left_us.saturating_sub(last_slice_us.max(usual_us));
             }
@@ -166,7 +177,7 @@ impl Scheduler {
 
 impl Drop for Restore {
     fn drop(&mut self) {
-        // The variable is gone already if the thread is ending.
+        // The thread-local variable is already destroyed if the thread is exiting.
         let _ = SCHEDULER.try_with(|scheduler| scheduler.replace(self.0.take()));
     }
 }

@@ -1,28 +1,30 @@
-//! Divides something that is held, such as memory or connections, among accounts.
+//! Divides a limited resource, such as memory or connections, among tenants.
 //!
-//! A key may hold a multiple of what remains free, and a user as much as remains of its key's
-//! share. This is the dynamic threshold of switches (Choudhury, Hahne: "Dynamic Queue Length
-//! Thresholds for Shared-Memory Packet Switches", 1998). Enough accounts exhaust any threshold, so
-//! the ledger also names the holders that have to make room.
+//! An access key may use a multiple of the amount that remains free, and each of its users may use
+//! as much as remains of the key's share. This is the dynamic threshold scheme of network switches
+//! (Choudhury, Hahne: "Dynamic Queue Length Thresholds for Shared-Memory Packet Switches", 1998).
+//! Enough tenants can exhaust any threshold, so the ledger also identifies the tenants that must
+//! release resources.
 
 use super::Tenant;
 use crate::limits::KEY_RESERVE_DIVISOR;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// What each account holds. Accounts that hold nothing take no memory.
+/// Tracks how much of a limited resource each tenant is using, and computes each tenant's fair
+/// share. Tenants with no usage take no memory.
 #[derive(Debug)]
 pub struct Ledger {
     size: u64,
     per_free: u64,
-    /// Each key together with its users.
+    /// The usage of each access key, including the usage of its users.
     keys: Ranking,
-    /// By key.
+    /// The usage of each user, grouped by access key.
     users: BTreeMap<Tenant, Ranking>,
 }
 
-/// Accounts by what they hold. Among equals, the one that has been unchanged for longest comes
-/// first.
+/// Tenants ordered by usage, largest first. Among tenants with equal usage, the tenant whose usage
+/// has been unchanged longest comes first.
 #[derive(Debug, Default)]
 struct Ranking {
     total: u64,
@@ -31,20 +33,24 @@ struct Ranking {
     order: BTreeMap<(Reverse<u64>, u64), Tenant>,
 }
 
-/// An account that holds more than one that asks for room. The amounts are those of the level at
-/// which the two part: two keys, a key's own credentials and all its users, or two users.
+/// A tenant that must release resources because it uses more than a tenant that requests them.
+///
+/// The usage is compared at the level of the hierarchy at which the two tenants differ: between two
+/// access keys, between a key's own credentials and all its users together, or between two users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LargerHolder {
-    /// The account that has to make room.
+    /// The tenant that must release resources.
     pub tenant: Tenant,
-    /// What its side holds.
+    /// The usage on the side of `tenant`, at the level at which the two tenants are compared.
     pub held: u64,
-    /// What the side of the asking account holds.
+    /// The usage on the side of the requesting tenant, at the level at which the two tenants are
+    /// compared.
     pub asker_held: u64,
 }
 
 impl Ledger {
-    /// A ledger of `size` units, in which a key may hold `per_free` units for each free one.
+    /// Creates a ledger for a resource of `size` units. An access key may use `per_free` units for
+    /// each unit that remains free.
     pub fn new(size: u64, per_free: u64) -> Ledger {
         Ledger {
             size,
@@ -54,17 +60,18 @@ impl Ledger {
         }
     }
 
-    /// Changes the size, also to less than is held.
+    /// Changes the total size of the resource. The new size may be less than the current usage.
     pub fn resize(&mut self, size: u64) {
         self.size = size;
     }
 
-    /// What all accounts hold.
+    /// Returns the total usage of all tenants.
     pub fn total(&self) -> u64 {
         self.keys.total
     }
 
-    /// What a user holds, or a key's own credentials.
+    /// Returns the usage of `tenant`. For an access key, this excludes the usage of the key's
+    /// users.
     pub fn held(&self, tenant: Tenant) -> u64 {
         if tenant.is_user() {
             self.users
@@ -75,7 +82,8 @@ impl Ledger {
         }
     }
 
-    /// An amount that fits when nothing is held, and nearly the largest.
+    /// Returns approximately the largest amount that `tenant` can get when the resource is
+    /// otherwise unused. The returned amount always fits in that case.
     pub fn lone_share(&self, tenant: Tenant) -> u64 {
         let share = self.size / (self.per_free + 1) * self.per_free;
         if tenant.is_user() {
@@ -85,7 +93,7 @@ impl Ledger {
         }
     }
 
-    /// Whether `amount` more is within the share of `tenant`.
+    /// Returns whether `tenant` would stay within its fair share after using `amount` more.
     pub fn fits(&self, tenant: Tenant, amount: u64) -> bool {
         let Some(free) = self.size.checked_sub(self.total().saturating_add(amount)) else {
             return false;
@@ -100,12 +108,12 @@ impl Ledger {
         left.is_some_and(|left| self.held(tenant) <= left)
     }
 
-    /// Adds to what `tenant` holds, whether it fits or not.
+    /// Adds `amount` to the usage of `tenant`, without checking that it fits.
     pub fn charge(&mut self, tenant: Tenant, amount: u64) {
         self.change(tenant, |held| held + amount);
     }
 
-    /// Takes back an amount that was charged.
+    /// Subtracts a previously charged `amount` from the usage of `tenant`.
     pub fn release(&mut self, tenant: Tenant, amount: u64) {
         debug_assert!(
             amount <= self.held(tenant),
@@ -114,8 +122,9 @@ impl Ledger {
         self.change(tenant, |held| held - amount);
     }
 
-    /// The accounts that have to make room for `asker`, the largest first: those of larger keys,
-    /// then those of its own.
+    /// Returns the tenants that use more than `asker` and must release resources for it, largest
+    /// first. Tenants of access keys with a higher total usage come before the other tenants of the
+    /// asker's own key.
     pub fn larger_holders(&self, asker: Tenant) -> impl Iterator<Item = LargerHolder> {
         let key = asker.key();
         let asker_held = self.keys.held(key);
@@ -132,7 +141,8 @@ impl Ledger {
             })
         });
 
-        // Within a key, a user is compared with a user, and the key with all its users together.
+        // Within an access key, two users are compared directly, and the key's own credentials are
+        // compared with all its users together.
         let own = self.held(key);
         let users = self.held_by_users(key);
         let alone = self.held(asker);
@@ -152,8 +162,8 @@ impl Ledger {
         of_others.chain(of_same.take_while(|holder| holder.held > holder.asker_held))
     }
 
-    /// The accounts of a key, the largest first. Its own credentials come last unless they outweigh
-    /// all its users.
+    /// Returns the tenants of the access key `key` with their usage, largest user first. The key's
+    /// own credentials come first if they use more than all its users together, and last otherwise.
     fn members(&self, key: Tenant) -> impl Iterator<Item = (Tenant, u64)> {
         let own = self.held(key);
         let is_first = own > self.held_by_users(key);

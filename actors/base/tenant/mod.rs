@@ -1,4 +1,5 @@
-//! Who causes a piece of work: an access key, or one user of that key.
+//! Tenants, and the fair division of resources among them. A tenant is an access key, or one *user*
+//! of that key (its temporary credentials for one subject or prefix).
 
 pub mod cpu;
 mod ledger;
@@ -10,10 +11,11 @@ pub use queue::{FairPermit, FairQueue, FairSemaphore};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// An access key's own credentials, or all of its temporary credentials for one subject or prefix.
-/// It is the same on every node.
+/// The identity to which resource usage is charged: either an access key's own credentials, or one
+/// *user* of the key, meaning all its temporary credentials for one subject or prefix.
 ///
-/// It divides what a node has among its callers, and never decides a permission.
+/// A tenant has the same value on every node. It is used only to divide resources fairly, and never
+/// for authorization.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Tenant {
     key: [u8; 12],
@@ -21,20 +23,21 @@ pub struct Tenant {
 }
 
 impl Tenant {
-    /// The account of the access key with this fingerprint.
+    /// Returns the tenant for the own credentials of the access key whose fingerprint is `key`.
     pub const fn of_key(key: [u8; 12]) -> Tenant {
         Tenant { key, user: None }
     }
 
-    /// The account of the same key's temporary credentials for `prefix` in the bucket with this id,
-    /// if they have no subject. The prefix is empty for all partitions.
+    /// Returns the tenant for this access key's temporary credentials that have no subject and are
+    /// limited to `prefix` in the bucket with the id `bucket`. An empty prefix covers all
+    /// partitions.
     #[must_use]
     pub fn user(self, bucket: impl AsRef<[u8]>, prefix: &str) -> Tenant {
         self.named(bucket.as_ref(), 0, prefix)
     }
 
-    /// The account of the same key's temporary credentials with this `subject` in the bucket with
-    /// this id. It differs from that of a prefix of the same spelling.
+    /// Returns the tenant for this access key's temporary credentials with `subject` in the bucket
+    /// with the id `bucket`. The result differs from the tenant for a prefix with the same text.
     #[must_use]
     pub fn subject(self, bucket: impl AsRef<[u8]>, subject: &str) -> Tenant {
         self.named(bucket.as_ref(), 1, subject)
@@ -52,13 +55,14 @@ impl Tenant {
         }
     }
 
-    /// The account of the key's own credentials.
+    /// Returns the tenant for the own credentials of this tenant's access key.
     #[must_use]
     pub const fn key(self) -> Tenant {
         Tenant::of_key(self.key)
     }
 
-    /// Whether it belongs to temporary credentials.
+    /// Returns whether this tenant represents temporary credentials (a user) instead of an access
+    /// key's own credentials.
     pub const fn is_user(self) -> bool {
         self.user.is_some()
     }

@@ -1,17 +1,16 @@
-//! The order in which accounts get what they wait for: the one that has used the least goes first.
+//! A fair queue, which serves the tenant with the least usage first.
 //!
-//! This is hierarchical start-time fair queueing (Goyal, Vin, Cheng, 1996). The branches of each
-//! fork get equal shares:
+//! This is hierarchical start-time fair queueing (Goyal, Vin, Cheng, 1996). The tenants form a
+//! tree, and the branches of each *fork* (inner node) get equal shares:
 //!
 //! ```text
-//! ─┬─ work without an account
+//! ─┬─ work without a tenant
 //!  ├─ key A ─┬─ its own credentials
 //!  │         └─ its users ─┬─ ann
 //!  └─ key B                └─ eve
 //! ```
 //!
-//! The order depends only on work that is done already, so a cost may be charged after it has been
-//! measured.
+//! The order depends only on completed work, so a cost can be charged after it has been measured.
 
 use super::Tenant;
 use crate::limits::IDLE_DEBTORS_MAX;
@@ -20,30 +19,33 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
-/// A queue that is first in, first out for each account, and fair between accounts. Its owner
-/// bounds its length.
+/// A queue that is first in, first out for each tenant, and fair between tenants. The queue is
+/// unbounded, so the caller must limit its length.
 #[derive(Debug)]
 pub struct FairQueue<T>(Branch<T>);
 
-/// Tells the branches of one fork apart.
+/// Identifies a branch among the children of one node of the fair queue's tree.
 type Label = Option<Tenant>;
 
-/// A leaf has items, and a fork has branches.
+/// A node of the fair queue's tree. A leaf contains one tenant's items, and an inner node (a fork)
+/// contains child branches.
 #[derive(Debug)]
 struct Branch<T> {
-    /// The virtual time at which its parent serves it next, and a serial number that orders equal
-    /// times.
+    /// The virtual time at which the parent serves this branch next, and a sequence number that
+    /// breaks ties.
     start_tag: (u64, u64),
     was_charged: bool,
-    /// The items in it and below it.
+    /// The number of items in this branch, including all its descendants.
     len: usize,
     items: VecDeque<(Option<Tenant>, T)>,
     branches: BTreeMap<Label, Box<Branch<T>>>,
-    /// The branches with items, by their start tags.
+    /// The child branches that have items, ordered by start tag.
     ready: BTreeSet<((u64, u64), Label)>,
-    /// The others. They are forgotten when the virtual time has passed them.
+    /// The child branches without items. Such a branch is removed once the virtual time has passed
+    /// its start tag.
     idle: BTreeSet<((u64, u64), Label)>,
-    /// The virtual time, at which a branch without debt begins. So idle time earns no credit.
+    /// The current virtual time. A child branch that becomes active starts no earlier than this, so
+    /// idle time earns no credit.
     now: u64,
     sequence_number: u64,
 }
@@ -59,31 +61,31 @@ impl<T> FairQueue<T> {
         self.0.len
     }
 
-    /// Whether nothing waits.
+    /// Returns whether the queue contains no items.
     pub fn is_empty(&self) -> bool {
         self.0.len == 0
     }
 
-    /// The number of items of one account.
+    /// Returns the number of queued items of `tenant`.
     pub fn len_of(&self, tenant: Option<Tenant>) -> usize {
         let leaf =
             path(tenant).try_fold(&self.0, |fork, label| Some(&**fork.branches.get(&label)?));
         leaf.map_or(0, |leaf| leaf.len)
     }
 
-    /// Adds an item behind the others of its account.
+    /// Appends `item` to the queue of `tenant`.
     pub fn push(&mut self, tenant: Option<Tenant>, item: T) {
         self.0
             .edit(path(tenant), 0, |items| items.push_back((tenant, item)));
     }
 
-    /// Puts an item back, before the others of its account.
+    /// Inserts `item` at the front of the queue of `tenant`, for example to put back a popped item.
     pub fn push_front(&mut self, tenant: Option<Tenant>, item: T) {
         self.0
             .edit(path(tenant), 0, |items| items.push_front((tenant, item)));
     }
 
-    /// What [`FairQueue::pop`] would return.
+    /// Returns the item that [`FairQueue::pop`] would return next, without removing it.
     pub fn peek(&self) -> Option<(Option<Tenant>, &T)> {
         let mut branch = &self.0;
         while let Some((_, label)) = branch.ready.first() {
@@ -92,20 +94,21 @@ impl<T> FairQueue<T> {
         branch.items.front().map(|(tenant, item)| (*tenant, item))
     }
 
-    /// Takes the next item of the branch with the lowest start tag. Accounts that were charged the
-    /// same alternate.
+    /// Removes and returns the oldest item of the tenant that is next in fair order, which is the
+    /// branch with the lowest virtual start time. Tenants with equal charges take turns.
     pub fn pop(&mut self) -> Option<(Option<Tenant>, T)> {
         self.0.pop()
     }
 
-    /// Delays the account's next item until the others have used as much. `cost` is that of an item
-    /// that was popped, in any unit that the queue's owner uses throughout.
+    /// Charges `tenant` for a popped item, which delays the tenant's next item until the other
+    /// tenants have used as much. `cost` can be in any unit, as long as the caller uses the same
+    /// unit throughout.
     pub fn charge(&mut self, tenant: Option<Tenant>, cost: u64) {
         self.0.edit(path(tenant), cost, |_| {});
     }
 
-    /// Makes room in a full queue: takes the newest item of the account with the most, in the key
-    /// with the most.
+    /// Evicts an item from a full queue: removes and returns the newest item of the tenant with the
+    /// most items, within the access key with the most items.
     pub fn pop_heaviest(&mut self) -> Option<(Option<Tenant>, T)> {
         let mut branch = &self.0;
         while let Some(longest) = branch
@@ -119,10 +122,11 @@ impl<T> FairQueue<T> {
         self.0.edit(path(tenant), 0, VecDeque::pop_back)
     }
 
-    /// Takes the items for which `is_taken` holds. The other items keep their places.
+    /// Removes and returns the items for which `is_taken` returns true. The remaining items keep
+    /// their order.
     pub fn extract(&mut self, is_taken: impl Fn(&T) -> bool) -> Vec<T> {
         let mut taken = Vec::new();
-        // Mostly there is none, and then no branch needs to be rebuilt.
+        // Usually no item matches, and then no branch needs to be rebuilt.
         if self.0.any(&is_taken) {
             self.0.extract(&is_taken, &mut taken);
         }
@@ -152,7 +156,8 @@ impl<T> Branch<T> {
         }
     }
 
-    /// Changes the items of the leaf at `path`, and charges `cost` to each branch on the way.
+    /// Applies `change` to the items of the leaf at `path`, and charges `cost` to each branch along
+    /// the path.
     fn edit<R>(
         &mut self,
         mut path: impl Iterator<Item = Label>,
@@ -172,8 +177,8 @@ impl<T> Branch<T> {
             (is_first_charge, branch.edit(path, cost, change))
         });
 
-        // Otherwise a stream of new accounts would stop the virtual time, and starve every account
-        // with a debt.
+        // Advance the virtual time on a branch's first charge. Otherwise a stream of new tenants
+        // would stop the virtual time, and starve every tenant that has already been charged.
         if is_first_charge {
             self.now = self
                 .now
@@ -214,14 +219,16 @@ impl<T> Branch<T> {
         }
     }
 
-    /// Changes one branch, and keeps the length and the two orders of this fork true.
+    /// Applies `change` to the child branch `label`, creating the child if needed. Then updates
+    /// this branch's `len`, `ready` and `idle`, and removes idle children that are no longer
+    /// needed.
     fn update<R>(&mut self, label: Label, change: impl FnOnce(&mut Branch<T>) -> R) -> R {
         let branch = self
             .branches
             .entry(label)
             .or_insert_with(|| Box::new(Branch::new()));
 
-        // A branch that was idle has saved up no credit: it starts now at the earliest.
+        // An idle branch earns no credit, so it starts at the current virtual time at the earliest.
         if !self.ready.remove(&(branch.start_tag, label)) {
             self.idle.remove(&(branch.start_tag, label));
             self.sequence_number += 1;
@@ -239,7 +246,8 @@ impl<T> Branch<T> {
             self.idle.insert((branch.start_tag, label));
         }
 
-        // An idle branch is kept only for its debt, and only a bounded number of them.
+        // An idle branch is kept only to remember its past usage, and the number of idle branches
+        // is bounded.
         while let Some(&((start, _), oldest)) = self.idle.first()
             && ((start <= self.now && oldest != label) || self.idle.len() > IDLE_DEBTORS_MAX)
         {
@@ -261,11 +269,11 @@ impl<T> Branch<T> {
     }
 }
 
-/// Bounds the work that runs at once. Clones share the capacity.
+/// A semaphore that serves waiting tenants in fair order. Clones share the same capacity.
 #[derive(Clone)]
 pub struct FairSemaphore(Arc<Mutex<State>>);
 
-/// A part of a semaphore's capacity, until it is dropped.
+/// A reserved part of a fair semaphore's capacity, which is released when the permit is dropped.
 #[must_use]
 pub struct FairPermit {
     semaphore: FairSemaphore,
@@ -285,7 +293,7 @@ struct Waiter {
 }
 
 impl FairSemaphore {
-    /// A semaphore with all of `capacity` free.
+    /// Creates a semaphore with `capacity` units available.
     pub fn new(capacity: usize) -> FairSemaphore {
         FairSemaphore(Arc::new(Mutex::new(State {
             capacity,
@@ -294,8 +302,9 @@ impl FairSemaphore {
         })))
     }
 
-    /// Waits for `size` of the capacity, or for all of it if that is less. An account that has to
-    /// wait is charged `cost`.
+    /// Waits until `size` units are available, and reserves them. A request for more than the
+    /// capacity is granted when nothing else is reserved. If the caller has to wait, `tenant` is
+    /// charged `cost` in the fair queue.
     pub async fn acquire(&self, tenant: Option<Tenant>, size: usize, cost: u64) -> FairPermit {
         let answered = {
             let mut state = self.state();
@@ -310,7 +319,7 @@ impl FairSemaphore {
             state.waiters.push(tenant, Waiter { size, cost, answer });
             answered
         };
-        // The newcomer may be first in the queue, and fit.
+        // The new waiter may be first in fair order, and may fit immediately.
         self.release(0);
         answered
             .await
@@ -341,7 +350,8 @@ impl FairSemaphore {
         // Dropping a permit takes the lock again.
         drop(state);
         for Waiter { size, answer, .. } in admitted {
-            // If the waiter has gone meanwhile, the permit is dropped and goes to the next one.
+            // If the waiter was cancelled meanwhile, the permit is dropped, and its capacity goes
+            // to the next waiter.
             let _ = answer.send(FairPermit {
                 semaphore: self.clone(),
                 size,

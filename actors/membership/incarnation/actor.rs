@@ -1,4 +1,5 @@
-//! The shell of `IncarnationCore`: the file, the timer, and messages to peers.
+//! The actor that runs `IncarnationCore` and performs its I/O: saving the incarnation file, running
+//! the timer, and sending messages to peers.
 
 use super::core::{Effect, Event, IncarnationCore};
 use super::message::Message;
@@ -26,18 +27,19 @@ const FILE: &str = "incarnation";
 
 const TICK: Duration = Duration::from_secs(1);
 
-/// Encodes a message for the membership subsystem, which carries it.
+/// A function that encodes a data loss detection message as a membership message, for sending to a
+/// peer.
 pub type EncodeMessage = fn(super::Message) -> Bytes;
 
-/// Returns this node's store with its newest durable commit.
+/// A function that returns the id of this node's store and the number of its newest durable commit.
 pub type CommitPositions = Arc<dyn Fn() -> Environment + Send + Sync>;
 
-/// What the incarnation actor depends on.
+/// The dependencies of the incarnation actor, which detects data loss.
 pub struct IncarnationParts {
     pub peers: Peers,
     /// The message encoder.
     pub wrap: EncodeMessage,
-    /// This node's store.
+    /// Provides the id of this node's store and the number of its newest durable commit.
     pub store: CommitPositions,
     pub shards: Arc<dyn LocalShards>,
 }
@@ -48,13 +50,16 @@ pub enum IncarnationError {
     /// An IO operation failed.
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
-    /// The contents are invalid.
+    /// The file's contents are invalid.
     #[error("{}: {source}", path.display())]
     Record { path: PathBuf, source: RecordError },
 }
 
-/// A core whose file durably records that the node is verifying its data. Must be created before
-/// any commit.
+/// An incarnation actor (the data loss detector) whose state has been loaded and saved, but which
+/// has not started yet.
+///
+/// Create this before anything is committed to the store, because the saved state records the
+/// commit position that peers will verify.
 #[derive(Debug)]
 pub struct OpenedIncarnation {
     core: IncarnationCore,
@@ -64,11 +69,14 @@ pub struct OpenedIncarnation {
 }
 
 impl OpenedIncarnation {
-    /// Reads the file in `home` and records that the node is verifying. `boot` numbers this start;
-    /// `fresh_id` is random.
+    /// Loads the incarnation file from the directory `home`, and durably records this start. The
+    /// node then begins to verify its data, unless it is still recovering from an earlier loss.
+    ///
+    /// `boot` is the boot number of this start, and `fresh_id` is a random value for new
+    /// incarnation ids.
     ///
     /// # Errors
-    /// [`IncarnationError`]; the node must not start then.
+    /// [`IncarnationError`]. The node must not start in that case.
     pub fn open(
         home: &Path,
         store: Environment,
@@ -93,7 +101,8 @@ impl OpenedIncarnation {
         Ok(OpenedIncarnation::new(core, Some(file)))
     }
 
-    /// The first run of a node whose store is in memory. Its record is in memory, too.
+    /// Creates the incarnation state for the first start of a node with an in-memory store. Nothing
+    /// is written to a file.
     pub fn in_memory(store: Environment, boot: u64, fresh_id: u64) -> OpenedIncarnation {
         OpenedIncarnation::new(IncarnationCore::new(None, store, boot, fresh_id), None)
     }
@@ -114,12 +123,13 @@ impl OpenedIncarnation {
         }
     }
 
-    /// The handle of the actor. What is sent to it waits for [`OpenedIncarnation::start`].
+    /// Returns a handle to the actor. Events sent through the handle are queued until
+    /// [`OpenedIncarnation::start`] is called.
     pub fn handle(&self) -> IncarnationHandle {
         self.handle.clone()
     }
 
-    /// Starts the actor on the current arbiter.
+    /// Starts the incarnation actor on the current Actix arbiter.
     pub fn start(self, parts: IncarnationParts) {
         let OpenedIncarnation {
             core,
@@ -148,10 +158,10 @@ impl OpenedIncarnation {
     }
 }
 
-/// Runs an [`IncarnationCore`].
+/// The actor that runs an [`IncarnationCore`] and performs its effects.
 struct IncarnationActor {
     core: IncarnationCore,
-    /// `None` if the store is in memory.
+    /// The incarnation file, or `None` if the store is in memory.
     file: Option<WholeFile>,
     parts: IncarnationParts,
     status: Arc<ArcSwap<IncarnationStatus>>,
@@ -180,7 +190,8 @@ impl IncarnationActor {
         self.run(Event::Tick, context);
     }
 
-    /// Finds link changes that were dropped because the inbox was full.
+    /// Compares the transport's links with the core's view, and reports any differences to the
+    /// core. This recovers link events that were dropped because the inbox was full.
     fn check_links(&mut self, context: &mut Context<Self>) {
         for (peer, link) in self.parts.peers.links().iter() {
             if link.is_up != self.core.is_linked(*peer) {
@@ -233,7 +244,7 @@ impl IncarnationActor {
         }
     }
 
-    /// Handles `event` once `work` has finished.
+    /// Spawns `work`, and passes `event` to the core when `work` has finished.
     fn report_when(
         &self,
         work: BoxFuture<'static, ()>,
@@ -246,7 +257,8 @@ impl IncarnationActor {
         )
     }
 
-    /// The end of an earlier recovery must not count for a later loss.
+    /// Stops waiting for the current recovery, so that its completion is not mistaken for the
+    /// recovery from a later data loss.
     fn cancel_recovery(&mut self, context: &mut Context<Self>) {
         if let Some(recovery) = self.recovery.take() {
             context.cancel_future(recovery);
@@ -292,24 +304,27 @@ fn log_change(before: DataState, now: DataState) {
                 "this node has recovered its lost data from its peers: it votes in reads again"
             );
         }
-        // Every start passes through these.
+        // These states occur at every start, so they are logged only at debug level.
         (_, DataState::Verifying | DataState::Intact) => log::debug!("this node's data: {now}"),
     }
 }
 
-/// A snapshot of what the incarnation actor knows.
+/// A snapshot of the state of data loss detection on this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct IncarnationStatus {
     /// Whether the node's data is intact.
     pub data: DataState,
-    /// The id of the incarnation. Anything bound to it becomes invalid when the node loses data.
+    /// The id of the node's current incarnation. The id changes when the node loses data, which
+    /// invalidates anything tied to the old id.
     pub incarnation: u64,
-    /// The peers that replied since this start, and so have voided the acknowledgements of earlier
-    /// incarnations. A comparison counts towards recovery only if it began after that.
+    /// The peers that have replied since this node started, and have therefore invalidated the
+    /// write acknowledgements of its earlier incarnations. A repair with a peer counts towards
+    /// recovery only if it began after that peer's reply.
     pub answered: BTreeSet<NodeId>,
 }
 
-/// A handle to the incarnation actor. Cheap to clone.
+/// A handle to the incarnation actor, which detects whether this node has lost data. Cheap to
+/// clone.
 #[derive(Clone, Debug)]
 pub struct IncarnationHandle {
     pub(super) status: Arc<ArcSwap<IncarnationStatus>>,
@@ -326,18 +341,23 @@ impl IncarnationHandle {
         self.status_changed.subscribe()
     }
 
-    /// Whether this node counts towards the quorum of a read.
+    /// Returns whether this node counts towards read quorums, which requires its data to be
+    /// verified as intact.
     pub fn may_vote(&self) -> bool {
         self.status.load().data.may_vote()
     }
 
-    /// The live layout versions changed: see `Event::Replicas`.
+    /// Tells the actor which peers replicate this node's shards. Call this when the live layout
+    /// versions change.
+    ///
+    /// `replicas` contains each distinct set of other replicas: see `Event::Replicas`.
     pub async fn set_replicas(&self, replicas: BTreeSet<BTreeSet<NodeId>>) {
         // An error only means that the node is stopping.
         let _ = self.events.send(Event::Replicas(replicas)).await;
     }
 
-    /// Ends verification and recovery, because an operator accepted the possible data loss.
+    /// Ends data verification and recovery, because an operator has accepted the possible data
+    /// loss.
     pub async fn trust(&self) {
         let _ = self.events.send(Event::LossAccepted).await;
     }
@@ -348,7 +368,8 @@ impl IncarnationHandle {
         let _ = self.events.try_send(Event::Received { from, message });
     }
 
-    /// Reports a link change. If the queue is full, the next tick finds the change.
+    /// Reports that the link to `peer` came up or went down. If the actor's queue is full, the
+    /// event is dropped, and the actor detects the change at its next tick.
     pub fn link(&self, peer: NodeId, is_up: bool) {
         let _ = self.events.try_send(if is_up {
             Event::LinkUp(peer)
@@ -358,14 +379,16 @@ impl IncarnationHandle {
     }
 }
 
-/// The local shards, as the incarnation actor uses them.
+/// The operations on this node's shards that the incarnation actor needs to handle data loss.
 pub trait LocalShards: Send + Sync + 'static {
-    /// `peer` has restarted and may have lost data. Resolves once its acknowledgements of
-    /// unanswered writes are void.
+    /// Invalidates the acknowledgements that `peer` has given for writes that are still in flight,
+    /// because the peer has restarted and may have lost those writes. The future resolves when this
+    /// is done.
     fn invalidate_acks(&self, peer: NodeId) -> BoxFuture<'static, ()>;
 
-    /// Reports data loss to every shard that has other replicas and that the node may have held
-    /// before the loss. Resolves once the node knows these shards, and none is recovering any more.
+    /// Starts recovery after data loss, for every shard that has other replicas and that this node
+    /// may have stored before the loss. The future resolves once the node knows which shards these
+    /// are, and all of them have recovered.
     fn recover(&self) -> BoxFuture<'static, ()>;
 
     /// Ends the recovery of every shard, because an operator accepted the loss.

@@ -12,8 +12,9 @@ use troupe_transport::Environment;
 /// The inputs of [`IncarnationCore`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Event {
-    /// This node's shards or their replicas changed. Holds each distinct set of other replicas: an
-    /// empty set for a shard that this node holds alone, and no sets if it holds no shards.
+    /// This node's shards or their replicas have changed. The field contains each distinct set of
+    /// other replicas. A shard stored only on this node gives an empty set, and a node without
+    /// shards has no sets.
     Replicas(BTreeSet<BTreeSet<NodeId>>),
     /// A link to a peer came up.
     LinkUp(NodeId),
@@ -37,7 +38,8 @@ pub(crate) enum Event {
     LossAccepted,
 }
 
-/// What the shell must do, in order.
+/// An action that the incarnation actor must perform. The effects of one step must be performed in
+/// order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Effect {
     /// Send a message, which may be lost.
@@ -45,22 +47,26 @@ pub(crate) enum Effect {
     /// Durably replace the saved record, then report [`Event::Saved`]. At most one save is in
     /// flight.
     Save(IncarnationRecord),
-    /// Make every shard void `peer`'s acknowledgements of unanswered writes, then report
-    /// [`Event::AcksInvalidated`]. The peer's query is answered only after that.
+    /// Make every shard invalidate the peer's acknowledgements of writes that are still in flight,
+    /// then report [`Event::AcksInvalidated`]. The peer's query is answered only after that.
     InvalidateAcks(NodeId),
-    /// Make every shard that the node may have held before the loss recover from its other
-    /// replicas, then report [`Event::Recovered`]. A node without a layout must first learn which
-    /// shards those are. A comparison counts if it began after its peer appeared in
-    /// [`IncarnationCore::answered`]. Only emitted once the loss is durably recorded.
+    /// Make every shard that the node may have stored before the data loss recover from its other
+    /// replicas, then report [`Event::Recovered`].
+    ///
+    /// A node without a layout must first learn which shards these are. A repair counts towards
+    /// recovery only if it began after its peer appeared in [`IncarnationCore::answered`]. This
+    /// effect is emitted only after the loss is durably recorded.
     Recover,
     /// End the recovery of all shards, because an operator accepted the loss.
     AcceptLoss,
-    /// Publish the new state, which decides whether the node votes. If it ends voting, it precedes
-    /// the other effects.
+    /// Publish the node's new data state, which determines whether the node counts towards read
+    /// quorums. If the new state excludes the node from quorums, this effect precedes the other
+    /// effects.
     Publish(DataState),
 }
 
-/// Detects whether this node has lost data.
+/// The state machine that detects whether this node has lost data, by comparing the node's commits
+/// with its peers' records. It does no I/O.
 #[derive(Debug)]
 pub(crate) struct IncarnationCore {
     boot: u64,
@@ -73,41 +79,50 @@ pub(crate) struct IncarnationCore {
     /// Peers whose link went down or was replaced since this start. Their acknowledgements may come
     /// from an earlier boot.
     reconnected: BTreeSet<NodeId>,
-    /// The peers that replied since this start, and whether each reply counts.
+    /// The peers that have replied since this start. The value is whether the reply counts towards
+    /// a majority, which it does not if the peer has lost its own records.
     answered: BTreeMap<NodeId, bool>,
-    /// The boot of each peer that the shards know of.
+    /// For each peer, the boot number for which the shards' write acknowledgements are known to be
+    /// valid.
     boots: BTreeMap<NodeId, u64>,
-    /// Peers whose query waits until the shards know of their current boot.
+    /// The peers whose queries are waiting until their old acknowledgements have been invalidated,
+    /// each with its new boot number.
     invalidating: BTreeMap<NodeId, u64>,
     saving: Saving,
-    /// Heartbeats wait for this. Otherwise a restart would resume verifying from an old position,
-    /// and take the commits reported since for lost.
+    /// Whether the last change of the data state has been saved. Heartbeats are sent only while
+    /// this is set. Otherwise, a restart would resume verification from an old commit position, and
+    /// would treat the commits reported since then as lost.
     is_state_durable: bool,
-    /// Peers' reports changed. Saving them is not urgent.
+    /// Whether peers' commit reports have changed since the last save. They are saved periodically
+    /// instead of immediately.
     has_unsaved_reports: bool,
     ticks: u32,
-    /// The report of the last heartbeats, and for how many ticks the peers have known it. `None` if
-    /// one may lack it.
+    /// The commit report sent in the last heartbeats, and the number of ticks for which it has been
+    /// unchanged. `None` if a peer may not have the report, which causes it to be resent.
     reported: Option<(CommitReport, u32)>,
-    /// Ticks left before a majority suffices. The peer that knows of a later commit may reply last.
+    /// The number of ticks left to wait for the remaining peers after a majority has replied. The
+    /// wait is useful because the peer that knows of a later commit may reply last.
     grace_ticks: u32,
-    /// [`Effect::Recover`] waits until the loss is durable.
+    /// Whether an [`Effect::Recover`] must be emitted once the data loss has been durably recorded.
     is_recovery_pending: bool,
 }
 
-/// Whether an [`Effect::Save`] is under way.
+/// Whether an [`Effect::Save`] is in progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Saving {
     Idle,
     Current,
-    /// The state has changed since it began, so another one follows.
+    /// A save is in progress, but the state has changed since it began, so another save must
+    /// follow.
     Outdated,
 }
 
 impl IncarnationCore {
-    /// The core for a node's `boot`-th start. `kept` is its saved record, and `fresh_id` is random.
+    /// Creates the state machine at node startup. `kept` is the saved record, if any, `boot` is the
+    /// boot number of this start, and `fresh_id` is a random value for new incarnation ids.
     ///
-    /// [`IncarnationCore::state`] must be made durable before anything is committed to the store.
+    /// The caller must persist [`IncarnationCore::state`] before anything is committed to the
+    /// store.
     pub(crate) fn new(
         kept: Option<IncarnationRecord>,
         store: Environment,
@@ -153,12 +168,12 @@ impl IncarnationCore {
         }
     }
 
-    /// The record to save.
+    /// Returns the record to persist in the incarnation file.
     pub(crate) fn state(&self) -> &IncarnationRecord {
         &self.state
     }
 
-    /// Whether this node's data is known to be intact.
+    /// Returns whether this node's data is being verified, is known to be lost, or is intact.
     pub(crate) fn data_state(&self) -> DataState {
         match &self.state.saved {
             SavedState::Verifying { .. } => DataState::Verifying,
@@ -167,8 +182,8 @@ impl IncarnationCore {
         }
     }
 
-    /// The peers that replied since this start. They have voided the acknowledgements of this
-    /// node's earlier incarnations.
+    /// Returns the peers that have replied since this start. These peers have invalidated the write
+    /// acknowledgements of this node's earlier incarnations.
     pub(crate) fn answered(&self) -> impl Iterator<Item = NodeId> {
         self.answered.keys().copied()
     }
@@ -178,7 +193,8 @@ impl IncarnationCore {
         self.linked.contains(&peer)
     }
 
-    /// Handles one event. `store` is this node's store with its newest durable commit.
+    /// Handles one event and returns the effects to perform. `store` is the id of this node's store
+    /// and the number of its newest durable commit.
     pub(crate) fn step(&mut self, store: Environment, event: Event) -> Vec<Effect> {
         self.store = store;
         let before = self.data_state();
@@ -189,8 +205,9 @@ impl IncarnationCore {
                 self.reported = None;
                 // The loss may also affect shards that the node learns of only now.
                 self.is_recovery_pending |= matches!(self.state.saved, SavedState::Lost(_));
-                // A gained shard could be received before the next tick, and would then be marked
-                // as recovering. Without a link, no peer would get the heartbeats.
+                // Start now, because a newly assigned shard could be synced before the next tick,
+                // and would then be marked as recovering. Without any link, wait, because no peer
+                // would get the heartbeats.
                 if !self.linked.is_empty() {
                     self.recover_if_pending(&mut effects);
                 }
@@ -268,8 +285,8 @@ impl IncarnationCore {
         );
     }
 
-    /// This node's report. While verifying, it reports the commits that it had when verification
-    /// began.
+    /// Returns this node's commit report for its peers. During verification, the report contains
+    /// the commit position at which verification began instead of the current position.
     fn report(&self) -> CommitReport {
         let store = match &self.state.saved {
             SavedState::Verifying { since, .. } => *since,
@@ -294,9 +311,11 @@ impl IncarnationCore {
         }
     }
 
-    /// Records a peer's start before the reply lets it vote, because the run may end before its
-    /// first heartbeat. A record that proves a loss stays: the reply that carries it may not
-    /// arrive.
+    /// Records that the peer `from` has restarted. This must happen before the reply lets the peer
+    /// vote, because the peer may stop again before its first heartbeat.
+    ///
+    /// If the existing record proves that the peer has lost data, the record is kept, because the
+    /// reply that carries the proof may be lost.
     fn record_start(&mut self, from: NodeId, report: &CommitReport, starts: &[u64]) {
         if let Some(heard) = self.state.heard.get_mut(&from)
             && heard.boot != report.boot
@@ -311,8 +330,8 @@ impl IncarnationCore {
     fn query_received(&mut self, from: NodeId, report: &CommitReport, effects: &mut Vec<Effect>) {
         self.reported = None;
         let shares_shards = self.replicas.iter().any(|others| others.contains(&from));
-        // The peer's acknowledgements all came over this link, so they are of this boot. Voiding
-        // them would fail writes in flight.
+        // If the peer has never reconnected, all its acknowledgements came over this link, and so
+        // belong to its current boot. Invalidating them would fail writes in flight.
         if !self.reconnected.contains(&from) {
             self.boots.entry(from).or_insert(report.boot);
         }
@@ -326,7 +345,8 @@ impl IncarnationCore {
 
     fn answer(&self, to: NodeId, effects: &mut Vec<Effect>) {
         let heard = self.state.heard.get(&to).cloned();
-        // Reports received since the loss are reliable, so two replicas can verify each other.
+        // A report received since this node's own data loss is reliable, so a reply with such a
+        // report counts. This lets two replicas verify each other.
         let is_lost = matches!(self.state.saved, SavedState::Lost(_)) && heard.is_none();
         effects.push(Effect::Send {
             to,
@@ -345,7 +365,8 @@ impl IncarnationCore {
         }
     }
 
-    /// Checks a peer's record of this node. Returns `false` if it proves data loss.
+    /// Compares a peer's record of this node (`heard`) with this node's own state. If the record
+    /// proves data loss, enters the state `Lost` and returns `false`.
     fn compare(&mut self, heard: &CommitReport, effects: &mut Vec<Effect>) -> bool {
         let agrees = heard.is_continued_by(&self.report(), &self.state.starts);
         if !agrees {
@@ -372,10 +393,11 @@ impl IncarnationCore {
                 heard.insert(report);
                 self.has_unsaved_reports = true;
                 if is_new_incarnation {
-                    // It has dropped the reports of its peers.
+                    // A peer with a new incarnation has discarded its records, so resend this
+                    // node's report.
                     self.reported = None;
-                    // It may be a clone, and then only this record tells the original that it lacks
-                    // writes.
+                    // Save immediately. The peer may be a clone, and then only this record can tell
+                    // the original node that it lacks writes.
                     self.save(effects);
                 }
             }
@@ -388,8 +410,8 @@ impl IncarnationCore {
         }
     }
 
-    /// Declares the data intact if a majority has replied, and either all peers have or the wait is
-    /// over.
+    /// Ends verification and declares the data intact if a majority has replied, and either all
+    /// replicas have replied or the grace period is over.
     fn decide(&mut self, effects: &mut Vec<Effect>) {
         let have_all = self
             .replicas
@@ -401,8 +423,8 @@ impl IncarnationCore {
         }
     }
 
-    /// Whether this node is verifying and, for every shard, forms a majority with the peers that
-    /// replied.
+    /// Returns whether this node is verifying its data and, for every shard, forms a majority of
+    /// the replicas together with the peers whose replies count.
     fn has_majority(&self) -> bool {
         let is_enough = |others: &BTreeSet<NodeId>| {
             let answered = others
@@ -441,7 +463,7 @@ impl IncarnationCore {
             false => DataLoss::Copied,
         };
         self.next_incarnation(heard.incarnation.number);
-        // The peers' reports may be as old as the disk.
+        // The stored reports of peers may be as outdated as the rest of the disk.
         self.state.heard.clear();
         self.state.saved = SavedState::Lost(loss);
         self.is_recovery_pending = true;
@@ -452,7 +474,7 @@ impl IncarnationCore {
     }
 
     fn accept_loss(&mut self, effects: &mut Vec<Effect>) {
-        // Shards of an intact node may be recovering, too, if rows were missing.
+        // Even on an intact node, shards may be recovering because rows were found missing.
         effects.push(Effect::AcceptLoss);
         if matches!(self.state.saved, SavedState::Intact { .. }) {
             return;
@@ -491,8 +513,9 @@ impl IncarnationCore {
         self.recover_if_pending(effects);
     }
 
-    /// Begins a pending recovery, unless a save is in flight. A node without shards recovers too,
-    /// because it would otherwise apply the loss to the shards that it gains later.
+    /// Starts a pending recovery from data loss, unless a save is in flight. A node without shards
+    /// also runs the recovery, because it would otherwise treat the shards that it gains later as
+    /// affected by the loss.
     fn recover_if_pending(&mut self, effects: &mut Vec<Effect>) {
         if self.is_recovery_pending && self.saving == Saving::Idle {
             self.is_recovery_pending = false;
@@ -533,7 +556,7 @@ impl IncarnationCore {
     }
 
     fn send_heartbeats(&mut self, effects: &mut Vec<Effect>) {
-        // A heartbeat replaces the peers' records, which may be the only proof of a loss.
+        // A heartbeat overwrites the peers' records, which may be the only proof of data loss.
         debug_assert!(
             self.is_state_durable && self.data_state() != DataState::Verifying,
             "heartbeats follow a durable finding"
@@ -556,7 +579,9 @@ impl IncarnationCore {
     }
 }
 
-/// The record at the next start. A node that was intact must verify its data again.
+/// Returns the record with which a node starts, given its saved record `kept` and its current
+/// `store`. A node that was intact must verify its data again, and a node that had lost data stays
+/// in `Lost`.
 fn resumed(kept: IncarnationRecord, store: Environment) -> IncarnationRecord {
     let saved = match kept.saved {
         SavedState::Lost(loss) => SavedState::Lost(loss),

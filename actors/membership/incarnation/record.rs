@@ -1,5 +1,6 @@
-//! The file `incarnation`: a node's own state and its peers' reports. What changes with each report
-//! comes first, so that a save [overwrites one sector](troupe_base::whole_file::WholeFile::save).
+//! The format of the file `incarnation`, which stores a node's own data loss state and its peers'
+//! commit reports. The fields that change with each report come first, so that a save
+//! [overwrites one sector](troupe_base::whole_file::WholeFile::save).
 //!
 //! ```text
 //! CRC32C of the rest, u32 BE ‖ "TRPI" ‖ format u8 ‖ incarnation ‖ saved ‖ count varint ‖ count × (node [32] ‖ report) ‖ starts
@@ -21,36 +22,37 @@ use troupe_transport::Environment;
 const MAGIC: &[u8; 4] = b"TRPI";
 const FORMAT: u8 = 1;
 
-/// A node's state when it last saved the file.
+/// A node's data loss detection state, as persisted in the incarnation file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SavedState {
-    /// It was verifying its data.
+    /// The node was verifying with its peers that it has not lost data.
     Verifying {
-        /// Its commits when verification began.
+        /// The store's id and newest commit when verification began.
         since: Environment,
-        /// Whether its store was empty then.
+        /// Whether the store was empty or had been replaced when verification began.
         is_new: bool,
     },
-    /// It had lost data.
+    /// The node had lost data, and had not recovered yet.
     Lost(DataLoss),
     Intact {
-        /// A lower bound of its commits.
+        /// The store's id and newest commit when the node became intact. The store may have more
+        /// commits by now.
         store: Environment,
     },
 }
 
-/// The contents of the file.
+/// The contents of the incarnation file: the persistent state of data loss detection.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct IncarnationRecord {
     pub incarnation: IncarnationId,
     pub saved: SavedState,
-    /// The newest report from each peer.
+    /// The newest commit report received from each peer.
     pub heard: BTreeMap<NodeId, CommitReport>,
-    /// Its latest boot numbers, the current one last.
+    /// This node's most recent boot numbers, with the current boot last.
     pub starts: Vec<u64>,
 }
 
-/// The file cannot be decoded.
+/// The reason why the incarnation file cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecordError {
     #[error(
@@ -68,7 +70,7 @@ impl IncarnationRecord {
         self.starts.drain(..too_many);
     }
 
-    /// The bytes of the file.
+    /// Encodes the record as the contents of the incarnation file, including the checksum.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = [MAGIC.as_slice(), &[FORMAT]].concat();
         bytes.extend(
@@ -77,7 +79,8 @@ impl IncarnationRecord {
         [crc32c::crc32c(&bytes).to_be_bytes().as_slice(), &bytes].concat()
     }
 
-    /// Reads the file.
+    /// Decodes the contents of the incarnation file. Fails if the file is damaged, or has a newer
+    /// format.
     pub fn decode(bytes: &[u8]) -> Result<IncarnationRecord, RecordError> {
         let (sum, body) = bytes.split_first_chunk::<4>().ok_or(RecordError::Damaged)?;
         let (format, state) = body
@@ -100,16 +103,19 @@ impl IncarnationRecord {
 /// How a node lost data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum DataLoss {
-    /// A store is an older image: a peer recorded a later commit.
+    /// The store was rolled back to an older image: a peer has recorded a later commit than the
+    /// store contains.
     RolledBack {
-        /// The commit that a peer recorded.
+        /// The commit number that the peer has recorded.
         heard: u64,
-        /// The newest local commit.
+        /// The number of the newest commit in the local store, or 0 if the peer's record is for a
+        /// different store.
         mine: u64,
     },
     /// The store is new, but a peer has a record of this node.
     Wiped,
-    /// A peer recorded a run that this disk does not know: the disk is older, or a copy of it ran.
+    /// A peer has recorded a run of this node that is unknown to this disk. Either the disk is an
+    /// older image, or another process has run on a clone of the disk.
     Copied,
 }
 
@@ -130,19 +136,21 @@ impl fmt::Display for DataLoss {
     }
 }
 
-/// Whether this node still has everything that it acknowledged.
+/// Whether this node still has all the writes that it has acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DataState {
-    /// Unknown: too few peers have replied.
+    /// It is not known yet whether the node has lost data, because too few peers have replied since
+    /// its start.
     Verifying,
-    /// It lost data, and its shards have not all recovered.
+    /// The node has lost data, and not all its shards have recovered yet.
     Lost(DataLoss),
-    /// It has everything that it ever acknowledged.
+    /// The node has all the writes that it has ever acknowledged.
     Intact,
 }
 
 impl DataState {
-    /// Whether this node counts towards the quorum of a read.
+    /// Returns whether a node in this state counts towards read quorums, which is true only for
+    /// `Intact`.
     pub fn may_vote(self) -> bool {
         match self {
             DataState::Intact => true,
