@@ -1,4 +1,5 @@
-//! Shard metadata, and the registers of conditional writes.
+//! The keyspace `shards`, which stores each shard's metadata and its Paxos register for
+//! transactions.
 //!
 //! ```text
 //! shard u16 BE  →  postcard: epoch varint, writer ids [varint], watermark varint, clock [(writer id varint, time varint)],
@@ -7,8 +8,8 @@
 //! ff ‖ shard u16 BE  →  the shard's encoded register ‖ CRC32C of the shard's number and the register, u32 BE
 //! ```
 //!
-//! The row has a checksum because a clock that disk damage advanced would declare unseen writes
-//! overwritten.
+//! The metadata row has a checksum because disk damage could otherwise advance the shard clock, and
+//! the replica would then treat writes that it has never seen as overwritten.
 
 use crate::{Epoch, SequenceNumber, ShardMeta, ShardState};
 use serde::{Deserialize, Serialize};
@@ -17,25 +18,28 @@ use troupe_causality::Context;
 
 pub(crate) const NAME: &str = "shards";
 
-/// The value that marks a shard's data as lost. Like a damaged row, it cannot be decoded.
+/// The value that replaces a shard's metadata row to record that the shard has lost data. Like a
+/// damaged row, this value cannot be decoded.
 pub(crate) const UNKNOWN: &[u8] = &[];
 
-/// The key of a shard's row.
+/// Returns the key of a shard's metadata row: the shard's index in big-endian order.
 pub(crate) fn key(shard: ShardIndex) -> [u8; 2] {
     // `ShardIndex` is below 1,024.
     [(shard.index() >> 8) as u8, shard.index() as u8]
 }
 
-/// The first byte in the key of a register. These keys follow those of all shards' rows.
+/// The first byte of the key of a shard's Paxos register. It makes the register rows sort after the
+/// metadata rows of all shards.
 const REGISTER: u8 = 0xff;
 
-/// The key of a shard's register.
+/// Returns the key of the row that stores a shard's Paxos register.
 pub(crate) fn register_key(shard: ShardIndex) -> [u8; 3] {
     let [high, low] = key(shard);
     [REGISTER, high, low]
 }
 
-/// The shard in a row's key; `None` if the key is malformed.
+/// Returns the shard that a metadata key or a register key belongs to, or `None` if the key is
+/// malformed.
 pub(crate) fn shard_of(key: &[u8]) -> Option<ShardIndex> {
     let key = key.strip_prefix(&[REGISTER]).unwrap_or(key);
     ShardIndex::new(u16::from_be_bytes(key.try_into().ok()?).into())
@@ -53,7 +57,7 @@ struct ShardRow(
     Vec<u64>,
 );
 
-/// The row's content.
+/// Encodes a shard's metadata as a row value, and appends a checksum.
 pub(crate) fn encode(shard: ShardIndex, meta: &ShardMeta) -> Vec<u8> {
     let ShardMeta {
         epoch,
@@ -83,7 +87,8 @@ fn checksum(shard: ShardIndex, body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&key(shard)), body)
 }
 
-/// The inverse of [`encode`]; `None` if the row is malformed or damaged.
+/// Decodes a shard's metadata from a row that [`encode`] produced. Returns `None` if the row is
+/// malformed or fails its checksum.
 pub(crate) fn decode(shard: ShardIndex, row: &[u8]) -> Option<ShardMeta> {
     let (body, sum) = row.split_last_chunk()?;
     if u32::from_be_bytes(*sum) != checksum(shard, body) {
@@ -103,13 +108,14 @@ pub(crate) fn decode(shard: ShardIndex, row: &[u8]) -> Option<ShardMeta> {
     })
 }
 
-/// Appends the content of a register's row.
+/// Appends a shard's encoded Paxos register and a checksum to `row`.
 pub(crate) fn encode_register(shard: ShardIndex, register: &[u8], row: &mut Vec<u8>) {
     row.extend_from_slice(register);
     row.extend(checksum(shard, register).to_be_bytes());
 }
 
-/// The inverse of [`encode_register`]; `None` if the row is damaged.
+/// Returns the encoded Paxos register in a row that [`encode_register`] produced, or `None` if the
+/// row fails its checksum.
 pub(crate) fn decode_register(shard: ShardIndex, row: &[u8]) -> Option<&[u8]> {
     let (register, sum) = row.split_last_chunk()?;
     (u32::from_be_bytes(*sum) == checksum(shard, register)).then_some(register)

@@ -1,5 +1,6 @@
-//! The [summary](crate::summary) of a store: rows of the keyspace `environment`, and one row in
-//! each journal record.
+//! The stored form of the [summary](crate::summary), which has the item count and digest of each
+//! segment and the totals of each bucket. The summary is stored in rows of the keyspace
+//! `environment`, and a journal record stores its changes to the summary in one row.
 //!
 //! ```text
 //! "segments" ‖ shard u16 BE             →  postcard [(index u8, rows varint, digest u64 LE)] ‖ checksum
@@ -9,9 +10,9 @@
 //!                                                    [(bucket, [(shard varint, BucketTotal)])]
 //! ```
 //!
-//! The tree omits segments and totals that are zero. A checksum is the CRC32C of the key and the
-//! content, u32 BE. A shard's segments take at most one page, so they fit into a tree that has only
-//! single free pages left.
+//! The tree omits segments and totals that are zero. Each checksum is the CRC32C of the key and the
+//! content, as u32 BE. The row with a shard's segments takes at most one page, so it can be written
+//! even if the tree has no contiguous free pages left.
 
 use super::shards;
 use crate::range::successor_of_prefix;
@@ -27,8 +28,8 @@ use troupe_base::limits::SHARD_SEGMENTS;
 pub(crate) const SEGMENTS: &[u8] = b"segments";
 pub(crate) const TOTALS: &[u8] = b"totals";
 pub(crate) const CHANGE_KEY: &[u8] = b"summary";
-/// The key of the row which records that the tree has the summary of all shards. Without that row,
-/// a missing sum is unknown instead of zero.
+/// The key of the row which records that the tree has a complete summary for all shards. If this
+/// row is absent, a missing segment sum or bucket total means "unknown" instead of zero.
 pub(crate) const IN_SYNC_KEY: &[u8] = b"has-summary";
 
 type ChangeRow = (
@@ -36,7 +37,8 @@ type ChangeRow = (
     Vec<([u8; 32], Vec<(u16, BucketTotal)>)>,
 );
 
-/// The rows whose keys begin with [`SEGMENTS`] or [`TOTALS`].
+/// Returns the key range of all rows whose keys begin with `prefix`, which is [`SEGMENTS`] or
+/// [`TOTALS`].
 pub(crate) fn bounds(prefix: &[u8]) -> RowBounds {
     (
         Bound::Included(prefix.to_vec()),
@@ -52,12 +54,14 @@ pub(crate) fn totals_key(bucket: BucketId, shard: ShardIndex) -> Vec<u8> {
     [TOTALS, &bucket.0, &shards::key(shard)].concat()
 }
 
-/// The shard in either kind of key.
+/// Returns the shard in the last two bytes of a "segments" or "totals" key, or `None` if the key is
+/// malformed.
 pub(crate) fn shard_of(key: &[u8]) -> Option<ShardIndex> {
     shards::shard_of(key.last_chunk::<2>()?)
 }
 
-/// `None` if all segments are empty.
+/// Encodes the item counts and digests of a shard's segments, with a checksum. Returns `None` if
+/// all segments are empty, in which case no row is stored.
 pub(crate) fn encode_segments(key: &[u8], segments: &ShardSegments) -> Option<Vec<u8>> {
     let all = (0..=u8::MAX).zip(segments.iter().copied());
     let used: Vec<(u8, SegmentSum)> = all
@@ -66,7 +70,7 @@ pub(crate) fn encode_segments(key: &[u8], segments: &ShardSegments) -> Option<Ve
     (!used.is_empty()).then(|| seal(key, &used))
 }
 
-/// `None` if the row is damaged.
+/// Decodes the item counts and digests of a shard's segments. Returns `None` if the row is damaged.
 pub(crate) fn decode_segments(key: &[u8], row: &[u8]) -> Option<ShardSegments> {
     let mut segments = [SegmentSum::default(); SHARD_SEGMENTS];
     for (index, sum) in unseal::<Vec<(u8, SegmentSum)>>(key, row)? {
@@ -75,11 +79,13 @@ pub(crate) fn decode_segments(key: &[u8], row: &[u8]) -> Option<ShardSegments> {
     Some(segments)
 }
 
-/// `None` if the total is zero.
+/// Encodes a bucket's totals for one shard, with a checksum. Returns `None` if the totals are zero,
+/// in which case no row is stored.
 pub(crate) fn encode_total(key: &[u8], total: BucketTotal) -> Option<Vec<u8>> {
     (total != BucketTotal::default()).then(|| seal(key, &total))
 }
 
+/// Decodes a "totals" row into the bucket's id and the bucket's totals for one shard. Returns
 /// `None` if the row is damaged.
 pub(crate) fn decode_total(key: &[u8], row: &[u8]) -> Option<(BucketId, BucketTotal)> {
     Some((
@@ -104,7 +110,8 @@ pub(crate) fn encode_change(change: &SummaryChange) -> Vec<u8> {
     to_bytes(&row)
 }
 
-/// Adds an encoded change to `change`, which is older; `None` if the row is malformed.
+/// Decodes the summary change in `row` and merges it into `change`, overwriting the older entries
+/// for the same segments and totals. Returns `None` if the row is malformed.
 pub(crate) fn decode_change(row: &[u8], change: &mut SummaryChange) -> Option<()> {
     let (segments, buckets): ChangeRow = postcard::from_bytes(row).ok()?;
     for (shard, index, sum) in segments {

@@ -1,12 +1,13 @@
-//! The partitions that hold only tombstones, in the order of their keys. The index omits them, but
-//! quotas count them.
+//! The keyspace `unlisted`, which has the partitions that contain only tombstones, ordered by
+//! partition key. The partition index that clients list omits these partitions, but they count
+//! towards quotas.
 //!
 //! ```text
 //! bucket tag[8] ‖ partition key  →  hash[16]
 //! ```
 //!
-//! The key is that of [`partitions`](super::partitions). The row only points to one in
-//! [`names`](super::names), which has the checksum.
+//! The key has the same format as in [`partitions`](super::partitions). The row has no checksum,
+//! because it only points to a row in [`names`](super::names), which has a checksum.
 
 use super::{names, partitions};
 use crate::partition::StoredPartition;
@@ -19,8 +20,11 @@ use troupe_base::ids::{BucketId, Partition, PartitionKey};
 pub(crate) const NAME: &str = "unlisted";
 
 impl StoredPartition {
-    /// The first `rows_max` partitions of an ascending range, including those that hold only
-    /// tombstones.
+    /// Returns the first `rows_max` partitions of `bucket` in `range`, in ascending key order.
+    /// Unlike the listing for clients, the result includes partitions that contain only tombstones.
+    ///
+    /// # Errors
+    /// [`StoreError`] if a row is damaged or cannot be read.
     pub fn page(
         view: &impl RowView,
         bucket: BucketId,
@@ -32,7 +36,8 @@ impl StoredPartition {
             return Ok(page);
         }
 
-        // The first partitions may all be listed or all be unlisted, so a page of each is read.
+        // The first `rows_max` partitions may all come from the index or all from `unlisted`, so
+        // read up to `rows_max` from each keyspace and merge them.
         view.scan_partitions(bucket, range, &mut |key, state| {
             page.extend(PartitionKey::new(key).map(|key| StoredPartition {
                 partition: Partition::new(bucket, key),
@@ -56,11 +61,12 @@ impl StoredPartition {
     }
 }
 
-/// Reads the partition that a row points to.
+/// Reads the partition that a row of the keyspace `unlisted` points to.
 ///
 /// # Errors
-/// [`StoreError::Corrupt`] if the partition's row in `names` does not confirm the row;
-/// [`StoreError::Unreadable`].
+/// [`StoreError::Corrupt`] if the partition's row in `names` is missing, has a different partition
+/// key, or says that the partition is listed in the index. [`StoreError::Unreadable`] if the read
+/// fails.
 fn read(view: &impl RowView, (key, row): RawRow<'_>) -> Result<StoredPartition, StoreError> {
     let hash = names::hash_of(row).ok_or_else(|| damaged(view, NAME, key))?;
     let is_confirmed = |stored: &StoredPartition| {

@@ -1,16 +1,19 @@
-//! Out-of-line values.
+//! The keyspace `values`, which stores large values out of line, that is, separately from the row
+//! of their item.
 //!
 //! ```text
 //! hash[16] ‖ sort key ‖ writer u64 BE ‖ time u64 BE  →  the value's bytes
 //! ```
 //!
-//! A dot identifies one value, so a row is never changed. Its checksum is in the item's row.
+//! The key ends with the value's dot. A dot always identifies the same value, so these rows are
+//! never updated. The value's checksum is stored in the item's row.
 
 use troupe_causality::Dot;
 
 pub(crate) const NAME: &str = "values";
 
-/// The key of the value of `dot` in the item whose row has the key `item`.
+/// Returns the key of the row that stores an out-of-line value. `item` is the key of the item's
+/// row, and `dot` identifies the value within the item.
 pub(crate) fn key(item: &[u8], dot: Dot) -> Vec<u8> {
     [item, &dot.writer.0.to_be_bytes(), &dot.time.to_be_bytes()].concat()
 }

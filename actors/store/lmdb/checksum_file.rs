@@ -24,52 +24,57 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The file's name beside `data.mdb`.
+/// The name of the checksum file, which is in the same directory as `data.mdb`.
 pub(crate) const NAME: &str = "data.sums";
 
-/// The rows of [`Keyspace::Environment`] that the header repeats. A salvage cannot replay the
-/// journal without them.
+/// The keys of the rows of [`Keyspace::Environment`] that are also copied into the header of
+/// `data.sums`. A salvage needs these rows to replay the journal, even if their page in `data.mdb`
+/// is damaged.
 pub(super) const COPIED_KEYS: [&[u8]; 4] = [FORMAT_KEY, JOURNAL_KEY, OPENING_KEY, APPLIED_KEY];
 
 const MAGIC: &[u8; 16] = b"troupe checksums";
 const SECTOR_BYTES: usize = 512;
 const SECTOR_CHECKSUMS: usize = SECTOR_BYTES / 4 - 1;
 
-/// The unit of writes. The kernel would have to read a block to write a part of it.
+/// The size of the blocks in which checksums are written. To write only part of a block, the kernel
+/// would first have to read the block.
 const BLOCK_BYTES: usize = 4096;
 const BLOCK_SECTORS: usize = BLOCK_BYTES / SECTOR_BYTES;
 pub(super) const BLOCK_CHECKSUMS: u64 = (BLOCK_SECTORS * SECTOR_CHECKSUMS) as u64;
 
-/// The most blocks in one system call.
+/// The maximum number of blocks that one system call reads or writes.
 const CALL_BLOCKS_MAX: usize = 64;
 
 const MAIN_TREE_NUMBER: u8 = 0xfe;
 
-/// The checksum of each page, by page number.
+/// The in-memory checksum of each page of `data.mdb`, indexed by page number.
 ///
-/// One table serves all snapshots, because a checksum changes only when LMDB reuses a page that no
-/// snapshot can reach.
+/// All read snapshots can share one table, because a checksum changes only when LMDB reuses a page
+/// that no snapshot can reach.
 #[derive(Debug)]
 pub(super) struct ChecksumTable(Box<[AtomicU32]>);
 
-/// The tree and the height of a page, which are a part of its checksum.
+/// Identifies the B+ tree that a page belongs to and the page's height in that tree.
 ///
-/// A checksum is the CRC32C of the page XOR this tag. So a page cannot pass for a page of another
-/// kind, even if a client chose its bytes, and a salvage can identify a page whose parent is lost.
+/// A page's checksum is the CRC32C of its bytes XOR this tag. A page therefore cannot be mistaken
+/// for a page of another tree or height, even if a client chose its bytes. A salvage also uses the
+/// tag to identify a page whose parent page is lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct PageTag(u16);
 
-/// The description of the sealed commit.
+/// The header of `data.sums`. It describes the sealed commit, which is the newest LMDB commit whose
+/// page checksums are durable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Header {
     pub(super) meta: Meta,
-    /// The wrapping sum of [`digest_of`] over all live pages.
+    /// The wrapping sum of [`digest_of`] over all pages that the commit uses.
     pub(super) digest: u64,
-    /// The values of [`COPIED_KEYS`]. A missing row is empty.
+    /// The values of the rows in [`COPIED_KEYS`], in the same order. A missing row is represented
+    /// by an empty value.
     pub(super) copied_rows: [Vec<u8>; COPIED_KEYS.len()],
 }
 
-/// The file, open for writing.
+/// The checksum file `data.sums`, opened for reading and writing.
 #[derive(Debug)]
 pub(super) struct ChecksumFile {
     file: File,
@@ -77,7 +82,7 @@ pub(super) struct ChecksumFile {
     blocks: u64,
 }
 
-/// The reason why the file was not read.
+/// An error while reading `data.sums`.
 #[derive(Debug)]
 pub(super) enum ReadError {
     /// The file is missing or damaged. The text completes the sentence "`data.sums` …".
@@ -86,12 +91,12 @@ pub(super) enum ReadError {
 }
 
 impl ChecksumTable {
-    /// Returns a table of zeros with space for at least `pages` checksums.
+    /// Creates a table with space for `pages` checksums, all initially zero.
     pub(super) fn with_capacity(pages: u64) -> ChecksumTable {
         ChecksumTable((0..pages).map(|_| AtomicU32::new(0)).collect())
     }
 
-    /// Returns a copy with space for `pages` checksums.
+    /// Returns a copy of the table with space for `pages` checksums.
     pub(super) fn resized(&self, pages: u64) -> ChecksumTable {
         ChecksumTable((0..pages).map(|page| self.get(page).into()).collect())
     }
@@ -100,19 +105,21 @@ impl ChecksumTable {
         self.0.len() as u64
     }
 
-    /// Returns 0 for a page beyond the capacity.
+    /// Returns the checksum of `page`, or 0 if the page number is beyond the table's capacity.
     pub(super) fn get(&self, page: u64) -> u32 {
         let entry = self.0.get(page as usize);
         entry.map_or(0, |entry| entry.load(Ordering::Relaxed))
     }
 
-    /// `page` must be below the capacity. Publishing a commit makes the checksum visible to readers.
+    /// Sets the checksum of `page`, which must be below the table's capacity. Readers are only
+    /// guaranteed to see the new checksum once the commit is published.
     pub(super) fn set(&self, page: u64, checksum: u32) {
         self.0[page as usize].store(checksum, Ordering::Relaxed);
     }
 
-    /// Returns the tag with which `bytes` match the checksum of `page`, or `None` if the page is
-    /// damaged.
+    /// Verifies `bytes` against the checksum of `page`, and recovers the page's tree and height
+    /// from that checksum. Returns `None` if no valid tag makes the checksum match, which means
+    /// that the page is damaged.
     pub(super) fn identify(&self, page: u64, bytes: &[u8]) -> Option<PageTag> {
         let tag = PageTag(u16::try_from(crc_fast::crc32_iscsi(bytes) ^ self.get(page)).ok()?);
         tag.link_to(page).map(|_| tag)
@@ -129,7 +136,8 @@ impl PageTag {
         PageTag(u16::from_be_bytes([tree, link.height]))
     }
 
-    /// The inverse of [`PageTag::of`].
+    /// Returns a link to `page` with the tree and height that this tag encodes, or `None` if the
+    /// tag is invalid. This is the inverse of [`PageTag::of`].
     pub(super) fn link_to(self, page: u64) -> Option<Link> {
         let [tree, height] = self.0.to_be_bytes();
         let tree = match tree {
@@ -146,8 +154,9 @@ impl PageTag {
     }
 }
 
-/// Returns a page's share of [`Header::digest`]. This is the finaliser of SplitMix64 (Steele, Lea
-/// and Flood, 2014), so that differences in several pages do not cancel out.
+/// Returns a page's contribution to [`Header::digest`]. The page number and checksum are mixed with
+/// the finaliser of SplitMix64 (Steele, Lea and Flood, 2014), so that differences in several pages
+/// do not cancel out in the sum.
 pub(super) fn digest_of(page: u64, checksum: u32) -> u64 {
     let mut bits = page.rotate_left(32) ^ u64::from(checksum);
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -253,7 +262,7 @@ impl From<io::Error> for ReadError {
 }
 
 impl ChecksumFile {
-    /// Opens the file in `dir`.
+    /// Opens the existing `data.sums` in `dir` for reading and writing.
     pub(super) fn open(dir: &Path) -> io::Result<ChecksumFile> {
         let file = File::options()
             .read(true)
@@ -263,7 +272,8 @@ impl ChecksumFile {
         Ok(ChecksumFile { file, blocks })
     }
 
-    /// Writes a complete file to `path`, durably.
+    /// Creates a checksum file at `path` with `header` and the checksums in `table`, and syncs the
+    /// file.
     pub(super) fn create(path: &Path, header: &Header, table: &ChecksumTable) -> io::Result<()> {
         let file = ChecksumFile {
             file: File::create(path)?,
@@ -278,8 +288,8 @@ impl ChecksumFile {
         pages <= self.blocks * BLOCK_CHECKSUMS
     }
 
-    /// Extends the file to hold the checksums of `pages` pages, so that a later
-    /// [`ChecksumFile::seal`] needs no free space.
+    /// Extends the file so that it has space for the checksums of `pages` pages. A later
+    /// [`ChecksumFile::seal`] within that range then needs no free disk space.
     pub(super) fn extend_to(&mut self, table: &ChecksumTable, pages: u64) -> io::Result<()> {
         let blocks = self.blocks.max(pages.div_ceil(BLOCK_CHECKSUMS));
         self.write_blocks(table, self.blocks..blocks)?;
@@ -287,7 +297,9 @@ impl ChecksumFile {
         Ok(())
     }
 
-    /// Makes the checksums of the `changed` pages durable, and then the header.
+    /// Seals a commit: writes and syncs the checksums of the `changed` pages, and then writes and
+    /// syncs `header`. The order ensures that the header never refers to checksums that are not
+    /// durable.
     pub(super) fn seal(
         &mut self,
         header: &Header,
@@ -301,14 +313,15 @@ impl ChecksumFile {
         self.write_header(header)
     }
 
-    /// Writes the header, durably.
+    /// Writes the header and syncs the file.
     pub(super) fn write_header(&self, header: &Header) -> io::Result<()> {
         self.file.write_all_at(&header.encode(), 0)?;
         self.file.sync_data()
     }
 
-    /// Compares the header and the checksums of `pages` with the copies in memory, and writes them
-    /// again where the file differs. Returns whether the file differed.
+    /// Repairs the file from memory. Compares the stored header and the stored checksums of `pages`
+    /// with `header` and `table`, and rewrites the parts that differ or are unreadable. Returns
+    /// whether anything was rewritten.
     pub(super) fn restore(
         &self,
         header: &Header,
@@ -335,7 +348,8 @@ impl ChecksumFile {
         Ok(was_damaged)
     }
 
-    /// Writes ascending blocks, and adjacent blocks in one call.
+    /// Writes the given blocks of checksums from `table` to the file, without syncing. The block
+    /// numbers must be in ascending order. Adjacent blocks are combined into one system call.
     fn write_blocks(
         &self,
         table: &ChecksumTable,

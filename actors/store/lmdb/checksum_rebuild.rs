@@ -1,4 +1,5 @@
-//! Computes a new `data.sums` from `data.mdb` as it is, on an operator's command.
+//! Rebuilds `data.sums` from the current, unverified contents of `data.mdb`, for the command
+//! `troupe meta rebuild-checksums`.
 
 use super::checksum_file::{self, ChecksumFile, ChecksumTable, Header, PageTag};
 use super::commit_check::for_each_child;
@@ -19,14 +20,17 @@ use std::io;
 use std::path::Path;
 use troupe_base::whole_file::sync_dir;
 
-/// Gives a checksum to each well-formed page of the newest commit in `dir`, and makes the next
-/// opening salvage the store. The salvage drops the malformed pages, and checks the rows against
-/// their own checksums and the summary. The caller must hold the folder's lock.
+/// Rebuilds `data.sums` in `dir` by computing a checksum for each well-formed page of the newest
+/// LMDB commit. Also marks the store as damaged, so that it is salvaged when it is next opened. The
+/// salvage drops the malformed pages, and checks the rows against their own checksums and the
+/// summary. The caller must hold the directory's lock.
 ///
-/// Does nothing if `data.sums` is intact, because damaged pages would get valid checksums.
+/// Does nothing if `data.sums` is intact, because a rebuild would give valid checksums to damaged
+/// pages.
 ///
 /// # Errors
-/// [`OpenError::Unusable`] if the roots of the keyspaces are damaged. Nothing is changed then.
+/// [`OpenError::Unusable`] if the roots of the keyspaces are damaged. In that case no file is
+/// changed.
 pub(crate) fn rebuild_checksums(dir: &Path) -> Result<RebuildResult, OpenError> {
     let io = |source| OpenError::io(dir, source);
     let unusable = |damage| OpenError::unusable(dir, Unusable::Structure(damage));
@@ -42,7 +46,8 @@ pub(crate) fn rebuild_checksums(dir: &Path) -> Result<RebuildResult, OpenError> 
         Err(error) => return Err(error),
     }
 
-    // A commit leaves few pages unwritten, so a much larger count is damage.
+    // LMDB leaves only a few allocated pages unwritten, so a meta page that counts more than twice
+    // the pages of the file must be damaged.
     let file_bytes = data.metadata().map_err(io)?.len();
     let meta = read_unverified_meta(&data)
         .map_err(io)?
@@ -62,10 +67,12 @@ pub(crate) fn rebuild_checksums(dir: &Path) -> Result<RebuildResult, OpenError> 
     Ok(RebuildResult::Rebuilt)
 }
 
-/// Whether the pages of `data` have the digest in `sealed`. If they do, all pages are intact, and a
-/// checksum that does not match its page is out of date. Reads the whole file.
+/// Recomputes the page checksums of `data`, and returns whether their digest equals the digest in
+/// the header `sealed`. If so, all pages are intact, and any stored checksum that does not match
+/// its page is out of date. Reads the whole file.
 pub(super) fn matches_digest(mut data: &File, sealed: &Header) -> bool {
-    // An unreadable sector must be found by a system call, because the map would raise SIGBUS.
+    // Read the file with system calls first, because an unreadable sector would raise SIGBUS if it
+    // were accessed through the memory map.
     if io::copy(&mut data, &mut io::sink()).is_err() {
         return false;
     }
@@ -75,7 +82,8 @@ pub(super) fn matches_digest(mut data: &File, sealed: &Header) -> bool {
     })
 }
 
-/// Computes the content of `data.sums` for the commit `meta` from the unverified pages of `map`.
+/// Computes the header and the checksum table of `data.sums` for the commit `meta`, from the
+/// unverified pages of `map`.
 fn compute_checksums(map: &PageMap, meta: Meta) -> Result<(Header, ChecksumTable), Damage> {
     let trees = read_keyspace_trees(map.pages(), &meta)?;
     let mut rebuild = Rebuild {
@@ -105,8 +113,8 @@ struct Rebuild<'m> {
 }
 
 impl<'m> Rebuild<'m> {
-    /// Computes the checksums of the pages under `link`. A malformed page keeps the checksum 0, so
-    /// the salvage finds it damaged.
+    /// Computes the checksums of all pages in the subtree at `link`. A malformed page is logged and
+    /// keeps the checksum 0, so that the salvage treats it as damaged.
     fn visit(&mut self, link: Link, bounds: KeyBounds<'m>) {
         if let Err(damage) = self.visit_if_well_formed(link, bounds) {
             log::error!("{damage}");

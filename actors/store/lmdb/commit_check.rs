@@ -37,40 +37,44 @@ use crate::rows::RowChange;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
 
-/// The check of one commit. It stores the checksums of the fresh pages in the table of `map`. That
-/// is harmless even if the check fails, because no snapshot reaches those pages.
+/// The state for checking that one LMDB commit made exactly the intended changes.
+///
+/// The check also stores the checksums of the newly written pages in the checksum table of `map`.
+/// This is harmless even if the check fails, because no read snapshot can reach those pages.
 pub(super) struct CommitCheck<'m> {
-    /// The file after the commit.
+    /// The memory map of `data.mdb` after the commit.
     map: &'m PageMap,
     /// The pages that were in use before the commit.
     live: &'m PageSet,
     fresh: BTreeSet<u64>,
     replaced: Vec<u64>,
-    /// The change of the free list, as a wrapping sum of [`digest_of`] its pages.
+    /// The net change to LMDB's free list: the wrapping sum of [`digest_of`] over the pages that
+    /// were added, minus the sum over the pages that were removed.
     freed_digest: u64,
 }
 
-/// The pages that a commit has begun and ceased to use.
+/// The pages that a commit started to use (`fresh`) and stopped using (`replaced`).
 pub(super) struct PageChanges {
     pub(super) fresh: BTreeSet<u64>,
     pub(super) replaced: Vec<u64>,
 }
 
-/// The difference between two versions of one tree.
+/// The difference between the versions of one B+ tree before and after a commit.
 #[derive(Default)]
 struct TreeDifference<'m> {
-    /// The kept pages that the new tree refers to and the walk of the old tree has not met yet,
-    /// with their bounds in the new tree.
+    /// The unchanged pages that the new tree refers to but the walk of the old tree has not reached
+    /// yet, by page number. Each entry has the page's link and key bounds in the new tree.
     kept: BTreeMap<u64, (Link, KeyBounds<'m>)>,
-    /// In the order of their keys.
+    /// The leaves that exist only in the new tree, in key order.
     fresh_leaves: Vec<Page<'m>>,
-    /// In the order of their keys.
+    /// The leaves that exist only in the old tree, in key order.
     replaced_leaves: Vec<Page<'m>>,
 }
 
 impl TreeDifference<'_> {
-    /// Checks that the record `new` is the record `old` with this difference applied. A salvage
-    /// relies on the number of leaves to tell whether a keyspace has lost any.
+    /// Checks that the leaf and row counts in the tree record `new` equal the counts in `old`
+    /// adjusted by this difference, and that the flags are unchanged. A salvage relies on the leaf
+    /// count to tell whether a keyspace has lost any leaves.
     fn check_record(&self, old: TreeRecord, new: TreeRecord) -> Result<(), Damage> {
         let after = |before: u64, count: fn(&[Page<'_>]) -> usize| {
             before
@@ -99,13 +103,15 @@ impl<'m> CommitCheck<'m> {
         }
     }
 
-    /// Checks the pages of the main tree. Its rows are the roots that the caller then passes to
+    /// Checks the pages that the commit changed in LMDB's main tree. The rows of the main tree
+    /// contain the roots of the keyspaces, which the caller then passes to
     /// [`CommitCheck::keyspace`].
     pub(super) fn main_tree(&mut self, old: TreeRecord, new: TreeRecord) -> Result<(), Damage> {
         self.compare(old, new).map(drop)
     }
 
-    /// Checks the tree of a keyspace. `changes` must ascend by key, without duplicates.
+    /// Checks that a keyspace's tree after the commit (`new`) has exactly the rows of `old` with
+    /// `changes` applied. `changes` must be sorted by key, without duplicates.
     pub(super) fn keyspace(
         &mut self,
         old: TreeRecord,
@@ -145,12 +151,14 @@ impl<'m> CommitCheck<'m> {
         }
     }
 
-    /// Checks the tree of the free list. Call it after the other trees are checked. `transaction` is
-    /// the id of this commit, and `oldest_read` the id of the oldest commit that is still read.
+    /// Checks the commit's changes to LMDB's free list. Call this after checking all other trees.
+    /// `transaction` is the id of this commit, and `oldest_read` is the id of the oldest commit
+    /// that a reader still uses.
     ///
-    /// The key of a row is the id of the transaction that freed its pages. A lowered id would let
-    /// LMDB reuse pages that a reader needs. LMDB itself removes and rewrites only rows with ids
-    /// below `oldest_read` (see `mdb_freelist_save`), and adds one row for `transaction`.
+    /// The key of each free-list row is the id of the transaction that freed the listed pages. If
+    /// damage lowered an id, LMDB could reuse pages that a reader still needs. LMDB itself only
+    /// removes or rewrites rows with ids below `oldest_read` (see `mdb_freelist_save`), and adds
+    /// one row for `transaction`.
     pub(super) fn free_list(
         &mut self,
         old: TreeRecord,
@@ -184,8 +192,10 @@ impl<'m> CommitCheck<'m> {
         Ok(())
     }
 
-    /// Checks that each page is either in a tree or in the free list. Call it after all trees are
-    /// checked. `appended` are the pages by which the commit has extended the file.
+    /// Checks that the free list has gained exactly the pages that the commit stopped using and
+    /// lost the pages that the commit started to use, and returns both sets of pages. Call this
+    /// after checking all trees. `appended` is the range of pages by which the commit extended the
+    /// file.
     pub(super) fn finish(self, appended: Range<u64>) -> Result<PageChanges, Damage> {
         let became_free = digest_of_pages(self.replaced.iter().copied().chain(appended));
         let became_used = digest_of_pages(self.fresh.iter().copied());
@@ -214,7 +224,8 @@ impl<'m> CommitCheck<'m> {
         }
     }
 
-    /// Walks the new tree down to the kept pages, and computes the checksums of the fresh pages.
+    /// Walks the subtree at `link` in the new tree, stopping at pages that the old tree also uses.
+    /// Computes the checksum and checks the structure of each newly written page.
     fn walk_new(
         &mut self,
         link: Link,
@@ -228,7 +239,8 @@ impl<'m> CommitCheck<'m> {
             };
         }
 
-        // The checksum comes first, so that it covers the content that is checked below.
+        // Compute the checksum first, so that any damage that it covers is also seen by the checks
+        // below.
         let bytes = self.add_fresh(link)?;
         if link.height == 0 {
             let mut further = link.allocated_pages(bytes)?.skip(1);
@@ -255,7 +267,8 @@ impl<'m> CommitCheck<'m> {
         Ok(bytes)
     }
 
-    /// Walks the old tree down to the kept pages, and verifies the replaced pages.
+    /// Walks the subtree at `link` in the old tree, stopping at pages that the new tree also uses.
+    /// Verifies and records the pages that the commit replaced.
     fn walk_old(
         &mut self,
         link: Link,
@@ -269,7 +282,8 @@ impl<'m> CommitCheck<'m> {
             return self.check_kept(link, bounds, new_bounds);
         }
 
-        // LMDB reads only the first page of a value that it frees.
+        // When LMDB frees a large value, it reads only the first overflow page, so only that page
+        // is verified.
         if link.height == 0 {
             self.replaced
                 .extend(self.map.pages().allocated_pages(link)?);
@@ -286,9 +300,12 @@ impl<'m> CommitCheck<'m> {
         })
     }
 
-    /// Checks that the keys under a kept page lie within its new bounds. They lie within the old
-    /// bounds, so only a bound that has moved inwards needs a lookup. When LMDB rebalances branches,
-    /// it takes such a separator key from a leaf that it does not replace.
+    /// Checks that the keys below an unchanged page lie within the page's key bounds in the new
+    /// tree.
+    ///
+    /// The keys are known to lie within the `old` bounds, so a lookup is needed only for a bound
+    /// that has become tighter. This happens when LMDB rebalances branches and takes a separator
+    /// key from a leaf that it does not replace.
     fn check_kept(&self, link: Link, old: KeyBounds<'_>, new: KeyBounds<'_>) -> Result<(), Damage> {
         if link.height == 0 || link.tree == TreeId::FreeList || old == new {
             return Ok(());
@@ -325,8 +342,8 @@ impl<'m> CommitCheck<'m> {
     }
 }
 
-/// Calls `visit` with each page that `page` refers to: the children of a branch with the bounds of
-/// their keys, or the first overflow pages of a leaf.
+/// Calls `visit` for each page that `page` refers to. For a branch, these are its children, with
+/// their key bounds. For a leaf, these are the first overflow pages of its large values.
 pub(super) fn for_each_child<'m>(
     page: Page<'m>,
     bounds: KeyBounds<'m>,
@@ -348,7 +365,7 @@ fn rows_of<'m>(leaves: &[Page<'m>]) -> impl Iterator<Item = Position<'m>> {
         .flat_map(|&leaf| (0..leaf.nodes()).map(move |node| Position { leaf, node }))
 }
 
-/// Returns the keys of these leaves of the free list.
+/// Returns the transaction ids that are the keys in the given leaves of LMDB's free list.
 fn transaction_ids(leaves: &[Page<'_>]) -> Result<Vec<u64>, Damage> {
     let ids = rows_of(leaves).map(|row| match row.key().try_into() {
         Ok(bytes) => Ok(u64::from_le_bytes(bytes)),

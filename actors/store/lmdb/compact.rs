@@ -1,15 +1,17 @@
-//! Compaction: returns free space to the disk. LMDB reuses free pages but never shrinks its file.
+//! Compaction, which returns free space to the file system. LMDB reuses free pages but never
+//! shrinks its file.
 //!
 //! The rows are copied to a new file in key order, step by step, while the store keeps running:
 //!
 //! ```text
 //! data.mdb             serves reads and writes
-//! compact/data.mdb     the same rows, up to the last one copied;
-//!                      a later change to one of them goes to both files, the old one first
+//! compact/data.mdb     has the same rows, up to the last row that was copied;
+//!                      a later change to a copied row is applied to the old file, then to this file
 //! ```
 //!
-//! Once all rows are copied, both files have the same content. The new file replaces the old one at
-//! a clean close, when there are no readers or writers. After any other stop it is discarded.
+//! Once all rows are copied, both files have the same content. The new file replaces the old file
+//! during the next clean shutdown, when there are no readers or writers. After an unclean shutdown,
+//! the new file is discarded.
 
 use super::copy::CopyError;
 use super::destination::{CopyPosition, Destination, RowBatch};
@@ -25,23 +27,25 @@ const FOLDER: &str = "compact";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CompactionStep {
-    /// Bytes of rows copied.
+    /// The size of the keys and values that this step copied, in bytes.
     pub bytes: usize,
-    /// Whether the new file holds every row.
+    /// Whether all rows have now been copied to the compacted file.
     pub is_complete: bool,
 }
 
-/// The steps of replacing the old file with the new one.
+/// The steps of replacing the store's data file with the compacted file, in order. Tests stop after
+/// a step to simulate a crash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum InstallStep {
-    /// The new file has the mark of a clean close. The witness that confirms it is written after
-    /// all steps.
+    /// The clean-shutdown row has been written to the compacted file. The marker file that confirms
+    /// this row is written only after all steps.
     Marked,
-    /// The new file is closed.
+    /// The compacted file has been closed.
     Closed,
-    /// The replacement is committed, so the next opening would finish it.
+    /// The replacement has been committed, so it would be finished at the next startup after a
+    /// crash.
     Committed,
-    /// The new files have taken the place of the old ones.
+    /// The compacted data file and its checksum file have replaced the old files.
     Finished,
 }
 
@@ -55,14 +59,15 @@ pub(super) struct Compactor {
 #[derive(Debug)]
 struct Compaction {
     file: Destination,
-    /// The last row that was copied.
+    /// The keyspace and key of the last row that was copied, or `None` if no row has been copied
+    /// yet.
     last: Option<CopyPosition>,
     is_complete: bool,
 }
 
 impl Compactor {
-    /// An idle compactor for the environment in `dir`. Removes the files of an interrupted
-    /// compaction.
+    /// Creates an idle compactor for the environment in `dir`, and removes any files left by an
+    /// interrupted compaction.
     pub(super) fn new(dir: &Path) -> io::Result<Compactor> {
         remove_leftover(dir)?;
         Ok(Compactor {
@@ -71,8 +76,9 @@ impl Compactor {
         })
     }
 
-    /// Copies more rows of `view`, which takes `used_bytes`. Starts a compaction if none runs, and
-    /// cancels it on an error.
+    /// Copies the next batch of rows from `view` to the compacted file, and starts a compaction
+    /// first if none is running. `used_bytes` is the size of the store's pages in use, for which
+    /// the disk must have space. Any error cancels the compaction.
     pub(super) fn step(
         &mut self,
         view: &impl RowView,
@@ -111,7 +117,7 @@ impl Compactor {
         })
     }
 
-    /// Whether the new file holds every row.
+    /// Returns whether a compaction is running and has copied all rows.
     pub(super) fn is_complete(&self) -> bool {
         self.running.as_ref().is_some_and(|copy| copy.is_complete)
     }
@@ -123,7 +129,8 @@ impl Compactor {
         }
     }
 
-    /// Whether the copy has passed this row's key, so that a change to it must be mirrored.
+    /// Returns whether the running compaction has already copied past this row's key. If so, a
+    /// change to the row must also be applied to the compacted file.
     pub(super) fn has_passed(&self, row: &RowChange<'_>) -> bool {
         let is_before = |(keyspace, key): &(Keyspace, Vec<u8>)| {
             (row.keyspace, row.key) <= (*keyspace, key.as_slice())
@@ -133,7 +140,8 @@ impl Compactor {
             .is_some_and(|copy| copy.is_complete || copy.last.as_ref().is_some_and(is_before))
     }
 
-    /// Applies committed changes to the new file too. Cancels the compaction if that fails.
+    /// Applies changes that were committed to the store to the compacted file too. If that fails,
+    /// logs a warning and cancels the compaction.
     pub(super) fn mirror(&mut self, changed: &[RowChange<'_>]) {
         let Some(before) = self.running.take_if(|_| !changed.is_empty()) else {
             return;
@@ -149,9 +157,11 @@ impl Compactor {
         }
     }
 
-    /// Replaces the old file with a complete new one, marked as closed with `nonce`. The old file
-    /// must have no readers or writers. Stops after the step `last`, so that tests can simulate a
-    /// kill.
+    /// Replaces the store's data file with the compacted file, after writing a clean-shutdown row
+    /// with `nonce` to the compacted file. An incomplete compaction is discarded instead. The store
+    /// must have no readers or writers.
+    ///
+    /// Stops after the step `last`, so that tests can simulate a crash.
     pub(super) fn install(&mut self, nonce: u64, last: InstallStep) -> Result<(), OpenError> {
         let Some(complete) = self
             .running
@@ -198,7 +208,7 @@ impl Compaction {
     fn begin(store: &Path) -> Result<Compaction, OpenError> {
         let dir = store.join(FOLDER);
         remove_leftover(store).map_err(|error| OpenError::io(&dir, error))?;
-        // Unlike a backup, a compaction also copies the store's own metadata.
+        // Unlike an on-disk snapshot, a compaction also copies the store's own metadata.
         Ok(Compaction {
             file: Destination::create(&dir, None)?,
             last: None,
@@ -217,7 +227,8 @@ impl Compaction {
     }
 }
 
-/// Removes the new file, which must be closed.
+/// Removes the compaction's directory from `store`, and logs a warning if that fails. The compacted
+/// file must already be closed.
 fn discard(store: &Path) {
     if let Err(error) = remove_leftover(store) {
         log::warn!("{}: {error}", store.join(FOLDER).display());

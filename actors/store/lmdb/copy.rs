@@ -1,7 +1,8 @@
-//! Copies a snapshot row by row into a new environment.
+//! Creates an on-disk snapshot by copying a read snapshot row by row into a new LMDB environment.
 //!
-//! LMDB's own copy does not report which transaction it captured, so the journal's rows could not
-//! be added to it. Copying in key order also fills pages completely and omits free ones.
+//! LMDB's built-in copy function is not used because it does not report which transaction it
+//! captured, so the rows that are only in the journal could not be added to the copy. Copying in
+//! key order also fills pages completely and omits free pages.
 
 use super::OpenError;
 use super::databases::lock_folder;
@@ -15,26 +16,30 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use troupe_base::whole_file::sync_dir;
 
-/// A copy or compaction failed.
+/// An error while creating an on-disk snapshot or compacting the store.
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
     #[error("it was cancelled")]
     Cancelled,
     #[error("the disk has too little free space: it takes up to {needed} bytes")]
     NoSpace {
-        /// Its size plus the space that must stay free.
+        /// The free disk space that is required, in bytes: the size of the data to copy, plus the
+        /// space that must stay free.
         needed: u64,
     },
-    /// The original cannot be read.
+    /// The source store could not be read.
     #[error(transparent)]
     Unreadable(#[from] StoreError),
-    /// The copy cannot be written.
+    /// The destination files could not be written.
     #[error(transparent)]
     Unwritten(#[from] OpenError),
 }
 
-/// Writes the rows of `view` into a new environment in `dir`. The store's own metadata is omitted,
-/// so the copy opens with a new epoch and a new journal.
+/// Copies the rows of `view` into a new LMDB environment in `dir`. The store's own metadata is
+/// omitted, so the copy starts with a new epoch and a new journal when it is opened.
+///
+/// `on_progress` is called with the size in bytes of each batch except the last, and can cancel the
+/// copy.
 pub(crate) fn copy_rows(
     view: &impl RowView,
     dir: &Path,
@@ -63,11 +68,11 @@ pub(crate) fn copy_rows(
         }
     }
 
-    // Only the complete copy gets a format that a node can open.
+    // Write the real format version last, so that a node refuses to open an incomplete copy.
     let format = environment::encode_format(environment::read_format(view)?);
     drop(copy.apply(&[environment_row(FORMAT_KEY, &format)])?);
 
-    // The lock files belong to this process. Opening the copy creates new ones.
+    // The lock files are only needed by this process. They are recreated when the copy is opened.
     drop(in_use);
     ["lock.mdb", "in-use"]
         .iter()

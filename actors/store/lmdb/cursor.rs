@@ -5,15 +5,16 @@ use super::page_map::{Pages, Position};
 use crate::Damage;
 use std::ops::{Bound, Range, RangeBounds};
 
-/// An iterator over the positions of the rows between two bounds. It reads only the leaves whose
-/// key range overlaps the bounds, and ends after the first error.
+/// An iterator over the positions of the rows between two key bounds in one B+ tree. It reads only
+/// the leaves whose key range overlaps the bounds, and ends after the first error.
 pub(super) struct Cursor<'m, K> {
     pages: Pages<'m>,
     bounds: (Bound<K>, Bound<K>),
     is_descending: bool,
-    /// The root, until the first leaf is read.
+    /// The root page of the tree. Taken when the cursor first descends to a leaf.
     root: Option<Link>,
-    /// The branches from the root down, each with the nodes that remain to be visited.
+    /// The branch pages from the root down to the current leaf, each with the range of child nodes
+    /// that remain to be visited.
     path: Vec<(Link, Range<usize>)>,
     /// The current leaf, with the nodes that remain to be visited.
     leaf: Option<(Page<'m>, Range<usize>)>,
@@ -69,7 +70,8 @@ impl<'m, K: AsRef<[u8]>> Cursor<'m, K> {
         Ok(())
     }
 
-    /// Returns the next child of the lowest branch that has one left.
+    /// Returns the next unvisited child of the deepest branch on the path that still has such a
+    /// child, or `None` if the scan is finished.
     fn next_subtree(&mut self) -> Result<Option<Link>, Damage> {
         while let Some((branch, nodes)) = self.path.last_mut() {
             // The branch is verified again, because a long scan gives the kernel time to evict the

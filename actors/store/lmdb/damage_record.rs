@@ -1,13 +1,13 @@
-//! The two files by which a process tells the next one to distrust the store.
+//! Two files that tell the next process that the store may be damaged.
 //!
 //! ```text
-//! damaged          a description of the first damage; the next opening salvages the store
-//! unclean-starts   the number of openings since the last clean close or complete verification
+//! damaged          a description of the first damage found; the next startup salvages the store
+//! unclean-starts   the number of starts since the last clean shutdown or complete verification
 //! ```
 //!
-//! Some damage ends the process before the damage can be recorded. An unreadable sector raises
-//! SIGBUS, and LMDB may crash on a page that was not verified. The count ends such a crash loop:
-//! once it reaches [`UNCLEAN_STARTS_MAX`], an opening verifies all pages first.
+//! Some damage kills the process before the damage can be recorded: an unreadable sector raises
+//! SIGBUS, and LMDB may crash on a page that was not verified. The counter ends such a crash loop.
+//! Once it reaches [`UNCLEAN_STARTS_MAX`], all pages are verified before the store is opened.
 
 use crate::Damage;
 use std::fs;
@@ -20,7 +20,7 @@ use troupe_base::whole_file::{self, sync_dir};
 const DAMAGED: &str = "damaged";
 const UNCLEAN_STARTS: &str = "unclean-starts";
 
-/// Whether an open store has found damage.
+/// Records the first damage that is found in an open store, and notifies subscribers of it.
 #[derive(Debug)]
 pub(super) struct DamageRecord {
     dir: PathBuf,
@@ -35,13 +35,14 @@ impl DamageRecord {
         }
     }
 
-    /// Logs the first damage, records it on disk, and then notifies the subscribers. Later calls do
-    /// nothing. The first call waits for the disk.
+    /// Logs `damage`, records it on disk, and then notifies the subscribers. Only the first call
+    /// has an effect, and that call blocks on disk I/O.
     pub(super) fn record(&self, damage: &Damage) {
         if self.first.borrow().is_some() {
             return;
         }
-        // Two threads may both get here. Either description will do.
+        // Two threads may both get here. That is harmless, because either description of the damage
+        // is sufficient.
         log::error!("{}: the store is damaged: {damage}", self.dir.display());
         if let Err(error) = write(&self.dir, damage) {
             log::error!(
@@ -61,14 +62,16 @@ impl DamageRecord {
     }
 }
 
-/// Makes the next opening salvage the store in `dir`.
+/// Durably writes the file `damaged` in `dir` with a description of `damage`, so that the store is
+/// salvaged when it is next opened.
 pub(super) fn write(dir: &Path, damage: &Damage) -> io::Result<()> {
-    // On a full disk this leaves an empty file, which counts too.
+    // On a full disk this leaves an empty file, which still marks the store as damaged.
     let written = whole_file::write(&dir.join(DAMAGED), damage.to_string().as_bytes());
     sync_dir(dir).and(written)
 }
 
-/// Returns the damage that an earlier process has recorded.
+/// Returns the damage that an earlier process recorded in `dir`, or `None` if the store is not
+/// marked as damaged.
 pub(super) fn read(dir: &Path) -> io::Result<Option<Damage>> {
     let path = dir.join(DAMAGED);
     if !fs::exists(&path)? {
@@ -81,10 +84,11 @@ pub(super) fn read(dir: &Path) -> io::Result<Option<Damage>> {
     Ok(Some(Damage::new(text)))
 }
 
-/// Counts an opening. Returns whether so many openings have ended without a clean close that all
-/// pages must be verified.
+/// Increments the counter of starts since the last clean shutdown. Returns `true` if the counter
+/// had already reached [`UNCLEAN_STARTS_MAX`], in which case the caller must verify all pages.
 pub(super) fn count_start(dir: &Path) -> bool {
-    // The count need not survive a power cut, and the store must open on a full disk without it.
+    // The counter is not synced because it need not survive a power cut. Errors are ignored because
+    // the store must also open on a full disk.
     let path = dir.join(UNCLEAN_STARTS);
     let earlier = fs::read_to_string(&path).ok();
     let earlier: u32 = earlier.and_then(|text| text.parse().ok()).unwrap_or(0);
@@ -92,8 +96,9 @@ pub(super) fn count_start(dir: &Path) -> bool {
     earlier >= UNCLEAN_STARTS_MAX
 }
 
-/// Resets the count of openings, after a clean close or a verification of all pages.
+/// Resets the counter of unclean starts. Called after a clean shutdown, or after all pages have
+/// been verified.
 pub(super) fn forget_starts(dir: &Path) {
-    // A count that stays only causes a needless verification.
+    // If the removal fails, the only effect is an unnecessary verification.
     let _ = fs::remove_file(dir.join(UNCLEAN_STARTS));
 }

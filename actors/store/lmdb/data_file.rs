@@ -1,12 +1,12 @@
-//! Growing the data file ahead of its use.
+//! Grows `data.mdb` and reserves disk space for it before LMDB needs the space.
 //!
-//! A commit that extends the file also waits for file system metadata. Zeros are therefore appended
-//! in steps, so that most commits only overwrite allocated blocks.
+//! A commit that extends the file also has to wait for file system metadata to be synced. Zeros are
+//! therefore appended in advance, so that most commits only overwrite allocated blocks.
 //!
-//! Space for acknowledged rows that are not in the tree yet is *reserved* further ahead: the file
-//! system allocates blocks past the end of the file, where no other process can take them. Rows are
-//! counted at their worst case, so most of a reservation is left over. It is released once no row
-//! waits.
+//! Space is also *reserved* for acknowledged rows that are not in the tree yet: the file system
+//! allocates blocks past the end of the file, where no other process can take them. A reservation
+//! assumes the worst-case size of each row, so most of it remains unused. It is released once no
+//! rows are waiting for a checkpoint.
 
 use crate::platform;
 use rustix::io::Errno;
@@ -18,14 +18,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use troupe_base::limits::{STORE_GROWTH_BYTES, STORE_RESERVATION_BYTES};
 use troupe_base::platform::IS_PORTABLE;
 
-/// The name of LMDB's file in the folder of an environment.
+/// The name of LMDB's data file in the directory of an environment.
 pub(crate) const NAME: &str = "data.mdb";
 
-/// A handle for growing the data file. LMDB has its own.
+/// A file handle for growing `data.mdb` and reserving disk space for it, separate from LMDB's own
+/// handle.
 #[derive(Debug)]
 pub(super) struct DataFile {
     file: File,
-    /// Up to where the file is known to have blocks.
+    /// The file offset up to which disk blocks are known to be allocated. It may lie past the end
+    /// of the file.
     reserved_bytes: AtomicU64,
     /// Whether the file system supports preallocation.
     can_reserve: AtomicBool,
@@ -42,23 +44,25 @@ pub(super) enum Reservation {
 }
 
 impl DataFile {
-    /// For `dir/data.mdb`.
+    /// Opens `data.mdb` in `dir` for writing.
     pub(super) fn open(dir: &Path) -> io::Result<DataFile> {
         let file = File::options().write(true).open(dir.join(NAME))?;
         let found = file.metadata()?;
-        // A copied file may be sparse. Blocks past the end are allocated again, which costs
-        // nothing.
+        // A file that was copied may be sparse, and then nothing counts as reserved. Existing
+        // blocks past the end are not counted either, because allocating them again costs nothing.
         let has_holes = found.blocks().saturating_mul(512) < found.len();
         let reserved_bytes = AtomicU64::new(if has_holes { 0 } else { found.len() });
         Ok(DataFile {
             file,
             reserved_bytes,
-            // The portable code never can, which is no reason for a warning.
+            // The portable implementation never supports preallocation. Starting with `false`
+            // avoids a warning about that.
             can_reserve: AtomicBool::new(!IS_PORTABLE),
         })
     }
 
-    /// Allocates blocks for the first `bytes` of the file without changing its length.
+    /// Allocates disk blocks for the first `bytes` bytes of the file, without changing the file's
+    /// length.
     pub(super) fn reserve(&self, bytes: u64) -> Reservation {
         let reserved = self.reserved_bytes.load(Ordering::Relaxed);
         if bytes <= reserved {
@@ -69,7 +73,8 @@ impl DataFile {
         }
 
         let mut result = Err(Errno::NOSPC);
-        // Rounds up if there is space, to avoid a system call every few rows.
+        // Try a rounded-up size first, to avoid a system call every few rows. Fall back to the
+        // exact size if the disk is too full.
         for upto in [bytes.next_multiple_of(STORE_RESERVATION_BYTES), bytes] {
             result = platform::preallocate(&self.file, reserved, upto - reserved);
             if result.is_ok() {
@@ -94,11 +99,12 @@ impl DataFile {
         }
     }
 
-    /// Frees the blocks past the end of the file, if there are many. No pending row may depend on
-    /// them, and the caller must be the only writer.
+    /// Frees the disk blocks that are reserved past the end of the file, if they exceed twice
+    /// [`STORE_RESERVATION_BYTES`]. No row that awaits a checkpoint may depend on the reservation,
+    /// and the caller must be the only writer.
     ///
     /// # Errors
-    /// The I/O error.
+    /// Returns the I/O error if the file cannot be examined or truncated.
     pub(super) fn release(&self) -> io::Result<()> {
         let found = self.file.metadata()?;
         let past_end = found
@@ -113,11 +119,13 @@ impl DataFile {
         Ok(())
     }
 
-    /// Appends a step of zeros, within the map size, if less than half a step is unused. The caller
-    /// must be the only writer, so that no page is written past the end meanwhile.
+    /// Appends [`STORE_GROWTH_BYTES`] of zeros to the file if less than half of that amount remains
+    /// after `used_bytes`. The file never grows beyond `map_bytes`. The caller must be the only
+    /// writer, because the zeros could otherwise overwrite a page that LMDB appends concurrently.
     ///
     /// # Errors
-    /// The disk may be full. The step is only an optimisation.
+    /// Returns the I/O error, for example if the disk is full. The caller can ignore the error,
+    /// because growing in advance is only an optimisation.
     pub(super) fn grow_ahead(&self, used_bytes: u64, map_bytes: u64) -> io::Result<()> {
         let length = self.file.metadata()?.len();
         let longer = (length + STORE_GROWTH_BYTES).min(map_bytes);
@@ -130,35 +138,36 @@ impl DataFile {
         Ok(())
     }
 
-    /// Extends the file to at least `used_bytes`. LMDB does not write trailing pages that a
-    /// transaction allocated and freed again, so its root page can count pages that the file lacks.
-    /// The caller must be the only writer.
+    /// Extends the file to at least `used_bytes`, and syncs it. LMDB does not write trailing pages
+    /// that a transaction allocated and freed again, so its meta page can count more pages than the
+    /// file has. The caller must be the only writer.
     ///
     /// # Errors
-    /// The I/O error.
+    /// Returns the I/O error if the file cannot be extended or synced.
     pub(super) fn extend_to(&self, used_bytes: u64) -> io::Result<()> {
         if self.file.metadata()?.len() >= used_bytes {
             return Ok(());
         }
-        // The pages are empty now, but will be written later.
+        // The new pages are free now, but allocate their blocks because LMDB will write them later.
         let _ = self.reserve(used_bytes);
         self.file.set_len(used_bytes)?;
         self.file.sync_all()
     }
 }
 
-/// How full an environment is.
+/// The size and the row counts of a store's LMDB environment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StoreStats {
-    /// Bytes of pages in use.
+    /// The total size of the pages in use, in bytes.
     pub used_bytes: u64,
-    /// The size limit.
+    /// The size of LMDB's memory map in bytes, which is the maximum size of the data file.
     pub map_bytes: u64,
-    /// Bytes of all pages, used and free.
+    /// The total size of all pages, used and free, in bytes.
     pub file_bytes: u64,
-    /// Items, tombstones included.
+    /// The number of items, including items that are only tombstones.
     pub items: u64,
-    /// Partitions that the index lists.
+    /// The number of partitions in the partition index, which omits partitions that contain only
+    /// tombstones.
     pub partitions: u64,
 }
 

@@ -12,15 +12,16 @@ use std::io::ErrorKind;
 use std::path::Path;
 use troupe_base::limits::STORE_READERS_MAX;
 
-/// The database of one keyspace.
+/// The LMDB database that stores one keyspace.
 pub(super) type RowTable<'e> = Database<'e, Bytes, Bytes>;
 
-/// The databases, in the order of [`Keyspace::ALL`].
+/// The LMDB databases of all keyspaces, in the order of [`Keyspace::ALL`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Databases([RowTable<'static>; Keyspace::ALL.len()]);
 
 impl Databases {
-    /// Opens all databases, and creates those that are missing. Only a new file lacks any.
+    /// Opens the database of each keyspace, and creates any that are missing. Databases are missing
+    /// only in a newly created file.
     pub(super) fn open(env: &Env<WithoutTls>) -> heed::Result<Databases> {
         let created = env.create_databases_and_commit(env.write_txn()?, |opener, txn| {
             let mut tables =
@@ -34,7 +35,7 @@ impl Databases {
         Ok(Databases(created.unwrap_commit()))
     }
 
-    /// The database of a keyspace.
+    /// Returns the LMDB database that stores `keyspace`.
     pub(super) fn of(&self, keyspace: Keyspace) -> &RowTable<'static> {
         &self.0[keyspace.index()]
     }
@@ -43,15 +44,17 @@ impl Databases {
 /// Options for opening an environment.
 #[derive(Clone, Debug)]
 pub struct LmdbOptions {
-    /// Size of the memory map in bytes: what the environment can grow to. Rounded up to whole
-    /// pages.
+    /// The size of the memory map in bytes, which is the maximum size that the environment can grow
+    /// to. It is rounded up to a multiple of 64 KiB.
     pub map_size: usize,
-    /// A random number, new for each call. It becomes the epoch if a new one begins, and the nonce
-    /// of the next clean close.
+    /// A random number that must be generated anew each time the store is opened. It becomes the
+    /// store's epoch unless the previous epoch is resumed after a clean shutdown. It is also the
+    /// nonce in the next clean-shutdown marker.
     pub fresh_epoch: Epoch,
 }
 
-/// Keeps every other process out of a folder for as long as it is held.
+/// An exclusive lock that prevents other processes from opening the environment in a directory.
+/// Dropping the value releases the lock.
 #[derive(Debug)]
 pub(crate) struct FolderLock(File);
 
@@ -63,7 +66,9 @@ impl Drop for FolderLock {
     }
 }
 
-/// Locks a folder exclusively. LMDB's own lock admits several processes.
+/// Locks the directory `dir` exclusively, or fails with [`OpenError::InUse`] if it is already
+/// locked. LMDB's own lock is not sufficient, because it allows several processes to open an
+/// environment.
 pub(crate) fn lock_folder(dir: &Path) -> Result<FolderLock, OpenError> {
     let path = dir.join("in-use");
     let file = File::options()
@@ -97,11 +102,12 @@ pub(super) fn open_environment(dir: &Path, map_size: usize) -> Result<Env<Withou
     open.max_dbs(Keyspace::ALL.len() as u32)
         .max_readers(STORE_READERS_MAX);
 
-    // SAFETY: A memory map is sound as long as no other process changes the file behind it. This
-    // process holds the folder's lock (`lock_folder`, taken before), so that no other Troupe maps or
-    // writes `data.mdb`, and LMDB itself writes only pages that no reader's root reaches, ordered
-    // by its own lock file, which is in use (`NO_LOCK` is never set). Within this process heed
-    // refuses a second opening of the same folder. The one flag only advises the kernel.
+    // SAFETY: A memory map is sound as long as no other process changes the mapped file. This
+    // process already holds the directory's lock (`lock_folder`), so no other Troupe process maps
+    // or writes `data.mdb`. LMDB itself only writes pages that no reader can reach, and coordinates
+    // this through its own lock file, which is always enabled (`NO_LOCK` is never set). Within this
+    // process, heed refuses to open the same directory twice. `NO_READ_AHEAD` is only advice to the
+    // kernel.
     let opened = unsafe { open.flags(EnvFlags::NO_READ_AHEAD).open(dir) };
 
     opened.map_err(|error| match error {
@@ -120,8 +126,9 @@ pub(super) fn open_environment(dir: &Path, map_size: usize) -> Result<Env<Withou
     })
 }
 
-/// Releases the snapshots of dead processes, such as a killed `mdb_copy`. They keep replaced pages
-/// from being reused until the map is full.
+/// Releases the LMDB read transactions of processes that have died, such as a killed `mdb_copy`.
+/// Such transactions would prevent LMDB from reusing freed pages, and the map would eventually fill
+/// up.
 pub(super) fn clear_stale_readers(env: &Env<WithoutTls>, dir: &Path) {
     match env.clear_stale_readers() {
         Ok(0) => {}

@@ -1,5 +1,6 @@
-//! The environment that a snapshot or a compaction writes. Its map grows with its data: on a small
-//! machine a second map of the store's size does not fit into the address space.
+//! The new LMDB environment that an on-disk snapshot or a compaction writes to. Its memory map
+//! starts small and grows with the data, because on a small machine a second map of the store's
+//! full size does not fit into the address space.
 
 use super::OpenError;
 use super::environment::Environment;
@@ -12,8 +13,8 @@ use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use troupe_base::limits::{CHECKPOINT_STEP_BYTES_MAX, COPY_MAP_GROWTH_PARTS, COPY_MAP_STEP_BYTES};
 
-/// An environment without readers. Dropping it closes it. A write that fails closes it and leaves
-/// its files.
+/// An LMDB environment that is being filled with rows and has no readers. Dropping the value closes
+/// the environment. A failed write also closes the environment, but does not remove its files.
 #[derive(Debug)]
 pub(super) struct Destination {
     env: Environment,
@@ -21,13 +22,14 @@ pub(super) struct Destination {
     map_size: usize,
 }
 
-/// Consecutive rows of a store, in the order of keyspaces and keys.
+/// A batch of consecutive rows that were read from a store, ordered by keyspace and key.
 ///
-/// The rows are copied out of the memory map as soon as they are verified. Borrowed rows could be
-/// evicted, come back damaged, and get a fresh checksum in the destination.
+/// The rows are copied out of the memory map as soon as they are verified. If they were borrowed
+/// instead, the kernel could evict their page and read it back damaged, and the damage would get a
+/// valid checksum in the destination.
 pub(super) struct RowBatch {
     rows: Vec<(Keyspace, Vec<u8>, Vec<u8>)>,
-    /// The bytes of the keys and values.
+    /// The total size of the keys and values in the batch, in bytes.
     pub(super) bytes: usize,
     /// Whether the batch ends with the last row of the store.
     pub(super) is_last: bool,
@@ -37,7 +39,8 @@ pub(super) struct RowBatch {
 pub(super) type CopyPosition = (Keyspace, Vec<u8>);
 
 impl Destination {
-    /// Creates empty tables in `dir`, which no other process may use.
+    /// Creates an empty environment in `dir`, which no other process may use. The page size is
+    /// `page_bytes`, or the system's page size if that is `None`.
     pub(super) fn create(dir: &Path, page_bytes: Option<usize>) -> Result<Destination, OpenError> {
         Ok(Destination {
             env: Environment::create(dir, COPY_MAP_STEP_BYTES, page_bytes)?,
@@ -46,7 +49,8 @@ impl Destination {
         })
     }
 
-    /// Adds rows that sort after all earlier ones, in one transaction. Such rows fill their pages.
+    /// Appends the rows of `batch` in one transaction, which fills the pages completely. The rows
+    /// must sort after all existing rows of their keyspace.
     pub(super) fn append(self, batch: &RowBatch) -> Result<Destination, OpenError> {
         let rows = batch.rows.iter();
         let changes = rows.clone().map(|(keyspace, key, value)| RowChange {
@@ -60,12 +64,14 @@ impl Destination {
         })
     }
 
-    /// Changes any rows, in one transaction.
+    /// Writes or deletes the given rows in one transaction. The keys may be in any order.
     pub(super) fn apply(self, rows: &[RowChange<'_>]) -> Result<Destination, OpenError> {
         self.commit(rows, |txn| rows.iter().try_for_each(|row| txn.apply(row)))
     }
 
-    /// Repeats the transaction in a larger map until it fits, or the address space is used up.
+    /// Commits one transaction, in which `write` applies `changes`. If the memory map is full,
+    /// reopens the environment with a larger map and retries, until the transaction fits or the
+    /// address space is exhausted.
     fn commit(
         mut self,
         changes: &[RowChange<'_>],
@@ -88,8 +94,9 @@ impl Destination {
 }
 
 impl RowBatch {
-    /// Reads about [`CHECKPOINT_STEP_BYTES_MAX`] of the rows that follow `after` in `keyspaces`,
-    /// which must ascend.
+    /// Reads the next batch of about [`CHECKPOINT_STEP_BYTES_MAX`] bytes of rows from `keyspaces`,
+    /// starting after the position `after`, or at the first row if that is `None`. `keyspaces` must
+    /// be in ascending order.
     pub(super) fn read(
         view: &impl RowView,
         keyspaces: impl IntoIterator<Item = Keyspace>,

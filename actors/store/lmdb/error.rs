@@ -9,26 +9,29 @@ use std::io;
 use std::path::{Path, PathBuf};
 use troupe_base::format::{FormatVersion, SUPPORTED};
 
-/// The environment was not opened.
+/// An error while opening a store.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error("{} is in use by another process: stop that one, or choose another folder", dir.display())]
     InUse { dir: PathBuf },
-    /// A later version of this program wrote it.
+    /// The store was written by a newer release, in a format version that this build does not
+    /// support.
     #[error(
         "{} has format version {found}, and this program supports {SUPPORTED}: a node cannot go back after an upgrade was \
          finalised. Install the newer program; the store is unchanged",
         dir.display()
     )]
     NewerFormat { dir: PathBuf, found: FormatVersion },
-    /// An upgrade was skipped, or not finalised.
+    /// The store's format version is too old for this build, because an upgrade was skipped or was
+    /// not finalised.
     #[error(
         "{} has format version {found}, and this program supports {SUPPORTED}: first install the release that added format \
          version {}, and run `troupe upgrade finalize`. The store is unchanged",
         dir.display(), found.0 + 1
     )]
     OlderFormat { dir: PathBuf, found: FormatVersion },
-    /// Stored data is missing. No empty store was created in its place.
+    /// Files of an existing store are missing. An empty store is deliberately not created in their
+    /// place.
     #[error(
         "{}: {loss}. Check that its disk is mounted, and that it was copied whole. If it is lost, \
          {DAMAGE_ADVICE}. To begin anew, without the items, buckets and access keys that were \
@@ -38,51 +41,52 @@ pub enum OpenError {
     Lost {
         dir: PathBuf,
         loss: FileLoss,
-        /// The folder to clear in order to start empty.
+        /// The directory that the operator must empty in order to start with a new, empty store.
         home: PathBuf,
     },
-    /// A build from before the first release wrote it.
+    /// The store was written by a development build from before the first release.
     #[error(
         "{} has format version {found}, which only development builds have written, and this program supports {SUPPORTED}: \
          export the items with the build that wrote the store, and import them into a new one. The store is unchanged",
         dir.display()
     )]
     UnreleasedFormat { dir: PathBuf, found: FormatVersion },
-    /// The store is a snapshot that was not finished.
+    /// The directory contains an on-disk snapshot that was not written completely.
     #[error("{} is an unfinished copy of a store: restore another snapshot", dir.display())]
     Unfinished { dir: PathBuf },
-    /// The store is damaged, and must be [salvaged](crate::salvage) before it is opened.
-    /// [`NodeStore::open_in`](crate::journalled::NodeStore::open_in) does that, and returns this
-    /// error only if the salvaged store is damaged again at once.
+    /// The store is damaged, and must be [salvaged](crate::salvage) before it can be opened.
+    /// [`NodeStore::open_in`](crate::journalled::NodeStore::open_in) salvages the store
+    /// automatically, and returns this error only if the salvaged store is immediately found to be
+    /// damaged again.
     #[error(
         "{}: the store is damaged: {damage}. Check the disk and the memory, and start the node again. If the error \
          returns, replace the disk, and {DAMAGE_ADVICE}",
         dir.display()
     )]
     Damaged { dir: PathBuf, damage: Damage },
-    /// The store is too damaged for a salvage. Its rows are unchanged.
+    /// The store is too damaged to be salvaged. Its rows have not been modified.
     #[error("{}: the store is damaged: {cause}", dir.display())]
     Unusable { dir: PathBuf, cause: Unusable },
-    /// The store is damaged, and its salvage has failed. Its rows are unchanged.
+    /// The store is damaged, and the attempt to salvage it failed. Its rows have not been modified.
     #[error(
         "{}: the store is damaged, and cannot be salvaged now: {cause}. The store is unchanged. You can instead \
          {DAMAGE_ADVICE}",
         dir.display()
     )]
     NotSalvaged { dir: PathBuf, cause: SalvageError },
-    /// The node's user may not use the folder, or a file in it.
+    /// The user that runs the node lacks permission to access the directory or a file in it.
     #[error(
         "{}: permission denied. If another user, such as root, has copied files there, give \
          `metadata_dir` back to the node's user with `chown -R`",
         dir.display()
     )]
     Denied { dir: PathBuf },
-    /// An operation on a file in the folder failed.
+    /// An I/O operation on a file in the store's directory failed.
     #[error("{}: {source}", dir.display())]
     Io { dir: PathBuf, source: io::Error },
     #[error("{}: {source}", path.display())]
     Journal { path: PathBuf, source: JournalError },
-    /// The system refused the memory map.
+    /// The memory map does not fit into the address space of the process.
     #[error(
         "{}: a map of {map_size} bytes does not fit into the free address space of this process: lower `lmdb_map_size`, \
          or raise the limit (`ulimit -v`, `LimitAS=`)",
@@ -90,7 +94,7 @@ pub enum OpenError {
     )]
     AddressSpace {
         dir: PathBuf,
-        /// The size that was refused, in bytes.
+        /// The requested size of the memory map, in bytes.
         map_size: usize,
     },
     #[error(
@@ -106,15 +110,16 @@ pub enum OpenError {
 /// The reason why a store cannot be salvaged.
 #[derive(Debug, thiserror::Error)]
 pub enum Unusable {
-    /// No page can be verified. The text completes the sentence "`data.sums` …".
+    /// The checksum file is missing, damaged or out of date, so no page can be verified. The text
+    /// completes the sentence "`data.sums` …".
     #[error(
         "`data.sums`, which has the checksums of the store, {0}. Copy it together with `data.mdb`, \
          or {DAMAGE_ADVICE}. If there is no other copy of the data, run `troupe meta \
          rebuild-checksums`, which trusts `data.mdb` as it is"
     )]
     Checksums(String),
-    /// Rows are lost without which the others cannot be used: the roots of the keyspaces, or rows
-    /// of the control plane.
+    /// Essential rows are lost, without which the rest of the store cannot be used: the roots of
+    /// the keyspaces, or rows of the control plane.
     #[error("{0}, so the store cannot be salvaged: {DAMAGE_ADVICE}")]
     Structure(Damage),
     /// The journal is missing or damaged.
@@ -133,7 +138,9 @@ impl OpenError {
         OpenError::Damaged { dir, damage }
     }
 
-    /// Classifies a failure to read or replay the journal in `dir`.
+    /// Converts an error from reading or replaying the journal in `dir`. A lost, incomplete or
+    /// mismatched journal becomes [`OpenError::Unusable`], damage to the tree becomes
+    /// [`OpenError::Damaged`], and any other error becomes [`OpenError::Journal`].
     pub(crate) fn journal(dir: &Path, source: JournalError) -> OpenError {
         let damage = match &source {
             JournalError::Unreadable(error) => error.damage(),
@@ -152,7 +159,8 @@ impl OpenError {
         }
     }
 
-    /// Classifies a failed operation on a file in `dir`.
+    /// Converts an I/O error on a file in `dir`. A permission error becomes [`OpenError::Denied`],
+    /// and any other error becomes [`OpenError::Io`].
     pub fn io(dir: &Path, source: io::Error) -> OpenError {
         let dir = dir.to_path_buf();
         match source.kind() {
@@ -178,7 +186,7 @@ impl From<heed::Error> for FailureCause {
     }
 }
 
-/// The reason why a commit has failed. No reader sees any of its changes.
+/// The reason why an LMDB commit failed. None of the commit's changes are visible to readers.
 #[derive(Debug)]
 pub(super) enum WriteError {
     /// The environment has reached its size limit. It remains usable.
@@ -192,7 +200,8 @@ pub(super) enum WriteError {
 }
 
 impl WriteError {
-    /// Converts the error for a caller that opens or copies the environment in `dir`.
+    /// Converts the error into an [`OpenError`], for a caller that is opening or copying the
+    /// environment in `dir`.
     pub(super) fn at(self, dir: &Path) -> OpenError {
         match self {
             WriteError::MapFull => OpenError::lmdb(dir, heed::MdbError::MapFull.into()),

@@ -26,43 +26,49 @@ use heed::{PutFlags, RwTxn};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// After a deletion, LMDB rebalances a leaf that is filled to less than one part in this many.
+/// LMDB rebalances a leaf after a deletion if the leaf's used bytes are less than the page size
+/// divided by this number.
 const LMDB_UNDERFILLED_PARTS: usize = 4;
 
-/// The same limit for the estimates of this module, with a margin.
+/// This module assumes that LMDB may rebalance a leaf if the leaf's estimated used bytes are less
+/// than the page size divided by this number. This adds a safety margin to
+/// [`LMDB_UNDERFILLED_PARTS`].
 const UNDERFILLED_PARTS: usize = 3;
 
-/// The pages on each side of a page that are verified before it is rebalanced. LMDB takes rows from
-/// one neighbour, and may reach the next one after it has merged the two pages.
+/// The number of neighbouring pages on each side that are verified before LMDB may rebalance a
+/// page. LMDB takes rows from the adjacent page, and may reach the page after that if it merges the
+/// first two.
 const NEIGHBOURS: usize = 2;
 
-/// An upper bound of the bytes that a row takes in its leaf besides its key and its value.
+/// An upper bound on the bytes that a row takes in its leaf in addition to its key and value.
 const ROW_OVERHEAD_BYTES: usize = 16;
 
 pub(super) struct GuardedTxn<'t, 'e> {
     txn: &'t mut RwTxn<'e>,
     tables: &'t Databases,
-    /// The trees on which the transaction builds.
+    /// The trees of all keyspaces as they were before this transaction.
     before: &'t KeyspaceTrees,
     pages: Pages<'t>,
-    /// The leaves of `before` that the transaction may have changed, by page number.
+    /// The leaves of the trees in `before` that this transaction may have changed, by page number.
     leaves: BTreeMap<u64, ChangedLeaf>,
-    /// The pages of `before` whose neighbours have been verified.
+    /// The pages of the trees in `before` whose neighbours have already been verified, so that LMDB
+    /// can safely rebalance them.
     rebalanceable: BTreeSet<u64>,
 }
 
-/// Lower bounds of a leaf's used and free bytes. Both are 0 if LMDB may have split the leaf or taken
-/// rows from it.
+/// Lower bounds on the used and free bytes of a leaf that the transaction has changed. Both are 0
+/// if LMDB may have split the leaf or moved rows out of it.
 #[derive(Default)]
 struct ChangedLeaf {
     used_bytes: usize,
     free_bytes: usize,
 }
 
-/// A walk over the pages of one height, from `start` towards one end of the tree.
+/// The state of a walk that verifies the neighbours of the page `start`. The walk visits pages of
+/// the same height, in one direction.
 struct NeighbourWalk<'k> {
     start: Link,
-    /// A key below `start`.
+    /// A key in the subtree of `start`, used to find the path to that page from the root.
     key: &'k [u8],
     is_descending: bool,
     /// The number of neighbours that the walk has yet to verify.
@@ -70,7 +76,8 @@ struct NeighbourWalk<'k> {
 }
 
 impl<'t, 'e> GuardedTxn<'t, 'e> {
-    /// `pages` must read the pages of `before`.
+    /// Wraps the LMDB write transaction `txn`. `before` must be the trees as they were when the
+    /// transaction began, and `pages` must be a reader for the pages of those trees.
     pub(super) fn new(
         txn: &'t mut RwTxn<'e>,
         tables: &'t Databases,
@@ -91,13 +98,15 @@ impl<'t, 'e> GuardedTxn<'t, 'e> {
         self.pages.page_bytes()
     }
 
-    /// Writes or removes one row.
+    /// Writes one row, or deletes it if the change has no value. First verifies the pages that LMDB
+    /// will read.
     pub(super) fn apply(&mut self, row: &RowChange<'_>) -> Result<(), WriteError> {
         let Some(value) = row.value else {
             return self.delete(row.keyspace, row.key);
         };
 
-        // LMDB merges nearly empty pages only after a removal, never after a row shrinks.
+        // LMDB merges nearly empty pages only after a deletion, never after a row shrinks. An item
+        // that shrinks is therefore deleted and inserted again.
         let place = self.verify_path(row.keyspace, row.key)?;
         let table = self.table(row.keyspace);
         if row.keyspace == Keyspace::Items
@@ -122,7 +131,8 @@ impl<'t, 'e> GuardedTxn<'t, 'e> {
         Ok(self.table(keyspace).put(self.txn, key, value)?)
     }
 
-    /// Adds a row whose key sorts after all others in its keyspace. Such rows fill their pages.
+    /// Appends a row whose key sorts after all existing keys in its keyspace. LMDB fills pages
+    /// completely with appended rows.
     pub(super) fn append(
         &mut self,
         keyspace: Keyspace,
@@ -142,15 +152,17 @@ impl<'t, 'e> GuardedTxn<'t, 'e> {
         Ok(())
     }
 
-    /// Returns the current value of a row, with the changes of this transaction. A large value is
-    /// not verified, so the caller may use only its length.
+    /// Returns the current value of a row, including the changes made by this transaction. The
+    /// overflow pages of a large value are not verified, so the caller may use only the length of
+    /// such a value.
     pub(super) fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<&[u8]>, WriteError> {
         self.pages.find(self.root(keyspace), key)?;
         Ok(self.table(keyspace).get(self.txn, key)?)
     }
 
-    /// Returns the key that currently precedes `key`. The caller must have verified the stored rows
-    /// on both sides of `key`, with [`GuardedTxn::stored_from`] and [`GuardedTxn::stored_before`].
+    /// Returns the largest key below `key`, including the changes made by this transaction. The
+    /// caller must first verify the pages of the rows on both sides of `key`, with
+    /// [`GuardedTxn::stored_from`] and [`GuardedTxn::stored_before`].
     pub(super) fn key_before(
         &self,
         keyspace: Keyspace,
@@ -181,8 +193,9 @@ impl<'t, 'e> GuardedTxn<'t, 'e> {
         rows.next().transpose()
     }
 
-    /// Verifies the pages from the root to the row of `key`, which is about to change. Returns the
-    /// row's place, or `None` if its tree was empty.
+    /// Verifies the pages on the path from the root to `key`, before the row is changed. Returns
+    /// the position where the row is or would be inserted, or `None` if the keyspace was empty
+    /// before this transaction.
     fn verify_path(
         &mut self,
         keyspace: Keyspace,
@@ -209,7 +222,8 @@ impl<'t, 'e> GuardedTxn<'t, 'e> {
         Ok(Some(place))
     }
 
-    /// Records that a row is about to be written at `place`, which may split the leaf.
+    /// Updates the estimated free space of the leaf at `place` for a row that is about to be
+    /// written. If the row may not fit, records that LMDB may split the leaf.
     fn record_growth(&mut self, place: Option<Position<'t>>, key: &[u8], value: &[u8]) {
         let Some(place) = place else { return };
         let changed = self.leaves.entry(place.leaf.link().page).or_default();
@@ -220,7 +234,9 @@ impl<'t, 'e> GuardedTxn<'t, 'e> {
         }
     }
 
-    /// Verifies the pages besides its path that LMDB may read to delete the row at `place`.
+    /// Verifies the additional pages that LMDB may read to delete the row at `place`: the next leaf
+    /// if the row is the last in its leaf, and the neighbouring pages if the leaf may become
+    /// underfilled.
     fn verify_for_deletion(&mut self, place: Option<Position<'t>>) -> Result<(), Damage> {
         let Some(place) = place else { return Ok(()) };
         let last = place.leaf.nodes() - 1;
@@ -239,7 +255,8 @@ impl<'t, 'e> GuardedTxn<'t, 'e> {
         Ok(())
     }
 
-    /// Verifies the neighbours of the leaf of `place`, and those of each branch above the leaf.
+    /// Verifies the neighbours of the leaf at `place`, and the neighbours of each branch above that
+    /// leaf, because LMDB may read them when it rebalances the tree.
     fn verify_neighbours(&mut self, place: Position<'t>) -> Result<(), Damage> {
         let Some(root) = self.root_above(place) else {
             return Ok(());
@@ -266,10 +283,12 @@ impl<'t, 'e> GuardedTxn<'t, 'e> {
         Ok(())
     }
 
-    /// Verifies the pages of `walk` that lie below `page`, and the leftmost leaf below each of them.
+    /// Continues `walk` in the subtree of `page`: verifies the neighbouring pages that the walk
+    /// reaches there, and the leftmost leaf below each neighbour.
     fn walk_below(&mut self, page: Page<'t>, walk: &mut NeighbourWalk<'_>) -> Result<(), Damage> {
         if page.link().height > walk.start.height {
-            // Beyond the key's own path, this is the first node in the direction of the walk.
+            // In a branch that is not on the path to the key, `node_of` returns the first node in
+            // the direction of the walk.
             let mut node = Some(page.node_of(walk.key));
             while let Some(at) = node.filter(|at| *at < page.nodes() && walk.remaining > 0) {
                 self.walk_below(self.pages.page(page.child(at))?, walk)?;

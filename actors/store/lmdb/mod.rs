@@ -1,12 +1,14 @@
-//! The tree of a node's store: one LMDB environment, with a checksum for each page.
+//! The on-disk tree of a node's store: one LMDB environment, plus a checksum for each page.
 //!
 //! LMDB is a copy-on-write B+ tree in a memory map. A transaction writes and syncs its new pages,
 //! then writes and syncs one of two meta pages, so a crash leaves either the old tree or the new
-//! one. `NOSYNC` and `WRITEMAP` would give that up and are never used.
+//! tree. The flags `NOSYNC` and `WRITEMAP` would weaken this guarantee and are never used.
 //!
-//! LMDB does not detect damage, so it is used only to write. All reads go through this module's own
-//! cursor, which verifies each page first. A read therefore returns the stored rows or an error.
-//! `docs/design/storage-faults.md` explains the design.
+//! LMDB does not detect damaged pages, so it is used only for writing. All reads go through this
+//! module's own cursor, which verifies each page before using it. A read therefore returns either
+//! the stored rows or an error. An LMDB commit becomes visible only when it is *sealed*, which
+//! means that the checksums of its pages are durable too. `docs/design/storage-faults.md` explains
+//! the design.
 //!
 //! | modules | purpose |
 //! |---|---|
@@ -19,9 +21,10 @@
 //! | `copy`, `compact`, `destination`, `replacement` | on-disk snapshots and compaction |
 //! | `damage_record`, `remains`, `checksum_rebuild` | recording damage, and reading damaged files |
 //!
-//! Next to `data.mdb`, `data.sums` and LMDB's `lock.mdb`, the folder holds `in-use` (locked by the
-//! process that has it open), `reserve` (space for deletions on a full disk), the files of
-//! `damage_record` and, while it is closed, `closed-cleanly` (see `integrity/witness.rs`).
+//! Besides `data.mdb`, `data.sums` and LMDB's `lock.mdb`, the directory contains `in-use` (locked
+//! by the process that has the environment open), `reserve` (space for deletions on a full disk)
+//! and the files of `damage_record`. After a clean shutdown it also contains the marker file
+//! `closed-cleanly` (see `integrity/shutdown_marker.rs`).
 
 pub(crate) mod checksum_file;
 mod checksum_rebuild;

@@ -1,10 +1,11 @@
-//! Chooses where LMDB splits a page: at the end for a run of ascending keys, and in the middle for
-//! keys without order.
+//! Orders the writes of a transaction to control where LMDB splits a page: at the end for a *run*
+//! (a sequence of new rows with ascending keys), and in the middle for keys in random order.
 //!
-//! LMDB splits a full page in the middle, unless the new row is the page's last one: then the page
-//! stays full. The end of a partition nearly always shares its page with the beginning of the next,
-//! so appending to it would leave many pages partly empty for good. The rows behind such a run are
-//! therefore taken off the page while the run is written.
+//! LMDB splits a full page in the middle, unless the new row is the last row of the page, in which
+//! case the page stays full. The end of a partition nearly always shares its page with the
+//! beginning of the next partition, so appending to a partition would leave many pages permanently
+//! underfilled. The rows that follow a run are therefore removed from the page while the run is
+//! written, and reinserted afterwards.
 //!
 //! ```text
 //! a page of six rows     a1 a2 a3 b1
@@ -12,14 +13,16 @@
 //! with b1 taken out      a1 a2 a3 a4 a5 | a6 a7 a8 a9 aA b1
 //! ```
 //!
-//! The names of partitions lie in the order of the items, so a shard that is copied from a peer is
-//! a run in both.
+//! The keyspaces `names` and `items` are both ordered by partition hash, so copying a shard from a
+//! peer produces a run in both keyspaces.
 //!
-//! A key without order that happens to be its page's last one has the opposite problem: it would
-//! begin a page that stays nearly empty for long. So it is written before the row that precedes it.
+//! A random key that happens to be the last of its page has the opposite problem: it would begin a
+//! new page that stays nearly empty for a long time. The preceding row is therefore removed first,
+//! and reinserted after the new row.
 //!
-//! The fill of a page is estimated from the previous commit. That only chooses the order of the
-//! operations: a wrong estimate costs space, and never changes what the transaction stores.
+//! How full a page is can only be estimated, from the previous commit. The estimate affects only
+//! the order of the operations, so a wrong estimate wastes space but never changes what the
+//! transaction stores.
 
 use super::error::WriteError;
 use super::guarded_txn::GuardedTxn;
@@ -28,10 +31,12 @@ use super::page_map::Position;
 use crate::keys::items::hash_of;
 use crate::rows::{Keyspace, RowChange};
 
-/// The keys and values of rows that were removed for a moment.
+/// The keys and values of rows that were temporarily removed to control a page split, and must be
+/// reinserted in the same transaction.
 type TakenRows = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// Applies `rows` to `txn`.
+/// Applies `rows` to `txn`. Temporarily removes and reinserts neighbouring rows where that makes
+/// LMDB fill its pages better.
 pub(super) fn apply(
     txn: &mut GuardedTxn<'_, '_>,
     rows: &[RowChange<'_>],
@@ -52,33 +57,40 @@ pub(super) fn apply(
     run.map_or(Ok(()), |run| run.finish(txn))
 }
 
-/// New rows with ascending keys, and no stored row between them.
+/// A sequence of new rows with ascending keys that are inserted at the same position, with no
+/// existing row between them.
 struct Run<'t, 'r> {
     keyspace: Keyspace,
     last_key: &'r [u8],
-    /// The stored row behind the run.
+    /// The existing row that follows the run.
     next: Position<'t>,
-    /// Bytes of the run so far.
+    /// The leaf space that the rows of the run have taken so far, in bytes.
     bytes: usize,
-    /// If the run extends a partition: the bytes of that partition on the page, which earlier runs
-    /// probably appended.
+    /// If the run appends to a partition, the bytes that the partition's existing rows take on the
+    /// same page, and otherwise 0. These rows count towards the length of the run, because earlier
+    /// runs probably appended them.
     earlier_bytes: usize,
-    /// Whether it lies at the end of a page, and does not extend a partition.
+    /// Whether the run is inserted at the end of a page without appending to a partition, which
+    /// suggests that its keys are in random order.
     is_last_by_chance: bool,
     state: RunState,
 }
 
 enum RunState {
-    /// It may be one of many rows in random order, for which a split in the middle is best.
+    /// The run has not exceeded half a page. Its rows may be part of a random insertion pattern,
+    /// for which a split in the middle of the page is best.
     Short,
-    /// It still fits on the page.
+    /// The run is long enough to count as ascending, but still fits into the `free_bytes` of its
+    /// page.
     Fits { free_bytes: usize },
-    /// It is at the end of its page, because these rows were taken out.
+    /// The run is at the end of its page. The variant contains the rows, if any, that were removed
+    /// to put the run there and must be reinserted when the run ends.
     Last(TakenRows),
 }
 
 impl<'t, 'r> Run<'t, 'r> {
-    /// Returns `None` unless `row` is a new item or name that some stored row follows.
+    /// Starts a run of ascending inserts at `row`. Returns `None` unless `row` inserts a new key
+    /// into the keyspace `items` or `names`, and an existing row follows that key.
     fn begin(txn: &GuardedTxn<'t, '_>, row: &RowChange<'r>) -> Result<Option<Self>, WriteError> {
         if !matches!(row.keyspace, Keyspace::Items | Keyspace::Names) || row.value.is_none() {
             return Ok(None);
@@ -129,7 +141,8 @@ impl<'t, 'r> Run<'t, 'r> {
         if matches!(self.state, RunState::Short) && self.earlier_bytes + self.bytes > page_bytes / 2
         {
             self.state = match next {
-                // The run goes to the end of the previous page.
+                // The following row is the first of its page, so the run is already at the end of
+                // the previous page.
                 0 => RunState::Last(Vec::new()),
                 _ => RunState::Fits {
                     free_bytes: page_bytes.saturating_sub(HEADER_BYTES + leaf.used_bytes()),
@@ -137,7 +150,8 @@ impl<'t, 'r> Run<'t, 'r> {
             };
         }
 
-        // The page is about to split: make the run its end.
+        // The page is about to split. Remove the rows that follow the run, so that LMDB splits at
+        // the end of the page.
         if let RunState::Fits { free_bytes } = self.state
             && self.bytes > free_bytes
         {
@@ -145,7 +159,8 @@ impl<'t, 'r> Run<'t, 'r> {
             self.state = RunState::Last(take_out(txn, self.keyspace, later_keys)?);
         }
 
-        // A key without order must not be the last of its page while it is written.
+        // A random key must not be the last of its page when it is inserted, or it could start a
+        // nearly empty page. Remove the preceding row, and reinsert it afterwards.
         let mut taken = Vec::new();
         if matches!(self.state, RunState::Short)
             && self.is_last_by_chance
@@ -165,8 +180,9 @@ impl<'t, 'r> Run<'t, 'r> {
     }
 }
 
-/// Removes and returns the rows of `keys`. Removes none if one of them is large, because its
-/// overflow pages would be written again.
+/// Deletes the rows with the given `keys`, and returns them so that the caller can reinsert them.
+/// Deletes nothing if any of the rows has a large value, because reinserting that row would rewrite
+/// its overflow pages.
 fn take_out<'k>(
     txn: &mut GuardedTxn<'_, '_>,
     keyspace: Keyspace,
@@ -196,7 +212,7 @@ fn put_back(
         .try_for_each(|(key, value)| txn.put(keyspace, key, value))
 }
 
-/// The bytes that a row will take in its leaf.
+/// Returns the number of bytes that a row will take in its leaf page.
 fn row_bytes(key: &[u8], value: &[u8], page_bytes: usize) -> usize {
     let value_bytes = if is_large(key, value, page_bytes) {
         size_of::<u64>()
@@ -206,7 +222,8 @@ fn row_bytes(key: &[u8], value: &[u8], page_bytes: usize) -> usize {
     (ROW_HEADER_BYTES + key.len() + value_bytes).next_multiple_of(2)
 }
 
-/// Whether the value gets overflow pages, and the leaf only their number.
+/// Returns whether LMDB will store the value in overflow pages, and only the first page's number in
+/// the leaf.
 fn is_large(key: &[u8], value: &[u8], page_bytes: usize) -> bool {
     ROW_HEADER_BYTES + key.len() + value.len() > (page_bytes - HEADER_BYTES) / 2
 }

@@ -23,13 +23,14 @@ use std::ops::Range;
 
 pub(super) const HEADER_BYTES: usize = 16;
 const NODE_HEADER_BYTES: usize = 8;
-/// The header of a node, and its slot.
+/// The per-row overhead in a page: the node's header plus its 2-byte slot.
 pub(super) const ROW_HEADER_BYTES: usize = NODE_HEADER_BYTES + 2;
 
-/// The number of meta pages, which is also the number of the first page of a tree.
+/// The number of meta pages at the start of the file. This is also the lowest page number that a
+/// tree can use.
 pub(super) const META_PAGES: u64 = 2;
 
-/// The size of LMDB's cursor stack.
+/// The maximum height of a tree, which is the size of LMDB's cursor stack.
 pub(super) const HEIGHT_MAX: u8 = 32;
 
 /// The page sizes that LMDB supports and that can hold the longest key.
@@ -58,21 +59,22 @@ pub(super) enum TreeId {
     Rows(Keyspace),
 }
 
-/// A reference to a page, with the place in a tree that the page must have.
+/// A reference to a page, together with the tree and the height that the page is expected to have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Link {
     pub(super) page: u64,
     pub(super) tree: TreeId,
-    /// 0 for an overflow page, 1 for a leaf, and more for a branch.
+    /// The page's height in its tree: 0 for an overflow page, 1 for a leaf, and 2 or more for a
+    /// branch.
     pub(super) height: u8,
 }
 
-/// The root and the size of a tree.
+/// LMDB's description of one B+ tree: its root page, its page and row counts, and its flags.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct TreeRecord {
-    /// `None` if the tree is empty.
+    /// The root page, or `None` if the tree is empty.
     pub(super) root: Option<Link>,
-    /// Branches, leaves and overflow pages.
+    /// The total number of branch, leaf and overflow pages.
     pub(super) pages: u64,
     pub(super) leaves: u64,
     pub(super) rows: u64,
@@ -80,11 +82,12 @@ pub(super) struct TreeRecord {
     pub(super) flags: u16,
 }
 
-/// The part of a meta page that describes a commit.
+/// The part of an LMDB meta page that describes a commit: the records of the free list and the main
+/// tree, the last page number and the transaction id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Meta(pub(super) [u8; Meta::BYTES]);
 
-/// A branch or a leaf. It has at least one node.
+/// A parsed branch or leaf page. It has at least one node (an entry with a child page or a row).
 #[derive(Clone, Copy)]
 pub(super) struct Page<'m> {
     bytes: &'m [u8],
@@ -92,7 +95,8 @@ pub(super) struct Page<'m> {
     nodes: usize,
 }
 
-/// Where a leaf stores a value.
+/// A value in a leaf page: either the bytes themselves, or a reference to the overflow pages that
+/// contain them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum StoredValue<'m> {
     Inline(&'m [u8]),
@@ -110,19 +114,22 @@ impl fmt::Display for TreeId {
 }
 
 impl Link {
-    /// Returns the error for this page. `fault` completes the sentence "page 7 of … ".
+    /// Returns an error which reports that the linked page is damaged. `fault` completes the
+    /// sentence "page 7 of … ".
     pub(super) fn damage(self, fault: &str) -> Damage {
         Damage::new(format!("page {} of {} {fault}", self.page, self.tree))
     }
 
-    /// Returns the overflow pages that a value of `bytes` takes if it begins at this page.
+    /// Returns the range of overflow pages that a value of `bytes` bytes occupies if it begins at
+    /// the linked page.
     pub(super) fn overflow_pages(self, bytes: usize, page_bytes: usize) -> Range<u64> {
         let count = (HEADER_BYTES + bytes).div_ceil(page_bytes) as u64;
         self.page..self.page.saturating_add(count)
     }
 
-    /// Returns the pages that LMDB has allocated for the value that begins at this page, whose
-    /// content is `bytes`. A value that shrank within its transaction has more pages than it takes.
+    /// Returns the range of overflow pages that LMDB allocated for the value that begins at the
+    /// linked page. `bytes` is the content of that first page. The range can be longer than the
+    /// value needs if the value shrank within the transaction that wrote it.
     pub(super) fn allocated_pages(self, bytes: &[u8]) -> Result<Range<u64>, Damage> {
         let count = u64::from(u32::from_le_bytes(array_at(bytes, 12)));
         if !self.matches_header(bytes) || count == 0 {
@@ -142,7 +149,7 @@ impl Link {
 }
 
 impl TreeRecord {
-    /// Decodes a value of the main tree, or a tree in a meta page.
+    /// Decodes the record of `tree` from a row value of LMDB's main tree, or from a meta page.
     pub(super) fn decode(tree: TreeId, bytes: &[u8]) -> TreeRecord {
         let page = u64_at(bytes, 40);
         let height = u16_at(bytes, 6).clamp(1, HEIGHT_MAX.into()) as u8;
@@ -159,12 +166,12 @@ impl TreeRecord {
 
 impl Meta {
     pub(super) const BYTES: usize = 112;
-    /// Where these bytes begin in a meta page.
+    /// The offset of the [`Meta`] bytes within a meta page.
     const AT: usize = 40;
-    /// The bytes of a meta page that LMDB uses.
+    /// The number of bytes at the start of a meta page that LMDB uses.
     pub(super) const PAGE_PREFIX_BYTES: usize = Meta::AT + Meta::BYTES;
 
-    /// Returns the state of a new file, which has only its meta pages.
+    /// Returns the commit description of a new, empty file, which has only its two meta pages.
     pub(super) fn empty(page_bytes: usize) -> Meta {
         let mut bytes = [0; Meta::BYTES];
         bytes[..4].copy_from_slice(&(page_bytes as u32).to_le_bytes());
@@ -184,7 +191,8 @@ impl Meta {
         is_meta.then_some(meta)
     }
 
-    /// Encodes the beginning of the meta page `number`.
+    /// Encodes this commit description as the beginning of the meta page with the page number
+    /// `number`.
     pub(super) fn encode_page(&self, number: u64) -> [u8; Meta::PAGE_PREFIX_BYTES] {
         let mut page = [0; Meta::PAGE_PREFIX_BYTES];
         page[..8].copy_from_slice(&number.to_le_bytes());
@@ -207,18 +215,19 @@ impl Meta {
         TreeRecord::decode(TreeId::Main, &self.0[TREE_BYTES..])
     }
 
-    /// The number of pages, used or free. The file may lack free pages at its end, because LMDB
-    /// does not write pages that a transaction has allocated and freed again.
+    /// Returns the number of pages, used or free. The file may be shorter than this, because LMDB
+    /// does not write trailing pages that a transaction has allocated and freed again.
     pub(super) fn pages(&self) -> u64 {
         u64_at(&self.0, 96).saturating_add(1)
     }
 
-    /// The id of the transaction. Its parity is the number of the meta page that LMDB writes.
+    /// Returns the id of the transaction that made this commit. LMDB writes even ids to meta page
+    /// 0, and odd ids to meta page 1.
     pub(super) fn transaction(&self) -> u64 {
         u64_at(&self.0, 104)
     }
 
-    /// Returns the same state with another transaction id.
+    /// Returns a copy of this commit description with a different transaction id.
     pub(super) fn with_transaction(mut self, transaction: u64) -> Meta {
         self.0[104..].copy_from_slice(&transaction.to_le_bytes());
         self
@@ -247,18 +256,19 @@ impl<'m> Page<'m> {
         self.nodes
     }
 
-    /// The bytes that the nodes and their slots take.
+    /// Returns the number of bytes that the page's nodes and their slots take.
     pub(super) fn used_bytes(&self) -> usize {
         let nodes_at = usize::from(u16_at(self.bytes, 14));
         2 * self.nodes + self.bytes.len().saturating_sub(nodes_at)
     }
 
-    /// The bytes that are available for further nodes and their slots.
+    /// Returns the number of bytes that are available for further nodes and their slots.
     pub(super) fn free_bytes(&self) -> usize {
         (self.bytes.len() - HEADER_BYTES).saturating_sub(self.used_bytes())
     }
 
-    /// The bytes that one node of a leaf and its slot take.
+    /// Returns the number of bytes that the row at index `node` takes in this leaf, including its
+    /// header and slot.
     pub(super) fn row_bytes(&self, node: usize) -> usize {
         let value_bytes = match self.value(node) {
             Ok(StoredValue::Inline(value)) => value.len(),
@@ -273,8 +283,8 @@ impl<'m> Page<'m> {
         node.get(NODE_HEADER_BYTES..end).unwrap_or_default()
     }
 
-    /// Returns the first node whose key does not satisfy `is_before`. In a branch the result is at
-    /// least 1, because the first node has no key.
+    /// Returns the index of the first node whose key does not satisfy `is_before`, by binary
+    /// search. In a branch the result is at least 1, because the first node has no key.
     pub(super) fn partition_point(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
         let mut low = usize::from(!self.is_leaf());
         let mut high = self.nodes;
@@ -289,12 +299,12 @@ impl<'m> Page<'m> {
         low
     }
 
-    /// Returns the node of a branch under which `key` lies.
+    /// Returns the index of the node in this branch page whose subtree covers `key`.
     pub(super) fn node_of(&self, key: &[u8]) -> usize {
         self.partition_point(|other| other <= key) - 1
     }
 
-    /// Returns the child of a node of a branch.
+    /// Returns a link to the child page at index `node` of this branch page.
     pub(super) fn child(&self, node: usize) -> Link {
         Link {
             page: u64_at(self.node(node), 0) & ((1 << 48) - 1),
@@ -303,7 +313,8 @@ impl<'m> Page<'m> {
         }
     }
 
-    /// Returns the value of a node of a leaf, or the place of its overflow pages.
+    /// Returns the value at index `node` of this leaf page, or a reference to its overflow pages if
+    /// the value is large.
     pub(super) fn value(&self, node: usize) -> Result<StoredValue<'m>, Damage> {
         let node = self.node(node);
         let bytes = u32::from_le_bytes(array_at(node, 0)) as usize;
@@ -360,7 +371,8 @@ impl<'m> Page<'m> {
         Ok(())
     }
 
-    /// Returns the bounds of the keys under a node of this branch, whose own keys lie in `bounds`.
+    /// Returns the key bounds of the child at index `node` of this branch page. `bounds` are the
+    /// key bounds of the branch itself.
     pub(super) fn child_bounds(&self, node: usize, bounds: KeyBounds<'m>) -> KeyBounds<'m> {
         let low = if node == 0 {
             bounds.low
@@ -395,14 +407,14 @@ impl KeyBounds<'_> {
     }
 }
 
-/// Returns the page numbers in a value of the free list.
+/// Returns the free page numbers that are listed in one row value of LMDB's free list.
 pub(super) fn free_pages(value: &[u8]) -> impl Iterator<Item = u64> {
     let count = usize::try_from(u64_at(value, 0)).unwrap_or(usize::MAX);
     let numbers = value.as_chunks().0.iter().skip(1).take(count);
     numbers.map(|bytes| u64::from_le_bytes(*bytes))
 }
 
-/// Returns zeros if `bytes` is too short.
+/// Returns the `N` bytes at offset `at`, or all zeros if `bytes` is too short.
 fn array_at<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     match bytes.get(at..).and_then(<[u8]>::first_chunk) {
         Some(array) => *array,

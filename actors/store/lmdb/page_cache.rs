@@ -1,12 +1,14 @@
-//! Asks the kernel which pages of the data file are in memory, and has it fetch others.
+//! Asks the kernel which pages of the data file are in memory, and prefetches the pages that are
+//! not.
 //!
-//! The map is read without the kernel's read-ahead, so a fault fetches one page. A fault cannot be
-//! predicted or interrupted, but a read of the file can be told not to wait (`RWF_NOWAIT`). It then
-//! fails if the page is absent, and starts to fetch it. A probe makes such a read before it touches
-//! each page that a lookup needs.
+//! The kernel's read-ahead is disabled for the memory map, so a page fault fetches one page. A page
+//! fault cannot be predicted or interrupted, but a read system call can be made non-blocking
+//! (`RWF_NOWAIT`). Such a read fails if the page is not in memory, and starts fetching the page. A
+//! *probe* is a lookup that makes such a read before it touches each page, so that it does not
+//! block on the disk.
 //!
-//! That costs a system call for each level, so a store that finds its pages in memory checks only a
-//! sample of its reads.
+//! A probe costs one system call for each level of the tree. As long as the store finds its pages
+//! in memory, it therefore probes only a sample of its reads.
 
 use super::data_file;
 use super::page::{KeyBounds, Link, Page};
@@ -29,24 +31,28 @@ thread_local! {
     static UNCHECKED_READS: Cell<u32> = const { Cell::new(0) };
 }
 
-/// The data file as the page cache holds it.
+/// Checks which pages of the data file are in the kernel's page cache, prefetches pages, and tracks
+/// recent cache misses. It stores no pages itself.
 #[derive(Debug)]
 pub(super) struct PageCache {
     file: File,
     page_bytes: usize,
-    /// How many more reads are all checked.
+    /// The number of upcoming reads that must all check whether their pages are in memory. It is
+    /// reset after each cache miss. At zero, only a sample of the reads is checked.
     checks_left: AtomicU32,
-    /// How many more leaves count as absent without a check, unless they are recent.
+    /// The number of upcoming leaf lookups that assume a cache miss without asking the kernel.
+    /// Recently used leaves are exempt, and are always checked.
     guesses_left: AtomicU32,
-    /// The numbers of the leaves that lookups have used lately. Each has one slot, and replaces
-    /// what was there.
+    /// The page numbers of recently used leaves, as a direct-mapped table: each page number has one
+    /// possible slot, and overwrites the previous entry there.
     recent_leaves: Box<[AtomicU32]>,
-    /// Set if the file system cannot tell what is in memory, as ZFS, FUSE and tmpfs. A file of more
-    /// bytes than this then counts as absent, and a smaller one as present.
+    /// Set if the file system cannot report which pages are in memory, as with ZFS, FUSE and tmpfs.
+    /// All pages are then assumed to be in memory until the file exceeds this size in bytes, and to
+    /// be absent after that.
     present_bytes_max: Option<u64>,
 }
 
-/// What a read of a page does if the page is not in memory.
+/// Whether a read waits for the disk or fails if a page is not in memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum OnMiss {
     Wait,
@@ -54,7 +60,9 @@ pub(super) enum OnMiss {
 }
 
 impl PageCache {
-    /// For `dir/data.mdb`. The process may use `memory_bytes`.
+    /// Opens `data.mdb` in `dir` for page cache checks. `memory_bytes` is the memory limit of the
+    /// process, which is used to guess whether the file is cached if the file system cannot report
+    /// that.
     pub(super) fn open(dir: &Path, page_bytes: usize, memory_bytes: u64) -> io::Result<PageCache> {
         let file = File::open(dir.join(data_file::NAME))?;
         platform::disable_read_ahead(&file);
@@ -79,8 +87,9 @@ impl PageCache {
         Ok(cache)
     }
 
-    /// Notices that the file has outgrown the memory, where the file system cannot tell. Call it
-    /// after each transaction.
+    /// Marks the store as not fitting into memory if the data file has grown beyond
+    /// `present_bytes_max`. Does nothing on file systems that can report which pages are cached.
+    /// Call this after each transaction.
     pub(super) fn committed(&self) {
         if self
             .present_bytes_max
@@ -94,12 +103,15 @@ impl PageCache {
         self.page_bytes
     }
 
-    /// Whether a page was absent lately.
+    /// Returns whether a read has recently missed the page cache, or is assumed to have missed it.
     pub(super) fn is_cold(&self) -> bool {
         self.checks_left.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether the pages of the next read are to be checked first.
+    /// Returns whether the next read should first check that its pages are in memory, and counts
+    /// that read. All reads are checked for a while after a cache miss, and otherwise one in
+    /// [`CHECKED_READS_ONE_IN`]. If the file system cannot report what is cached, returns
+    /// [`PageCache::is_cold`].
     pub(super) fn is_check_due(&self) -> bool {
         if self.present_bytes_max.is_some() {
             return self.is_cold();
@@ -108,9 +120,12 @@ impl PageCache {
             || UNCHECKED_READS.replace((UNCHECKED_READS.get() + 1) % CHECKED_READS_ONE_IN) == 0
     }
 
-    /// Like [`PageCache::holds`], but while many leaves are absent it guesses that an unfamiliar
-    /// one is absent too. That leaves it to a reader to free memory and to start the disk's read,
-    /// which costs more than a whole cached request.
+    /// Returns whether the page `leaf` is probably in memory.
+    ///
+    /// Like [`PageCache::holds`], but for a number of lookups after a miss, a leaf that was not
+    /// used recently is assumed to be absent without asking the kernel. Checking an absent page
+    /// makes the calling thread free memory and start the disk read, which costs more than a whole
+    /// cached request. The guess leaves that work to a thread of the reader pool.
     pub(super) fn probably_holds(&self, leaf: u64) -> bool {
         let slot = &self.recent_leaves[leaf as usize % RECENT_LEAVES];
         let is_recent = slot.swap(leaf as u32, Ordering::Relaxed) == leaf as u32;
@@ -125,7 +140,8 @@ impl PageCache {
         is_present
     }
 
-    /// Whether all of these pages are in memory. The kernel starts to fetch the first absent ones.
+    /// Returns whether all of `pages` are in memory, without waiting for the disk. As a side
+    /// effect, the kernel starts fetching the first pages that are absent.
     pub(super) fn holds(&self, pages: Range<u64>) -> bool {
         if pages.end - pages.start == 1 {
             return self.read_if_present(&mut [0], self.offset(pages.start));
@@ -141,7 +157,7 @@ impl PageCache {
             })
     }
 
-    /// Has the kernel fetch these pages, and does not wait for them.
+    /// Asks the kernel to prefetch `pages`, and returns without waiting for them.
     pub(super) fn fetch(&self, pages: Range<u64>) {
         let end = self.offset(pages.end);
         for at in (self.offset(pages.start)..end).step_by(READ_AHEAD_CALL_BYTES as usize) {
@@ -150,8 +166,9 @@ impl PageCache {
         }
     }
 
-    /// Reads a page for a prefetch. Returns `None` if the page is absent or damaged. The real read
-    /// reports the damage.
+    /// Reads a page on behalf of a prefetch. Returns `None` if the page is damaged, or if it is not
+    /// in memory and `on_miss` is [`OnMiss::Fail`]. Damage is not reported here, because the real
+    /// read that follows reports it.
     pub(super) fn read<'m>(
         &self,
         pages: Pages<'m>,
@@ -162,8 +179,9 @@ impl PageCache {
         may_touch.then(|| pages.page(link).ok()).flatten()
     }
 
-    /// Returns the leaf of `key` under `link`, with the bounds of its keys, and does not touch that
-    /// leaf. Returns `None` if a branch on the way is not in memory.
+    /// Finds the leaf that covers `key` in the subtree at `link`, without reading that leaf.
+    /// Returns a link to the leaf and its key bounds, or `None` if a branch on the path is damaged
+    /// or not in memory.
     pub(super) fn leaf_of<'m>(
         &self,
         pages: Pages<'m>,
@@ -180,8 +198,9 @@ impl PageCache {
         Some((link, bounds))
     }
 
-    /// Has the kernel fetch the leaves of ascending keys all at once. Waits for the branches above
-    /// them.
+    /// Asks the kernel to prefetch, in parallel, the leaves that cover `keys` in the subtree at
+    /// `link`. `keys` must be in ascending order. Waits for the branch pages above the leaves, but
+    /// not for the leaves.
     pub(super) fn fetch_leaves(&self, pages: Pages<'_>, link: Link, keys: &[&[u8]]) {
         let Some(branch) = (link.height > 1).then(|| pages.page(link).ok()).flatten() else {
             return;
@@ -218,13 +237,14 @@ impl PageCache {
     }
 
     fn offset(&self, page: u64) -> u64 {
-        // To `preadv2`, the largest offset means the current position of the file.
+        // Limit the offset, because `preadv2` interprets `u64::MAX` (-1) as the current file
+        // position.
         page.saturating_mul(self.page_bytes as u64)
             .min(u64::MAX >> 1)
     }
 }
 
-/// Counts down; false at zero.
+/// Decrements `left` and returns `true`, or returns `false` if `left` is already zero.
 fn take_one(left: &AtomicU32) -> bool {
     left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
         left.checked_sub(1)

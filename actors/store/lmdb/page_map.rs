@@ -1,7 +1,8 @@
 //! The store's own read-only memory map of `data.mdb`, through which all rows are read.
 //!
-//! LMDB trusts its file: a flipped bit can make it return an old row or no row, or crash. So LMDB
-//! only writes the file, and readers use [`Pages`], which verifies each page before it is parsed.
+//! LMDB trusts the contents of its file, so a flipped bit can make it return an old row, miss a
+//! row, or crash. LMDB is therefore used only for writing, and readers use [`Pages`], which
+//! verifies each page before parsing it.
 
 use super::checksum_file::{ChecksumTable, PageTag};
 use super::page::{HEADER_BYTES, Link, META_PAGES, Page, StoredValue};
@@ -15,32 +16,36 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use troupe_base::limits::{COPY_MAP_GROWTH_PARTS, COPY_MAP_STEP_BYTES};
 
-/// The pages of one commit, with their checksums. Clones share the memory map.
+/// A read-only memory map of `data.mdb` that covers the pages of one commit, together with the page
+/// checksums. Clones share the memory map.
 #[derive(Clone, Debug)]
 pub(super) struct PageMap {
     map: Arc<Mmap>,
-    /// `None` if the pages cannot be verified, because their checksums are lost.
+    /// The checksum of each page, or `None` if the pages are read without verification, for example
+    /// because `data.sums` is lost.
     checksums: Option<Arc<ChecksumTable>>,
     page_bytes: usize,
-    /// The number of pages that the file has. Touching the map beyond them raises SIGBUS.
+    /// The number of the commit's pages that exist in the file. Accessing the memory map beyond the
+    /// end of the file raises SIGBUS.
     count: u64,
-    /// Pages that the disk is known not to deliver. Touching them raises SIGBUS too.
+    /// The pages that are known to be unreadable on the disk. Accessing them through the memory map
+    /// would raise SIGBUS.
     unreadable: Arc<BTreeSet<u64>>,
 }
 
-/// The pages that one short-lived reader has verified last. Lookups of adjacent keys then verify
-/// their common path only once.
+/// A small cache of the page numbers that one short-lived reader has verified most recently. It
+/// lets lookups of adjacent keys verify their common path from the root only once.
 #[derive(Debug, Default)]
 pub(super) struct RecentPages([AtomicU64; 16]);
 
-/// Reads verified pages.
+/// A reader for the pages of a [`PageMap`] that verifies each page against its checksum before use.
 #[derive(Clone, Copy)]
 pub(super) struct Pages<'m> {
     map: &'m PageMap,
     recent: Option<&'m RecentPages>,
 }
 
-/// A place in a leaf: a row, or the end of the leaf.
+/// A position in a leaf page: either a row, or the end of the leaf.
 #[derive(Clone, Copy)]
 pub(super) struct Position<'m> {
     pub(super) leaf: Page<'m>,
@@ -65,8 +70,9 @@ impl PageMap {
         })
     }
 
-    /// Returns the map for a later commit, which has `count` pages. If the memory map or the table
-    /// of checksums must grow, earlier commits keep the smaller ones.
+    /// Returns a page map for a later commit, which has `count` pages. Allocates a larger memory
+    /// map or checksum table if necessary, while earlier commits keep using the existing map and
+    /// table.
     pub(super) fn grown_to(&self, file: &File, count: u64) -> io::Result<PageMap> {
         let mut grown = PageMap {
             count: count.min(file.metadata()?.len() / self.page_bytes as u64),
@@ -85,11 +91,14 @@ impl PageMap {
         Ok(grown)
     }
 
-    /// Makes reads of these pages fail without touching them.
+    /// Marks `pages` as unreadable, so that reading them returns an error instead of raising
+    /// SIGBUS.
     pub(super) fn set_unreadable(&mut self, pages: BTreeSet<u64>) {
         self.unreadable = Arc::new(pages);
     }
 
+    /// Returns the table of page checksums.
+    ///
     /// # Panics
     /// If the map was created without checksums.
     pub(super) fn checksums(&self) -> &ChecksumTable {
@@ -101,7 +110,7 @@ impl PageMap {
         self.page_bytes
     }
 
-    /// The number of pages that can be read.
+    /// Returns the number of pages that can be read through this map.
     pub(super) fn count(&self) -> u64 {
         self.count
     }
@@ -133,7 +142,8 @@ impl PageMap {
         Ok(&self.map[pages.start as usize * self.page_bytes..pages.end as usize * self.page_bytes])
     }
 
-    /// Like [`PageMap::unverified`], for the single page of `link`.
+    /// Returns the bytes of the single page that `link` refers to, without verifying its checksum.
+    /// See [`PageMap::unverified`].
     pub(super) fn unverified_page(&self, link: Link) -> Result<&[u8], Damage> {
         self.unverified(link, link.page..link.page.saturating_add(1))
     }
@@ -157,17 +167,19 @@ impl<'m> Pages<'m> {
         self.map.page_bytes
     }
 
-    /// Verifies and parses a branch or a leaf.
+    /// Verifies the checksum of the branch or leaf page that `link` refers to, and parses the page.
     pub(super) fn page(self, link: Link) -> Result<Page<'m>, Damage> {
         Page::parse(self.page_content(link)?, link)
     }
 
-    /// Verifies the first overflow page of a value, and returns all pages that the value owns.
+    /// Verifies the first overflow page of a value, and returns the range of all pages that LMDB
+    /// allocated for the value.
     pub(super) fn allocated_pages(self, first: Link) -> Result<Range<u64>, Damage> {
         first.allocated_pages(self.page_content(first)?)
     }
 
-    /// Returns a value. If the value has overflow pages, they are verified first.
+    /// Returns the bytes of a stored value. If the value is in overflow pages, verifies those pages
+    /// first.
     pub(super) fn value(self, stored: &StoredValue<'m>) -> Result<&'m [u8], Damage> {
         match *stored {
             StoredValue::Inline(value) => Ok(value),
@@ -241,9 +253,9 @@ impl<'m> Position<'m> {
     }
 }
 
-/// Maps more than `bytes` of the file, so that a growing file is rarely mapped again. The map does
-/// not cover the store's size limit, as LMDB's does, because two such maps may not fit into the
-/// address space.
+/// Maps `bytes` bytes of the file plus some headroom, so that a growing file rarely has to be
+/// mapped again. Unlike LMDB's own map, this map does not extend to the store's size limit, because
+/// two maps of that size may not fit into the address space.
 #[expect(
     unsafe_code,
     reason = "it maps the store's file into memory; the proof is at the block"

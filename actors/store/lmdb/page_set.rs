@@ -17,7 +17,8 @@ impl PageSet {
         word.is_some_and(|word| word & 1 << (page % 64) != 0)
     }
 
-    /// Adds a page. The set grows to its number, so the page must lie within the file.
+    /// Adds `page` to the set. The bitmap grows up to that page number, so the caller must ensure
+    /// that the page lies within the file.
     pub(super) fn insert(&mut self, page: u64) {
         let word = (page / 64) as usize;
         if word >= self.0.len() {

@@ -1,9 +1,9 @@
-//! The rows of a damaged environment that can still be verified. A [salvage](crate::salvage) reads
-//! them.
+//! Reads the rows of a damaged environment that can still be verified, for a
+//! [salvage](crate::salvage).
 //!
-//! A damaged leaf loses its rows. A damaged branch loses none: the pages below it are *orphans*,
-//! which are in use although no intact page refers to them, and the checksum of each orphan tells
-//! its tree and its height.
+//! The rows of a damaged leaf are lost. A damaged branch normally loses no rows. The pages below it
+//! become *orphans*, which are in use although no intact page refers to them. Orphans can be
+//! recovered because each page's checksum identifies the page's tree and height.
 
 use super::OpenError;
 use super::checksum_file::{COPIED_KEYS, PageTag};
@@ -22,18 +22,20 @@ use std::ops::Bound;
 use std::path::Path;
 use troupe_base::machine;
 
-/// A read-only view of the intact rows. Rows in a [`Gap`] are absent from it.
+/// A read-only view of the intact rows of a damaged environment. The key ranges in which rows may
+/// be missing are reported as [`Gap`]s.
 pub(crate) struct Remains {
     files: StoredFiles,
     cache: PageCache,
-    /// For each keyspace, its largest subtrees without a damaged branch or leaf, by their first
-    /// keys.
+    /// For each keyspace, the maximal subtrees that contain no damaged branch or leaf. Each entry
+    /// has the subtree's first key and root, and the entries are sorted by that key.
     subtrees: [Vec<(Vec<u8>, Link)>; Keyspace::ALL.len()],
     gaps: Vec<Gap>,
 }
 
-/// A walk over the branches of all keyspaces. It reads no leaf, because the tags of the pages
-/// already tell which leaves are intact.
+/// The state of a walk that finds the intact subtrees and the damaged pages of all keyspaces. The
+/// walk reads only branch pages, because an earlier pass over the whole file has already determined
+/// which leaves are intact.
 struct Survey<'f> {
     files: &'f StoredFiles,
     /// The pages that the walk has found a reference to.
@@ -67,12 +69,12 @@ impl Remains {
         Ok(remains)
     }
 
-    /// The ranges of keys in which rows may be missing.
+    /// Returns the key ranges in which rows may be missing because of damaged pages.
     pub(crate) fn gaps(&self) -> &[Gap] {
         &self.gaps
     }
 
-    /// The bytes of the pages that the damaged environment uses.
+    /// Returns the total size in bytes of the pages that the damaged environment uses.
     pub(crate) fn used_bytes(&self) -> u64 {
         used_bytes(&self.files.header.meta, &self.files.trees)
     }
@@ -112,7 +114,8 @@ impl Remains {
         Ok(())
     }
 
-    /// Returns a gap for each row whose overflow pages are damaged. It reads all leaves.
+    /// Returns a single-key gap for each row whose overflow pages are damaged. Reads all intact
+    /// leaves to find such rows.
     fn gaps_of_damaged_values(&self) -> Result<Vec<Gap>, Damage> {
         let mut gaps = Vec::new();
         for keyspace in Keyspace::ALL {
@@ -141,7 +144,8 @@ impl Remains {
         pages.any(|page| !is_intact(&self.files, Link { page, ..first }))
     }
 
-    /// Returns the rows of one subtree, and reads ahead.
+    /// Returns an iterator over the rows within `bounds` in the intact subtree at `root`. The
+    /// iterator prefetches the pages ahead of its position.
     fn stored_rows(
         &self,
         root: Link,
@@ -163,7 +167,7 @@ impl Remains {
         })
     }
 
-    /// Returns `None` for a value whose overflow pages are damaged.
+    /// Returns the bytes of a stored value, or `None` if any of its overflow pages is damaged.
     fn value<'v>(&'v self, stored: &StoredValue<'v>) -> Result<Option<&'v [u8]>, Damage> {
         if self.is_damaged(stored) {
             return Ok(None);
@@ -249,7 +253,7 @@ impl<'f> Survey<'f> {
             self.leaves[keyspace.index()] += 1;
         }
 
-        // One subtree takes the place of all its children.
+        // If all children are intact, replace their entries with one entry for this subtree.
         if are_all_intact {
             self.subtrees.truncate(earlier_subtrees);
             self.subtrees.push(link);
@@ -257,8 +261,9 @@ impl<'f> Survey<'f> {
         Ok(are_all_intact)
     }
 
-    /// Visits the pages below damaged branches. Without the free list, an orphan cannot be told
-    /// from an outdated page, so none is adopted.
+    /// Finds and visits the orphans: pages that are in use but were not reached because a branch
+    /// above them is damaged. Does nothing if LMDB's free list is damaged too, because an orphan
+    /// then cannot be distinguished from an outdated free page.
     fn adopt_orphans(&mut self) -> Result<(), Damage> {
         let Some(live) = &self.files.live else {
             return Ok(());
@@ -274,8 +279,9 @@ impl<'f> Survey<'f> {
             .filter(has_lost_parent)
             .collect();
 
-        // The visit of a higher orphan reaches the orphans below it. Any damage there lies within
-        // the bounds of the damaged branch, which are recorded already.
+        // Visit the highest orphans first, because each visit also reaches the orphans below.
+        // Damage that is found there needs no entry, because it lies within the key bounds of the
+        // damaged branch, which are already recorded.
         orphans.sort_by_key(|orphan| Reverse(orphan.height));
         let recorded = self.damaged.len();
         for orphan in orphans {
@@ -287,7 +293,8 @@ impl<'f> Survey<'f> {
         Ok(())
     }
 
-    /// Returns the key ranges of the damaged pages, except in keyspaces that have lost no leaf.
+    /// Returns the key ranges of the damaged branches and leaves, with adjacent ranges merged. A
+    /// damaged branch is omitted if all leaves of its keyspace were still found intact.
     fn gaps(&self) -> Vec<Gap> {
         let gap = |(link, bounds): &(Link, KeyBounds<'_>)| {
             let TreeId::Rows(keyspace) = link.tree else {
@@ -317,7 +324,8 @@ impl<'f> Survey<'f> {
         gaps
     }
 
-    /// Whether a page may be damaged that is neither a branch nor a leaf of a keyspace.
+    /// Returns whether an overflow page may be damaged. This is the case if a damaged page is in
+    /// use but was not reached as a branch or leaf, or if the set of pages in use is unknown.
     fn may_have_damaged_values(&self) -> bool {
         self.files.live.as_ref().is_none_or(|live| {
             live.iter()
@@ -334,8 +342,10 @@ fn is_intact(files: &StoredFiles, link: Link) -> bool {
     tag_of(files, link.page) == Some(PageTag::of(link))
 }
 
-/// Excludes the rows that the header of `data.sums` repeats from a gap. They sort before all other
-/// rows that a salvage reads from their keyspace.
+/// Shrinks a gap to exclude the rows that are not lost because the header of `data.sums` has copies
+/// of them. Returns `None` if nothing remains of the gap. Raising the gap's lower bound is
+/// sufficient, because the copied rows sort before all other rows that a salvage reads from their
+/// keyspace.
 fn without_copied_rows(mut gap: Gap) -> Option<Gap> {
     if gap.keyspace == Keyspace::Environment {
         let last_copied = COPIED_KEYS.into_iter().max().unwrap_or_default();

@@ -1,11 +1,12 @@
-//! Space that is held back so that deletions succeed in a full store.
+//! Space that is reserved so that deletions succeed even if the store is full.
 //!
-//! *On the disk:* a file of zeros next to the environment. It is removed when the disk is full,
-//! which frees its space for deletions, and recreated once there is space again. Until then growing
-//! writes must fit into the data file's free pages.
+//! *On the disk,* the reserve is a file of zeros in the environment's directory. The file is
+//! removed when the disk is full, which frees space for deletions, and is recreated once there is
+//! enough space again. Until then, writes that grow the store must fit into the free pages of the
+//! data file.
 //!
-//! *In the map:* growing writes are refused if they would leave fewer free pages than the reserve.
-//! LMDB copies pages on write, so even a deletion needs free pages.
+//! *In the memory map,* writes that grow the store are rejected if they would leave less free space
+//! than the reserve. LMDB copies pages on write, so even a deletion needs free pages.
 
 use crate::platform;
 use rustix::fs::{StatVfs, statvfs};
@@ -19,13 +20,15 @@ use troupe_base::limits::{STORE_HEADROOM_BYTES, STORE_RESERVE_BYTES_MAX};
 
 pub(crate) const NAME: &str = "reserve";
 
-/// The reserve is at most one part in this many of the disk or map.
+/// The reserve is limited to the size of the disk or memory map divided by this number.
 const PARTS: u64 = 8;
 
-/// With less free space than this, a short write is attributed to a full disk.
+/// If the disk has fewer free bytes than this, an `EIO` error from LMDB is treated as a full disk,
+/// because LMDB reports a short write as `EIO`.
 const FULL_BYTES_MAX: u64 = 1 << 20;
 
-/// The file of zeros. Only the committer's thread uses it.
+/// A file of zeros that reserves disk space. The file is deleted when the disk is full, so that
+/// deletions can still be committed.
 #[derive(Debug)]
 pub(super) struct DiskReserve {
     path: PathBuf,
@@ -34,13 +37,14 @@ pub(super) struct DiskReserve {
 }
 
 impl DiskReserve {
-    /// The reserve of an environment in `dir`, held or not.
+    /// Returns the disk reserve for the environment in `dir`, and checks whether the reserve file
+    /// is already allocated. Does not create the file.
     pub(super) fn find(dir: &Path) -> io::Result<DiskReserve> {
         let disk = statvfs(dir)?;
         let bytes =
             STORE_RESERVE_BYTES_MAX.min(disk.f_blocks.saturating_mul(disk.f_frsize) / PARTS);
         let path = dir.join(NAME);
-        // A restored copy may be sparse.
+        // A file that was restored from a backup may be sparse, and then reserves no space.
         let holds =
             |file: fs::Metadata| file.len() == bytes && file.blocks().saturating_mul(512) >= bytes;
         let is_held = fs::metadata(&path).is_ok_and(holds);
@@ -51,8 +55,8 @@ impl DiskReserve {
         })
     }
 
-    /// Creates the reserve if it is not held and twice its size is free. Returns whether it is
-    /// held.
+    /// Creates the reserve file if it does not exist and the disk has at least twice its size free.
+    /// Returns whether the reserve is now allocated.
     pub(super) fn take(&self) -> bool {
         if self.is_held.load(Ordering::Relaxed) {
             return true;
@@ -68,22 +72,25 @@ impl DiskReserve {
         has_room
     }
 
-    /// Whether the disk has this much free space in addition to the reserve.
+    /// Returns whether the disk has at least `bytes` of free space, not counting the space of the
+    /// reserve file.
     pub(super) fn has_left(&self, bytes: u64) -> bool {
         self.left() >= bytes
     }
 
-    /// The free space of the disk in addition to the reserve.
+    /// Returns the free disk space in bytes, not counting the space of the reserve file. Returns 0
+    /// if the free space cannot be determined.
     pub(super) fn left(&self) -> u64 {
         self.disk().map_or(0, |disk| available(&disk))
     }
 
-    /// Whether the free space is much larger than the reserve.
+    /// Returns whether the free disk space is at least four times the size of the reserve plus
+    /// [`STORE_HEADROOM_BYTES`].
     pub(super) fn is_ample(&self) -> bool {
         self.has_left(4 * self.bytes + STORE_HEADROOM_BYTES)
     }
 
-    /// Frees the reserve for the next writes.
+    /// Deletes the reserve file, which makes its disk space available to subsequent writes.
     pub(super) fn release(&self) {
         self.is_held.store(false, Ordering::Relaxed);
         match fs::remove_file(&self.path) {
@@ -134,7 +141,8 @@ impl DiskReserve {
     }
 }
 
-/// The bytes kept for deletions in a map, or in the data file on a full disk.
+/// Returns the number of bytes that must stay free for deletions in a memory map of `map_bytes`. On
+/// a full disk, the caller passes the size of the data file instead.
 pub(super) fn map_reserve_bytes(map_bytes: u64) -> u64 {
     STORE_RESERVE_BYTES_MAX.min(map_bytes / PARTS)
 }

@@ -1,4 +1,5 @@
-//! A view of one sealed commit. Rows are verified, and borrowed from the memory map.
+//! A read snapshot of one sealed LMDB commit (a commit whose page checksums are durable). Pages are
+//! verified when they are read, and rows are borrowed from the memory map.
 
 use super::cursor::Cursor;
 use super::damage_record::DamageRecord;
@@ -13,23 +14,27 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use troupe_base::lock;
 
-/// A view of an LMDB environment.
+/// A consistent, read-only snapshot of an LMDB environment. Reads verify the checksum of each page
+/// that they use.
 pub struct LmdbSnapshot<'s> {
     commit: Arc<SealedCommit>,
     recent: RecentPages,
     damage: &'s DamageRecord,
     cache: &'s PageCache,
-    /// Set if reads must not wait for the disk.
+    /// Set if the snapshot is a probe, whose reads fail instead of waiting for a page that is not
+    /// in memory.
     probe: Option<Box<Probe<'s>>>,
 }
 
 struct Probe<'s> {
     has_missed: &'s AtomicBool,
-    /// Adjacent keys of a batch need no check of their own.
+    /// The result of the last check whether a leaf is in memory. Further keys in the same leaf
+    /// reuse the result, which saves system calls for the adjacent keys of a batch.
     last_leaf: Mutex<Option<ProbedLeaf>>,
 }
 
-/// The leaf of a probe's last lookup. It holds the keys from `low` up to `high`.
+/// The leaf that a non-blocking lookup checked last, and whether the leaf was in memory. The leaf
+/// covers the keys from `low`, inclusive, to `high`, exclusive.
 struct ProbedLeaf {
     tree: TreeId,
     low: Vec<u8>,
@@ -52,7 +57,8 @@ impl<'s> LmdbSnapshot<'s> {
         }
     }
 
-    /// See [`Store::probe`](crate::Store::probe).
+    /// Converts the snapshot into a probe, whose reads fail and set `has_missed` instead of waiting
+    /// for the disk. See [`Store::probe`](crate::Store::probe).
     pub(super) fn into_probe(self, has_missed: &'s AtomicBool) -> LmdbSnapshot<'s> {
         LmdbSnapshot {
             probe: Some(Box::new(Probe {
@@ -104,8 +110,9 @@ impl Probe<'_> {
             return false;
         };
 
-        // A reader fetches one leaf after the other, so the further reads of a batch are started
-        // here.
+        // Only the first leaf may be guessed. A thread of the reader pool fetches leaves one at a
+        // time, so the other leaves of a batch are really checked, which starts their disk reads in
+        // parallel.
         let is_present = if last.is_none() {
             cache.probably_holds(leaf.page)
         } else {
@@ -146,7 +153,8 @@ impl RowView for LmdbSnapshot<'_> {
         bounds: RowBounds,
         descending: bool,
     ) -> Result<RowIter<'_>, StoreError> {
-        // A snapshot that is copied lives for hours, so a scan trusts no earlier verification.
+        // A snapshot that is being copied can live for hours, so a scan verifies each page again
+        // instead of using `recent`.
         let pages = self.commit.map.pages();
         let root = self.commit.root(keyspace);
         let ahead = ReadAhead::begin(self.cache, pages, root, &bounds, descending, self.on_miss());

@@ -1,7 +1,8 @@
-//! Reads the files of a closed environment without LMDB, and without changing them.
+//! Reads the files of a closed environment without using LMDB, and without changing them.
 //!
-//! This is the first step of both an opening and a salvage. LMDB gets to see the files only after
-//! the sealed commit's meta page, main tree and free list have been verified here.
+//! This is the first step of both opening and salvaging a store. The files are passed to LMDB only
+//! after this module has verified the meta page, the main tree and the free list of the sealed
+//! commit (the newest commit whose checksums are durable).
 
 use super::checksum_file::{self, ChecksumTable, Header, PageTag, ReadError, digest_of};
 use super::checksum_rebuild::matches_digest;
@@ -24,37 +25,40 @@ use std::path::Path;
 use troupe_base::format::{FormatVersion, SUPPORTED};
 use troupe_base::limits::PAGE_CHECK_STEP_BYTES;
 
-/// The format version of an unfinished copy. Every version refuses it.
+/// The format version that marks an on-disk snapshot as incomplete. No release opens a store with
+/// this version.
 pub(super) const UNFINISHED: FormatVersion = FormatVersion(0);
 
 /// The trees of the keyspaces, in the order of [`Keyspace::ALL`].
 pub(super) type KeyspaceTrees = [TreeRecord; Keyspace::ALL.len()];
 
-/// How much of `data.mdb` is verified.
+/// How much of `data.mdb` is verified when the files of an environment are read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Verification {
-    /// The meta page, the main tree and the free list.
+    /// Verify only the meta page, LMDB's main tree and the free list.
     Roots,
-    /// The whole file. It is read with system calls, so an unreadable sector is an error and not a
-    /// SIGBUS.
+    /// Verify the whole file. The file is read with system calls, so that an unreadable sector
+    /// causes an error instead of SIGBUS.
     AllPages,
 }
 
-/// The sealed commit of an environment.
+/// The state of a closed environment as read from its files: the newest commit whose checksums are
+/// durable, and any damage that was found.
 pub(super) struct StoredFiles {
     pub(super) header: Header,
     pub(super) map: PageMap,
     pub(super) trees: KeyspaceTrees,
-    /// The pages in use; `None` if the free list is damaged.
+    /// The pages in use, or `None` if LMDB's free list is damaged.
     pub(super) live: Option<PageSet>,
-    /// With [`Verification::AllPages`], the tag of each page of the file; `None` for a page that
-    /// is damaged or was never written.
+    /// The tree and height of each page of the file, indexed by page number, or `None` for a page
+    /// that is damaged or was never written. Empty unless the files were read with
+    /// [`Verification::AllPages`].
     pub(super) tags: Vec<Option<PageTag>>,
     /// The first damage that was found. LMDB must not open the files if there is any.
     pub(super) damage: Option<Damage>,
 }
 
-/// What the disk has delivered for a page.
+/// The result of reading one page from the disk and comparing it with its checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum PageState {
     Intact(PageTag),
@@ -63,12 +67,13 @@ pub(super) enum PageState {
 }
 
 impl StoredFiles {
-    /// Reads the files in `dir`. The caller must hold the folder's lock, and have called
+    /// Reads `data.mdb` and `data.sums` in `dir`, and verifies the pages that `verification`
+    /// selects. The caller must hold the directory's lock, and must have called
     /// [`check_stored_format`].
     ///
     /// # Errors
-    /// [`OpenError::Unusable`] if the checksums or the main tree are damaged. Other damage is
-    /// returned in [`StoredFiles::damage`].
+    /// [`OpenError::Unusable`] if the checksum file or LMDB's main tree is damaged. Other damage is
+    /// not an error, and is returned in [`StoredFiles::damage`].
     pub(super) fn read(dir: &Path, verification: Verification) -> Result<StoredFiles, OpenError> {
         let io = |source| OpenError::io(dir, source);
         let data = File::open(dir.join(data_file::NAME)).map_err(io)?;
@@ -126,7 +131,7 @@ impl StoredFiles {
     }
 }
 
-/// Returns the value of [`Header::digest`] for these pages.
+/// Computes the value of [`Header::digest`] from the checksums of the `live` pages.
 pub(super) fn digest_of_live(live: &PageSet, table: &ChecksumTable) -> u64 {
     let digests = live.iter().map(|page| digest_of(page, table.get(page)));
     digests.fold(0, u64::wrapping_add)
@@ -148,7 +153,8 @@ pub(super) fn read_keyspace_trees(pages: Pages<'_>, meta: &Meta) -> Result<Keysp
     Ok(trees)
 }
 
-/// Returns the pages that are not on the free list.
+/// Returns the set of pages in use, which are all pages except the meta pages and the pages on
+/// LMDB's free list.
 pub(super) fn read_live_pages(pages: Pages<'_>, meta: &Meta) -> Result<PageSet, Damage> {
     let mut live = PageSet::of(META_PAGES..meta.pages());
     for row in Cursor::all(pages, meta.free_list().root) {
@@ -175,7 +181,8 @@ pub(super) fn read_unverified_meta(data: &File) -> io::Result<Option<Meta>> {
             let meta = read_meta(data, page_bytes, number)?;
             metas.extend(meta.filter(|meta| meta.page_bytes() == page_bytes));
         }
-        // With a larger page size, the second meta page would be read from a client's value.
+        // Stop at the smallest page size that matches. With a larger size, the offset of the second
+        // meta page could point into a value that a client wrote.
         if !metas.is_empty() {
             break;
         }
@@ -208,10 +215,12 @@ pub(super) fn read_page_states(
     }
 }
 
-/// Refuses a store in `dir` that has a format version which this program cannot read. It changes no
-/// file. A store that is missing, or too damaged to tell its version, passes.
+/// Checks that this build supports the format version of the store in `dir`, without changing any
+/// file. The check also succeeds if the store is missing, or is too damaged for its version to be
+/// read.
 pub(crate) fn check_stored_format(dir: &Path) -> Result<(), OpenError> {
-    // A store from before the checksums has its version only in `data.mdb`.
+    // A store that was written before `data.sums` was introduced has its format version only in
+    // `data.mdb`.
     let read_unverified = || {
         let data = File::open(dir.join(data_file::NAME)).ok()?;
         let meta = read_unverified_meta(&data).ok()??;
@@ -252,8 +261,12 @@ fn read_checksums(dir: &Path) -> Result<(Header, ChecksumTable), OpenError> {
     Ok((header, table))
 }
 
-/// Compares the meta pages with the `sealed` commit. LMDB alternates between the two pages, so one
-/// of them must be the sealed commit, and the other one its predecessor or its successor.
+/// Compares the meta pages of `data.mdb` with the `sealed` commit that `data.sums` describes. LMDB
+/// alternates between two meta pages, so one page must equal the sealed commit, and the other page
+/// is normally its predecessor or successor.
+///
+/// Returns `None` if the sealed commit's meta page matches, and otherwise the damage. Fails with
+/// [`OpenError::Unusable`] if the two files appear to come from different points in time.
 fn check_meta_pages(dir: &Path, data: &File, sealed: &Meta) -> Result<Option<Damage>, OpenError> {
     let read = |transaction: u64| {
         read_meta(data, sealed.page_bytes(), transaction % META_PAGES)
@@ -264,7 +277,8 @@ fn check_meta_pages(dir: &Path, data: &File, sealed: &Meta) -> Result<Option<Dam
         return Ok(None);
     }
 
-    // If both pages are well formed and neither fits, the two files are of different ages.
+    // If both meta pages are well formed and neither fits the sealed commit, `data.mdb` and
+    // `data.sums` come from different points in time.
     let other = read(sealed.transaction() + 1)?;
     let is_foreign = |meta: Meta| meta.transaction().abs_diff(sealed.transaction()) != 1;
     if own.is_some() && other.is_some_and(is_foreign) {
@@ -274,7 +288,9 @@ fn check_meta_pages(dir: &Path, data: &File, sealed: &Meta) -> Result<Option<Dam
     Ok(Some(Damage::new("a meta page of `data.mdb` has changed")))
 }
 
-/// Returns the tag of each page of the file, and keeps `map` from touching unreadable pages.
+/// Reads and verifies every page of the file. Returns the tag (tree and height) of each page, or
+/// `None` for a damaged page. Also marks unreadable pages in `map`, so that they are never accessed
+/// through the memory map.
 fn identify_all_pages(data: &File, map: &mut PageMap) -> io::Result<Vec<Option<PageTag>>> {
     let step = PAGE_CHECK_STEP_BYTES / map.page_bytes();
     let mut tags = Vec::new();

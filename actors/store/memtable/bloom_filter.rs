@@ -8,20 +8,21 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Words of the first layer.
+/// The size of the filter's first layer, in 64-bit words.
 const WORDS_MIN: usize = 512;
 
-/// Words of the largest layers: 2 MiB.
+/// The maximum size of a layer of the filter, in 64-bit words (2 MiB).
 const WORDS_MAX: usize = 1 << 18;
 
 /// The size ratio between successive layers.
 const GROWTH: usize = 8;
 
-/// Keys for each word of a layer. They set at most six of its 64 bits, for about 1 % false
-/// positives.
+/// The capacity of a layer, in keys per 64-bit word. Three keys set at most six bits of a word,
+/// which gives about 1 % false positives.
 const KEYS_PER_WORD: usize = 3;
 
-/// A set of keys that only grows.
+/// A scalable Bloom filter: an approximate set of keys that can report false positives but no false
+/// negatives. Keys cannot be removed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BloomFilter {
     newest: Option<Arc<FilterLayer>>,
@@ -31,7 +32,7 @@ pub(super) struct BloomFilter {
 
 #[derive(Debug)]
 struct FilterLayer {
-    /// The length is a power of two.
+    /// The layer's bit array. The number of words is a power of two.
     words: Box<[AtomicU64]>,
     older: Option<Arc<FilterLayer>>,
 }
@@ -63,7 +64,7 @@ impl BloomFilter {
         layer.word(hash).fetch_or(bits, Ordering::Relaxed);
     }
 
-    /// `false` means that the key is certainly absent.
+    /// Returns `false` if `key` was definitely never added, and `true` if it may have been added.
     pub(super) fn may_contain(&self, key: &[u8]) -> bool {
         let (hash, bits) = locate(key);
         let mut layers =
@@ -72,9 +73,11 @@ impl BloomFilter {
     }
 }
 
-/// The hash that selects a key's word, and the key's bits in that word.
+/// Hashes `key`. Returns the hash that selects the key's word in each layer, and the mask of the
+/// key's bits within that word.
 fn locate(key: &[u8]) -> (u64, u64) {
-    // A multiplication spreads the sum over the high bits (Knuth's multiplicative hashing).
+    // The multiplication spreads the 32-bit CRC over the high bits (Knuth's multiplicative
+    // hashing).
     let hash = u64::from(crc32c::crc32c(key)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (hash, 1 << (hash >> 58) | 1 << (hash >> 52 & 63))
 }

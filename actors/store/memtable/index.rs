@@ -1,38 +1,46 @@
-//! The index of one keyspace of a memtable: where each state of each row is.
+//! The index of one keyspace of a memtable. It maps each key to the locations of the row's versions
+//! in the journal records.
 //!
-//! It is a B-tree behind a lock. The writer holds the lock for one row, and a reader for one lookup
-//! or a few rows of a scan. Neither holds it while it waits for anything else.
+//! The index is a B-tree protected by a lock. The writer holds the lock to insert one row, and a
+//! reader holds it for one lookup or for a few rows of a scan. No thread waits for anything else
+//! while it holds the lock.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Bound;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
-/// The bytes of a key that the tree's nodes hold themselves. Most item and partition keys fit, so a
-/// search touches no other memory.
+/// The number of leading key bytes that are stored inline in the B-tree's nodes. Most item and
+/// partition keys fit, so a search does not have to follow pointers to the keys.
 pub(super) const INLINE_BYTES: usize = 48;
 
-/// How many keys a scan visits under one lock: few at first, because many scans want only one row.
+/// The number of keys that a scan visits the first time it takes the index lock. The number starts
+/// small because many scans need only one row, and grows up to [`SCAN_KEYS_MAX`].
 const SCAN_KEYS_MIN: usize = 4;
 const SCAN_KEYS_MAX: usize = 256;
 
-/// Where a row is: the number of its record in the memtable, and its offset in that record.
+/// The location of a row in a memtable: the index of the journal record that contains the row, and
+/// the row's byte offset in that record.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RowPlace {
     pub(super) record: u32,
     pub(super) at: u32,
 }
 
-/// A key in a form that has the order of its bytes, and is compared eight bytes at a time.
+/// A row key in a representation that sorts like the original bytes, but is compared eight bytes at
+/// a time.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct IndexKey {
-    /// Big-endian, and padded with zeros.
+    /// The first [`INLINE_BYTES`] bytes of the key as big-endian words, padded with zeros.
     head: [u64; INLINE_BYTES / 8],
     rest: KeyRest,
 }
 
-/// Of two keys with the same head, the shorter one is a prefix of the other, unless both go beyond
-/// the head.
+/// The part of an index key that breaks ties between equal zero-padded heads: the key's length if
+/// the key fits into the head, and otherwise the remaining bytes.
+///
+/// Comparing lengths is correct because, of two keys with the same head, the shorter key is a
+/// prefix of the longer key, unless both extend beyond the head.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum KeyRest {
     EndsAt(u8),
@@ -56,7 +64,8 @@ impl IndexKey {
     }
 }
 
-/// Every state of every row, by key.
+/// An index from each key of one keyspace to the locations of all versions of its row in the
+/// memtable.
 #[derive(Debug, Default)]
 pub(super) struct RowIndex(RwLock<RowVersions>);
 
@@ -69,12 +78,13 @@ struct RowVersions {
 #[derive(Clone, Copy, Debug)]
 struct RowVersion {
     place: RowPlace,
-    /// The state before it, as an index into [`RowVersions::replaced`].
+    /// The previous version of the same row, as an index into [`RowVersions::replaced`].
     previous: Option<u32>,
 }
 
 impl RowVersions {
-    /// The newest state that lies in the first `records`.
+    /// Returns the location of the newest version of a row that is visible to a snapshot of the
+    /// first `records` journal records. Follows the chain of versions backwards from `newest`.
     fn visible(&self, newest: &RowVersion, records: u32) -> Option<RowPlace> {
         let previous = |version: &&RowVersion| self.replaced.get(version.previous? as usize);
         std::iter::successors(Some(newest), previous)
@@ -84,7 +94,8 @@ impl RowVersions {
 }
 
 impl RowIndex {
-    /// Adds the newest state of a row, and returns whether the key is new.
+    /// Records `place` as the location of the newest version of a row, and returns whether the key
+    /// is new to the index.
     pub(super) fn insert(&self, key: IndexKey, place: RowPlace) -> bool {
         let RowVersions { newest, replaced } =
             &mut *self.0.write().unwrap_or_else(PoisonError::into_inner);
@@ -104,13 +115,15 @@ impl RowIndex {
         }
     }
 
-    /// The state of a row after the first `records`.
+    /// Returns the location of the newest version of `key` within the memtable's first `records`
+    /// journal records, or `None` if those records do not contain the key.
     pub(super) fn get(&self, key: &IndexKey, records: u32) -> Option<RowPlace> {
         let versions = self.read();
         versions.visible(versions.newest.get(key)?, records)
     }
 
-    /// The states of the rows between two bounds after the first `records`.
+    /// Returns an iterator over the locations of the rows within `bounds`. For each key, it yields
+    /// the newest version within the memtable's first `records` journal records.
     pub(super) fn scan(
         &self,
         bounds: IndexBounds,
@@ -135,16 +148,18 @@ impl RowIndex {
 
 pub(super) type IndexBounds = (Bound<IndexKey>, Bound<IndexKey>);
 
-/// See [`RowIndex::scan`].
+/// An iterator over the row locations in a key range of a memtable index, created by
+/// [`RowIndex::scan`]. It reads the index in batches, and releases the lock between batches.
 pub(super) struct IndexScan<'i> {
     index: &'i RowIndex,
-    /// The keys that were not visited yet.
+    /// The key range that has not been visited yet, or `None` if the end was reached.
     left: Option<IndexBounds>,
     descending: bool,
     records: u32,
-    /// How many keys to visit next.
+    /// The number of keys to visit in the next batch.
     keys: usize,
-    /// The next rows, the last one first.
+    /// The locations of the rows that were found but not yet returned, in reverse order so that
+    /// they can be popped.
     found: Vec<RowPlace>,
 }
 
@@ -187,7 +202,8 @@ impl Iterator for IndexScan<'_> {
     }
 }
 
-/// `BTreeMap::range` panics for some other bounds.
+/// Returns `false` if `bounds` are reversed or obviously empty. The caller must check this because
+/// `BTreeMap::range` panics on some such bounds.
 fn may_hold_keys(bounds: &IndexBounds) -> bool {
     match bounds {
         (Bound::Included(low), Bound::Included(high)) => low <= high,

@@ -1,11 +1,13 @@
-//! The memtable: sorted rows that are in the journal and not yet in the tree.
+//! The memtable: a sorted in-memory index of the rows that are in the journal but not yet in the
+//! LMDB tree.
 //!
-//! A memtable keeps the journal records that hold its rows, and an index of them by key. Both only
-//! grow, and all clones of a memtable share them. A clone is a snapshot: it remembers how many
-//! records there were, and ignores the later ones. So neither a snapshot nor the next insert copies
-//! anything.
+//! A memtable stores the journal records that contain its rows, and an index of the rows by key.
+//! Both are append-only, and are shared by all clones of the memtable. A clone acts as a snapshot:
+//! it remembers the number of records at the time of cloning, and ignores later records. Neither
+//! taking a snapshot nor the next insert therefore has to copy the rows.
 //!
-//! Most lookups are for new items, and a Bloom filter answers those without a search.
+//! Most lookups are for new items that are not in the memtable, and a Bloom filter answers these
+//! lookups without a search.
 
 mod bloom_filter;
 mod index;
@@ -19,25 +21,29 @@ use index::{IndexKey, RowIndex, RowPlace};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Memory per key in addition to its records: the key, a place, and a share of nodes that are two
-/// thirds full.
+/// The estimated memory per distinct key, in addition to the journal records: the index key, the
+/// row's location, and a share of the B-tree's nodes, which are about two thirds full.
 const KEY_OVERHEAD_BYTES: u64 = 128;
 
-/// Memory for each further state of a row.
+/// The estimated index memory for each additional version of a row whose key is already in the
+/// memtable.
 const VERSION_OVERHEAD_BYTES: u64 = 16;
 
-/// The newest state of each row, by key. Only the newest of a memtable's clones may insert.
+/// A sorted in-memory table of the rows that are in the journal but not yet in the LMDB tree. A
+/// clone is a cheap snapshot that does not see later inserts. Only the most up-to-date clone may
+/// insert.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Memtable {
     shared: Arc<SharedRows>,
-    /// How many of the shared records this clone sees.
+    /// The number of shared journal records that are visible to this clone.
     records: u32,
-    /// The rows of deleted runs once more, without removals. A long run may have absorbed thousands
-    /// of shorter ones, and a search for its beginning must not pass them all.
+    /// A second index of the keyspace of deleted runs (key ranges that contain only tombstones),
+    /// which omits removed rows. A long run may have replaced thousands of shorter runs, and a
+    /// search for its beginning would otherwise have to skip all their removals.
     deleted_runs: OrdMap<Vec<u8>, RowPlace>,
     /// Bloom filter of the item keys.
     items: BloomFilter,
-    /// Whether a keyspace has rows, by [`Keyspace::index`].
+    /// Whether each keyspace has any rows in this memtable, indexed by [`Keyspace::index`].
     is_used: [bool; Keyspace::ALL.len()],
     item_removals: usize,
     bytes: u64,
@@ -47,12 +53,13 @@ pub(crate) struct Memtable {
 #[derive(Debug, Default)]
 struct SharedRows {
     records: boxcar::Vec<Arc<[u8]>>,
-    /// By [`Keyspace::index`].
+    /// The row index of each keyspace, in the order of [`Keyspace::index`].
     indexes: [RowIndex; Keyspace::ALL.len()],
 }
 
 impl Memtable {
-    /// Inserts the rows of an unpadded record, replacing older states.
+    /// Inserts the rows of a journal record, which must not include padding. The rows supersede
+    /// older versions of the same keys.
     pub(crate) fn insert(&mut self, record: &Arc<[u8]>) {
         let number = self.shared.records.push(Arc::clone(record));
         assert_eq!(number, self.records as usize, "a snapshot does not insert");
@@ -74,7 +81,8 @@ impl Memtable {
     fn insert_row(&mut self, row: RowChange<'_>, place: RowPlace) {
         self.need = self.need.and(SpaceNeed::of(&row));
         self.is_used[row.keyspace.index()] = true;
-        // Only starts and checkpoints read the summary, so it stays out of the index.
+        // The summary rows in this keyspace are read only at startup and by checkpoints, so they
+        // are not indexed.
         if row.keyspace == Keyspace::Environment {
             return;
         }
@@ -99,8 +107,9 @@ impl Memtable {
         };
     }
 
-    /// The changes of the [summary](crate::summary), oldest first. A record that has one begins
-    /// with it.
+    /// Returns the encoded changes to the [summary](crate::summary) in this memtable's journal
+    /// records, oldest first. If a record changes the summary, that change is the record's first
+    /// row.
     pub(crate) fn summaries(&self) -> impl Iterator<Item = &[u8]> {
         let firsts = (0..self.records).filter_map(|record| {
             self.change(RowPlace {
@@ -113,27 +122,28 @@ impl Memtable {
             .filter_map(|row| row.value)
     }
 
-    /// Whether no row is in the table.
+    /// Returns whether the memtable contains no rows and no removals.
     pub(crate) fn is_empty(&self) -> bool {
         !self.is_used.contains(&true)
     }
 
-    /// How often the row of an item was removed.
+    /// Returns the number of item row removals that have been inserted into this memtable.
     pub(crate) fn item_removals(&self) -> usize {
         self.item_removals
     }
 
-    /// Approximate memory use.
+    /// Returns the approximate memory use of the memtable, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes + self.deleted_runs.len() as u64 * KEY_OVERHEAD_BYTES
     }
 
-    /// The worst-case space that the rows take in the tree.
+    /// Returns the space that the memtable's rows will need in the LMDB tree in the worst case.
     pub(crate) fn need(&self) -> SpaceNeed {
         self.need
     }
 
-    /// `None` if the memtable has no entry for the row, `Some(None)` if the row was removed.
+    /// Looks up a row. Returns `Some(Some(value))` if the row was written, `Some(None)` if it was
+    /// removed, and `None` if the memtable has no entry for the key.
     pub(crate) fn row(&self, keyspace: Keyspace, key: &[u8]) -> Option<Option<&[u8]>> {
         let index = self.index(keyspace)?;
         if keyspace == Keyspace::Items && !self.items.may_contain(key) {
@@ -143,7 +153,8 @@ impl Memtable {
             .map(|change| change.value)
     }
 
-    /// The rows of a keyspace between two bounds, ascending or descending.
+    /// Returns the newest version of each row of `keyspace` within `bounds`, including removals, in
+    /// ascending or descending key order.
     pub(crate) fn range<'t>(
         &'t self,
         keyspace: Keyspace,
@@ -161,14 +172,16 @@ impl Memtable {
             .filter_map(|place| self.change(place))
     }
 
-    /// The last row of a deleted run between two bounds that this table does not remove.
+    /// Returns the last row within `bounds` in the keyspace of deleted runs (key ranges that
+    /// contain only tombstones). Rows that this memtable removes are skipped.
     pub(crate) fn last_deleted_run(&self, bounds: &RowBounds) -> Option<RawRow<'_>> {
         let bounds = (bounds.0.as_ref(), bounds.1.as_ref());
         let change = self.change(*self.deleted_runs.range::<_, Vec<u8>>(bounds).next_back()?.1)?;
         Some((change.key, change.value?))
     }
 
-    /// The rows of all keyspaces after the [`ordered_key`] `after`, or all rows.
+    /// Returns the rows and removals of all keyspaces in order, starting after the position
+    /// `after`, which is an [`ordered_key`]. Starts at the first row if `after` is `None`.
     pub(crate) fn after<'t>(
         &'t self,
         after: Option<&[u8]>,
@@ -199,7 +212,8 @@ impl Memtable {
     }
 }
 
-/// Concatenates a keyspace and a key into the bytes that rows are ordered by.
+/// Returns `key` prefixed with the number of `keyspace`. The results sort by keyspace first, and
+/// then by key.
 pub(crate) fn ordered_key(keyspace: Keyspace, key: &[u8]) -> Vec<u8> {
     let mut ordered = Vec::with_capacity(1 + key.len());
     ordered.push(keyspace as u8);

@@ -1,9 +1,10 @@
-//! Out-of-line values: large values have rows of their own, so that adding a sibling does not
-//! rewrite them.
+//! Out-of-line values: a large value is stored in a separate row, so that adding a sibling to its
+//! item does not rewrite the value.
 //!
-//! A shard encodes an item with all values inline. The commit splits the large ones off: it keeps
-//! those that are already stored, writes a row for each new one, and removes the rows of
-//! overwritten ones. A snapshot reassembles the item and borrows each value from its row.
+//! A shard encodes an item with all values inline, and the commit then splits off the large values.
+//! It keeps the values that are already stored, writes a row for each new value, and removes the
+//! rows of overwritten values. A read snapshot reassembles the item, and borrows each large value
+//! from its row.
 
 use super::StoreError;
 use super::keys::items::{self, OutOfLineValue};
@@ -13,7 +14,8 @@ use std::borrow::Cow;
 use troupe_base::limits::VALUE_WITH_ITEM_BYTES_MAX;
 use troupe_causality::{Dot, Item, Value};
 
-/// Whether the item has a value that is stored out of line.
+/// Returns whether the item has a value larger than [`VALUE_WITH_ITEM_BYTES_MAX`], which is stored
+/// in a separate row.
 pub(crate) fn has_out_of_line_values(item: &Item<'_>) -> bool {
     item.siblings().any(|(_, value)| is_out_of_line(value))
 }
@@ -24,17 +26,23 @@ fn is_out_of_line(value: &Value<'_>) -> bool {
         .is_some_and(|bytes| bytes.len() > VALUE_WITH_ITEM_BYTES_MAX)
 }
 
-/// An item's row without its large values, and the changes to their rows.
+/// The result of splitting the large values off an item: the item's remaining row, and the changes
+/// to the separate rows of those values.
 pub(crate) struct SplitRow<'w> {
-    /// The item's row; `None` if the inline encoding is stored unchanged.
+    /// The item's row with references in place of the large values, or `None` if the original row
+    /// needs no change.
     pub(crate) row: Option<Vec<u8>>,
-    /// Value rows by key: `Some` inserts, `None` removes.
+    /// The changes to the rows of large values, as pairs of key and value. `Some` inserts a row,
+    /// and `None` removes it.
     pub(crate) values: Vec<(Vec<u8>, Option<&'w [u8]>)>,
 }
 
-/// Splits the large values off `row`, the new row for `key` (`None` if the item is removed). `view`
-/// is the state before the commit. `replaces_out_of_line` is set if the stored row may have
-/// out-of-line values.
+/// Moves the large values of an item into separate rows, and removes the separate rows of values
+/// that the item no longer has.
+///
+/// `row` is the item's new row for `key` with all values inline, or `None` if the item is being
+/// removed. `view` is the state before the commit. `replaces_out_of_line` must be set if the
+/// currently stored item may have out-of-line values.
 ///
 /// # Errors
 /// [`StoreError`] if the stored row cannot be read.
@@ -68,7 +76,8 @@ pub(crate) fn split<'w>(
             };
             let bytes = std::mem::take(inline);
 
-            // A dot names one value for ever, so a value that is stored is not written again.
+            // A dot always identifies the same value, so a value that is already stored is not
+            // written again.
             let checksum = match stored.iter().find(|(other, _)| *other == dot) {
                 Some((_, checksum)) => *checksum,
                 None => {
@@ -94,7 +103,8 @@ pub(crate) fn split<'w>(
     Ok(split)
 }
 
-/// The dots and checksums of the stored item's out-of-line values.
+/// Returns the dot and the checksum of each out-of-line value of the item that is stored under
+/// `key`. The result is empty if there is no such item.
 fn stored_out_of_line(view: &impl RowView, key: &[u8]) -> Result<Vec<(Dot, u32)>, StoreError> {
     let Some(row) = view.row(Keyspace::Items, key)? else {
         return Ok(Vec::new());
@@ -107,10 +117,12 @@ fn stored_out_of_line(view: &impl RowView, key: &[u8]) -> Result<Vec<(Dot, u32)>
     values.ok_or_else(|| reported(view, items::corrupt(key)))
 }
 
-/// Loads the out-of-line values into the item stored under `key`.
+/// Reads the large values that `references` point to from their separate rows, verifies their
+/// checksums, and inserts them into `item`. `key` is the key of the item's row.
 ///
 /// # Errors
-/// [`StoreError::Corrupt`] if one is missing or damaged; [`StoreError::Unreadable`].
+/// [`StoreError::Corrupt`] if a value is missing or damaged. [`StoreError::Unreadable`] if the read
+/// fails.
 pub(crate) fn load_values<'v>(
     view: &'v impl RowView,
     key: &[u8],
@@ -133,7 +145,7 @@ pub(crate) fn load_values<'v>(
         *place = Cow::Borrowed(bytes);
     }
 
-    // A reference that is left names a sibling that the item lacks.
+    // An unused reference points to a sibling that the item does not have, so the row is corrupt.
     if references.next().is_some() {
         Err(reported(view, items::corrupt(key)))
     } else {

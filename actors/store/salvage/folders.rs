@@ -1,9 +1,9 @@
-//! The folders of a salvage, inside a node's folder `store`.
+//! The directories that a salvage uses inside a node's directory `store`.
 //!
 //! ```text
 //! db/           the store
 //! salvaging/    the new store while it is written; removed after a crash
-//! salvaged/     the complete new store with its report; put in place after a crash
+//! salvaged/     the complete new store with its report; moved into place after a crash
 //! damaged-N/    the files of the Nth damaged store, and `report.txt`
 //! ```
 //!
@@ -30,18 +30,20 @@ const SALVAGED: &str = "salvaged";
 const DAMAGED_PREFIX: &str = "damaged-";
 const REPORT: &str = "report.txt";
 
-/// The record of one salvage or replacement of the store.
+/// The report that was saved when a damaged store was salvaged or replaced with an empty store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SalvageReport {
-    /// The folder with the report and the damaged files.
+    /// The directory `damaged-N` that contains the report and the damaged files.
     pub dir: PathBuf,
-    /// What was damaged, and which ranges of keys were lost.
+    /// The text of the report, which says what was damaged and which key ranges were lost.
     pub text: String,
-    /// Whether the folder still has the damaged files.
+    /// Whether the directory still contains the files of the damaged store, and not just the
+    /// report.
     pub has_files: bool,
 }
 
-/// Keeps other processes from opening or salvaging the store while its folders are renamed.
+/// A lock on the directory `store` that prevents other processes from opening or salvaging the
+/// store while its subdirectories are renamed.
 pub(crate) struct StoreLock(File);
 
 impl Drop for StoreLock {
@@ -51,10 +53,11 @@ impl Drop for StoreLock {
     }
 }
 
-/// Returns the reports of the node whose folder is `home`, oldest first.
+/// Returns the reports of all salvages and store replacements on the node whose directory is
+/// `home`, oldest first.
 ///
 /// # Errors
-/// The I/O error.
+/// Returns the I/O error if a directory cannot be read.
 pub fn reports(home: &Path) -> io::Result<Vec<SalvageReport>> {
     let report = |(_, dir): (u64, PathBuf)| {
         let mut entries = fs::read_dir(&dir)?.flatten();
@@ -67,11 +70,11 @@ pub fn reports(home: &Path) -> io::Result<Vec<SalvageReport>> {
     damaged_folders(home)?.into_iter().map(report).collect()
 }
 
-/// Deletes the files of all damaged stores, and keeps their reports. Call it only once the other
-/// replicas have supplied everything that was lost.
+/// Deletes the files that were kept from damaged stores, but keeps the salvage reports. Call this
+/// only after all lost data has been recovered from the other replicas.
 ///
 /// # Errors
-/// The I/O error. The call can be repeated.
+/// Returns the I/O error if a file cannot be listed or removed. The call can safely be retried.
 pub fn remove_damaged_files(home: &Path) -> io::Result<()> {
     for (_, dir) in damaged_folders(home)? {
         for entry in fs::read_dir(&dir)? {
@@ -95,12 +98,14 @@ pub enum RebuildResult {
     NotNeeded,
 }
 
-/// Computes new checksums from the pages of a stopped node as they are. Damage that has left a page
-/// well formed becomes undetectable, except in rows that have checksums of their own. The next
-/// opening salvages the store, which checks those rows. An intact `data.sums` is never replaced.
+/// Rebuilds the checksum file `data.sums` of a stopped node from the current contents of
+/// `data.mdb`. An intact `data.sums` is never replaced.
+///
+/// Damage that has left a page well formed becomes undetectable, except in rows that have their own
+/// checksums. The store is salvaged when it is next opened, which checks those rows.
 ///
 /// # Errors
-/// [`OpenError`], for example if the node runs. The store is then unchanged.
+/// [`OpenError`], for example if the node is running. The store is then unchanged.
 pub fn rebuild_checksums(home: &Path) -> Result<RebuildResult, OpenError> {
     let dir = files_folder(home);
     let _store_lock = lock_store(home)?;
@@ -110,26 +115,30 @@ pub fn rebuild_checksums(home: &Path) -> Result<RebuildResult, OpenError> {
     lmdb::rebuild_checksums(&dir)
 }
 
-/// Locks the folder `store`. The lock of the files in `db` does not suffice, because a salvage
-/// renames that folder.
+/// Locks the node's directory `store`, or fails with [`OpenError::InUse`] if it is already locked.
+/// The lock file in `store/db` is not sufficient, because a salvage renames `db`.
 pub(crate) fn lock_store(home: &Path) -> Result<StoreLock, OpenError> {
     let dir = store_folder(home);
     let folder = File::open(&dir).map_err(|source| OpenError::io(&dir, source))?;
     match folder.try_lock() {
         Err(TryLockError::WouldBlock) => Err(OpenError::InUse { dir }),
-        // Some network file systems cannot lock a folder. The lock in `db` still applies there.
+        // Some network file systems cannot lock a directory. The lock file in `db` still protects
+        // the store there.
         Ok(()) | Err(TryLockError::Error(_)) => Ok(StoreLock(folder)),
     }
 }
 
-/// Discards an unfinished salvage, and puts a committed one in place.
+/// Cleans up after a salvage that a crash has interrupted. Deletes the new store if it was
+/// incomplete, and moves it into place if it was already committed.
 pub(crate) fn finish_interrupted(home: &Path) -> Result<(), OpenError> {
     let store = store_folder(home);
     let finished = remove_folder(&store.join(SALVAGING)).and_then(|()| install(home));
     finished.map_err(|source| OpenError::io(&store, source))
 }
 
-/// Replaces the damaged store with a copy of its intact rows. `damage` is what was found first.
+/// Replaces the damaged store with a new store that contains its intact rows, and keeps the damaged
+/// files with a report. `damage` is the damage that triggered the salvage, and is quoted in the log
+/// and the report.
 pub(crate) fn salvage(
     home: &Path,
     options: &StoreOptions,
@@ -153,7 +162,8 @@ pub(crate) fn salvage(
     Ok(())
 }
 
-/// Replaces the store with an empty one, and keeps its files.
+/// Replaces the store with an empty store. The old files are kept in a directory `damaged-N`, with
+/// a report that states `reason`.
 pub(crate) fn replace_with_empty(
     home: &Path,
     options: &StoreOptions,
@@ -165,7 +175,9 @@ pub(crate) fn replace_with_empty(
     commit(home, &report)
 }
 
-/// Has `write` create the new store in the folder [`SALVAGING`], which is removed if that fails.
+/// Calls `write` to create a new store in the directory [`SALVAGING`], and removes that directory
+/// if `write` fails. Fails without calling `write` if the files of [`DAMAGED_STORES_MAX`] damaged
+/// stores are still kept.
 fn stage<T>(
     home: &Path,
     write: impl FnOnce(&Path) -> Result<T, SalvageError>,
@@ -180,7 +192,7 @@ fn stage<T>(
         _ => write(&staged),
     };
     written.map_err(|cause| {
-        // The next opening tries the removal again.
+        // If the removal fails, it is retried when the store is next opened.
         let _ = remove_folder(&staged);
         match cause {
             SalvageError::Essential(lost) => OpenError::unusable(&dir, Unusable::Structure(lost)),
@@ -190,7 +202,9 @@ fn stage<T>(
     })
 }
 
-/// Copies the remains of the store in `dir` to a new store in `staged`.
+/// Copies the intact rows (`remains`) and the journal records of the damaged store in `dir` to a
+/// new store in `staged`, and returns what was lost. First checks that the disk has enough free
+/// space.
 fn copy_store(
     dir: &Path,
     remains: &Remains,
@@ -202,7 +216,8 @@ fn copy_store(
     let journal = header.map(|header| DiskFile::open_with(dir, header));
     let journal = journal.transpose()?;
 
-    // The damaged store will delete no more items, so it needs no reserve.
+    // Free the damaged store's disk reserve. It is only needed for deletions, and this store will
+    // not be written again.
     let _ = fs::remove_file(dir.join(reserve::NAME));
     let needed_bytes = remains.used_bytes() + header.map_or(0, |header| header.capacity);
     let free_bytes = statvfs(dir).map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
@@ -216,7 +231,7 @@ fn copy_store(
     let tree = create_tree(staged, options, Some(remains.page_bytes()))?;
     let copy = || super::copy(remains, remains.gaps(), journal.as_ref(), &tree);
     copy().map_err(|error| match error {
-        // The estimate has left out the new store's reserve and its free pages.
+        // The estimate was too low, because it omits the new store's disk reserve and free pages.
         SalvageError::Unwritten(CommitError::DiskFull) => SalvageError::NoSpace {
             needed_bytes: 2 * needed_bytes,
         },
@@ -230,7 +245,8 @@ fn create_journal(staged: &Path, header: JournalHeader) -> Result<(), SalvageErr
     created.map(drop).map_err(uncreated)
 }
 
-/// The tree is dropped without a clean close, so its next opening begins a new epoch.
+/// Creates the empty LMDB tree of a new store in `staged`. The callers drop the tree without
+/// recording a clean shutdown, so the store begins a new epoch when it is next opened.
 fn create_tree(
     staged: &Path,
     options: &StoreOptions,
@@ -244,7 +260,8 @@ fn create_tree(
         .map_err(|error| SalvageError::Uncreated(Box::new(error)))
 }
 
-/// Commits the new store in [`SALVAGING`], and puts it in place.
+/// Writes `report` into the directory [`SALVAGING`], commits the new store by renaming that
+/// directory to [`SALVAGED`], and then replaces the damaged store with the new store.
 fn commit(home: &Path, report: &str) -> Result<(), OpenError> {
     let store = store_folder(home);
     let staged = store.join(SALVAGING);
@@ -256,8 +273,8 @@ fn commit(home: &Path, report: &str) -> Result<(), OpenError> {
         .map_err(|source| OpenError::io(&store, source))
 }
 
-/// Moves the damaged store aside and the folder [`SALVAGED`] into its place, if that exists. It can
-/// be repeated after a crash at any step.
+/// If the directory [`SALVAGED`] exists, moves the damaged store to `damaged-N` and moves the
+/// salvaged store into its place. This is safe to call again after a crash at any step.
 fn install(home: &Path) -> io::Result<()> {
     let store = store_folder(home);
     let salvaged = store.join(SALVAGED);
@@ -284,7 +301,7 @@ fn install(home: &Path) -> io::Result<()> {
     sync_dir(&store)
 }
 
-/// Returns the folders `damaged-N` with their numbers, in ascending order.
+/// Returns the number and path of each directory `damaged-N`, in ascending order.
 fn damaged_folders(home: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let entries = match fs::read_dir(store_folder(home)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

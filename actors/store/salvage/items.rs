@@ -1,8 +1,8 @@
 //! Copies the intact items of a damaged store.
 //!
-//! Each item is written as if it were new, by the same code as in a commit. That code derives the
-//! index, the names, the schedule, the deleted runs and the summary, so none of them can contradict
-//! the items that have survived.
+//! Each item is written as if it were new, by the same code as in a normal commit. That code
+//! derives the partition index, the partition names, the expiry schedule, the deleted runs and the
+//! summary, so all of these are consistent with the surviving items.
 
 use super::names::PartitionNames;
 use super::{Losses, SalvageError};
@@ -18,7 +18,8 @@ use troupe_base::ids::{Partition, SortKey};
 use troupe_base::limits::{CHECKPOINT_STEP_BYTES_MAX, SALVAGE_STEP_ITEMS_MAX};
 use troupe_causality::Item;
 
-/// Copies the items of `view` to `destination`, and returns the digests of the copied items.
+/// Copies the intact items of `view` to `destination`, and records the damaged items in `losses`.
+/// Returns the per-segment digests of the copied items.
 pub(super) fn copy(
     view: &impl RowView,
     names: &PartitionNames,
@@ -35,7 +36,7 @@ pub(super) fn copy(
     Ok(digests)
 }
 
-/// The items of one transaction.
+/// The items that a salvage copies in one LMDB transaction.
 #[derive(Default)]
 struct Batch {
     writes: Vec<Write>,
@@ -43,8 +44,9 @@ struct Batch {
 }
 
 impl Batch {
-    /// Reads items from `low` on. Returns where the next batch begins, or `None` after the last
-    /// item.
+    /// Fills the batch with intact items, starting at the bound `low`, and records damaged items in
+    /// `losses`. Returns the bound at which the next batch starts, or `None` if all items have been
+    /// read.
     fn read(
         &mut self,
         view: &impl RowView,
@@ -81,7 +83,8 @@ impl Batch {
     }
 }
 
-/// Returns the write that adds an item, or `None` if its row or one of its values is damaged.
+/// Returns a write that inserts the stored item `row` into the new store, or `None` if the item's
+/// key, its row or one of its values is damaged.
 fn write_of(
     view: &impl RowView,
     partition: &Partition,

@@ -1,4 +1,5 @@
-//! Decides which shards a salvage must mark, and describes the lost rows for the operator.
+//! Decides which shards a salvage must mark as having lost data, and describes the lost rows for
+//! the operator.
 
 use super::Gap;
 use super::names::PartitionNames;
@@ -12,22 +13,26 @@ use std::fmt;
 use troupe_base::ids::{Partition, PartitionHash, ShardIndex};
 use troupe_base::limits::{SALVAGE_REPORT_LINES_MAX, SHARD_SEGMENTS};
 
-/// What a salvage could not copy. It is displayed as one line for each lost range of keys.
+/// The data that a salvage could not recover: the affected shards, and a description of each lost
+/// key range. `Display` prints one line for each range.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Losses {
     shards: BTreeSet<ShardIndex>,
     lines: Vec<String>,
-    /// The number of lines beyond [`SALVAGE_REPORT_LINES_MAX`].
+    /// The number of report lines that were dropped because the report already had
+    /// [`SALVAGE_REPORT_LINES_MAX`] lines.
     omitted_lines: usize,
 }
 
 impl Losses {
-    /// The shards that have lost rows, in ascending order.
+    /// Returns the shards that have lost rows, in ascending order.
     pub fn shards(&self) -> impl ExactSizeIterator<Item = ShardIndex> {
         self.shards.iter().copied()
     }
 
-    /// Records an item whose row was read, but is damaged, lacks a value, or has no partition.
+    /// Records the loss of an item whose row was found but cannot be copied, because the row is
+    /// damaged, a value is missing, or the partition's name is lost. Marks the item's shard, and
+    /// adds a line to the report.
     pub(super) fn add_item(&mut self, partition: Option<&Partition>, key: &[u8]) {
         self.shards
             .extend(items::hash_of(key).map(PartitionHash::shard));
@@ -38,7 +43,8 @@ impl Losses {
         });
     }
 
-    /// Records a row of `shards`, `idempotency_records` or `history` that has failed its own checksum.
+    /// Records the loss of a row of shard metadata, idempotency records or commit history that has
+    /// failed its own checksum.
     pub(super) fn add_row(&mut self, keyspace: Keyspace, key: &[u8]) {
         self.add_gaps_of_other_rows(&[Gap {
             keyspace,
@@ -47,12 +53,13 @@ impl Losses {
         }]);
     }
 
-    /// Records the shards that lack items.
+    /// Determines which shards have lost items, and records them.
     ///
-    /// A gap spans all shards between two keys, although most of them may have had no item there.
-    /// The damaged store's summary has the count and the digest of each segment, so a shard whose
-    /// `copied` items match its summary has lost nothing. `journalled` is the change of the summary
-    /// in the journal, or `None` if the store has no summary.
+    /// A gap (a key range that may have lost rows) covers all shards between two keys, although
+    /// most of these shards may have had no item there. The damaged store's summary has the item
+    /// count and digest of each segment, so a shard has lost nothing if the digests of its `copied`
+    /// items match the summary. `journalled` contains the summary changes from the journal, or is
+    /// `None` if the store has no complete summary.
     pub(super) fn add_missing_items(
         &mut self,
         view: &impl RowView,
@@ -71,7 +78,9 @@ impl Losses {
                 }
                 _ if is_in_gap => _ = self.shards.insert(shard),
                 Some(_) if self.shards.insert(shard) => {
-                    // Only a rebuild of the checksums or a fault in memory can hide a loss.
+                    // The shard differs from the summary although it is in no gap. This can only
+                    // happen after a rebuild of the checksums or a memory fault, so the summary is
+                    // not trusted for any shard in a gap.
                     is_summary_reliable = false;
                     self.add_line(format!("shard {shard}: its items differ from their digest"));
                 }
@@ -85,8 +94,10 @@ impl Losses {
         Ok(())
     }
 
-    /// Adds a line for each partition that lacks items in a gap. `copy` is the new tree. Call it
-    /// after [`Losses::add_missing_items`].
+    /// Adds a report line for each partition that has lost items in one of the `gaps`. `view` is
+    /// the damaged store, and `copy` is the new tree. Call this after
+    /// [`Losses::add_missing_items`], because only the shards that are recorded as affected are
+    /// considered.
     pub(super) fn describe_gaps_of_items(
         &mut self,
         view: &impl RowView,
@@ -125,7 +136,9 @@ impl Losses {
         Ok(())
     }
 
-    /// Records the gaps in the keyspaces that are neither items nor derived from them.
+    /// Records the losses from gaps in the keyspaces of shard metadata, idempotency records and
+    /// commit history. Marks the affected shards, and adds lines to the report. Gaps in other
+    /// keyspaces are ignored.
     pub(super) fn add_gaps_of_other_rows(&mut self, gaps: &[Gap]) {
         for gap in gaps {
             let (what, has_rows_of): (_, fn(&Gap, ShardIndex) -> bool) = match gap.keyspace {
@@ -178,8 +191,9 @@ impl fmt::Display for Losses {
     }
 }
 
-/// Returns the sums of a shard's segments as the damaged store has recorded them, or `None` if
-/// their row is lost.
+/// Returns the item counts and digests of a shard's segments according to the damaged store's
+/// summary, with the `journalled` changes applied. Returns `None` if the summary row is lost or
+/// damaged.
 fn recorded_sums(
     view: &impl RowView,
     gaps: &[Gap],
@@ -210,7 +224,8 @@ fn recorded_sums(
     }))
 }
 
-/// Whether the damaged store has recorded `state` for the partition. If its row is lost, it has not.
+/// Returns whether the damaged store's counters and digest for `partition` equal `state`. Returns
+/// `false` if the partition's row is lost or damaged.
 fn has_state(
     view: &impl RowView,
     partition: &Partition,
@@ -257,7 +272,8 @@ fn describe(partition: &Partition) -> String {
     format!("bucket {}, partition {key:?}", partition.bucket)
 }
 
-/// Returns the sort key in the key of an item's row, also if that key is damaged.
+/// Returns the sort key in the key of an item's row as text, for the report. Invalid UTF-8 in a
+/// damaged key is replaced instead of causing an error.
 fn sort_key_text(key: &[u8]) -> String {
     let sort_key = key.get(size_of::<PartitionHash>()..).unwrap_or_default();
     String::from_utf8_lossy(sort_key).into_owned()

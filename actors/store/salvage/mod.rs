@@ -1,19 +1,20 @@
-//! The salvage of a damaged store: a copy of everything that can still be verified.
+//! Salvages a damaged store by copying everything that can still be verified into a new store.
 //!
-//! Nothing is repaired inside a damaged tree. The salvage reads the intact rows, with the journal's
-//! records on top, and writes them to a new tree. What a lost row means depends on its keyspace:
+//! A damaged tree is never repaired in place. The salvage reads the intact rows, applies the
+//! journal's records on top of them, and writes the result to a new tree. The effect of a lost row
+//! depends on its keyspace:
 //!
-//! | keyspace | after a loss |
+//! | keyspace | effect of a lost row |
 //! |---|---|
-//! | items, values, shards, outcomes | The shard is marked. It opens without its clock, and recovers from its other replicas. |
-//! | names, buckets | They are recovered from the index and the summary. An item that stays without a name is lost. |
-//! | index, unlisted partitions, expiries, deleted runs, summary | Nothing is lost: they are always derived from the items again. |
-//! | history | Subscribers whose stamps name a lost row start over. |
+//! | items, values, shards, idempotency records | The shard is marked as having lost data. It opens without its shard clock, and recovers from its other replicas. |
+//! | names, buckets | The row is recovered from the partition index or the summary. An item is lost if the name of its partition cannot be recovered. |
+//! | index, unlisted partitions, expiries, deleted runs, summary | Nothing is lost, because these rows are always derived from the items again. |
+//! | history | Subscribers whose history stamps refer to a lost row start over. |
 //! | control | The salvage fails, because a node must not forget a permission or a Paxos promise. |
 //!
-//! The new tree continues the commit sequence of the old one. So peers do not conclude that the
-//! whole node has lost data, and only the marked shards stop counting towards read quorums.
-//! `docs/design/storage-faults.md` explains why that is safe.
+//! The new tree continues the commit sequence of the old tree. Peers therefore do not conclude that
+//! the whole node has lost data, and only the marked shards stop counting towards read quorums.
+//! `docs/design/storage-faults.md` explains why this is safe.
 
 mod folders;
 mod items;
@@ -44,36 +45,39 @@ use troupe_base::limits::CHECKPOINT_STEP_BYTES_MAX;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Gap {
     pub keyspace: Keyspace,
-    /// The first key.
+    /// The first key of the gap (inclusive).
     pub low: Vec<u8>,
     /// The first key after the gap; `None` if the gap extends to the end of the keyspace.
     pub high: Option<Vec<u8>>,
 }
 
-/// A salvage has failed. The damaged store is unchanged.
+/// The reason why a salvage failed. The damaged store is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum SalvageError {
-    /// Rows are lost without which the others cannot be used.
+    /// Essential rows are lost, without which the rest of the store cannot be used, such as rows of
+    /// the control plane.
     #[error(transparent)]
     Essential(Damage),
     /// The journal cannot be replayed.
     #[error("journal: {0}")]
     Journal(#[from] JournalError),
-    /// A row could not be read, although the damaged tree had delivered its page before.
+    /// A row of the damaged store could not be read, although its page was intact when it was first
+    /// verified.
     #[error("the disk returns different bytes for the same page ({0}): replace it")]
     Unreadable(#[from] StoreError),
-    /// The new tree cannot be written.
+    /// The new store could not be written.
     #[error("the copy cannot be written: {0}")]
     Unwritten(#[from] CommitError),
     /// The files of the new store cannot be created.
     #[error("the copy cannot be created: {0}")]
     Uncreated(#[source] Box<OpenError>),
-    /// The disk cannot hold a second store.
+    /// The disk does not have enough free space for a second copy of the store.
     #[error(
         "its copy needs {needed_bytes} bytes of free space: free that much, and start the node again"
     )]
     NoSpace { needed_bytes: u64 },
-    /// The store has been damaged again and again before the node had recovered.
+    /// The store was damaged repeatedly before the node had recovered from the earlier salvages.
+    /// The value is the number of damaged stores whose files are still kept.
     #[error(
         "the files of {0} earlier salvages are still kept in the folders `damaged-*`, so the disk \
          keeps failing: replace it. To try once more, move those folders elsewhere"
@@ -98,13 +102,13 @@ impl Gap {
 
 /// Copies a damaged store into the empty tree `destination`, and returns what was lost.
 ///
-/// `source` has the intact rows of the damaged tree, and lacks rows only within `gaps`. `journal`
-/// is only read, and may be `None` if the tree has never had a journal. The destination gets the
-/// rows of all of its records. It must then be opened in a new epoch, with an empty journal that
-/// has the same header.
+/// `source` provides the intact rows of the damaged tree, and may lack rows only within `gaps`. The
+/// rows of all unapplied records in `journal` are copied too. The journal is not modified, and may
+/// be `None` if the tree has never had a journal. Afterwards, the destination must be opened in a
+/// new epoch, with an empty journal that has the same header as the old journal.
 ///
 /// # Errors
-/// [`SalvageError`]. The destination is then incomplete, and must be discarded.
+/// [`SalvageError`] if the copy fails. The destination is then incomplete, and must be discarded.
 pub fn copy(
     source: impl RowView,
     gaps: &[Gap],
@@ -145,14 +149,19 @@ pub fn copy(
     Ok(losses)
 }
 
-/// Whether the damaged store is known to have a complete summary. A journal does not prove that,
-/// because the first opening of a copy records its journal before it counts the partitions.
+/// Returns whether the damaged store is known to have a complete summary (the item counts and
+/// digests of all segments).
+///
+/// The existence of a journal does not prove this: when an on-disk snapshot is first opened, it
+/// records its journal before it computes the summary.
 fn has_summary(view: &impl RowView, gaps: &[Gap]) -> Result<bool, StoreError> {
     let hides_row = |gap: &Gap| gap.contains(Keyspace::Environment, IN_SYNC_KEY);
     Ok(!gaps.iter().any(hides_row) && summary::is_complete(view)?)
 }
 
-/// Fails if `gaps` include rows that no peer can replace one by one.
+/// Fails with [`SalvageError::Essential`] if `gaps` include rows that cannot be recovered
+/// individually from peers: rows of the control plane, or the rows that record the store's format
+/// version and journal state.
 fn check_essential_rows(gaps: &[Gap]) -> Result<(), SalvageError> {
     let lost = |what| Err(SalvageError::Essential(Damage::new(what)));
     if gaps.iter().any(|gap| gap.keyspace == Keyspace::Control) {
@@ -170,8 +179,9 @@ fn check_essential_rows(gaps: &[Gap]) -> Result<(), SalvageError> {
     Ok(())
 }
 
-/// Reads the records that `source` lacks into `memtable`. Returns the journal's header and the marks
-/// of a tree that has those records, or `None` if the tree has no journal.
+/// Reads the journal records that have not been applied to `source` into `memtable`. Returns the
+/// journal's header and the journal position that the new tree must record once it contains those
+/// records. Returns `None` if the tree has no journal.
 fn replay(
     source: &impl RowView,
     journal: Option<&impl JournalFile>,
@@ -186,8 +196,9 @@ fn replay(
     Ok(Some((header, start)))
 }
 
-/// Copies the rows of a keyspace that is not derived from the items. A row that fails its own
-/// checksum is dropped.
+/// Copies all rows of `keyspace` from `view` to `destination`, in batches. This is used for the
+/// keyspaces that cannot be derived from the items. A row that fails its own checksum is skipped
+/// and recorded in `losses`.
 fn copy_keyspace(
     view: &impl RowView,
     keyspace: Keyspace,
@@ -223,7 +234,8 @@ fn copy_keyspace(
     }
 }
 
-/// Checks a row against its own checksum. The rows of the control plane have none.
+/// Returns whether a row passes its row-level checksum. Always returns `true` for the rows of the
+/// control plane, which have no such checksum.
 fn is_intact(keyspace: Keyspace, key: &[u8], value: &[u8]) -> bool {
     match keyspace {
         Keyspace::Shards => shards::shard_of(key).is_some_and(|shard| {
@@ -239,8 +251,9 @@ fn is_intact(keyspace: Keyspace, key: &[u8], value: &[u8]) -> bool {
     }
 }
 
-/// Replaces the metadata of each shard that has lost rows with [`shards::UNKNOWN`]. Its old clock
-/// would declare the lost values overwritten, and the other replicas would delete them.
+/// Marks each shard that has lost rows by replacing its metadata with [`shards::UNKNOWN`]. This
+/// discards the shard clock. Otherwise the clock would imply that the lost values had been
+/// overwritten, and the other replicas would delete them too.
 fn mark_shards(losses: &Losses, destination: &impl Tree) -> Result<(), CommitError> {
     let keys: Vec<_> = losses.shards().map(shards::key).collect();
     destination.apply(&mut keys.iter().map(|key| RowChange {

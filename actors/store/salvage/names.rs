@@ -1,8 +1,8 @@
-//! Finds the bucket and the key of each partition of a damaged store.
+//! Recovers the name (the bucket and the partition key) of each partition of a damaged store.
 //!
-//! An item's row has only the hash of its partition. The name is stored twice, in different trees:
-//! by hash in `names`, and as a key of the index or of `unlisted`. The id of a bucket is also stored
-//! twice: in `buckets`, and in the keys of the summary.
+//! An item's row contains only the hash of its partition. The name is stored twice, in different
+//! trees: under the hash in `names`, and as a key in the partition index or in `unlisted`. The id
+//! of a bucket is also stored twice: in `buckets`, and in the keys of the summary.
 
 use super::Gap;
 use crate::StoreError;
@@ -14,14 +14,18 @@ use std::ops::Bound;
 use troupe_base::ids::{BucketId, Partition, PartitionHash, PartitionKey};
 
 pub(super) struct PartitionNames {
-    /// The ids of all buckets, by their tags.
+    /// The ids of all buckets, keyed by bucket tag (the 8-byte short form of the id that is used in
+    /// row keys).
     buckets: BTreeMap<Vec<u8>, BucketId>,
-    /// The partitions whose rows in `names` are lost or damaged.
+    /// The partitions whose rows in `names` are lost or damaged, and whose names were recovered
+    /// from the partition index or from `unlisted`.
     recovered: BTreeMap<PartitionHash, Partition>,
 }
 
 impl PartitionNames {
-    /// Reads the buckets. If rows of `names` are lost, it also reads the whole index.
+    /// Reads all bucket ids, and checks all rows of the keyspace `names`. If any of those rows are
+    /// lost or damaged, scans the partition index and `unlisted` to recover the affected partition
+    /// names.
     pub(super) fn recover(view: &impl RowView, gaps: &[Gap]) -> Result<PartitionNames, StoreError> {
         let mut found = PartitionNames {
             buckets: read_buckets(view)?,
@@ -73,7 +77,8 @@ impl PartitionNames {
         Ok(row.and_then(|row| self.decode(hash, row)))
     }
 
-    /// Returns the known partitions with hashes from `first` to `last`, by hash.
+    /// Returns the partitions whose names are known and whose hashes lie between `first` and
+    /// `last`, inclusive, keyed by hash.
     pub(super) fn between(
         &self,
         view: &impl RowView,
@@ -121,7 +126,8 @@ fn read_buckets(view: &impl RowView) -> Result<BTreeMap<Vec<u8>, BucketId>, Stor
     )? {
         let (key, row) = row?;
         let id = summary::decode_total(key, row).map(|(id, _)| id);
-        // The totals of a bucket are adjacent.
+        // The rows with a bucket's totals are adjacent, so comparing with the last id skips the
+        // duplicates.
         ids.extend(id.filter(|id| ids.last() != Some(id)));
     }
     let with_tag = |id: BucketId| (buckets::tag(&id).to_vec(), id);

@@ -1,17 +1,19 @@
 //! An LMDB environment whose pages have checksums.
 //!
-//! A commit takes these steps, and counts only once it is *sealed* by the last two:
+//! A commit consists of the following steps. It takes effect only when it has been *sealed* by the
+//! last two steps.
 //!
 //! 1. LMDB applies the changes. Each page is verified before LMDB reads it
 //!    ([`guarded_txn`](super::guarded_txn)).
 //! 2. LMDB writes and syncs its pages, and then its meta page.
-//! 3. The new trees are checked against the old ones, which also yields the checksums of the new
+//! 3. The new trees are checked against the old trees, which also computes the checksums of the new
 //!    pages ([`commit_check`](super::commit_check)).
 //! 4. The checksums are written to `data.sums`, and synced.
 //! 5. The header of `data.sums` is written and synced. Readers then see the commit.
 //!
-//! LMDB keeps the pages of the previous commit intact. So after a crash before step 5, the next
-//! opening discards the unsealed commit, and the journal still has its rows.
+//! LMDB keeps the pages of the previous commit intact. After a crash before step 5, the unsealed
+//! commit can therefore be discarded when the store is next opened, and its rows are replayed from
+//! the journal.
 
 #[cfg(test)]
 mod tests;
@@ -45,14 +47,16 @@ use std::sync::{Arc, Mutex, Weak};
 use troupe_base::limits::CHECKSUM_FILE_HEADROOM_PAGES;
 use troupe_base::{lock, whole_file};
 
-/// An open environment. One thread writes at a time, while any number read.
+/// An open LMDB environment together with its page checksums. It allows one writer at a time, and
+/// any number of concurrent readers.
 #[derive(Debug)]
 pub(super) struct Environment {
     sealed: ArcSwap<SealedCommit>,
     writer: Mutex<Writer>,
     env: Env<WithoutTls>,
     tables: Databases,
-    /// For reads that must not go through a memory map.
+    /// A handle to `data.mdb` for reads that use system calls instead of a memory map, so that an
+    /// unreadable sector causes an error instead of SIGBUS.
     data: File,
     file: DataFile,
     reserve: DiskReserve,
@@ -60,30 +64,33 @@ pub(super) struct Environment {
     dir: PathBuf,
 }
 
-/// The trees as of one sealed commit. Its pages stay unchanged for as long as it exists.
+/// The trees as of one sealed commit, which is an LMDB commit that has been checked and whose page
+/// checksums are durable. LMDB does not reuse the commit's pages while this value exists.
 pub(super) struct SealedCommit {
     pub(super) map: PageMap,
     header: Header,
     trees: KeyspaceTrees,
-    /// Keeps LMDB from reusing the pages. The mutex only makes the commit `Sync`.
+    /// A read transaction that prevents LMDB from reusing the commit's pages. The mutex is only
+    /// needed to make the struct `Sync`.
     _pin: Mutex<RoTxn<'static, WithoutTls>>,
 }
 
 #[derive(Debug)]
 struct Writer {
     checksums: ChecksumFile,
-    /// The pages that the sealed commit uses.
+    /// The pages that the newest sealed commit uses.
     live: PageSet,
     /// The earlier commits that readers may still use, with their transaction ids, oldest first.
     earlier: Vec<(u64, Weak<SealedCommit>)>,
-    /// Set if LMDB has made a commit that could not be sealed. A further commit would overwrite
-    /// the sealed commit's meta page.
+    /// Set if LMDB has made a commit whose check or checksum write has not succeeded. Further
+    /// commits are then rejected, because they would overwrite the meta page of the last sealed
+    /// commit.
     is_ahead: bool,
 }
 
 impl Environment {
-    /// Creates an environment without rows in `dir`, which no other process may use. Its pages have
-    /// `page_bytes`, or else the size of the system's pages.
+    /// Creates an empty environment in `dir`, which no other process may use. The page size is
+    /// `page_bytes`, or the system's page size if that is `None`.
     pub(super) fn create(
         dir: &Path,
         map_size: usize,
@@ -113,10 +120,12 @@ impl Environment {
         Environment::open(dir, files, map_size)
     }
 
-    /// Opens the environment whose `files` were read from `dir`, and discards an unsealed commit.
+    /// Opens the environment in `dir`, whose `files` the caller has already read and verified. If
+    /// LMDB's newest commit was not sealed (its checksums were not made durable), discards that
+    /// commit.
     ///
     /// # Errors
-    /// [`OpenError::Damaged`] if `files` have any damage.
+    /// [`OpenError::Damaged`] if any damage was found in `files`.
     pub(super) fn open(
         dir: &Path,
         files: StoredFiles,
@@ -145,7 +154,8 @@ impl Environment {
         clear_stale_readers(&env, dir);
         let pin = env.clone().static_read_txn().map_err(lmdb)?;
         if pin.id() as u64 != header.meta.transaction() {
-            // LMDB keeps the id of the discarded commit while another process has its lock file.
+            // If another process has LMDB's lock file open, that file still contains the id of the
+            // discarded commit.
             return Err(OpenError::InUse { dir: dir.into() });
         }
 
@@ -178,7 +188,8 @@ impl Environment {
         Ok(environment)
     }
 
-    /// Returns the newest sealed commit. Drop it soon, because it keeps pages from being reused.
+    /// Returns the newest sealed commit, which is the state that readers see. Drop the result
+    /// promptly, because it prevents LMDB from reusing freed pages.
     pub(super) fn sealed(&self) -> Arc<SealedCommit> {
         self.sealed.load_full()
     }
@@ -196,13 +207,17 @@ impl Environment {
         &self.reserve
     }
 
-    /// Runs `work` while no commit is in progress.
+    /// Runs `work` while holding the writer lock, so that no commit runs concurrently.
     pub(super) fn without_commits<T>(&self, work: impl FnOnce() -> T) -> T {
         let _writer = lock(&self.writer);
         work()
     }
 
-    /// Makes one durable commit. `write` must apply exactly `changes`, but may do so in any way.
+    /// Runs `write` in an LMDB write transaction, commits the transaction, and makes its page
+    /// checksums durable.
+    ///
+    /// The net effect of `write` must be exactly `changes`, because the commit is checked against
+    /// that list. `write` may use any sequence of operations to achieve this.
     pub(super) fn commit(
         &self,
         changes: &[RowChange<'_>],
@@ -234,8 +249,9 @@ impl Environment {
         self.seal(&mut writer, changes)
     }
 
-    /// Verifies the live pages among `pages`, with system calls. Also compares their checksums in
-    /// `data.sums` with those in memory, and restores them if they differ.
+    /// Verifies the checksums of the pages in use within the range `pages`, reading them with
+    /// system calls. Also compares the checksums of that range in `data.sums` with the table in
+    /// memory, and repairs the file where they differ. Blocks commits while it runs.
     pub(super) fn verify_pages(&self, pages: Range<u64>) -> Result<(), WriteError> {
         let writer = lock(&self.writer);
         let sealed = self.sealed();
@@ -262,13 +278,15 @@ impl Environment {
         Ok(self.restore_checksums(&writer, pages)?)
     }
 
-    /// Restores all of `data.sums` from memory where it is damaged. Call it before a close, because
-    /// the next opening has only the file.
+    /// Compares all of `data.sums` with the checksums in memory, and rewrites any damaged parts.
+    /// Call this before closing the environment, because the checksums in memory are lost
+    /// afterwards.
     pub(super) fn restore_checksum_file(&self) -> io::Result<()> {
         self.restore_checksums(&lock(&self.writer), 0..self.sealed().pages())
     }
 
-    /// Releases the snapshots of other processes that have died.
+    /// Releases the LMDB read transactions of other processes that have died, so that the pages
+    /// they pinned can be reused.
     pub(super) fn clear_stale_readers(&self) {
         clear_stale_readers(&self.env, &self.dir);
     }
@@ -288,8 +306,11 @@ impl Environment {
         Ok(())
     }
 
-    /// Keeps `data.sums` ahead of `data.mdb`. Once LMDB has committed, a full disk can no longer
-    /// refuse the commit, but only stop the store.
+    /// Extends `data.sums` before a commit, so that it has space for the checksums of all pages of
+    /// `data.mdb` plus some headroom.
+    ///
+    /// A full disk must be detected at this point, where the commit can still be rejected. After
+    /// LMDB has committed, a failure to write the checksums stops the store.
     fn extend_checksum_file(
         &self,
         writer: &mut Writer,
@@ -310,8 +331,8 @@ impl Environment {
         }
     }
 
-    /// Verifies what LMDB reads in every transaction: the meta page, the main tree and the free
-    /// list.
+    /// Verifies the pages that LMDB reads in every transaction: the meta page, the main tree and
+    /// the free list.
     fn verify_own_trees(&self, sealed: &SealedCommit) -> Result<(), WriteError> {
         self.verify_meta_page(sealed)?;
         let pages = sealed.map.pages();
@@ -332,7 +353,9 @@ impl Environment {
         Ok(())
     }
 
-    /// Checks the commit that LMDB has just made, stores its checksums, and publishes it.
+    /// Seals the commit that LMDB has just made: checks that it applied exactly `changes`, makes
+    /// its page checksums durable, and then makes it visible to readers. If this fails, all further
+    /// commits are rejected.
     fn seal(&self, writer: &mut Writer, changes: &[RowChange<'_>]) -> Result<(), WriteError> {
         writer.is_ahead = true;
         platform::flush_root(&self.env)?;
@@ -353,7 +376,8 @@ impl Environment {
 
         // LMDB makes no commit for a transaction that changes nothing.
         if header != before.header {
-            // The file needs valid sectors for appended pages that were never written, too.
+            // The checksum file also needs valid sectors for pages that the commit appended but
+            // never wrote.
             let appended = before.pages()..meta.pages();
             let pages = || changed.fresh.iter().copied().chain(appended.clone());
             self.reserve
@@ -376,7 +400,8 @@ impl Environment {
         }));
         writer.is_ahead = false;
 
-        // The free pages at the end need blocks on the disk too.
+        // LMDB may not have written the free pages at the end of the file, but they need disk
+        // blocks too.
         if let Err(error) = self.file.extend_to(self.sealed().file_bytes()) {
             log::warn!(
                 "{}: the file cannot be made longer: {error}",
@@ -386,8 +411,8 @@ impl Environment {
         Ok(())
     }
 
-    /// Reads the meta page that LMDB has written for `transaction`, and checks the fields that the
-    /// check of the trees does not cover.
+    /// Reads the meta page that LMDB has written for `transaction`. Checks its transaction id, page
+    /// size and page count, which the check of the trees does not cover.
     fn read_committed_meta(
         &self,
         before: &SealedCommit,
@@ -404,8 +429,12 @@ impl Environment {
             .ok_or_else(|| Damage::new("a commit has written a wrong meta page").into())
     }
 
-    /// A full disk is survivable even during the sync: no meta page reaches the transaction's
-    /// pages, and every earlier transaction was synced before its meta page was written.
+    /// Converts the error of a failed LMDB commit. If the disk is full, releases the disk reserve
+    /// and returns [`WriteError::DiskFull`], provided that LMDB still accepts write transactions.
+    ///
+    /// The environment remains usable even if the disk filled up during the sync, because no meta
+    /// page refers to the failed transaction's pages, and every earlier transaction was synced
+    /// before its meta page was written.
     fn classify_failed_commit(&self, error: heed::Error) -> WriteError {
         if !self.reserve.is_disk_full(&error) {
             return error.into();
@@ -433,17 +462,17 @@ impl SealedCommit {
         self.trees[keyspace.index()].root
     }
 
-    /// The number of pages, used or free.
+    /// Returns the number of pages in the commit, used or free.
     pub(super) fn pages(&self) -> u64 {
         self.header.meta.pages()
     }
 
-    /// The bytes of all pages, used or free.
+    /// Returns the total size of all pages, used or free, in bytes.
     pub(super) fn file_bytes(&self) -> u64 {
         self.pages() * self.map.page_bytes() as u64
     }
 
-    /// The bytes of the pages in use.
+    /// Returns the total size of the pages in use, in bytes.
     pub(super) fn used_bytes(&self) -> u64 {
         used_bytes(&self.header.meta, &self.trees)
     }
@@ -455,7 +484,8 @@ impl fmt::Debug for SealedCommit {
     }
 }
 
-/// Returns the bytes of the pages that a commit uses.
+/// Returns the total size in bytes of the pages that a commit uses, including the meta pages and
+/// LMDB's own trees.
 pub(super) fn used_bytes(meta: &Meta, trees: &KeyspaceTrees) -> u64 {
     let own_trees = [meta.free_list(), meta.main_tree()];
     let pages = trees.iter().chain(&own_trees).map(|tree| tree.pages);
@@ -463,7 +493,8 @@ pub(super) fn used_bytes(meta: &Meta, trees: &KeyspaceTrees) -> u64 {
     pages.saturating_mul(meta.page_bytes() as u64)
 }
 
-/// Reads the rows for [`Header::copied_rows`].
+/// Reads the metadata rows that are copied into the header of `data.sums` as
+/// [`Header::copied_rows`].
 pub(super) fn read_copied_rows(
     pages: Pages<'_>,
     trees: &KeyspaceTrees,
@@ -476,16 +507,20 @@ pub(super) fn read_copied_rows(
     Ok(rows)
 }
 
-/// Makes the sealed commit the newest one that LMDB finds, durably. Returns the open `data.mdb`.
+/// Durably rolls `data.mdb` back to the sealed commit that `header` describes. Overwrites the other
+/// meta page, so that LMDB cannot select a newer commit whose checksums were never made durable.
+/// Returns the opened `data.mdb`.
 fn return_to_sealed_commit(
     dir: &Path,
     checksums: &ChecksumFile,
     header: &Header,
 ) -> io::Result<File> {
-    // If the last process failed to sync the header, the header may be only in the page cache.
+    // Write the header again. If the previous process failed to sync the header, it may exist only
+    // in the page cache.
     checksums.write_header(header)?;
 
-    // The other meta page may hold an unsealed commit, on the disk even if not in the page cache.
+    // Always overwrite the other meta page. It may contain an unsealed commit on the disk even if
+    // the page cache shows otherwise.
     let data = File::options()
         .read(true)
         .write(true)
@@ -499,7 +534,8 @@ fn return_to_sealed_commit(
     Ok(data)
 }
 
-/// Checks that the commit `meta` is the commit `before` with `changes` applied.
+/// Checks that the new commit `meta` equals the commit `before` with `changes` applied. Returns the
+/// new trees of the keyspaces, and the pages that the commit started and stopped using.
 fn check_commit(
     before: &SealedCommit,
     writer: &Writer,

@@ -1,8 +1,9 @@
-//! Keeps the pages of a scan ahead of its cursor.
+//! Read-ahead for range scans.
 //!
-//! The leaves of a range lie anywhere in the file, so the kernel cannot read ahead for a scan.
-//! Their numbers are in the branches. A scan takes a *window* of them at a time, and the next,
-//! larger one when it enters the last leaf.
+//! The leaves of a key range are scattered over the file, so the kernel's sequential read-ahead
+//! does not help a scan. Instead, the scan reads the page numbers of its next leaves from the
+//! branch pages, and prefetches a group of them, called a *window*. When the scan enters the last
+//! leaf of a window, it prefetches the next, larger window.
 
 use super::page::{Link, Page, StoredValue};
 use super::page_cache::{OnMiss, PageCache};
@@ -15,44 +16,51 @@ use troupe_base::limits::{READ_AHEAD_AFTER_BYTES, READ_AHEAD_PAGES};
 #[derive(Debug)]
 pub(super) struct Absent;
 
-/// The state of one scan. With [`OnMiss::Wait`] it fetches each window. With [`OnMiss::Fail`] it
-/// checks that the window is in memory.
+/// The read-ahead state of one range scan, which works on windows (groups of upcoming pages). With
+/// [`OnMiss::Wait`] it prefetches each window. With [`OnMiss::Fail`] it checks that each window is
+/// in memory.
 pub(super) struct ReadAhead<'c> {
     cache: &'c PageCache,
     pages: Pages<'c>,
     root: Option<Link>,
     on_miss: OnMiss,
     is_descending: bool,
-    /// Where the scan ends. Whether that key belongs to it makes no difference to the pages.
+    /// The key at which the scan ends, or `None` if the scan is unbounded. For prefetching, it does
+    /// not matter whether the bound is inclusive.
     end: Option<Vec<u8>>,
     window_pages: u64,
-    /// Whether the scan has met a value with pages of its own. Only then are leaves read to find
-    /// more of them.
+    /// Whether the scan has encountered a value with overflow pages. Only then does the read-ahead
+    /// parse upcoming leaves to find more such values.
     has_large_values: bool,
     next: NextWindow,
 }
 
 enum NextWindow {
-    /// The store is probably in memory, so a short scan takes no window.
+    /// Start the next window after the scan has read this many more bytes. This is used while the
+    /// store is probably in memory, so that a short scan does no read-ahead at all.
     AfterBytes(usize),
     AtKey(Vec<u8>),
     Never,
 }
 
-/// The search for the pages of one window.
+/// The state of the tree walk that finds, and prefetches or checks, the next group of pages of a
+/// scan.
 struct Window<'w> {
     scan: &'w ReadAhead<'w>,
     from: Option<&'w [u8]>,
     with_values: bool,
     pages_left: u64,
     is_first_leaf: bool,
-    /// Adjacent pages that are yet to be fetched.
+    /// A range of adjacent pages that have been collected for one prefetch request, but not
+    /// requested yet.
     run: Range<u64>,
     is_present: bool,
 }
 
 impl<'c> ReadAhead<'c> {
-    /// Takes the first window, unless the store is probably in memory.
+    /// Creates the read-ahead state for a scan of `bounds`, and prefetches or checks the scan's
+    /// first pages. With [`OnMiss::Wait`], the prefetch is postponed if the store is probably in
+    /// memory. Returns [`Absent`] only with [`OnMiss::Fail`].
     pub(super) fn begin(
         cache: &'c PageCache,
         pages: Pages<'c>,
@@ -84,7 +92,9 @@ impl<'c> ReadAhead<'c> {
         Ok(scan)
     }
 
-    /// Fetches or checks the overflow pages of one value, if it has any.
+    /// Prepares for reading the overflow pages of one value, if it has any. With [`OnMiss::Fail`],
+    /// returns [`Absent`] if the pages are not in memory. With [`OnMiss::Wait`], prefetches the
+    /// pages if the value is very large or the store has had recent cache misses.
     pub(super) fn value(
         cache: &PageCache,
         value: &StoredValue<'_>,
@@ -104,7 +114,8 @@ impl<'c> ReadAhead<'c> {
         Ok(())
     }
 
-    /// Call it with each row, before its value is read.
+    /// Records that the scan has reached a row, and prefetches or checks the next group of pages if
+    /// that is due. Call this for each row before reading the row's value.
     pub(super) fn reached(&mut self, key: &[u8], value: &StoredValue<'_>) -> Result<(), Absent> {
         let (is_large, value_bytes) = match *value {
             StoredValue::Inline(value) => (false, value.len()),
@@ -131,7 +142,7 @@ impl<'c> ReadAhead<'c> {
 
     fn advance(&mut self, from: Option<&[u8]>) -> Result<(), Absent> {
         if self.has_large_values && self.on_miss == OnMiss::Wait {
-            // The leaves name the pages of the values, so they come first.
+            // Prefetch the leaves first, because they contain the page numbers of the large values.
             self.window(from, false)?;
         }
         self.next = self.window(from, self.has_large_values)?;
@@ -161,7 +172,7 @@ impl<'c> ReadAhead<'c> {
         }
     }
 
-    /// Whether the scan comes to `key` only after `other`.
+    /// Returns whether `key` comes after `other` in the direction of the scan.
     fn is_later(&self, key: &[u8], other: &[u8]) -> bool {
         if self.is_descending {
             key < other
@@ -174,7 +185,8 @@ impl<'c> ReadAhead<'c> {
         self.end.as_ref().is_some_and(|end| self.is_later(key, end))
     }
 
-    /// The nodes of a page in the order of the scan, beginning with `first`.
+    /// Returns the node indexes of `page` in the direction of the scan, starting at `first` if it
+    /// is given.
     fn nodes(&self, page: &Page<'_>, first: Option<usize>) -> impl Iterator<Item = usize> + use<> {
         let last = page.nodes() - 1;
         let is_descending = self.is_descending;
@@ -184,7 +196,9 @@ impl<'c> ReadAhead<'c> {
 }
 
 impl Window<'_> {
-    /// Visits the pages under `at`, which the scan enters at the key `edge`.
+    /// Prefetches or checks the pages in the subtree at `at`, in scan order. `edge` is the key at
+    /// which the scan enters the subtree. Breaks with the condition for starting the next window if
+    /// this window is full, the scan ends, or a branch cannot be read.
     fn visit(&mut self, at: Link, edge: &[u8]) -> ControlFlow<NextWindow> {
         let scan = self.scan;
         if at.height == 1 {
@@ -222,7 +236,8 @@ impl Window<'_> {
         if is_read {
             self.is_present &= leaf.is_some();
         } else if !is_first || !scan.cache.holds(pages.clone()) {
-            // The check tells the cache whether the store is cold.
+            // The first leaf is checked with `holds` because that records a cache miss, which tells
+            // the `PageCache` that the store is not fully in memory.
             self.fetch(pages);
         }
 
@@ -235,7 +250,7 @@ impl Window<'_> {
             return ControlFlow::Continue(());
         };
 
-        // Large values have pages of their own.
+        // Also prefetch or check the overflow pages of the large values in this leaf.
         for node in scan.nodes(&leaf, None) {
             let key = leaf.key(node);
             if scan.is_past_end(key) {
@@ -261,7 +276,9 @@ impl Window<'_> {
         ControlFlow::Continue(())
     }
 
-    /// Adjacent pages are fetched by one request to the disk.
+    /// Adds `pages` to the pending prefetch request if they are adjacent to it, so that the disk
+    /// gets a single request. Otherwise issues the pending request, and starts a new request with
+    /// `pages`.
     fn fetch(&mut self, pages: Range<u64>) {
         if pages.start == self.run.end {
             self.run.end = pages.end;

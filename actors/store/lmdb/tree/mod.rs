@@ -1,4 +1,5 @@
-//! An open LMDB environment as the [`Tree`] behind a journal.
+//! The implementation of [`Tree`] for an LMDB environment. Checkpoints write the journal's rows to
+//! this tree.
 
 use super::compact::{CompactionStep, Compactor, InstallStep};
 use super::copy::CopyError;
@@ -31,50 +32,58 @@ use troupe_base::lock;
 use troupe_base::machine;
 use troupe_base::whole_file::sync_dir;
 
-/// The subfolder in which the files of a new environment are prepared.
+/// The subdirectory in which the files of a new environment are created before they are moved into
+/// place.
 const NEW_FOLDER: &str = "new";
 
-/// An open environment.
+/// The on-disk tree of a node's store: an open LMDB environment with page checksums, disk space
+/// management and compaction.
 #[derive(Debug)]
 pub struct LmdbTree {
     env: Environment,
     epoch: Epoch,
-    /// Whether the epoch ends with this opening.
+    /// Set if the store must begin a new epoch when it is next opened, even after a clean shutdown.
     epoch_ends: AtomicBool,
-    /// Identifies this opening of the environment.
+    /// A random number that is chosen each time the environment is opened. A clean shutdown writes
+    /// it to both the tree and the clean-shutdown marker file.
     nonce: u64,
     dir: PathBuf,
     cache: PageCache,
-    /// Locked during every [`Tree::apply`], so that a compaction misses no change.
+    /// The compaction state. It is locked during every [`Tree::apply`], so that a running
+    /// compaction cannot miss a change.
     compactor: Mutex<Compactor>,
     damage: DamageRecord,
-    /// Declared last, so that the lock is released after the environment is closed.
+    /// The exclusive lock on the directory. It is declared last, so that it is released only after
+    /// the environment is closed.
     _in_use: FolderLock,
 }
 
-/// The result of [`LmdbTree::verify_pages`].
+/// The progress after one call of [`LmdbTree::verify_pages`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PageCheckStep {
-    /// The offset in `data.mdb` at which the next step begins.
+    /// The byte offset in `data.mdb` at which the next verification step begins.
     pub next_offset: u64,
-    /// The size of the file's pages. The verification is complete if `next_offset` has reached it.
+    /// The total size of the pages of `data.mdb`, in bytes. The verification is complete when
+    /// `next_offset` reaches this value.
     pub file_bytes: u64,
 }
 
 impl LmdbTree {
-    /// Opens or creates the environment in `dir`.
+    /// Opens the environment in `dir`, or creates it if it does not exist.
     ///
     /// # Errors
-    /// [`OpenError`]; stored data is unchanged.
+    /// [`OpenError`] if the environment cannot be opened. The stored data is unchanged in that
+    /// case.
     pub fn open(dir: &Path, options: &LmdbOptions) -> Result<LmdbTree, OpenError> {
         LmdbTree::open_with_page_size(dir, options, None)
     }
 
-    /// Like [`LmdbTree::open`], but a new environment gets pages of `page_bytes` instead of the
-    /// size of the system's pages. That must be a power of two from 4 KiB to 32 KiB.
+    /// Like [`LmdbTree::open`], but a newly created environment uses the page size `page_bytes`
+    /// instead of the system's page size. The size must be a power of two from 4 KiB to 32 KiB.
     ///
     /// # Errors
-    /// [`OpenError`]; stored data is unchanged.
+    /// [`OpenError`] if the environment cannot be opened. The stored data is unchanged in that
+    /// case.
     pub fn open_with_page_size(
         dir: &Path,
         options: &LmdbOptions,
@@ -117,12 +126,14 @@ impl LmdbTree {
         })
     }
 
-    /// Marks the environment as closed cleanly, so that the next opening resumes the epoch, unless
-    /// [`Tree::end_epoch`] was called or damage was found. All writers must have stopped. Dropping
-    /// the tree then closes it.
+    /// Records a clean shutdown, so that the store resumes its epoch when it is next opened, and
+    /// installs the compacted file if a compaction has completed. Neither happens if
+    /// [`Tree::end_epoch`] was called or damage was found. All writers must have stopped. Drop the
+    /// tree afterwards to close it.
     ///
     /// # Errors
-    /// The mark was not written, and the next opening begins a new epoch. No data is lost.
+    /// [`OpenError`] if the clean shutdown could not be recorded. The store then begins a new epoch
+    /// when it is next opened, and no data is lost.
     pub fn close_clean(&self) -> Result<(), OpenError> {
         let io = |source| OpenError::io(&self.dir, source);
         self.env.restore_checksum_file().map_err(io)?;
@@ -138,8 +149,9 @@ impl LmdbTree {
         shutdown_marker::write(&self.dir, self.nonce).map_err(io)
     }
 
-    /// Restores `data.sums` from memory where it is damaged, and logs a failure to do so. Call it
-    /// before a stop without [`LmdbTree::close_clean`], because a salvage has only that file.
+    /// Rewrites any damaged parts of `data.sums` from the checksums in memory, and logs a warning
+    /// if that fails. Call this before stopping without [`LmdbTree::close_clean`], because a later
+    /// salvage can only use the checksums in the file.
     pub fn restore_checksum_file(&self) {
         if let Err(error) = self.env.restore_checksum_file() {
             log::warn!(
@@ -149,18 +161,20 @@ impl LmdbTree {
         }
     }
 
-    /// Subscribes to the description of the first damage that is found. From then on, the tree
-    /// refuses all writes, and the next opening [salvages](crate::salvage) it. Reads of intact
-    /// pages continue to work.
+    /// Returns a channel that receives a description of the first damage that is found. Once damage
+    /// has been found, the tree rejects all writes, and is [salvaged](crate::salvage) when it is
+    /// next opened. Reads of intact pages continue to work.
     pub fn damage(&self) -> watch::Receiver<Option<String>> {
         self.damage.subscribe()
     }
 
-    /// Verifies about [`PAGE_CHECK_STEP_BYTES`] of `data.mdb` from `offset` on, which is 0 or the
-    /// result of the previous step. It waits for the disk, and delays checkpoints meanwhile.
+    /// Verifies the page checksums of about [`PAGE_CHECK_STEP_BYTES`] of `data.mdb`, starting at
+    /// the byte `offset`. Pass 0 for the first step, and then the `next_offset` of the previous
+    /// step. The call blocks on disk I/O, and delays checkpoints while it runs.
     ///
     /// # Errors
-    /// [`StoreError::Unreadable`]. Damage is also reported through [`LmdbTree::damage`].
+    /// [`StoreError::Unreadable`] if a page is damaged or an I/O operation fails. Damage is also
+    /// reported through [`LmdbTree::damage`].
     pub fn verify_pages(&self, offset: u64) -> Result<PageCheckStep, StoreError> {
         let page_bytes = self.cache.page_bytes() as u64;
         let first = offset / page_bytes;
@@ -178,7 +192,7 @@ impl LmdbTree {
         })
     }
 
-    /// The environment's size.
+    /// Returns the current size and row counts of the environment.
     pub fn stats(&self) -> StoreStats {
         let sealed = self.env.sealed();
         let rows = |keyspace| sealed.tree(TreeId::Rows(keyspace)).rows;
@@ -191,10 +205,11 @@ impl LmdbTree {
         }
     }
 
-    /// Copies more rows into the compacted file, and starts a compaction if none runs.
+    /// Copies the next batch of rows into the compacted file, and starts a compaction first if none
+    /// is running.
     ///
     /// # Errors
-    /// [`CopyError`]; the compaction is cancelled, and no data is lost.
+    /// [`CopyError`] if the step fails. The compaction is then cancelled, and no data is lost.
     pub fn compact_step(&self) -> Result<CompactionStep, CopyError> {
         let mut compactor = self.compactor();
         compactor.step(
@@ -204,7 +219,8 @@ impl LmdbTree {
         )
     }
 
-    /// Whether a compacted file is complete, and waits for a clean close.
+    /// Returns whether a compaction has copied all rows, so that the compacted file will replace
+    /// the data file at the next clean shutdown.
     pub(crate) fn is_compacted(&self) -> bool {
         self.compactor().is_complete()
     }
@@ -227,7 +243,8 @@ impl LmdbTree {
         self.write(&[environment_row(CLEAN_KEY, Some(&nonce))])
     }
 
-    /// Writes `rows` in one transaction, unless damage was found.
+    /// Writes `rows` in one LMDB transaction. Fails without writing if damage has been found
+    /// earlier, and records any damage that the transaction finds.
     fn write(&self, rows: &[RowChange<'_>]) -> Result<(), WriteError> {
         if let Some(damage) = self.damage.first() {
             return Err(damage.into());
@@ -240,7 +257,7 @@ impl LmdbTree {
 
         match &written {
             Ok(()) => self.cache.committed(),
-            // The retry can use the pages that dead readers pinned.
+            // Release the pages that dead processes have pinned, so that a retry can use them.
             Err(WriteError::MapFull) => self.env.clear_stale_readers(),
             Err(WriteError::Damaged(damage)) => self.damage.record(damage),
             Err(WriteError::DiskFull | WriteError::Failed(_)) => {}
@@ -260,7 +277,8 @@ impl LmdbTree {
         }
     }
 
-    /// Records damage, and returns the cause of a fatal error.
+    /// Converts a write error into the cause of a fatal store error. If the error reports damage,
+    /// also records the damage.
     fn failure(&self, error: WriteError) -> FailureCause {
         match error {
             WriteError::Damaged(damage) => {
@@ -275,8 +293,8 @@ impl LmdbTree {
         }
     }
 
-    /// Has the disk read the pages that `rows` will change all at once, instead of one fault after
-    /// the other.
+    /// Prefetches the leaf pages that `rows` will change, so that the disk reads them in parallel
+    /// instead of one page fault at a time.
     fn fetch_leaves(&self, rows: &[RowChange<'_>]) {
         let sealed = self.env.sealed();
         for rows in rows.chunk_by(|a, b| a.keyspace == b.keyspace) {
@@ -325,7 +343,8 @@ impl Tree for LmdbTree {
         Ok(())
     }
 
-    /// Checks that the rows fit into the map in the worst case, and allocates disk blocks for them.
+    /// Checks that rows with the worst-case size `need` fit into the memory map, and allocates disk
+    /// blocks for them.
     fn reserve_space(&self, need: SpaceNeed) -> Result<(), CommitError> {
         let need = need.with_pages_of(self.cache.page_bytes() as u64);
         let stats = self.stats();
@@ -335,7 +354,8 @@ impl Tree for LmdbTree {
             return Err(CommitError::MapFull);
         }
 
-        // Without the reserve the disk may be full, so only the file's own pages count.
+        // If the reserve file cannot be allocated, the disk may be full, so the rows must fit into
+        // the existing pages of the data file.
         if !self.env.reserve().take() {
             return if fits(stats.file_bytes) {
                 Ok(())
@@ -344,8 +364,8 @@ impl Tree for LmdbTree {
             };
         }
 
-        // Free pages in the file serve small rows. A large row needs contiguous pages, so it is
-        // counted past the end.
+        // Small rows can use any free pages in the file. A large row needs contiguous pages, so
+        // assume that it is written past the end of the file.
         let end = if need.own_bytes == 0 {
             0
         } else {
@@ -357,8 +377,9 @@ impl Tree for LmdbTree {
             .reserve(used.max(end).saturating_add(STORE_HEADROOM_BYTES))
         {
             Reservation::Made => Ok(()),
-            // Deletions freed pages inside the file. If a large row finds no contiguous ones, it
-            // stays durable in the journal, and growing writes are refused until there is space.
+            // The disk is full, but the file has enough free pages. If a large row finds no
+            // contiguous pages, it stays durable in the journal, and writes that grow the store are
+            // rejected until there is space.
             Reservation::NoSpace if fits(stats.file_bytes) => Ok(()),
             Reservation::NoSpace => Err(CommitError::DiskFull),
             Reservation::Unsupported => {
@@ -394,7 +415,7 @@ impl Tree for LmdbTree {
     }
 
     fn release_space(&self) {
-        // Only the writer may set the file's length.
+        // The file's length may only be changed while no commit is running.
         if let Err(error) = self.env.without_commits(|| self.env.file().release()) {
             log::debug!("{}: {error}", self.dir.display());
         }
@@ -412,14 +433,16 @@ impl Tree for LmdbTree {
 #[cfg(test)]
 mod tests;
 
-/// Creates the files of an empty store in `dir`. They appear together and complete, so a `data.mdb`
-/// without keyspaces or checksums is always damage, and never a new store.
+/// Creates the files of an empty store in `dir`. The files are prepared in a subdirectory and moved
+/// into place together. A `data.mdb` that lacks its keyspaces or checksums therefore always
+/// indicates damage, never an interrupted creation.
 fn create_files(dir: &Path, page_bytes: Option<usize>) -> Result<(), OpenError> {
     let io = |source| OpenError::io(dir, source);
     let staged = dir.join(NEW_FOLDER);
     replacement::remove_folder(&staged).map_err(io)?;
 
-    // A new store gets the oldest format version, because its cluster may still use that.
+    // A new store gets the oldest supported format version, because the cluster that it joins may
+    // still use that version.
     let format = environment::encode_format(SUPPORTED.oldest);
     let rows = [environment_row(FORMAT_KEY, Some(&format))];
     drop(Destination::create(&staged, page_bytes)?.apply(&rows)?);
@@ -428,7 +451,9 @@ fn create_files(dir: &Path, page_bytes: Option<usize>) -> Result<(), OpenError> 
     replacement::finish(dir).map_err(io)
 }
 
-/// Reads the files in `dir`. Refuses a store whose damage an earlier process has recorded.
+/// Reads and verifies the files in `dir` before the environment is opened, and counts this start.
+/// Verifies all pages if there have been too many starts without a clean shutdown. Fails with
+/// [`OpenError::Damaged`] if an earlier process has recorded damage.
 fn read_files(dir: &Path) -> Result<StoredFiles, OpenError> {
     if let Some(damage) = damage_record::read(dir).map_err(|source| OpenError::io(dir, source))? {
         return Err(OpenError::damaged(dir, damage));
@@ -451,9 +476,11 @@ fn read_files(dir: &Path) -> Result<StoredFiles, OpenError> {
     Ok(files)
 }
 
-/// Resumes the epoch if the same file was closed cleanly, and begins a new one otherwise. In both
-/// cases it durably removes the evidence of the clean close. `data_file` is the identity of the
-/// file before it was opened.
+/// Determines and stores the epoch of a store that is being opened. The previous epoch is resumed
+/// if the same data file was shut down cleanly, and otherwise `fresh` begins a new epoch. In both
+/// cases the clean-shutdown marker and row are durably removed.
+///
+/// `data_file` is the identity (inode and change time) that the data file had before it was opened.
 fn begin_epoch(
     dir: &Path,
     env: &Environment,
@@ -485,7 +512,7 @@ fn begin_epoch(
     ];
     let commit = || env.commit(&rows, |txn| packing::apply(txn, &rows));
     let committed = match commit() {
-        // The failed commit has released the reserve.
+        // The failed commit has released the disk reserve, so a retry may succeed.
         Err(WriteError::DiskFull) => commit(),
         committed => committed,
     };
