@@ -1,6 +1,8 @@
-//! The recent past of a gateway: its traffic by minute, and its last slow and refused requests.
+//! Records a gateway's recent activity: its traffic per minute, and its latest slow and failed
+//! requests.
 //!
-//! A request that is served in time costs one atomic addition. An idle node wakes once a minute.
+//! A request that succeeds and is not slow costs one atomic addition. An idle node wakes up once
+//! per minute.
 
 use super::exposition::{BOUNDS_US, bucket_of};
 use super::{RECENT_REQUESTS_MAX, TRAFFIC_MINUTES};
@@ -17,70 +19,79 @@ use troupe_control::{KeyId, User};
 
 const MINUTE_MS: u64 = 60_000;
 
-/// Shared by all HTTP workers.
+/// A gateway's traffic counts for the last hour, and its latest slow and failed requests. Shared by
+/// all HTTP workers.
 #[derive(Debug, Default)]
 pub struct Activity {
-    /// The counters of the minute that is under way.
+    /// The latency histogram of the current minute. `polls` and `errors` also count the current
+    /// minute.
     latencies: [AtomicU64; BOUNDS_US.len() + 1],
     polls: AtomicU64,
     errors: AtomicU64,
-    /// The minutes before it that had requests, the oldest first.
+    /// The counts of earlier minutes, oldest first. Minutes without requests are omitted.
     minutes: Mutex<VecDeque<MinuteCounts>>,
     refusals: Mutex<VecDeque<RecordedRequest>>,
     slow: Mutex<VecDeque<RecordedRequest>>,
 }
 
-/// The requests that were answered in one minute.
+/// The counts of the requests that were answered during one minute.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MinuteCounts {
-    /// Minutes since 1970.
+    /// The minute that was counted, in minutes since the Unix epoch.
     pub minute: u64,
-    /// Requests other than polls, by the bucket of their duration.
+    /// The latency histogram of all requests except polls. The buckets are bounded by `BOUNDS_US`,
+    /// and the last bucket has no upper bound.
     pub latencies: [u64; BOUNDS_US.len() + 1],
-    /// Polls, whose duration says nothing about the node.
+    /// The number of polls. They are counted separately, because their duration does not reflect
+    /// the node's performance.
     pub polls: u64,
-    /// Requests that were answered with an error.
+    /// The number of requests that were answered with an error.
     pub errors: u64,
 }
 
-/// A slow or refused request. It holds no sort key and no value.
+/// A record of a slow or failed request. It contains no sort key and no value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RecordedRequest {
-    /// When it was answered.
+    /// The time at which the request was answered.
     pub at: WallMs,
-    /// Its id in the logs.
+    /// The request id that appears in the logs.
     pub id: Option<CorrelationId>,
     /// The name of the K2V call.
     pub call: &'static str,
     pub status: u16,
-    /// The word that the log and the metrics use.
+    /// The short code of the error's cause, as used in the log and the metrics. For a slow request,
+    /// the name of what the request waited for longest.
     pub reason: &'static str,
-    /// The reason in words.
+    /// A human-readable explanation of `reason`.
     pub detail: String,
-    /// The bucket, if the request got as far as alarm it.
+    /// The request's bucket, or `None` if the request failed before the bucket was looked up.
     pub bucket: Option<BucketId>,
     pub key: Option<KeyId>,
-    /// Who signed it, if the signature was verified.
+    /// The access key or user that signed the request, if the signature was verified.
     pub tenant: Option<Tenant>,
-    /// The user of its temporary credentials.
+    /// The user, if the request was signed with temporary credentials.
     pub user: Option<User>,
-    /// The bucket that these are for. A refused request may have asked for another one.
+    /// The bucket for which the request's temporary credentials were issued. A rejected request may
+    /// have named a different bucket.
     pub user_bucket: Option<BucketId>,
     /// The duration of a slow request.
     pub took: Option<Duration>,
-    /// How many requests it stands for.
+    /// The number of requests that this record represents. Repeated errors of the same kind are
+    /// merged into one record.
     pub count: u64,
 }
 
 impl Activity {
-    /// Counts an answered request. `took` is `None` for a poll, which is slow on purpose.
+    /// Counts an answered request in the current minute. `took` is the request's duration, or
+    /// `None` for a poll, which is slow by design.
     pub(crate) fn count(&self, took: Option<Duration>) {
         took.map_or(&self.polls, |took| &self.latencies[bucket_of(took)])
             .fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Keeps a refusal. It replaces an earlier one of the same kind, so that a flood does not
-    /// displace all others.
+    /// Counts and records a failed request. The record is merged with an earlier record that has
+    /// the same caller, status, call, reason and bucket, so that a flood of one error does not
+    /// displace all other records.
     pub(crate) fn record_refusal(&self, mut new: RecordedRequest) {
         self.errors.fetch_add(1, Ordering::Relaxed);
         let kind = |noted: &RecordedRequest| {
@@ -106,17 +117,18 @@ impl Activity {
         keep(&mut lock(&self.slow), new);
     }
 
-    /// The last refusals, the newest first.
+    /// Returns the most recent failed requests, newest first.
     pub fn refusals(&self) -> Vec<RecordedRequest> {
         lock(&self.refusals).iter().cloned().collect()
     }
 
-    /// The last slow requests, the newest first.
+    /// Returns the most recent slow requests, newest first.
     pub fn slow(&self) -> Vec<RecordedRequest> {
         lock(&self.slow).iter().cloned().collect()
     }
 
-    /// The minutes of the last hour that had requests, including the one that is under way.
+    /// Returns the counts for each minute of the last hour that had requests, oldest first,
+    /// including the current minute.
     pub fn last_hour(&self, now: WallMs) -> Vec<MinuteCounts> {
         let minutes = lock(&self.minutes);
         let minute = now.0 / MINUTE_MS;
@@ -134,7 +146,8 @@ impl Activity {
             .collect()
     }
 
-    /// Closes each minute of the wall clock as it ends. Never returns.
+    /// At the end of each wall-clock minute, moves the current counters into the per-minute history
+    /// and resets them. Never returns.
     pub async fn keep_closing_minutes(self: Arc<Activity>) {
         loop {
             let now = wall_now().0;
@@ -151,7 +164,8 @@ impl Activity {
         }
     }
 
-    /// `None` if there was no request.
+    /// Reads the current counters with `read`, and returns them as the counts of `minute`. Returns
+    /// `None` if all counters are zero.
     fn counts(&self, minute: u64, read: impl Fn(&AtomicU64) -> u64) -> Option<MinuteCounts> {
         let latencies = self.latencies.each_ref().map(&read);
         let polls = read(&self.polls);
@@ -166,8 +180,9 @@ impl Activity {
     }
 }
 
-/// Adds a request to a list. A full one drops the oldest request of the user with the most, within
-/// the key with the most. All unverified requests count as those of one key.
+/// Adds a request to the front of `list`. If the list is then too long, finds the access key with
+/// the most entries and, within that key, the tenant with the most entries, and drops that tenant's
+/// oldest entry. All unauthenticated requests count as one access key.
 fn keep(list: &mut VecDeque<RecordedRequest>, new: RecordedRequest) {
     list.push_front(new);
     if list.len() <= RECENT_REQUESTS_MAX {

@@ -12,7 +12,7 @@ use troupe_base::lock;
 /// The kind of a request to the K2V port, according to its head.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CallKind {
-    /// A call, whether or not it was allowed.
+    /// A K2V API call, whether or not it was authorised.
     Call(Call),
     /// A CORS preflight request.
     Options,
@@ -21,7 +21,7 @@ pub enum CallKind {
 }
 
 impl CallKind {
-    /// The calls, and the two other kinds.
+    /// The number of kinds: one per K2V call, plus `Options` and `Unknown`.
     const COUNT: usize = Call::VARIANTS.len() + 2;
 
     fn all() -> impl Iterator<Item = CallKind> {
@@ -29,7 +29,8 @@ impl CallKind {
         calls.chain([CallKind::Options, CallKind::Unknown])
     }
 
-    /// The name that Garage uses.
+    /// Returns the name of this kind of request, as Garage uses it in the metric label
+    /// `api_endpoint`.
     pub(crate) fn name(self) -> &'static str {
         match self {
             CallKind::Call(call) => call.into(),
@@ -38,7 +39,7 @@ impl CallKind {
         }
     }
 
-    /// Its place in [`CallKind::all`].
+    /// Returns the position of this kind in [`CallKind::all`].
     fn index(self) -> usize {
         match self {
             CallKind::Call(call) => call as usize,
@@ -48,16 +49,17 @@ impl CallKind {
     }
 }
 
-/// The first status that is an error, and how many there can be.
+/// The lowest HTTP status that is counted as an error. `ERROR_STATUSES` is the number of statuses
+/// that are counted, starting from this status.
 const ERROR_FIRST: u16 = 400;
 const ERROR_STATUSES: usize = 200;
 
-/// Requests to the K2V API: how many, how they failed, how long they took. Shared by all workers.
+/// The request counts, error counts and latencies of the K2V API. Shared by all workers.
 #[derive(Debug, Default)]
 pub struct CallMetrics {
-    /// The 403s among them.
+    /// The counts of requests that were rejected with 403.
     pub(crate) denials: Denials,
-    /// The recent past.
+    /// The traffic of the last hour, and the latest slow and failed requests.
     pub activity: Arc<Activity>,
     kinds: [OfKind; CallKind::COUNT],
     in_flight: AtomicU64,
@@ -65,7 +67,7 @@ pub struct CallMetrics {
 
 #[derive(Debug)]
 struct OfKind {
-    /// By status.
+    /// The number of error responses per HTTP status, indexed by the status minus `ERROR_FIRST`.
     errors: [AtomicU64; ERROR_STATUSES],
     took: Histogram,
 }
@@ -79,7 +81,7 @@ impl Default for OfKind {
     }
 }
 
-/// Counts a request as in flight until it is dropped.
+/// A guard that counts a request as in flight until the guard is dropped.
 pub(crate) struct InFlightRequest<'m>(&'m CallMetrics);
 
 impl Drop for InFlightRequest<'_> {
@@ -106,7 +108,7 @@ impl CallMetrics {
         }
     }
 
-    /// Writes the metrics under Garage's names.
+    /// Adds the K2V request metrics to `out`. Metrics that Garage also has use Garage's names.
     pub fn write(&self, out: &mut Exposition) {
         let kinds = || {
             CallKind::all()
@@ -159,7 +161,7 @@ impl CallMetrics {
     }
 }
 
-/// Counts by reason, access key and bucket.
+/// The counts of 403 responses, by reason, access key and bucket.
 #[derive(Debug, Default)]
 pub(crate) struct Denials(Mutex<BTreeMap<(&'static str, String, String), u64>>);
 

@@ -1,4 +1,5 @@
-//! Hands the metrics of one scrape to `prometheus-client`, under exactly the given names.
+//! Encodes the metrics of one scrape with `prometheus-client`, keeping the metric names exactly as
+//! given.
 
 use prometheus_client::encoding::{
     EncodeCounterValue, EncodeMetric, MetricEncoder, NoLabelSet, prometheus_text,
@@ -14,12 +15,12 @@ use std::time::Duration;
 /// The names and values of a sample's labels.
 type Labels<const N: usize> = [(&'static str, String); N];
 
-/// The metrics of one scrape.
+/// Collects the metrics of one Prometheus scrape, and encodes them as text.
 #[derive(Debug, Default)]
 pub struct Exposition(Registry);
 
 impl Exposition {
-    /// A gauge without labels. A whole number is written without a fraction.
+    /// Adds a gauge without labels. A whole number is written without a fraction.
     pub fn gauge(&mut self, name: &str, help: &str, value: f64) {
         if value.fract() == 0.0 {
             self.family(name, help, [([], ConstGauge::new(value as i64))]);
@@ -28,7 +29,7 @@ impl Exposition {
         }
     }
 
-    /// A gauge with labels.
+    /// Adds a gauge with one sample per set of labels.
     pub fn gauges<const N: usize>(
         &mut self,
         name: &str,
@@ -44,7 +45,7 @@ impl Exposition {
         );
     }
 
-    /// A counter without labels.
+    /// Adds a counter without labels.
     pub fn counter(
         &mut self,
         name: &str,
@@ -54,7 +55,7 @@ impl Exposition {
         self.family(name, help, [([], ConstCounter::new(value))]);
     }
 
-    /// A gauge of durations with labels, in seconds.
+    /// Adds a gauge of durations, in seconds, with one sample per set of labels.
     pub fn durations<const N: usize>(
         &mut self,
         name: &str,
@@ -67,7 +68,7 @@ impl Exposition {
         self.family(name, help, samples);
     }
 
-    /// A counter with labels.
+    /// Adds a counter with one sample per set of labels.
     pub fn counters<const N: usize>(
         &mut self,
         name: &str,
@@ -103,8 +104,8 @@ impl Exposition {
         );
     }
 
-    /// Prometheus' text format, version 0.0.4. OpenMetrics would not allow the names of Garage's
-    /// counters.
+    /// Encodes the metrics in the Prometheus text format, version 0.0.4. OpenMetrics cannot be
+    /// used, because it requires the suffix `_total`, which Garage's counter names lack.
     pub fn into_text(self) -> String {
         let mut text = String::new();
         // Writing into a string cannot fail.
@@ -113,7 +114,8 @@ impl Exposition {
     }
 }
 
-/// Unlike the library's `Family`, it keeps its order and is described even while it is empty.
+/// The labelled samples of one metric. Unlike `Family` in `prometheus-client`, this type keeps the
+/// samples in order, and the metric's description is written even if there are no samples.
 #[derive(Debug)]
 struct Samples<M, const N: usize>(MetricType, Vec<(Labels<N>, M)>);
 
@@ -129,26 +131,27 @@ impl<M: EncodeMetric, const N: usize> EncodeMetric for Samples<M, N> {
     }
 }
 
-/// Upper bounds of the buckets, in microseconds: from a read from memory to a request that is
-/// logged as slow.
+/// The upper bounds of the latency histogram buckets, in microseconds. They range from 250 µs, for
+/// a read from memory, to 10 s, which is well above the default threshold for logging a request as
+/// slow.
 pub const BOUNDS_US: [u64; 14] = [
     250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
     2_500_000, 10_000_000,
 ];
 
-/// The index of the bucket that counts this duration.
+/// Returns the index of the latency histogram bucket for the duration `took`.
 pub(super) fn bucket_of(took: Duration) -> usize {
     BOUNDS_US.partition_point(|bound| u128::from(*bound) < took.as_micros())
 }
 
-/// A histogram of durations. Unlike that of the library, it takes no lock.
+/// A histogram of durations. Unlike the histogram of `prometheus-client`, it is lock-free.
 #[derive(Debug, Default)]
 pub(super) struct Histogram {
     sum_us: AtomicU64,
     buckets: [AtomicU64; BOUNDS_US.len() + 1],
 }
 
-/// A [`Histogram`] at the time of a scrape, in seconds.
+/// A snapshot of a [`Histogram`] for a scrape, with durations converted to seconds.
 #[derive(Debug)]
 pub(super) struct HistogramReading {
     sum: f64,

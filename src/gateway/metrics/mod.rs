@@ -13,32 +13,33 @@ pub use exposition::{BOUNDS_US, Exposition};
 pub use rpc::CountedPeers;
 pub use top::Top;
 
-/// Rows of each table of a sample. When a table is full, its less busy half is dropped: a count is
-/// then too low by at most one in 512 of all operations. A table of the longest partition keys
-/// takes a little over 1 MiB.
+/// The maximum number of rows in each table of a `troupe top` sample. When a table is full, its
+/// less busy half is dropped, so a count can be too low by at most 1/512 of all operations. A table
+/// of maximum-length partition keys takes a little over 1 MiB.
 const TOP_COUNTED_MAX: usize = 1024;
 
-/// Rows of each table that a node reports.
+/// The maximum number of rows that a node reports for each table of a `troupe top` sample.
 pub const TOP_REPORTED_MAX: usize = 100;
 
-/// Samples that a node takes at the same time: each costs every operation four lookups. One more is
-/// refused.
+/// The maximum number of `troupe top` samples that a node takes concurrently. Each sample adds four
+/// table lookups to every operation. Further samples are rejected.
 const TOP_SAMPLES_MAX: usize = 4;
 
-/// The longest sample, in seconds: proxies end a call that is silent for much longer. Beyond
-/// it: 400.
+/// The maximum duration of a `troupe top` sample, in seconds. It is limited because proxies close a
+/// request that gets no response for much longer. If exceeded, the request fails with 400.
 pub const TOP_SECONDS_MAX: u8 = 30;
 
-/// The length of a sample unless the caller gives one, in seconds.
+/// The default duration of a `troupe top` sample, in seconds.
 pub const TOP_SECONDS_DEFAULT: u8 = 3;
 
-/// Minutes of traffic that a node keeps. Older ones are dropped.
+/// The number of minutes for which a node keeps per-minute traffic counts. Older counts are
+/// dropped.
 pub const TRAFFIC_MINUTES: u64 = 60;
 
-/// Slow requests that a node keeps, and kinds of refusals. For a new one, the caller with the most
-/// loses its oldest.
+/// The maximum length of a node's list of recent slow requests, and of its list of recent errors.
+/// When a list is full, the oldest entry of the caller with the most entries is dropped.
 const RECENT_REQUESTS_MAX: usize = 100;
 
-/// Combinations of reason, key and bucket by which 403s are counted. Further ones are counted by
-/// reason alone.
+/// The maximum number of distinct combinations of reason, access key and bucket in the metric for
+/// 403 responses. Further combinations are counted by reason only.
 const DENIAL_SERIES_MAX: usize = 500;

@@ -14,7 +14,7 @@ use troupe_transport::{
 /// A wrapper of the transport that counts every request to other nodes.
 pub struct CountedPeers {
     peers: Peers,
-    /// By [`Subsystem::ALL`].
+    /// The counters of each subsystem, in the order of [`Subsystem::ALL`].
     counts: Arc<[RpcCounts; Subsystem::ALL.len()]>,
 }
 
@@ -40,7 +40,7 @@ fn name(subsystem: Subsystem) -> &'static str {
 }
 
 impl CountedPeers {
-    /// Counts what is sent through `peers`.
+    /// Wraps the transport `peers`, so that all requests sent through the wrapper are counted.
     pub fn new(peers: Peers) -> Arc<CountedPeers> {
         Arc::new(CountedPeers {
             peers,
@@ -48,8 +48,8 @@ impl CountedPeers {
         })
     }
 
-    /// Writes the metrics under Garage's names. `rpc_endpoint` is the subsystem that receives the
-    /// request.
+    /// Adds the RPC metrics to `out`, under Garage's names. The label `rpc_endpoint` is the
+    /// subsystem that receives the request.
     pub fn write(&self, out: &mut Exposition) {
         let counts = || {
             Subsystem::ALL

@@ -14,41 +14,41 @@ use troupe_base::ids::{BucketId, Partition};
 use troupe_base::lock;
 use troupe_control::{KeyId, User};
 
-/// The samples that are being taken at a node. Shared by all HTTP workers.
+/// The `troupe top` traffic samples that are in progress on a node. Shared by all HTTP workers.
 #[derive(Debug, Default)]
 pub struct Top {
-    /// How many of `samples` are in use.
+    /// The number of slots of `samples` that are in use.
     running: AtomicUsize,
     samples: Mutex<[Option<Sample>; TOP_SAMPLES_MAX]>,
 }
 
-/// No further sample can be taken now.
+/// The error for starting a sample while the maximum number of samples is already in progress.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the node takes {TOP_SAMPLES_MAX} samples at a time: try again when another `troupe top` has ended"
 )]
 pub struct TooManySamples;
 
-/// The operations of some seconds.
+/// The operations counted during one sampling period, by partition, bucket, access key and user.
 #[derive(Debug, Default)]
 pub struct Sample {
     pub partitions: HeavyHitters<Partition>,
     pub buckets: HeavyHitters<BucketId>,
-    /// By access key.
+    /// The operation counts by access key.
     pub keys: HeavyHitters<KeyId>,
-    /// By the key, bucket and user of temporary credentials.
+    /// The operation counts of temporary credentials, by access key, bucket and user.
     pub users: HeavyHitters<(KeyId, BucketId, User)>,
 }
 
-/// A sample that is being taken. Dropping it ends the counting.
+/// A handle for a sample in progress. Dropping the handle stops the counting.
 pub struct Sampling<'t> {
     top: &'t Top,
     slot: usize,
 }
 
 impl Top {
-    /// Counts one operation: a call, or one element of a batch. `user` is that of temporary
-    /// credentials.
+    /// Counts one operation, which is a call or one element of a batch, in every sample in
+    /// progress. `user` is set if the request was signed with temporary credentials.
     pub(crate) fn count(
         &self,
         key: &KeyId,
@@ -69,16 +69,18 @@ impl Top {
         });
     }
 
-    /// Counts a refused request of temporary credentials. A user beyond its rate may have hardly
-    /// any operation.
+    /// Counts a failed request of a user with temporary credentials, in every sample in progress.
+    /// Without this, a user that exceeds its rate limit could appear idle, because few of its
+    /// operations run.
     pub(crate) fn count_refusal(&self, key: &KeyId, user: &User, bucket: BucketId) {
         self.each_sample(|sample| sample.users.hit((*key, bucket, user.clone())).errors += 1);
     }
 
-    /// Begins to count operations.
+    /// Starts a new sample, which counts operations until the returned handle is finished or
+    /// dropped.
     ///
     /// # Errors
-    /// [`TooManySamples`], if every slot is taken.
+    /// [`TooManySamples`] if the maximum number of samples is already in progress.
     pub fn begin(&self) -> Result<Sampling<'_>, TooManySamples> {
         let mut samples = self.samples();
         let slot = samples
@@ -102,7 +104,7 @@ impl Top {
 }
 
 impl Sampling<'_> {
-    /// Returns what was counted since the beginning.
+    /// Ends the sample and returns its counts.
     pub fn finish(self) -> Sample {
         self.top.samples()[self.slot]
             .as_mut()
@@ -124,15 +126,17 @@ impl Drop for Sampling<'_> {
 #[derive(Debug)]
 pub struct HeavyHitters<K>(HashMap<K, Operations>);
 
-/// The operations counted since the key entered the table: a lower bound of the real number.
+/// The operation counts of one key in a `HeavyHitters` table. They are lower bounds, because
+/// counting starts only when the key enters the table.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Operations {
     pub reads: u64,
-    /// Operations that wrote.
+    /// The number of write operations.
     pub writes: u64,
-    /// Requests that were refused. They are counted only for users.
+    /// The number of failed requests. Counted only in the table of users.
     pub errors: u64,
-    /// The sum of these, minus the decrements. The key leaves the table at zero.
+    /// The Misra-Gries counter: the sum of reads, writes and errors, minus the decrements applied
+    /// when the table was full. The key is evicted when this reaches zero.
     weight: u64,
 }
 
@@ -143,7 +147,7 @@ impl<K> Default for HeavyHitters<K> {
 }
 
 impl<K: Eq + Hash> HeavyHitters<K> {
-    /// The busiest keys, in descending order.
+    /// Returns up to `TOP_REPORTED_MAX` keys with their counts, busiest first.
     pub fn busiest(self) -> impl Iterator<Item = (K, Operations)> {
         let mut rows: Vec<_> = self.0.into_iter().collect();
         rows.sort_unstable_by_key(|(_, row)| Reverse(row.reads + row.writes + row.errors));
@@ -176,7 +180,7 @@ impl<K: Eq + Hash> HeavyHitters<K> {
     }
 }
 
-/// The name of a partition in the log: the beginning of its hash.
+/// Returns the identifier of a partition for use in logs: the first 8 bytes of its hash, in hex.
 pub fn partition_digest(partition: &Partition) -> String {
     hex::encode(&partition.hash.0[..8])
 }

@@ -1,5 +1,9 @@
-//! Requests and bytes a second, for access keys and their users. Each node counts by itself, in
-//! memory.
+//! Limits the requests and bytes per second of access keys and their users. Each node enforces the
+//! limits independently, in memory.
+//!
+//! Limits apply to a *tenant*: an access key's own credentials, or one user with temporary
+//! credentials. A tenant's *debt* is its recent usage that has not yet drained from a leaky bucket
+//! at the permitted rate.
 
 mod core;
 
@@ -11,7 +15,8 @@ use std::time::Instant;
 use troupe_base::clock::monotonic_now;
 use troupe_base::lock;
 
-/// The debts of a node's callers. Only callers that have a rate take its lock.
+/// A node's thread-safe rate limiter, which tracks the recent usage of each caller. `admit` and
+/// `check` take the lock only for callers that have a rate limit.
 #[derive(Debug)]
 pub(crate) struct RateLimiter {
     core: Mutex<RateCore>,
@@ -26,7 +31,8 @@ impl RateLimiter {
         }
     }
 
-    /// Charges `usage`, or nothing if the account has to wait.
+    /// Admits `usage` and charges it to the tenant's rate limits. If the tenant must wait, returns
+    /// an error and charges nothing.
     pub(crate) fn admit(&self, allowance: &Allowance, usage: Usage) -> Result<(), RateExceeded> {
         if allowance.restricts(usage) {
             self.core()
@@ -35,13 +41,14 @@ impl RateLimiter {
         Ok(())
     }
 
-    /// Charges a [`Usage::Refused`] or a [`Usage::Rewritten`].
+    /// Charges usage that has already happened and cannot be rejected. `usage` must be
+    /// [`Usage::Refused`] or [`Usage::Rewritten`].
     pub(crate) fn charge(&self, allowance: &Allowance, usage: Usage) {
         let charged = self.admit(allowance, usage);
         debug_assert!(charged.is_ok(), "what is spent never waits");
     }
 
-    /// Decides like [`RateLimiter::admit`], and charges nothing.
+    /// Checks whether [`RateLimiter::admit`] would admit `usage`, without charging it.
     pub(crate) fn check(&self, allowance: &Allowance, usage: Usage) -> Result<(), RateExceeded> {
         if allowance.restricts(usage) {
             self.core()
@@ -50,8 +57,8 @@ impl RateLimiter {
         Ok(())
     }
 
-    /// Checks whether a request with a body of `bytes`, which has not been charged yet, may rewrite
-    /// stored values. Charges nothing.
+    /// Checks whether the rate limits allow a request with a body of `bytes` to store existing
+    /// values again. Call this before the request is charged. Charges nothing.
     pub(crate) fn check_rewrite(
         &self,
         allowance: &Allowance,

@@ -1,11 +1,12 @@
-//! Runs the entries of a Pipeline, each as the call that it would be alone.
+//! Runs the entries of a Pipeline request. Each entry is handled like a standalone request.
 //!
-//! The entries share a signature and a connection. Each is routed, authorised, charged to the
-//! rates, served and logged by the functions that do so for a request.
+//! The entries share a signature and a connection. Each entry is routed, authorised, charged to the
+//! rate limits, served and logged by the same functions as a standalone request.
 //!
-//! Each entry is a task. If the response drove them instead, a client that stopped reading would
-//! suspend its calls midway, and those would hold up layout changes and backups. A client that
-//! hangs up ends the tasks, as it ends a lone call.
+//! Each entry runs in its own task. If the response stream drove the entries instead, a client that
+//! stopped reading would suspend its calls midway, and the suspended calls would block layout
+//! changes and backups. When the client disconnects, the tasks are cancelled, just as a standalone
+//! request would be.
 
 use super::{BodyLength, Gateway, RequestState, Routed, slow_down};
 use crate::budget::Share;
@@ -36,11 +37,11 @@ use troupe_base::tenant::cpu::time_sliced;
 
 const JSON_LINES: &str = "application/x-ndjson";
 
-/// The answer to an entry.
+/// The response to one pipeline entry, serialized as a line of JSON.
 #[derive(Default)]
 struct Line {
     bytes: Vec<u8>,
-    /// For what it holds beyond the entry's reservation.
+    /// The memory budget charged for the part of the response that exceeds the entry's reservation.
     overdraft: Option<Share>,
 }
 
@@ -54,7 +55,8 @@ impl Line {
 }
 
 impl Gateway {
-    /// Charges the rates for the bytes that belong to no entry, such as padding.
+    /// Charges the caller's rate limits for the bytes of a pipeline's body that belong to no entry,
+    /// such as padding. Fails if a rate limit is exceeded.
     pub(super) fn charge_excess(
         &self,
         body: &[u8],
@@ -71,8 +73,12 @@ impl Gateway {
             .admit(&grant.allowance(), Usage::Body(excess as u64))
     }
 
-    /// Starts all entries, and returns the stream of their lines once the first is done. It cannot
-    /// fail, because clients rely on it that a refused pipeline has run no entry.
+    /// Starts all entries, waits for the first to finish, and returns a response that streams one
+    /// line per entry. If the resources for the entries cannot be reserved, no entry runs, and
+    /// every line tells the client to send the entry as a separate request.
+    ///
+    /// This function cannot fail, because clients assume that no entry has run if a pipeline is
+    /// rejected.
     pub(super) async fn serve_entries(
         self: &Rc<Self>,
         entries: Vec<PipelineEntry>,
@@ -94,13 +100,13 @@ impl Gateway {
                 edge::adopt_traceparent(&context, traceparent);
             }
 
-            // Together, the entries are a long call: they share the worker's time with other
-            // accounts.
+            // Time-slice the entries like one long call, so that they share the worker with other
+            // tenants.
             let line = Rc::clone(self).serve_entry(index, entry, grant.clone());
             tasks.spawn_local(context.scope(time_sliced(Box::pin(line))));
         }
 
-        // The stream holds all shares until it is sent.
+        // The stream keeps all budget shares until the whole response has been sent.
         let mut chunks = stream::poll_fn(move |context| tasks.poll_join_next(context))
             .map(move |done| {
                 let Line { bytes, overdraft } = done.ok().flatten().unwrap_or_default();
@@ -111,13 +117,18 @@ impl Gateway {
             .map(|lines| Ok::<_, Infallible>(Bytes::from(lines.concat())))
             .peekable();
 
-        // A head that left by itself would cost both sides a packet and a wake-up.
+        // Wait for the first line: sending the headers separately would cost both sides a packet
+        // and a wake-up.
         Pin::new(&mut chunks).peek().await;
         unbuffered_ok(JSON_LINES).streaming(chunks)
     }
 
-    /// Charges the account for what the entries hold. Alone, they would be bounded by its share of
-    /// the connections. `None` if there is no room, which need not stop a lone call.
+    /// Reserves memory and request slots for a pipeline's entries from the tenant's budgets.
+    /// Standalone requests would be limited by the tenant's share of the connections, but entries
+    /// share one connection.
+    ///
+    /// Returns `None` if a budget is exhausted. The entries may then still succeed as standalone
+    /// requests.
     fn reserve(&self, entries: &[PipelineEntry], grant: &Grant) -> Option<Vec<Share>> {
         if entries.iter().all(|entry| entry.call == Call::ReadItem) {
             grant.claim(Purpose::Read).ok()?;
@@ -133,7 +144,8 @@ impl Gateway {
         Some([memory].into_iter().chain(slots).collect())
     }
 
-    /// The entry's line. `None` where a lone call's response would break off.
+    /// Runs one pipeline entry and returns its response line. Returns `None` if sending the body
+    /// fails, in which case a standalone request's response would be aborted.
     async fn serve_entry(
         self: Rc<Self>,
         index: usize,
@@ -160,7 +172,8 @@ impl Gateway {
             )
             .await;
         if request_state.grant.is_none() && matches!(begun, Err(ApiError::SlowDown(_))) {
-            // Alone, the call would have been refused before its body was read.
+            // Charge for the body, which was already received. A standalone request would have been
+            // rejected before its body was read.
             let bytes = request_state.body_bytes;
             let usage = Usage::Refused { requests: 0, bytes };
             self.rates.charge(&pipeline.allowance(), usage);
@@ -168,17 +181,20 @@ impl Gateway {
         slow_down(&begun).await;
         let response = match self.finish(begun, &request_state, pause_guard).await {
             Ok(response) => response,
-            // An entry gets no share of the budget for responses.
+            // An entry cannot use the response budget, so the client must send it as a separate
+            // request.
             Err(ApiError::AnswersBusy) => return Some(Line::alone(index)),
             Err(error) => self.refuse(&head, request_state.requester.as_ref(), &error),
         };
 
         let overdraft = self.overdraft(&request_state, &response, entry.bytes_to_reserve());
 
-        // Beyond its rate, a lone response trickles, which keeps its client waiting. A line can
-        // only be late, and that is reserved for the outcome of a write.
+        // Over the rate limit, a standalone response is sent in slow chunks, which keeps the client
+        // from timing out. A line can only be delayed as a whole. That is done only for the result
+        // of a write, and a throttled read must be sent again as a separate request.
         let (response, body) = self.throttle(&request_state, response).into_parts();
-        // A line may wait long, and further entries must not pass meanwhile as if nothing were owed.
+        // Charge the rewritten bytes now. The line may be delayed for long, and meanwhile further
+        // entries must not be admitted without that charge.
         drop(request_state.rewrites.take());
         let body = body.try_into_bytes();
         let is_read = request_state.grant.as_ref().map(Grant::access) == Some(Access::Read);
@@ -199,8 +215,9 @@ impl Gateway {
         })
     }
 
-    /// [`Gateway::begin`] for a call whose signature and body are verified. It takes its own
-    /// control snapshot, so a revocation stops the entries that have not begun.
+    /// Authorises and starts a pipeline entry, like [`Gateway::begin`] but for a call whose
+    /// signature and body are already verified. Each entry takes a new control-plane snapshot, so
+    /// revoking access stops the entries that have not started yet.
     async fn begin_entry(
         &self,
         head: &RequestHead<'_, HeaderMap>,

@@ -1,4 +1,4 @@
-//! The `Accept` header: in which of its two forms a client takes an item.
+//! Parses the `Accept` header, which selects whether an item is returned as JSON or as raw bytes.
 
 use actix_web::http::header::{ACCEPT, HeaderMap};
 
@@ -7,13 +7,13 @@ use actix_web::http::header::{ACCEPT, HeaderMap};
 pub enum Accept {
     /// A JSON list of values.
     Json,
-    /// The raw bytes of the one value.
+    /// The raw bytes of the item's single value.
     Octets,
     /// The raw bytes if there is one value, else the JSON list.
     Either,
 }
 
-/// Neither JSON nor raw bytes.
+/// The error for an `Accept` header that allows neither JSON nor raw bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("an item is sent as application/json or application/octet-stream: accept one of them")]
 pub struct NotAcceptable;
@@ -30,10 +30,11 @@ impl Accept {
         )
     }
 
-    /// Reads all `Accept` headers of a request; none at all means JSON.
+    /// Parses all `Accept` headers of a request. Without any, the result is JSON.
     ///
-    /// The most specific range that names a type gives its quality (RFC 9110, section 12.5.1);
-    /// quality 0 is a refusal. Raw bytes win unless JSON has the higher quality.
+    /// A media type gets the quality of the most specific range that matches it (RFC 9110, section
+    /// 12.5.1), and quality 0 means "not acceptable". Raw bytes are preferred unless JSON has the
+    /// higher quality.
     pub fn parse<'a>(headers: impl Iterator<Item = &'a str>) -> Result<Accept, NotAcceptable> {
         let mut json = Quality::default();
         let mut octets = Quality::default();
@@ -75,7 +76,8 @@ impl Accept {
     }
 }
 
-/// How much a media type is wanted, by the most specific range that names it.
+/// The quality (`q` value, in thousandths) of a media type, taken from the most specific `Accept`
+/// range that matches the type.
 #[derive(Default)]
 struct Quality {
     specificity: u8,
@@ -92,7 +94,8 @@ impl Quality {
     }
 }
 
-/// `q=0.25` → 250; `None` for any other parameter. What is not a quality counts as 1.
+/// Parses a quality parameter into thousandths, so that `q=0.25` gives 250. An invalid quality
+/// counts as `q=1`. Returns `None` if the parameter is not `q`.
 fn quality_milli(parameter: &str) -> Option<u16> {
     let (name, value) = parameter.split_once('=')?;
     if !name.trim().eq_ignore_ascii_case("q") {

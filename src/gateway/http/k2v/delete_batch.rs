@@ -1,5 +1,5 @@
-//! DeleteBatch: every item of a range becomes a tombstone that overwrites exactly what was read, so
-//! that a value which is written at the same time survives.
+//! DeleteBatch: deletes every item of a range. Each tombstone replaces exactly the values that were
+//! read, so a value that is written concurrently survives.
 
 use super::hang_up::despite_hang_up;
 use super::listing::{Listing, push_bounds, single_item};
@@ -40,18 +40,19 @@ pub(super) async fn serve(
 }
 
 range_query! {
-    /// A range of items to delete. Unknown fields are refused: a misspelt bound would delete more
-    /// than was meant.
+    /// A range of items to delete. Unknown fields are rejected, because ignoring a misspelt bound
+    /// would delete more than intended.
     #[serde(deny_unknown_fields)]
     struct RawQuery {
         partition_key: String,
-        /// Only the item `start`. It forbids `prefix` and `end`.
+        /// Whether to delete only the item whose sort key is `start`. Cannot be combined with
+        /// `prefix` or `end`.
         #[serde(default, deserialize_with = "null_is_false")]
         single_item: bool,
     }
 }
 
-/// One query, validated.
+/// A validated query of a DeleteBatch request.
 #[derive(Debug)]
 pub struct DeleteQuery {
     partition: Partition,
@@ -78,7 +79,7 @@ impl DeleteQuery {
     }
 }
 
-/// Reads and validates the whole body.
+/// Parses and validates all queries in the body of a DeleteBatch request.
 pub fn parse_delete_batch(body: &[u8], grant: &Grant) -> Result<Vec<DeleteQuery>, ApiError> {
     let queries: Vec<RawQuery> = parse_list(body, BATCH_QUERIES_MAX)?;
     let validated = queries.into_iter().enumerate().map(|(at, query)| {
@@ -90,15 +91,17 @@ pub fn parse_delete_batch(body: &[u8], grant: &Grant) -> Result<Vec<DeleteQuery>
     validated.collect()
 }
 
-/// Answers small queries side by side, and a large one page by page: memory does not grow with what
-/// is deleted.
+/// Runs the queries of a DeleteBatch and returns the response body. Small queries run concurrently,
+/// and a large query runs page by page, so memory use does not depend on the number of deleted
+/// items.
 async fn delete_batch(
     service: &Service,
     grant: &Grant,
     memory: &ResponseBudget,
     queries: &[DeleteQuery],
 ) -> Result<Vec<u8>, ApiError> {
-    // The counts of narrowing ranges would reveal sort keys.
+    // Hide the counts from a caller without read permission, who could otherwise discover sort keys
+    // by narrowing the range.
     let shows_counts = grant.may_read();
     if shows_counts {
         grant.require_read()?;
@@ -142,7 +145,8 @@ async fn delete_batch(
     Ok(delete_batch_answer(queries, &counts))
 }
 
-/// The answer: each query with the number of items that it has deleted.
+/// Builds the JSON body of a DeleteBatch response, which lists each query with the number of items
+/// that it deleted.
 pub fn delete_batch_answer(queries: &[DeleteQuery], counts: &[u64]) -> Vec<u8> {
     let mut out = Vec::new();
     push_list(
@@ -155,18 +159,19 @@ pub fn delete_batch_answer(queries: &[DeleteQuery], counts: &[u64]) -> Vec<u8> {
     out
 }
 
-/// A DeleteBatch that is being served.
+/// The state of a DeleteBatch request in progress.
 struct DeleteCall<'c> {
     service: &'c Service,
     grant: &'c Grant,
-    /// Set by the first page that is written. From then on no error may claim that nothing was
-    /// deleted.
+    /// Registers the request as a batch write in progress. Set just before the first page of
+    /// tombstones is written. From then on, no error may tell the client that nothing was deleted.
     running: Option<Arc<RunningBatch>>,
 }
 
 impl DeleteCall<'_> {
-    /// Deletes for the first queries, as far as they fit into one page together. Returns their
-    /// counts, perhaps none.
+    /// Reads the queries concurrently, and deletes the items of as many leading queries as fit into
+    /// one page together. Returns the number of deleted items for each of these queries. The list
+    /// is empty if the first query did not fit or could not be read.
     async fn delete_small(&mut self, queries: &[DeleteQuery]) -> Result<Vec<u64>, ApiError> {
         tokio::task::yield_now().await;
         let readers = (0..)
@@ -186,7 +191,8 @@ impl DeleteCall<'_> {
         let mut tombstones = Vec::new();
         while let Some((found, _)) = answers.remove(&counts.len()) {
             let mut found = found.into_iter().collect::<Result<Vec<_>, _>>()?;
-            // Queries may overlap. The first one deletes the item.
+            // If queries overlap, the item is deleted by, and counted for, the first query that
+            // matches it.
             found.retain(|write| keys.insert((write.partition.hash, write.sort_key.clone())));
             counts.push(found.len() as u64);
             tombstones.extend(found);
@@ -196,7 +202,7 @@ impl DeleteCall<'_> {
         Ok(counts)
     }
 
-    /// Returns how many items it deleted.
+    /// Deletes all items in the query's range, page by page, and returns their number.
     async fn delete_range(
         &mut self,
         memory: &ResponseBudget,
@@ -265,7 +271,8 @@ impl DeleteCall<'_> {
         if !is_begun {
             self.running = Some(Arc::new(replicas.begin_batch(bucket).await));
         }
-        // The permission may have ended during the waits.
+        // Check again, because the permission may have expired or been revoked during the waits
+        // above.
         self.grant.check(control).map_err(partly)?;
 
         let replicas = replicas.clone();
@@ -291,7 +298,8 @@ impl DeleteCall<'_> {
     }
 }
 
-/// Tombstones for the items of one page that hold a value.
+/// Reads the next page of a range, and returns the read's progress and a tombstone for each item
+/// that has a value. The tombstones are not written yet.
 async fn next_page(
     replicas: &Replicas,
     memory: &ResponseBudget,

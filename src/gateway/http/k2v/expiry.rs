@@ -1,4 +1,4 @@
-//! How a write asks for an expiry, and how a read shows it.
+//! Parses the expiry parameters of writes, and formats expiry times in responses.
 
 use super::seconds::Seconds;
 use crate::http::error::ApiError;
@@ -7,7 +7,7 @@ use actix_web::http::header::{HeaderName, HeaderValue};
 use troupe_base::cluster_time::ClusterTime;
 use troupe_causality::{Expiry, Item, Value};
 
-/// The expiries of an item's values.
+/// The response header that lists the expiry time of each of an item's values.
 pub(crate) const EXPIRES_HEADER: HeaderName = HeaderName::from_static("x-troupe-expires");
 
 const TTL_RULE: &str =
@@ -15,7 +15,8 @@ const TTL_RULE: &str =
 const EXPIRES_RULE: &str =
     "must be a number of seconds since 1970 (not milliseconds), before the year 10000";
 
-/// The expiry that `ttl` or `expires` asks for. `now` is called only for a `ttl`.
+/// Computes a value's expiry time from the request's `ttl` or `expires` field. Returns `None` if
+/// neither is given, and an error if both are. `now` is called only for a `ttl`.
 pub fn requested_expiry(
     ttl: Option<Seconds>,
     expires: Option<Seconds>,
@@ -25,7 +26,7 @@ pub fn requested_expiry(
         (None, None) => return Ok(None),
         (Some(ttl), None) => {
             let now = now();
-            // A time to live cannot begin while the cluster's time is unknown.
+            // A TTL cannot be converted to an expiry time while the cluster time is unknown.
             now.latest?;
             (Expiry::after(now, ttl).filter(|_| ttl > 0), "ttl", TTL_RULE)
         }
@@ -39,7 +40,8 @@ pub fn requested_expiry(
     expiry.map(Some).ok_or(ApiError::Field { name, rule })
 }
 
-/// [`requested_expiry`] for the parameters of a query string.
+/// Parses the `ttl` and `expires` parameters of a query string, and computes the expiry time with
+/// [`requested_expiry`].
 pub(super) fn expiry_of_query(
     query: &Query<'_>,
     now: impl FnOnce() -> ClusterTime,
@@ -82,7 +84,8 @@ pub(super) fn push_expiries<'v>(
     }
 }
 
-/// The expiries of the values in their order, separated by commas; `None` if there is none.
+/// Formats the expiry times of `values` as a comma-separated list, with the text `never` for a
+/// value that does not expire. Returns `None` if no value expires.
 fn listed<'v>(values: impl IntoIterator<Item = &'v Value<'v>>, never: &str) -> Option<String> {
     let expiries: Vec<Option<Expiry>> = values.into_iter().map(Value::expiry).collect();
     let text = |expiry: &Option<Expiry>| {

@@ -1,15 +1,17 @@
-//! Tokens and markers that Garage issued to a client that has kept running across a move.
+//! Handles causality tokens and seen markers that Garage issued, which a client still sends if it
+//! kept running during a migration from Garage.
 //!
-//! They describe another store's history, and anybody can make one. So only their form is checked,
-//! and their holder counts as having seen nothing. The forms, as Garage 2.2 sends them:
+//! They describe the history of a different store, and anybody can forge them. Therefore only their
+//! format is checked, and the client is treated as having seen nothing. Garage 2.2 sends these
+//! formats:
 //!
 //! ```text
 //! token     base64url of  check u64 ‖ (node u64 ‖ time u64)+      check is the XOR of the rest
 //! marker    base64 of a zstd frame
 //! ```
 //!
-//! A token of this cluster has a MAC in the place of the check. Damaged or not, it passes for
-//! Garage's once in 2^64 times.
+//! A token of this cluster has a MAC in place of the checksum. Whether or not it is damaged, the
+//! chance of mistaking it for a Garage token is 1 in 2^64.
 
 use crate::http::error::ApiError;
 use crate::http::json::BASE64;
@@ -18,10 +20,12 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use troupe_base::ids::{PartitionHash, SortKey};
 use troupe_causality::{Context, SeenItem, SeenMarker, TokenError, TokenKey, Value};
 
-/// RFC 8878, section 3.1.1. Its base64 has a `/`, which no marker of this cluster has.
+/// The magic number of a zstd frame (RFC 8878, section 3.1.1), which identifies Garage's seen
+/// markers. Its base64 encoding contains a `/`, which never occurs in a marker of this cluster.
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 
-/// What a client has seen of an item; `None` if the token is Garage's.
+/// Verifies and decodes a causality token into the item state that the client has seen. Returns
+/// `None` if the token was issued by Garage.
 pub(super) fn seen_item(
     tokens: &TokenKey,
     partition: PartitionHash,
@@ -31,7 +35,9 @@ pub(super) fn seen_item(
     unless_garages(tokens.open_seen(partition, sort_key.as_str(), token), token)
 }
 
-/// What a write of `value` replaces. With Garage's token that is nothing, so a deletion is refused.
+/// Decodes a causality token into the context of a write, which determines the values that the
+/// write replaces. A token issued by Garage gives an empty context. A deletion with such a token
+/// would delete nothing, so it is rejected.
 pub(super) fn write_context(
     tokens: &TokenKey,
     partition: PartitionHash,
@@ -49,13 +55,14 @@ pub(super) fn write_context(
     }
 }
 
-/// What a client has seen of a range; `None` if the marker is Garage's.
+/// Verifies and decodes a seen marker, which records what the client has seen of a range. Returns
+/// `None` if the marker was issued by Garage.
 pub(super) fn seen_range(
     tokens: &TokenKey,
     partition: PartitionHash,
     marker: &str,
 ) -> Result<Option<SeenMarker>, ApiError> {
-    // Garage's markers have no bound, so only their beginning is decoded.
+    // Garage's markers have no size limit, so only the first bytes are decoded.
     let head = marker.get(..8).and_then(|head| BASE64.decode(head).ok());
     if head.is_some_and(|head| head.starts_with(&ZSTD_MAGIC)) {
         return Ok(None);
@@ -70,7 +77,8 @@ fn unless_garages<T>(opened: Result<T, TokenError>, token: &str) -> Result<Optio
     }
 }
 
-/// A run of zeros has a right check too, but names no write.
+/// Returns whether `token` has the XOR checksum of a Garage causality token. A token of all zeros
+/// is rejected: its checksum is valid, but it identifies no write.
 fn has_xor_check(token: &str) -> bool {
     let bytes = URL_SAFE_NO_PAD.decode(token).unwrap_or_default();
     let words = || {

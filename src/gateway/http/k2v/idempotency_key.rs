@@ -1,10 +1,11 @@
-//! The id by which the copies of one request get one outcome.
+//! Idempotency keys, which give all attempts of a request the same result.
 //!
 //! ```text
 //! id  =  Unix milliseconds in decimal ‖ "-" ‖ random hex digits
 //! ```
 //!
-//! Replicas store the id's hash and the fingerprint, and every node must compute the same ones.
+//! Replicas store a hash of the key and a fingerprint of the request, so every node must compute
+//! both in the same way.
 
 use crate::http::error::ApiError;
 use crate::http::limits::{IDEMPOTENCY_KEY_DIGITS, IDEMPOTENCY_KEY_MARGIN_MS};
@@ -16,9 +17,12 @@ use troupe_control::KeyId;
 use troupe_quorum::message::transaction::Idempotency;
 use troupe_store::idempotency::TransactionId;
 
-/// Reads the id of a request, if it has one. It is scoped to the access key and the partition, so
-/// nobody else can use it up or learn its outcome. `content` is all that decides what the request
-/// does. The signature is no part of it, because each copy is signed anew.
+/// Validates a request's idempotency key (`id`), and computes its hash and the request's
+/// fingerprint. Returns `None` if the request has no idempotency key.
+///
+/// The hash includes the access key and the partition, so another access key can neither use up the
+/// idempotency key nor read the stored result. `content` must contain everything that determines
+/// the request's effect. It excludes the signature, because each retry is signed again.
 pub(super) fn idempotency(
     id: Option<&str>,
     key: KeyId,
@@ -39,7 +43,8 @@ pub(super) fn idempotency(
     }))
 }
 
-/// How long a request may still wait, so that its last attempt comes before its id expires.
+/// Returns how many milliseconds a request may still wait, so that its last attempt happens before
+/// its idempotency key expires.
 pub(super) fn wait_ms_max(once: Idempotency) -> u64 {
     once.id
         .time_ms
@@ -54,7 +59,7 @@ fn split(id: &str) -> Option<(u64, &str)> {
     (is_random && !time.starts_with('+')).then_some((time.parse().ok()?, random))
 }
 
-/// The beginning of the SHA-256 of the parts, each after its length.
+/// Returns the first `BYTES` bytes of the SHA-256 hash of `parts`, each prefixed with its length.
 fn hash_of<const BYTES: usize>(parts: &[&[u8]]) -> [u8; BYTES] {
     let mut hasher = Sha256::new();
     for part in parts {

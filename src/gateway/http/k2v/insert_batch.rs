@@ -1,6 +1,6 @@
-//! InsertBatch: everything is validated before anything is written, and each shard's part is one
-//! transaction. A batch with a condition goes to its partition's leader, and happens as a whole or
-//! not at all.
+//! InsertBatch: writes several items. The whole batch is validated before anything is written, and
+//! the items of each shard are written atomically. A batch with a condition is sent to its
+//! partition's leader as a transaction, and is applied completely or not at all.
 
 use super::expiry::requested_expiry;
 use super::garage_tokens::write_context;
@@ -82,20 +82,22 @@ pub(super) async fn serve(
         };
 
         let written = async {
-            // All shards are asked before the first one writes, so that a refusal that can be
-            // foreseen stores nothing.
+            // Check all shards before writing to any, so that a foreseeable rejection leaves
+            // nothing stored.
             if parts.len() > 1 {
                 replicas.check_all(&layout, &parts).await?;
             }
 
-            // A backup must hold the items of a batch together. A single item needs no such care.
+            // Register the batch, because a backup must contain all of its items or none. A single
+            // item is atomic anyway.
             let running = match parts.first() {
                 Some(part) if order.len() > 1 => {
                     Some(replicas.begin_batch(part.writes[0].partition.bucket).await)
                 }
                 Some(_) | None => None,
             };
-            // The permission may have ended during the waits.
+            // Check again, because the permission may have expired or been revoked during the waits
+            // above.
             grant.check(&control)?;
 
             let is_batch = running.is_some();
@@ -105,7 +107,7 @@ pub(super) async fn serve(
                     .write_all(&layout, parts, wants_tokens || is_metered)
                     .await;
                 if let Some(rewrites) = rewrites {
-                    // A part that was stored counts also if another one has failed.
+                    // Charge for the parts that were stored, even if another part failed.
                     rewrites.count(results.iter().flatten().flatten());
                 }
 
@@ -142,7 +144,8 @@ fn serve_conditional(
     mut transaction: Arc<Transaction>,
 ) -> Result<CallResult, ApiError> {
     request.grant.require_read()?;
-    // The holder of the URL could otherwise replace values that it has not seen.
+    // Without a signed body, the holder of a presigned URL could replace values that it has not
+    // seen.
     if request.is_body_open {
         return Err(ApiError::ConditionalBatch {
             rule: "be signed: presign the URL with the hash of its body",
@@ -186,12 +189,12 @@ fn serve_conditional(
     })
 }
 
-/// A batch, validated.
+/// A validated InsertBatch request.
 #[derive(Debug)]
 pub enum InsertBatch {
     /// No item has a condition.
     Plain(PlainBatch),
-    /// An item has a condition.
+    /// At least one item has a condition, so the batch runs as a transaction.
     Conditional(Arc<Transaction>),
 }
 
@@ -200,11 +203,13 @@ pub enum InsertBatch {
 pub struct PlainBatch {
     /// The writes of each shard, in the client's order.
     writes: BTreeMap<ShardIndex, Vec<ItemWrite>>,
-    /// The shard of each item, in the client's order.
+    /// The shard of each item, in request order. Used to list the response's entries in the same
+    /// order.
     order: Vec<ShardIndex>,
 }
 
-/// One write of a batch. Unknown fields are refused: with a misspelt `v`, it would delete.
+/// One write of an InsertBatch request. Unknown fields are rejected, because a write with a
+/// misspelt `v` would delete the item.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct InsertItem<'b> {
@@ -214,23 +219,24 @@ pub(super) struct InsertItem<'b> {
     /// The sort key.
     #[serde(borrow)]
     sk: Text<'b>,
-    /// The causality token of the values to replace. Not with `if`.
+    /// The causality token of the values to replace. Cannot be combined with `if`.
     #[serde(borrow, default)]
     ct: Option<Text<'b>>,
-    /// The value in standard base64 with padding. `null` deletes. A batch with a condition needs it
-    /// in every item.
+    /// The value in standard base64 with padding, or `null` to delete the item. In a batch with a
+    /// condition, every item must have this field.
     #[serde(borrow, default)]
     v: Nullable<Text<'b>>,
     /// A condition: `absent`, `exists`, or the ETag that the item must have.
     #[serde(borrow, default, rename = "if")]
     condition: Option<Text<'b>>,
-    /// The value expires after this many seconds. Not in a deletion.
+    /// The number of seconds after which the value expires. Not allowed in a deletion.
     ttl: Option<Seconds>,
-    /// The value expires at this Unix time. Not with `ttl`, and not in a deletion.
+    /// The Unix time at which the value expires. Not allowed together with `ttl`, or in a deletion.
     expires: Option<Seconds>,
 }
 
-/// Reads and validates the whole body. Times to live count from `now`.
+/// Parses and validates the body of an InsertBatch request. `id` is the request's idempotency key,
+/// and TTLs are counted from `now`.
 pub fn parse_insert_batch(
     body: &[u8],
     id: Option<&str>,
@@ -256,7 +262,7 @@ pub fn parse_insert_batch(
             cause: Box::new(cause),
         };
 
-        // Neighbouring items mostly share their partition, which is then hashed only once.
+        // Consecutive items usually have the same partition key, so reuse its hash.
         let partition = match last.take() {
             Some(last) if last.key.as_str() == item.pk.0 => last,
             Some(_) | None => grant.partition(&item.pk.0).map_err(in_element)?,
@@ -306,7 +312,8 @@ pub fn parse_insert_batch(
     )))
 }
 
-/// An item of a batch with conditions. Without a condition of its own, it replaces only what its
+/// Converts one write of a conditional batch into a transaction operation. A write with a condition
+/// replaces all values of the item. A write without one replaces only the values that its causality
 /// token covers.
 fn operation(write: ItemWrite, condition: Option<Condition>) -> ItemOperation {
     let ItemWrite {
@@ -349,8 +356,9 @@ fn check_conditional(items: &[InsertItem<'_>]) -> Result<(), ApiError> {
     }
 }
 
-/// `[{"ct":…,"etag":…},…]` in the client's order. `item_versions` has a list for each of `parts`.
-/// `None` if one is too short.
+/// Builds the response body `[{"ct":…,"etag":…},…]`, with the causality token and ETag of each
+/// written item in request order. `item_versions` has one list for each element of `parts`. Returns
+/// `None` if a list has fewer entries than its part has writes.
 async fn versions(
     order: &[ShardIndex],
     parts: &[BatchPart],
@@ -383,7 +391,8 @@ async fn versions(
     Some(out)
 }
 
-/// One answer for all parts: an error that says "nothing was stored" is only true if no part was.
+/// Combines the per-shard results of a batch. If a shard failed, returns its error only if it is
+/// certain that no shard stored anything, and `PartlyWritten` otherwise.
 fn result_of_parts(
     parts: Vec<Result<Vec<WrittenVersion>, WriteError>>,
 ) -> Result<Vec<Vec<WrittenVersion>>, ApiError> {

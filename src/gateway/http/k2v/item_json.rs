@@ -1,4 +1,4 @@
-//! How an item looks in JSON.
+//! Serializes items as JSON.
 
 use super::expiry::push_expiries;
 use super::item_version::push_etag;
@@ -7,25 +7,27 @@ use std::ptr;
 use troupe_base::ids::PartitionHash;
 use troupe_causality::{Context, Item, TokenKey, Value};
 
-/// Appends `["<base64>"|null,…]`: every distinct value once.
+/// Appends the item's distinct values as a JSON list of base64 strings, with `null` for a
+/// tombstone.
 pub(crate) fn push_values(out: &mut Vec<u8>, item: &Item<'_>) {
     if item.sibling_count() == 1 {
-        // Almost every item: nothing to compare, nothing to allocate.
+        // Fast path for the common case of one value, which needs no deduplication and no
+        // allocation.
         push_list(out, item.siblings().map(|(_, value)| value), push_value);
     } else {
         push_list(out, item.values(), push_value);
     }
 }
 
-/// Appends `,"v":[…]` for the values that a transaction returns, and the field `expiries` if one of
-/// them expires.
+/// Appends `,"v":[…]` with the values that a transaction returns. If any value expires, also
+/// appends the expiry times, in a field whose name is given by `expiries`.
 pub(super) fn push_live_values(out: &mut Vec<u8>, values: &[Value<'_>], expiries: &str) {
     out.extend_from_slice(br#","v":"#);
     push_list(out, values, push_value);
     push_expiries(out, expiries, values);
 }
 
-/// Which optional fields a listed item has.
+/// Selects the optional JSON fields to include for each item of a listing.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ItemFields {
     pub(crate) etag: bool,
@@ -60,8 +62,8 @@ pub(crate) fn push_item(
     out.push(b'}');
 }
 
-/// Appends `,"cts":[…]` if the item has siblings: for each entry of `v`, a token that covers one
-/// write of that value, and nothing else.
+/// Appends `,"cts":[…]` if the item has more than one sibling (concurrent value). For each entry of
+/// `v`, the list has a causality token that covers exactly one write of that value.
 pub(super) fn push_value_tokens(
     out: &mut Vec<u8>,
     partition: PartitionHash,

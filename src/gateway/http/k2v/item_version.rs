@@ -1,4 +1,4 @@
-//! The two names of an item's version that a client receives: its causality token and its ETag.
+//! The two identifiers of an item's version that clients receive: the causality token and the ETag.
 
 use crate::http::json::push_string;
 use actix_web::HttpResponseBuilder;
@@ -7,13 +7,15 @@ use actix_web::http::header::{ETAG, HeaderName, HeaderValue};
 use troupe_base::ids::{ItemKey, PartitionHash, SortKey};
 use troupe_causality::{Context, ETag, Item, TokenKey};
 
-/// Carries a causality token in either direction.
+/// The header that contains the causality token, in both requests and responses.
 pub(crate) const TOKEN_HEADER: HeaderName = HeaderName::from_static("x-garage-causality-token");
 
-/// Repeats `ETag`, which a proxy rewrites or drops when it compresses the response.
+/// A response header with a copy of `ETag`. A proxy may rewrite or drop `ETag` itself when it
+/// compresses the response.
 pub(crate) const ETAG_COPY: HeaderName = HeaderName::from_static("x-troupe-etag");
 
-/// What a client needs in order to overwrite an item, plainly or on a condition.
+/// An item's causality token and ETag. A client needs the token to overwrite the item with a plain
+/// write, and the ETag for a conditional write.
 #[derive(Debug)]
 pub struct ItemVersion {
     token: String,
@@ -41,7 +43,8 @@ impl ItemVersion {
         }
     }
 
-    /// Begins a response with the headers of both.
+    /// Starts a response with the given status and the headers for the causality token and the
+    /// ETag.
     pub(crate) fn response(&self, status: StatusCode) -> HttpResponseBuilder {
         let header = |text: &[u8]| HeaderValue::from_bytes(text).expect("both are visible ASCII");
         let mut response = HttpResponseBuilder::new(status);

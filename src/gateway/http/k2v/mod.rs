@@ -1,7 +1,7 @@
-//! The calls of the K2V API, and what they share.
+//! The handlers of the K2V API calls, and their shared code.
 //!
-//! Every call has the same three steps: validate the whole request, ask `Replicas`, write the
-//! response. The parsers of the first step are pure functions, and public.
+//! Every call has the same three steps: validate the whole request, send it to `Replicas`, and
+//! write the response. The parsers of the first step are public, pure functions.
 
 pub(crate) mod accept;
 mod delete_batch;
@@ -60,8 +60,9 @@ use expiry::expiry_of_query;
 use std::borrow::Cow;
 use troupe_causality::Value;
 
-/// Serves a request, or begins to. The futures of calls that parse a body are boxed, so that those
-/// of the others stay small.
+/// Dispatches a request to the handler of its call, and returns the response or a future for it.
+/// The futures of handlers that parse a body are boxed, to keep this function's future small for
+/// the other calls.
 pub(crate) async fn serve(
     service: &Service,
     request: &Admitted<'_>,
@@ -91,8 +92,9 @@ pub(crate) async fn serve(
     }
 }
 
-/// InsertItem: the body becomes a new value, which overwrites what the causality token covers, or
-/// all that a condition was checked against.
+/// Handles InsertItem, which writes the request body as a new value. The value replaces the values
+/// that the causality token covers or, in a conditional write, all values that the condition was
+/// checked against.
 pub(super) fn insert(service: &Service, request: &Admitted<'_>) -> Result<CallResult, ApiError> {
     let condition = Preconditions::of(request.head.headers)?.into_condition()?;
     let expiry = expiry_of_query(&request.query, || service.replicas.time().now())?;
@@ -103,8 +105,9 @@ pub(super) fn insert(service: &Service, request: &Admitted<'_>) -> Result<CallRe
     )
 }
 
-/// DeleteItem: a tombstone, which overwrites what the causality token covers, or all that a
-/// condition was checked against.
+/// Handles DeleteItem, which writes a tombstone. The tombstone replaces the values that the
+/// causality token covers or, in a conditional write, all values that the condition was checked
+/// against. The request must have a token or a condition.
 pub(super) fn delete(service: &Service, request: &Admitted<'_>) -> Result<CallResult, ApiError> {
     let condition = Preconditions::of(request.head.headers)?.into_condition()?;
     if condition.is_none() && request.token()?.is_none() {

@@ -1,4 +1,5 @@
-//! The format of Pipeline: its entries, and the lines of its answer.
+//! The request and response formats of the Pipeline call: a list of entries, and one response line
+//! per entry.
 //!
 //! ```text
 //! {"entries":[{"pk":…,"sk":…},{"pk":…,"transact":{…},"traceparent":…},…]}
@@ -7,9 +8,9 @@
 //! {"index":0,"alone":true}
 //! ```
 //!
-//! The body is an object, so that a server without this call cannot take it for an InsertBatch.
-//! Only its shape is checked here. An entry's keys and operations are left to its own call, so that
-//! a bad one fails no other entry.
+//! The body is an object, so that a server without this call cannot mistake it for an InsertBatch.
+//! Only the structure of the body is checked here. An entry's keys and operations are validated
+//! when the entry runs, so that an invalid entry does not make the other entries fail.
 
 use super::request::{List, parse};
 use super::reservation::bytes_to_reserve;
@@ -28,17 +29,19 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use std::fmt;
 
-/// Room for the status and the usual headers of a line, in bytes.
+/// The bytes to preallocate for the status and the usual headers of a response line.
 const LINE_HEAD_BYTES: usize = 256;
 
-/// An entry, as the request that it would be alone. That request has no headers.
+/// A pipeline entry, converted to the equivalent standalone HTTP request. The request has no
+/// headers.
 #[derive(Debug, PartialEq, Eq)]
 pub struct PipelineEntry {
     pub call: Call,
     pub method: &'static str,
     pub raw_path: String,
     pub raw_query: String,
-    /// Byte for byte as it was sent, because the fingerprint of a request id covers it.
+    /// The entry's body exactly as it was sent, because the idempotency fingerprint is computed
+    /// from these bytes.
     pub body: Bytes,
     pub(crate) traceparent: Option<String>,
 }
@@ -48,9 +51,10 @@ impl PipelineEntry {
         self.raw_path.len() + self.raw_query.len()
     }
 
-    /// The memory for the entry and its line, besides the pipeline's body.
+    /// Returns the bytes of memory to reserve for the entry and its response line, in addition to
+    /// the pipeline's request body.
     pub fn bytes_to_reserve(&self) -> usize {
-        // An entry whose path cannot be read gets a short error.
+        // An entry with an invalid path needs only enough memory for a short error.
         let target = Target::parse(&self.raw_path).ok();
         let partition_key = target.and_then(|target| target.partition_key);
         let of_call = bytes_to_reserve(self.call, &partition_key.unwrap_or_default(), &self.body);
@@ -59,7 +63,8 @@ impl PipelineEntry {
     }
 }
 
-/// Reads the entries of a pipeline to `bucket`: at least one, and each a ReadItem or a Transact.
+/// Parses the body of a Pipeline request to `bucket`. There must be at least one entry, and each
+/// entry must be a ReadItem or a Transact.
 pub fn parse_pipeline(body: &Bytes, bucket: &str) -> Result<Vec<PipelineEntry>, ApiError> {
     let RawPipeline {
         entries: List(entries),
@@ -82,7 +87,8 @@ pub fn parse_pipeline(body: &Bytes, bucket: &str) -> Result<Vec<PipelineEntry>, 
     entries.collect()
 }
 
-/// The line of an entry that has this response. `body` is JSON without a line break.
+/// Serializes the response to pipeline entry `index` as one line of JSON. `body` must be JSON
+/// without line breaks.
 pub(crate) fn answer_line(index: usize, head: &HttpResponse<()>, body: &[u8]) -> Vec<u8> {
     debug_assert!(!body.is_empty() && !body.contains(&b'\n'));
     let mut line = Vec::with_capacity(LINE_HEAD_BYTES + body.len());
@@ -91,7 +97,7 @@ pub(crate) fn answer_line(index: usize, head: &HttpResponse<()>, body: &[u8]) ->
     line.extend_from_slice(br#","status":"#);
     push_number(&mut line, head.status().as_u16().into());
 
-    // The type is always JSON, and `x-troupe-etag` repeats the tag.
+    // Omit `Content-Type`, which is always JSON, and `ETag`, which `x-troupe-etag` duplicates.
     let headers = head.headers().iter();
     let headers = headers.filter(|(name, _)| **name != CONTENT_TYPE && **name != ETAG);
     line.extend_from_slice(br#","headers":{"#);
@@ -110,7 +116,8 @@ pub(crate) fn answer_line(index: usize, head: &HttpResponse<()>, body: &[u8]) ->
     line
 }
 
-/// The line of an entry that has done nothing, and needs a request of its own.
+/// Returns the response line which tells the client that pipeline entry `index` had no effect and
+/// must be sent again as a separate request.
 pub(crate) fn alone_line(index: usize) -> Vec<u8> {
     format!("{{\"index\":{index},\"alone\":true}}\n").into_bytes()
 }
@@ -133,7 +140,9 @@ pub(super) struct RawEntry<'b> {
 }
 
 impl RawEntry<'_> {
-    /// `whole` is the body that the entry was read from.
+    /// Converts the entry to the equivalent ReadItem or Transact request. `whole` must be the
+    /// pipeline body that the entry was parsed from, because a transaction's body is sliced out of
+    /// it.
     fn into_request(self, bucket: &EncodedKey, whole: &Bytes) -> Result<PipelineEntry, ApiError> {
         let raw_path = ["/", &bucket.0, "/", &self.pk.0].concat();
         match (self.sk, self.transact) {
@@ -161,7 +170,7 @@ impl RawEntry<'_> {
     }
 }
 
-/// A key as it stands in a URL.
+/// A key that is percent-encoded for use in a URL.
 struct EncodedKey(String);
 
 impl EncodedKey {
@@ -172,7 +181,8 @@ impl EncodedKey {
 
 impl<'de> Deserialize<'de> for EncodedKey {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<EncodedKey, D::Error> {
-        // Read as text, a key with half of a surrogate pair would fail the whole body.
+        // Deserialize as bytes. As a string, a key with an unpaired surrogate would fail the whole
+        // pipeline, not just its entry.
         deserializer.deserialize_bytes(EncodedKeyVisitor)
     }
 }

@@ -16,13 +16,15 @@ use troupe_polls::poll::core::{Effect, Event, PollCore};
 use troupe_quorum::subscription::QuorumSubscription;
 use troupe_shard::Watched;
 
-/// How long a poll waits.
+/// Returns how long a poll waits: the requested `seconds` clamped to the allowed range, or the
+/// default.
 pub(super) fn poll_timeout(seconds: Option<u64>) -> Duration {
     let seconds = seconds.unwrap_or(POLL_TIMEOUT_S_DEFAULT);
     Duration::from_secs(seconds.clamp(POLL_TIMEOUT_S_MIN, POLL_TIMEOUT_S_MAX))
 }
 
-/// What a poll waits for, for how long, and with which permission.
+/// The parameters of a poll: the watched item or range, the timeout, the caller's permission, and
+/// handles to the node's services.
 pub(super) struct PollTerms {
     watched: Watched,
     timeout: Duration,
@@ -54,16 +56,17 @@ impl PollTerms {
 
 pub(super) enum PollRead {
     Changed(HttpResponse),
-    /// Nothing new at `readers`. The poll reads again at `expiry`, when a value ends or a marker is
-    /// to be renewed.
+    /// The read found no changes on the replicas in `readers`. The poll reads again at `expiry`,
+    /// the time when a value expires or the seen marker must be renewed.
     Unchanged {
         readers: Vec<NodeId>,
         expiry: Option<Expiry>,
     },
 }
 
-/// Returns the first response that `read` makes, or 304 when the timeout passes or the node stops.
-/// The grant is checked before each read.
+/// Runs a long poll: calls `read`, and again after each change notification, until it returns a
+/// response. Returns 304 if the timeout passes or the node shuts down first. The caller's
+/// permission is checked before each read.
 pub(super) async fn wait_for_changes(
     terms: PollTerms,
     mut read: impl AsyncFnMut(&mut QuorumSubscription) -> Result<PollRead, ApiError>,
@@ -78,7 +81,7 @@ pub(super) async fn wait_for_changes(
     loop {
         let event = match (effect, &mut subscribed) {
             (Effect::Subscribe, _) | (Effect::Read | Effect::Wait, None) => {
-                // The old subscriptions free their slots first.
+                // Drop the old subscriptions first, to free their slots for the new subscriptions.
                 drop(subscribed.take());
                 let layout_changes = terms.control.layout_changes();
                 subscribed = Some(
@@ -118,12 +121,12 @@ pub(super) async fn wait_for_changes(
             }
         };
 
-        // Effects run one at a time, so the core always has a next one.
+        // Effects run one at a time, so the state machine always returns a next effect.
         effect = poll.step(event).unwrap_or(Effect::Wait);
     }
 }
 
-/// Waits until the cluster's time has reached `expiry`; for ever without one.
+/// Waits until the cluster time reaches `expiry`. Never returns if `expiry` is `None`.
 async fn until(expiry: Option<Expiry>, replicas: &Replicas) {
     let Some(expiry) = expiry else {
         return std::future::pending().await;

@@ -1,11 +1,13 @@
-//! PollRange: the items of a range that changed since a seen marker, as soon as there are any.
+//! PollRange: waits until items of a range have changed since a seen marker, and returns them.
 //!
-//! The poll subscribes, asks the replicas for their serial numbers, and then reads. A commit after
-//! the subscription wakes the poll, and a commit up to such a number is in the snapshots taken
-//! afterwards. So the marker never covers a change that the client did not receive.
+//! The poll subscribes, asks the replicas for their sequence numbers, and then reads. A commit
+//! after the subscription wakes the poll, and every commit up to those sequence numbers is in the
+//! read snapshots taken afterwards. Therefore the new marker never covers a change that the client
+//! did not receive.
 //!
-//! A marker expires when tombstones anywhere in its shard are collected, and a 304 cannot replace
-//! it. So a poll whose marker is aging is answered with a new one, even without items.
+//! A marker expires when tombstones anywhere in its shard are garbage-collected, and a 304 response
+//! cannot carry a new marker. A poll with an old marker therefore gets a response with a new
+//! marker, even if no item has changed.
 
 use super::garage_tokens::seen_range;
 use super::item_json::{ItemFields, push_item};
@@ -66,8 +68,8 @@ pub(super) async fn serve(
     );
 
     CallResult::later(async move {
-        // A read that finds nothing new moves it on, so that the next read need not compare the
-        // same items again.
+        // A read that finds no changes advances this marker, so that the next read does not compare
+        // the same items again.
         let mut reached = seen.clone().unwrap_or_default();
         let read = async |_: &mut QuorumSubscription| {
             let issued = replicas.time().now().earliest;
@@ -93,19 +95,20 @@ pub(super) async fn serve(
 }
 
 range_query! {
-    /// A range of items to wait for.
+    /// The JSON body of a PollRange request.
     struct RawPoll {
-        /// How long to wait, in seconds. It has the default and the bounds of a poll of an item.
+        /// How long to wait, in seconds. The default and the limits are the same as for PollItem.
         timeout: Option<u64>,
-        /// The marker of an earlier response for this range, or for one that contains it.
+        /// The seen marker from an earlier response for this range, or for a range that contains
+        /// it.
         seen_marker: Option<String>,
-        /// Whether each item has its `etag`.
+        /// Whether to include each item's `etag` in the response.
         #[serde(default, deserialize_with = "null_is_false")]
         etags: bool,
     }
 }
 
-/// What a poll waits for, validated.
+/// A validated PollRange request.
 #[derive(Debug)]
 pub struct PollRange {
     range: KeyRange,
@@ -116,14 +119,16 @@ pub struct PollRange {
 
 #[derive(Debug)]
 enum BroughtMarker {
-    /// The client has seen nothing and waits for nothing.
+    /// The request has no seen marker, or one issued by Garage. The poll returns the whole range
+    /// without waiting.
     Nothing,
     Own(SeenMarker),
-    /// It is forged, or from before the bucket was restored.
+    /// A seen marker that failed verification. It is either forged or was issued before the bucket
+    /// was restored from a backup.
     Foreign(String),
 }
 
-/// Reads and validates the whole body.
+/// Parses and validates the body of a PollRange request, and decodes its seen marker.
 pub fn parse_poll_range(
     body: &[u8],
     partition: &Partition,
@@ -146,7 +151,9 @@ pub fn parse_poll_range(
     })
 }
 
-/// For a marker from before the restore, one that is expired or lost.
+/// Converts a seen marker that was issued before the bucket was restored from a backup. The result
+/// contains only the translated history stamp, so the poll reports the marker as expired or lost.
+/// Returns `None` if the marker is not valid for the backup either.
 fn translate(origin: &BucketOrigin, partition: &Partition, text: &str) -> Option<SeenMarker> {
     let former = origin.partition(partition);
     let mut marker = origin.backup.marker_keys.open(former.hash, text).ok()?;
@@ -155,9 +162,12 @@ fn translate(origin: &BucketOrigin, partition: &Partition, text: &str) -> Option
     Some(SeenMarker::default().stamped(&stamp))
 }
 
-/// Reads until the first unseen item, and only then starts a response. Without a time of `renewal`,
-/// the client needs a marker now. If there is no response, `reached` becomes the marker that it
-/// would have had.
+/// Reads the range until it finds an item that the client has not seen, and then starts the
+/// response.
+///
+/// `renewal` is the time at which the client's seen marker must be replaced. If it is `None`, the
+/// client needs a new marker now, and gets a response even without changes. If no response is
+/// started, `reached` is set to the marker that the response would have contained.
 async fn respond_if_changed(
     mut pages: ChangedItems,
     renewal: Option<Expiry>,
@@ -193,16 +203,17 @@ async fn respond_if_changed(
     }
 }
 
-/// The response body: `{"items":[…],"seenMarker":…}`, from the first item on.
+/// Generates the PollRange response body, `{"items":[…],"seenMarker":…}`, page by page. The caller
+/// writes the opening `{"items":[`.
 struct ChangedItems {
     changes: RangeChanges,
-    /// When the read began.
+    /// The time at which the read began, which becomes the issue time of the new seen marker.
     issued: WallMs,
     tokens: TokenKey,
     partition: PartitionHash,
     with_etags: bool,
     has_items: bool,
-    /// The marker in the response.
+    /// The new seen marker for the response. Set when the last page is read.
     marker: SeenMarker,
 }
 

@@ -1,4 +1,4 @@
-//! Holds a write to the quotas of its access key and its user.
+//! Enforces the storage quotas of a write's access key and user.
 
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
@@ -7,7 +7,7 @@ use troupe_data_plane::Replicas;
 use troupe_data_plane::quota::{CallerQuotas, QuotaReservation, WriteDemand};
 use troupe_shard::WriteError;
 
-/// A caller whose key or prefix is under a quota.
+/// A caller whose access key or partition key prefix has a storage quota.
 pub(super) struct LimitedCaller {
     quotas: CallerQuotas,
     control: Control,
@@ -24,8 +24,9 @@ impl LimitedCaller {
     }
 }
 
-/// Reserves room for a write, if its caller is limited. Pass the result to [`end_reservation`]
-/// afterwards.
+/// Reserves quota for a write. Returns `None` if `caller` is `None`, which means that no key or
+/// user quota applies. Fails if the caller lost its permission while waiting. Pass the result to
+/// [`end_reservation`] after the write.
 pub(super) async fn reserve(
     caller: Option<LimitedCaller>,
     replicas: &Replicas,
@@ -39,7 +40,7 @@ pub(super) async fn reserve(
     else {
         return Ok(None);
     };
-    // Boxed, so that the writes of other callers do not carry its state.
+    // Boxed, so that the future stays small for callers without a quota.
     let reservation = Box::pin(replicas.reserve(&quotas, demand())).await;
     match grant.check(&control) {
         Ok(()) => Ok(Some(reservation)),
@@ -47,8 +48,9 @@ pub(super) async fn reserve(
     }
 }
 
-/// Ends a reservation as the outcome of its write requires. A refusal does not show a user how much
-/// others store.
+/// Ends a quota reservation according to the write's result (stored, not stored or unknown), and
+/// returns that result. A `QuotaExceeded` error for a user is redacted so that it does not reveal
+/// how much other users store.
 pub(super) fn end_reservation<T>(
     reservation: Option<QuotaReservation>,
     mut result: Result<T, ApiError>,

@@ -1,4 +1,4 @@
-//! ReadBatch: many ranges, read page by page while they are sent.
+//! ReadBatch: reads several ranges, and streams the response page by page.
 
 use super::item_json::{ItemFields, push_item};
 use super::listing::{Listing, push_bounds, push_tail, single_item};
@@ -38,28 +38,29 @@ range_query! {
         partition_key: String,
         /// The maximum number of items, counted after filtering.
         limit: Option<u64>,
-        /// Whether keys descend from `start`.
+        /// Whether to list keys in descending order, beginning at `start`.
         #[serde(default, deserialize_with = "null_is_false")]
         reverse: bool,
-        /// Only the item `start`. It forbids `prefix`, `end`, `limit` and `reverse`.
+        /// Whether to read only the item whose sort key is `start`. Cannot be combined with
+        /// `prefix`, `end`, `limit` or `reverse`.
         #[serde(default, deserialize_with = "null_is_false")]
         single_item: bool,
-        /// Only items that hold several values.
+        /// Whether to return only items that have several concurrent values.
         #[serde(default, deserialize_with = "null_is_false")]
         conflicts_only: bool,
-        /// Also items that hold nothing but tombstones.
+        /// Whether to include deleted items, which contain only tombstones.
         #[serde(default, deserialize_with = "null_is_false")]
         tombstones: bool,
-        /// Whether each item has its `etag`.
+        /// Whether to include each item's `etag` in the response.
         #[serde(default, deserialize_with = "null_is_false")]
         etags: bool,
-        /// Whether the items come without `v`.
+        /// Whether to omit the items' values (`v`) from the response.
         #[serde(default, deserialize_with = "null_is_false")]
         keys_only: bool,
     }
 }
 
-/// One query, validated.
+/// A validated query of a ReadBatch request.
 #[derive(Debug)]
 pub struct ReadQuery {
     partition: Partition,
@@ -71,7 +72,7 @@ pub struct ReadQuery {
     fields: ItemFields,
 }
 
-/// Reads and validates the whole body.
+/// Parses and validates all queries in the body of a ReadBatch request.
 pub fn parse_read_batch(body: &[u8], grant: &Grant) -> Result<Vec<ReadQuery>, ApiError> {
     let queries: Vec<RawQuery> = parse_list(body, BATCH_QUERIES_MAX)?;
     let validated = queries.into_iter().enumerate().map(|(at, query)| {
@@ -124,31 +125,34 @@ impl ReadQuery {
     }
 }
 
-/// The answers to the queries of a ReadBatch.
+/// Generates the response to a ReadBatch, page by page.
 ///
-/// Queries of one partition are read together, so that they share a snapshot. The next partitions
-/// are read at the same time, within what is left of the page. An answer that is read ahead of its
-/// turn is kept only until the page is sent, because no budget counts it.
+/// Queries of the same partition are read together as a *group*, so that they share a read
+/// snapshot. The following partitions are read ahead concurrently, within the remaining space of
+/// the page. Results that were read ahead but not used are discarded at the end of the page,
+/// because no memory budget accounts for them.
 struct ReadBatchPages {
     replicas: Replicas,
     tokens: TokenKey,
     queries: Vec<ReadQuery>,
-    /// The position of the query that is being answered.
+    /// The index in `queries` of the query whose result is being written.
     at: usize,
-    /// Its reader, once its answer has begun.
+    /// The reader of the current query, if part of that query's result has already been written.
     reader: Option<ItemsReader>,
-    /// Whether a group reaches past queries of other partitions. Only the first page of a call that
-    /// may fit into it does that: later ones would drop most of what they had read.
+    /// Whether queries of one partition are read together even if queries of other partitions lie
+    /// between them. True only for the first page, and only if the whole request may fit into that
+    /// page. Later pages would discard most of what they read this way.
     groups_across: bool,
-    /// How many partitions that are read ahead share a whole page. It is halved when one of them
-    /// does not fit, and doubled with each page.
+    /// The number of equal parts into which a page is divided for reading ahead, one part per
+    /// partition. Halved when a partition's results do not fit into their part, and doubled after
+    /// each page.
     parts: usize,
 }
 
-/// The answer to a query, or its beginning, before its turn.
+/// The complete or partial result of a query that was read before the response reached that query.
 struct EarlyAnswer {
     json: Vec<u8>,
-    /// Continues a beginning.
+    /// The reader with which to continue if the result is partial.
     reader: Option<ItemsReader>,
     progress: ReadProgress,
 }
@@ -167,7 +171,8 @@ impl ReadBatchPages {
         }
     }
 
-    /// The positions of the current query and of those that are read with it.
+    /// Returns the indexes of the current query and of the later queries of the same partition that
+    /// are read together with it. Queries that already have a result in `early` are left out.
     fn group(&self, early: &BTreeMap<usize, EarlyAnswer>) -> Vec<usize> {
         let partition = self.queries[self.at].partition.hash;
         let is_member =
@@ -180,8 +185,9 @@ impl ReadBatchPages {
         }
     }
 
-    /// The positions of the groups of the next partitions, of at most `partitions_max`. No group
-    /// overtakes an earlier one of its partition.
+    /// Returns the indexes of the queries to read ahead, from at most `partitions_max` partitions
+    /// other than the current one. A query is never read before an earlier query of the same
+    /// partition.
     fn ahead(&self, early: &BTreeMap<usize, EarlyAnswer>, partitions_max: usize) -> Vec<usize> {
         let current = self.queries[self.at].partition.hash;
         let mut partitions = BTreeSet::from([current]);
@@ -204,7 +210,8 @@ impl ReadBatchPages {
         ahead
     }
 
-    /// Reads the current query into `out`, and later ones into `early`.
+    /// Reads the current query and appends its items to `out`. Also reads ahead for later queries,
+    /// and stores their results in `early`.
     async fn read_next(
         &mut self,
         out: &mut Vec<u8>,
@@ -213,7 +220,8 @@ impl ReadBatchPages {
         budget: &mut PageBudget,
     ) -> Result<ReadProgress, ReadError> {
         let mut reader = self.reader.take();
-        // A query that has filled a page is likely to fill the next one too.
+        // Do not read ahead for a query that has filled a page, because it is likely to fill the
+        // next page too.
         let ahead = if reader.is_none() {
             self.ahead(early, budget.parts_left(self.parts))
         } else {
@@ -238,7 +246,8 @@ impl ReadBatchPages {
             json
         };
 
-        // The group has a budget of its own, so that the end of a page does not split it.
+        // The current partition's queries get their own budget, so that the end of a page does not
+        // split them.
         let mut own = PageBudget::new(limits);
         let (progress, answers) = join(
             self.read_group(&mut reader, out, early, limits, &mut own),
@@ -265,7 +274,8 @@ impl ReadBatchPages {
         progress
     }
 
-    /// Reads the current query into `out`, and the others of its group into `early`.
+    /// Reads the current query together with later queries of the same partition. Appends the
+    /// current query's items to `out`, and stores the results of the later queries in `early`.
     async fn read_group(
         &self,
         reader: &mut Option<ItemsReader>,
@@ -308,14 +318,15 @@ impl ReadBatchPages {
             .replicas
             .read_ranges(partition, &mut readers, limits, budget, &mut emit)
             .await;
-        // The reader is handed back before any error, because the read continues after `TooLarge`.
+        // Hand the reader back before returning any error, because the read is resumed after
+        // `TooLarge`.
         let mut readers = readers.into_iter();
         *reader = readers.next();
         let mut results = read?;
 
         if results.len() < group.len() || results.last() == Some(&ReadProgress::More) {
-            // The group did not fit. Queries that come later get another chance to be read with
-            // their neighbours.
+            // The group did not fit into the page. Keep only the results of consecutive queries, so
+            // that the later queries can be read again together with their neighbours.
             let adjacent = group
                 .iter()
                 .zip(self.at..)
@@ -407,7 +418,8 @@ impl Pages for ReadBatchPages {
     }
 }
 
-/// What a query costs a page even if it finds nothing, in bytes: its echo and its snapshot.
+/// The bytes charged to a page's budget for each query, even if it finds no items. Accounts for the
+/// query's read snapshot and for echoing its parameters in the response.
 const QUERY_WEIGHT: usize = 256;
 
 fn push_head(out: &mut Vec<u8>, query: &ReadQuery) {

@@ -1,4 +1,4 @@
-//! ReadIndex: the partitions of a bucket with their counters, merged from the replicas in key
+//! ReadIndex: lists the partitions of a bucket with their counters, merged from the replicas in key
 //! order.
 
 use super::listing::{Listing, push_bounds, push_tail};
@@ -28,7 +28,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<CallRes
     CallResult::later(json_response(pages, service.response_budget(request)))
 }
 
-/// Reads the parameters of the listing from the query string.
+/// Parses the listing parameters of a ReadIndex request from the query string.
 pub fn parse_read_index(query: &Query<'_>) -> Result<Listing, ApiError> {
     let limit = match query.limit.as_deref() {
         None => None,
@@ -57,7 +57,8 @@ pub fn parse_read_index(query: &Query<'_>) -> Result<Listing, ApiError> {
     })
 }
 
-/// Reads digits; `None` for anything else, a sign included, and for what does not fit.
+/// Parses a string of decimal digits. Returns `None` if it contains any other character, including
+/// a sign, or if the number overflows.
 fn non_negative(digits: &str) -> Option<u64> {
     digits
         .bytes()
@@ -65,9 +66,9 @@ fn non_negative(digits: &str) -> Option<u64> {
         .then(|| digits.parse().ok())?
 }
 
-/// The response body.
+/// Generates the ReadIndex response body, page by page.
 struct ReadIndexPages {
-    /// The parameters to echo, until the first page has done so.
+    /// The request's parameters, which the first page echoes. `None` after the first page.
     head: Option<Listing>,
     index: IndexPages,
     has_rows: bool,

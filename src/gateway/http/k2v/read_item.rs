@@ -1,4 +1,4 @@
-//! ReadItem and PollItem, and the form in which an item is answered.
+//! The ReadItem and PollItem calls, and the response format for a single item.
 
 use super::accept::Accept;
 use super::expiry::{EXPIRES_HEADER, expires_header};
@@ -23,7 +23,7 @@ use troupe_shard::Watched;
 
 const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
-/// Responds with the item's current state.
+/// Handles ReadItem, which responds with the item's current state.
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<CallResult, ApiError> {
     let item = RequestedItem::new(service, request)?;
     let preconditions = Preconditions::of(request.head.headers)?;
@@ -64,7 +64,8 @@ impl RequestedItem {
         })
     }
 
-    /// Reads the item, and makes its response if it `is_wanted`.
+    /// Reads the item for a poll. Returns a response with the item if `is_wanted` accepts it, and
+    /// otherwise `Unchanged` with the earliest expiry time of its values.
     async fn read_if(
         &self,
         signals: &mut QuorumSubscription,
@@ -99,8 +100,8 @@ impl RequestedItem {
         })
     }
 
-    /// The answer to a ReadItem. Preconditions apply only to a response that would otherwise be a
-    /// success.
+    /// Builds the ReadItem response for `item`, or fails with `NoSuchKey` if the item does not
+    /// exist. `preconditions` are applied only if the response would otherwise be a success.
     fn respond_on(
         &self,
         preconditions: &Preconditions,
@@ -124,7 +125,7 @@ impl RequestedItem {
     }
 }
 
-/// The most that an answer with the item takes.
+/// Returns an upper bound for the size of the item's values as a JSON list, in bytes.
 fn answer_bytes(item: &Item<'_>) -> usize {
     let value = |value: &Value<'_>| {
         value
@@ -137,8 +138,9 @@ fn answer_bytes(item: &Item<'_>) -> usize {
         + 2
 }
 
-/// The answer for an item, by the table of the protocol: what the client accepts against how many
-/// values there are. An absent item, which only a poll answers with, counts as deleted.
+/// Builds the response for an item. As the K2V protocol specifies, the format and status depend on
+/// the `Accept` header and the number of values. An item that does not exist, which only a poll can
+/// return, is reported as deleted.
 fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> HttpResponse {
     let mut siblings = item.siblings();
     let first = siblings.next().map(|(_, value)| value);
@@ -160,7 +162,8 @@ fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> 
         (Accept::Octets | Accept::Either, true, Some(bytes)) => with_token(StatusCode::OK)
             .insert_header((CONTENT_TYPE, OCTETS))
             .body(bytes.to_vec()),
-        // Garage's clients look at the type before they look at the status.
+        // Set `Content-Type` even without a body, because Garage's clients check it before the
+        // status.
         (Accept::Octets | Accept::Either, true, None) => with_token(StatusCode::NO_CONTENT)
             .insert_header((CONTENT_TYPE, OCTETS))
             .finish(),
@@ -178,7 +181,8 @@ fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> 
     }
 }
 
-/// The item need not exist: the token may be newer than a restored backup.
+/// Handles PollItem, which waits until the item differs from the state in the client's causality
+/// token. The item need not exist, because the token may be newer than a restored backup.
 pub(super) fn poll_item(service: &Service, request: &Admitted<'_>) -> Result<CallResult, ApiError> {
     let item = RequestedItem::new(service, request)?;
     let token = request.query.causality_token.as_deref().unwrap_or_default();
@@ -199,7 +203,8 @@ pub(super) fn poll_item(service: &Service, request: &Admitted<'_>) -> Result<Cal
     })
 }
 
-/// Digits only. A number that overflows means the longest timeout.
+/// Parses the `timeout` query parameter, in seconds. Only digits are allowed. A number that
+/// overflows selects the longest timeout.
 fn timeout_s(query: &Query<'_>) -> Result<Option<u64>, ApiError> {
     let Some(text) = query.timeout.as_deref() else {
         return Ok(None);

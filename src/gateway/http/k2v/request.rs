@@ -1,8 +1,8 @@
-//! JSON bodies: from bytes that passed their digest to checked values.
+//! Parses JSON request bodies into validated values. The body's hash has already been verified.
 //!
-//! A field that is a [word](crate::http::words) of another call is refused unless it is `null`. Any
-//! other unknown field is left to the type: those of calls that write deny it, because a misspelt
-//! field would widen or lose a write.
+//! A field whose name is a [parameter of another call](crate::http::words) is rejected unless it is
+//! `null`. Each type decides how to treat other unknown fields. The types of writing calls reject
+//! them, because ignoring a misspelt field would widen or lose a write.
 
 use crate::http::error::ApiError;
 use crate::http::words::is_word;
@@ -13,15 +13,15 @@ use std::borrow::Cow;
 use std::fmt;
 use std::marker::PhantomData;
 
-/// Reads the whole body as one JSON object.
+/// Parses the whole body as one JSON object.
 pub(super) fn parse<'b, T: Deserialize<'b>>(body: &'b [u8]) -> Result<T, ApiError> {
     let text = std::str::from_utf8(body).map_err(|_| ApiError::BodyNotText)?;
     let Object(object) = serde_json::from_str(text).map_err(ApiError::Json)?;
     Ok(object)
 }
 
-/// Reads the body as a JSON list of at most `elements_max` objects. Nothing is kept of a list that
-/// is longer.
+/// Parses the body as a JSON list of at most `elements_max` objects. A longer list fails with
+/// `TooManyElements`, and its excess elements are skipped without being stored.
 pub(super) fn parse_list<'b, T: Deserialize<'b>>(
     body: &'b [u8],
     elements_max: usize,
@@ -42,17 +42,18 @@ pub(super) fn parse_list<'b, T: Deserialize<'b>>(
     Ok(list)
 }
 
-/// Declares the JSON form of a range query: the common bounds, and the fields of one call.
+/// Declares the JSON struct of a range query, with the common fields `prefix`, `start` and `end`
+/// followed by the call's own fields.
 ///
-/// Serde's `flatten` would do the same, but keep what the query holds beside that in memory until
-/// its end: a body of unknown fields would take many times its length.
+/// Serde's `flatten` would do the same, but it buffers all other fields until the end of the
+/// object. A body full of unknown fields would then need many times its size in memory.
 macro_rules! range_query {
     ($(#[$attribute:meta])* struct $name:ident { $($own:tt)* }) => {
         #[derive(Debug, Deserialize)]
         $(#[$attribute])*
         #[serde(rename_all = "camelCase")]
         pub(super) struct $name {
-            /// Only sort keys that begin with it.
+            /// Selects only sort keys that begin with this prefix.
             prefix: Option<String>,
             /// The first sort key, inclusive. It must begin with `prefix`.
             start: Option<String>,
@@ -62,7 +63,8 @@ macro_rules! range_query {
         }
 
         impl $name {
-            /// Takes the bounds out, as an ascending listing without a limit.
+            /// Moves `prefix`, `start` and `end` out of the query into an ascending listing without
+            /// a limit.
             fn take_bounds(&mut self) -> Listing {
                 let prefix = self.prefix.take();
                 let start = self.start.take();
@@ -74,12 +76,13 @@ macro_rules! range_query {
 }
 pub(super) use range_query;
 
-/// `null` means false, as absence does.
+/// Deserializes a boolean field, and treats `null` as false, like a missing field.
 pub(super) fn null_is_false<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
     Ok(Option::deserialize(deserializer)?.unwrap_or(false))
 }
 
-/// A field for which `null` and absence differ. It needs `#[serde(default)]`.
+/// A JSON field that distinguishes `null` from a missing field. The field must have
+/// `#[serde(default)]`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) enum Nullable<T> {
     #[default]
@@ -94,7 +97,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Nullable<T> {
     }
 }
 
-/// Text that is borrowed from the body unless it holds an escape.
+/// A JSON string that is borrowed from the body, or copied if it contains an escape sequence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Text<'b>(pub(super) Cow<'b, str>);
 
@@ -122,8 +125,8 @@ impl<'de> Visitor<'de> for TextVisitor {
     }
 }
 
-/// An object and nothing else: what serde derives would also take a list of the fields' values for
-/// it.
+/// Deserializes `T` only from a JSON object. Serde's derived implementation would also accept an
+/// array of the field values.
 pub(super) struct Object<T>(pub(super) T);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {
@@ -146,10 +149,11 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for ObjectVisitor<T> {
     }
 }
 
-/// The fields of an object, without the words of other calls.
+/// A deserializer for a JSON object that filters out fields which belong to other K2V calls. Such a
+/// field is skipped if it is `null`, and is an error otherwise.
 struct OwnFields<A> {
     fields: A,
-    /// The names that the type has, which it states when it asks for a struct.
+    /// The field names of the target type, which serde passes to `deserialize_struct`.
     own: &'static [&'static str],
 }
 
@@ -247,7 +251,8 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for BoundedList<T> {
             list.push(element);
             if list.len() > self.elements_max {
                 drop(list);
-                // The rest is skipped, not kept: serde wants to see the end of the list.
+                // Skip the remaining elements without storing them, because serde requires reading
+                // to the end of the list.
                 while elements.next_element::<IgnoredAny>()?.is_some() {}
                 return Ok(None);
             }

@@ -1,8 +1,8 @@
-//! The memory that is reserved for a call before its body is parsed.
+//! Computes the memory to reserve for a call before its body is parsed.
 //!
-//! It covers all that grows with the request: the parsed body, and whatever an answer or an error
-//! repeats of it. The fuzz target `body` checks that. Stored data in an answer has a share of the
-//! [`ResponseBudget`](crate::http::ResponseBudget) instead.
+//! The reservation covers everything that grows with the request: the parsed body, and the parts of
+//! it that a response or an error repeats. The fuzz target `body` checks this. Stored data in a
+//! response is charged to the [`ResponseBudget`](crate::http::ResponseBudget) instead.
 
 use crate::call::{BodyKind, Call};
 use crate::http::json::string_bytes;
@@ -10,24 +10,28 @@ use crate::http::limits::{BATCH_ITEMS_MAX, BATCH_QUERIES_MAX, ELEMENT_BYTES};
 use memchr::memchr_iter;
 use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, SORT_KEY_BYTES_MAX};
 
-/// The bytes to reserve besides the body itself. `partition_key` is that of the path, if any.
+/// Returns the bytes of memory to reserve for parsing `body` and building the response, in addition
+/// to the body itself. `partition_key` is the key in the request path, or empty if there is none.
 pub fn bytes_to_reserve(call: Call, partition_key: &str, body: &[u8]) -> usize {
-    // Every element has a brace. One element beyond the limit is parsed, too.
+    // Every element starts with a brace, so the braces bound their number. The parser reads one
+    // element beyond the limit.
     let elements = |max: usize| memchr_iter(b'{', body).count().min(max + 1);
 
     match call.properties().body {
-        // The answer takes the place of the body and the parsed items, and is no longer than both.
+        // The response replaces the body and the parsed items in memory, and is no larger than both
+        // together.
         BodyKind::Items => body.len() + elements(BATCH_ITEMS_MAX) * ELEMENT_BYTES,
         BodyKind::Operations => {
             let operations = elements(CONDITIONAL_ITEMS_MAX);
             let parsed = body.len() + operations * ELEMENT_BYTES;
-            // Each operation has a result, which repeats its key. In a 412 it also repeats the
-            // partition key, which the request has sent only once.
+            // Each operation has a result, which repeats its sort key. In a 412 response, each
+            // result also repeats the partition key, which the request contains only once.
             2 * parsed + operations * string_bytes(partition_key)
         }
         BodyKind::Ranges => {
             let queries = elements(BATCH_QUERIES_MAX);
-            // The texts are kept for the echo, and become two bounds of at most a key's length.
+            // The strings are kept to be echoed in the response. They are also converted into two
+            // bounds per query, each at most as long as a key.
             let bounds = (2 * body.len()).min(queries * 2 * SORT_KEY_BYTES_MAX);
             body.len() + bounds + queries * ELEMENT_BYTES
         }
@@ -35,7 +39,7 @@ pub fn bytes_to_reserve(call: Call, partition_key: &str, body: &[u8]) -> usize {
             body.len()
         }
         BodyKind::Unused => 0,
-        // A pipeline's entries are counted one by one.
+        // Memory for a pipeline's entries is reserved separately, entry by entry.
         BodyKind::Entries => 0,
     }
 }

@@ -1,5 +1,5 @@
-//! Revoke: an access key ends the temporary credentials that it has issued for one prefix or one
-//! subject.
+//! Revoke: lets an access key revoke the temporary credentials that it has issued for one prefix or
+//! one subject.
 
 use super::hang_up::despite_hang_up;
 use super::request::{null_is_false, parse};
@@ -25,13 +25,16 @@ pub(super) struct RawRevoke {
     #[serde(default, deserialize_with = "null_is_false")]
     all_partitions: bool,
     subject: Option<Subject>,
-    /// The time by the clock that sets `issued`, in milliseconds since 1970.
+    /// The current time on the clock that sets the credentials' `issued` field, in Unix
+    /// milliseconds.
     now: Option<u64>,
 }
 
-/// Whose credentials end, and the latest time of issue to refuse. That is the later of the two
-/// clocks, so a skew may refuse credentials that are newer than the call, but spares none that are
-/// older.
+/// Parses the body of a Revoke request. Returns the user whose temporary credentials are revoked,
+/// and a cutoff in Unix milliseconds: credentials issued up to that time are rejected.
+///
+/// The cutoff is the later of the client's time and the node's time `now`. Clock skew can therefore
+/// revoke credentials that were issued after the call, but never spares older credentials.
 pub fn parse_revoke(body: &[u8], now: WallMs) -> Result<(User, u64), ApiError> {
     let asked: RawRevoke = parse(body)?;
     let user = match (asked.prefix, asked.subject, asked.all_partitions) {
@@ -106,12 +109,14 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<CallRes
             .await
             .unwrap_or(Err(WriteError::Unknown(UnknownCause::Remote)))
             .map_err(|error| match error {
-                // The usual advice is to delete values, which frees none of this room.
+                // Replace the error, because `QuotaExceeded` advises deleting values, which frees
+                // no space for revocations.
                 WriteError::QuotaExceeded(_) => ApiError::TooManyRevocations { bytes_max },
                 other => other.into(),
             })?;
 
-        // Credentials that are issued after the answer must not fall into the revoked millisecond.
+        // Wait, so that credentials issued after the response do not fall into the last revoked
+        // millisecond.
         sleep(Duration::from_millis(1)).await;
         Ok(HttpResponse::NoContent().finish())
     })

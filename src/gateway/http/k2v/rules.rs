@@ -1,5 +1,5 @@
-//! The rules of K2V that do not depend on a request or an access key. The calls and the console
-//! both apply them.
+//! The K2V checks that do not depend on a request or an access key. Both the API calls and the
+//! console use them.
 
 use crate::http::error::ApiError;
 use crate::http::json::BASE64;
@@ -10,8 +10,9 @@ use troupe_causality::{Expiry, Value};
 use troupe_control::{Control, ControlSnapshot};
 use troupe_shard::WriteError;
 
-/// In the mode `consistent`, a node that is cut off from the control plane serves no request: a key
-/// may have been deleted.
+/// Fails with `CutOff` if the node must not serve requests. In `consistent` mode, this is the case
+/// while the node is isolated from the control plane, because it would not notice that an access
+/// key was deleted.
 pub fn check_serving(control: &Control) -> Result<(), ApiError> {
     if control.serves() {
         Ok(())
@@ -20,7 +21,8 @@ pub fn check_serving(control: &Control) -> Result<(), ApiError> {
     }
 }
 
-/// No item has a replica before the first layout.
+/// Fails with `NoLayout` if the cluster has no layout yet, because items have no replicas until
+/// then.
 pub fn check_layout(control: &ControlSnapshot) -> Result<(), ApiError> {
     if control.layout.is_assigned() {
         Ok(())
@@ -29,8 +31,10 @@ pub fn check_layout(control: &ControlSnapshot) -> Result<(), ApiError> {
     }
 }
 
-/// Must follow every write. DeleteBucket closes the bucket and then searches for items, so it finds
-/// the write only if the bucket is still open.
+/// Fails with `BucketClosedMeanwhile` if the bucket is no longer open for writes.
+///
+/// Call this after every write. DeleteBucket closes the bucket and then checks it for items, so it
+/// is only certain to find the write if the bucket was still open after the write.
 pub fn check_still_open(control: &Control, bucket: BucketId) -> Result<(), ApiError> {
     if control.is_open(bucket) {
         Ok(())
@@ -39,7 +43,8 @@ pub fn check_still_open(control: &Control, bucket: BucketId) -> Result<(), ApiEr
     }
 }
 
-/// The value to write, unless it is longer than `bytes_max`.
+/// Builds the value to write from `bytes` and `expiry`. Fails with `ValueTooLarge` if it is longer
+/// than `bytes_max`.
 pub fn checked_value(
     bytes: Vec<u8>,
     expiry: Option<Expiry>,
@@ -51,7 +56,7 @@ pub fn checked_value(
     Ok(Value::until(Cow::Owned(bytes), expiry))
 }
 
-/// [`checked_value`] for a value in a JSON body.
+/// Decodes a base64 value from a JSON body, and checks its size like [`checked_value`].
 pub(super) fn decoded_value(
     base64: &str,
     expiry: Option<Expiry>,

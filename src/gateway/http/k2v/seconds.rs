@@ -1,4 +1,4 @@
-//! Seconds with a fraction, as requests and responses write durations and times.
+//! Fractional seconds, the unit of durations and times in requests and responses.
 
 use crate::http::error::ApiError;
 use serde::de::{Error, IntoDeserializer, Unexpected, Visitor};
@@ -6,15 +6,15 @@ use serde::{Deserialize, Deserializer};
 use std::fmt;
 use std::ops::RangeInclusive;
 
-/// A duration, or a time since 1970. A fraction of a millisecond is rounded up, so that nothing
-/// ends early.
+/// A duration or a Unix time, written in seconds and stored in milliseconds. Parsing rounds up to a
+/// whole millisecond, so that nothing expires early.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Seconds {
     ms: u64,
 }
 
 impl Seconds {
-    /// So many milliseconds.
+    /// Converts from milliseconds.
     pub fn from_ms(ms: u64) -> Seconds {
         Seconds { ms }
     }
@@ -23,7 +23,8 @@ impl Seconds {
         self.ms
     }
 
-    /// The milliseconds of the field `name`, unless they are out of bounds.
+    /// Returns the value in milliseconds. If it is outside `bounds`, returns an error that names
+    /// the request field `name`.
     pub(super) fn ms_within(
         self,
         name: &'static str,
@@ -36,8 +37,8 @@ impl Seconds {
         Err(ApiError::Duration { name, min, max })
     }
 
-    /// Reads digits with an optional fraction. A number that is too large saturates, and so exceeds
-    /// every limit.
+    /// Parses decimal seconds with an optional fraction, or returns `None` for any other text. A
+    /// number that is too large saturates, so it fails every later limit check.
     pub(super) fn parse(text: &str) -> Option<Seconds> {
         let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
         let is_digits =
@@ -46,7 +47,8 @@ impl Seconds {
             return None;
         }
 
-        // The whole seconds and exactly three digits of the fraction spell the milliseconds.
+        // The digits of the whole seconds, followed by exactly three fraction digits, are the
+        // milliseconds.
         let digits = whole.bytes().chain(fraction.bytes().chain(*b"00").take(3));
         let ms = digits.fold(0_u64, |ms, digit| {
             ms.saturating_mul(10)
@@ -61,8 +63,8 @@ impl Seconds {
 
 impl<'de> Deserialize<'de> for Seconds {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Seconds, D::Error> {
-        // A float prints as the client wrote it, up to 15 digits. Multiplying it would turn 2.007 s
-        // into 2,008 ms.
+        // Parse the float's decimal form, which matches what the client wrote for up to 15 digits.
+        // Multiplying by 1,000 and rounding up would turn 2.007 s into 2,008 ms.
         Seconds::parse(&f64::deserialize(deserializer)?.to_string())
             .ok_or_else(|| Error::custom("a number of seconds may not be negative"))
     }
@@ -81,7 +83,8 @@ impl fmt::Display for Seconds {
 #[derive(Clone, Copy)]
 pub(super) struct SecondsOrNever(pub(super) Option<Seconds>);
 
-/// An untagged enum would first copy whatever the field holds, at many times its length.
+/// Implemented by hand, because an untagged enum would first buffer the field's content, using many
+/// times its size in memory.
 impl<'de> Deserialize<'de> for SecondsOrNever {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<SecondsOrNever, D::Error> {
         deserializer

@@ -1,4 +1,4 @@
-//! What every K2V call receives: the node's services and the admitted request.
+//! The inputs of every K2V call handler: the node's services and the admitted request.
 
 use super::garage_tokens::write_context;
 use super::hang_up::despite_hang_up;
@@ -39,7 +39,7 @@ use troupe_data_plane::{BucketOrigin, Replicas};
 use troupe_quorum::ReadError;
 use troupe_shard::{Condition, ItemWrite, UnknownCause, WriteError, WrittenVersion};
 
-/// The type of every answer that is not raw bytes. Clients compare it by equality.
+/// The content type of JSON responses. Clients compare it for exact equality.
 pub(super) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 pub(super) fn json_ok(body: impl MessageBody + 'static) -> HttpResponse {
@@ -48,8 +48,8 @@ pub(super) fn json_ok(body: impl MessageBody + 'static) -> HttpResponse {
         .body(body)
 }
 
-/// Begins a stream whose parts must reach the client at once. Proxies must neither cache nor compress
-/// it, and nginx must not buffer it.
+/// Starts a 200 response for a stream whose chunks must reach the client immediately. The headers
+/// tell proxies not to cache or compress the stream, and tell nginx not to buffer it.
 pub(crate) fn unbuffered_ok(content_type: &'static str) -> HttpResponseBuilder {
     HttpResponse::Ok()
         .insert_header((CONTENT_TYPE, content_type))
@@ -58,61 +58,65 @@ pub(crate) fn unbuffered_ok(content_type: &'static str) -> HttpResponseBuilder {
         .take()
 }
 
-/// What calls are served with.
+/// The node's services and limits that the K2V call handlers use.
 #[derive(Clone)]
 pub(crate) struct Service {
-    /// The replicas of all shards.
+    /// The handle for reading from and writing to the replicas of any shard.
     pub(crate) replicas: Replicas,
     pub(crate) value_bytes_max: usize,
-    /// Buckets, keys, permissions, layout.
+    /// The control plane, which provides buckets, access keys, permissions and the layout.
     pub(crate) control: Control,
-    /// Whether polls should give up.
+    /// Signals that the node is shutting down, so that waiting polls return.
     pub(crate) stopping: Stop,
     pub(crate) answers: Arc<Budget>,
     pub(crate) requests: Arc<Budget>,
 }
 
-/// A request that may be served: signed by a key with the permission, its body read and compared
-/// with its digest.
+/// A request that is ready to be served. It was signed by a key with the required permission, and
+/// its body has been read and checked against the signed hash.
 pub(crate) struct Admitted<'r> {
-    /// What it asks for.
+    /// The K2V API call that the request makes.
     pub(crate) call: Call,
-    /// The bucket, and the permission for it.
+    /// The request's bucket, and the caller's permission to access it.
     pub(crate) grant: Grant,
-    /// The path.
+    /// The bucket name and partition key from the request path.
     pub(crate) target: Target<'r>,
     pub(crate) query: Query<'r>,
-    /// The head, for the headers that only some calls look at.
+    /// The request line and headers, for calls that read additional headers.
     pub(crate) head: &'r RequestHead<'r, HeaderMap>,
     /// The whole body.
     pub(crate) body: &'r Bytes,
-    /// Whether the request is a presigned URL that lets its holder choose the body.
+    /// Whether the request uses a presigned URL whose signature does not cover the body, so that
+    /// anyone with the URL can choose the body.
     pub(crate) is_body_open: bool,
-    /// Whether it is an entry of a pipeline. Its answer then gets no share of memory, so that it
-    /// neither holds up its neighbours nor waits for memory that they hold.
+    /// Whether the request is a pipeline entry. An entry cannot take memory from the response
+    /// budget, so that it neither blocks the other entries nor waits for memory that they use.
     pub(crate) is_entry: bool,
-    /// The control plane that the request was authorised by.
+    /// The control-plane snapshot that was used to authorise the request.
     pub(crate) control: &'r ControlSnapshot,
-    /// The node's region, which every error names.
+    /// The node's region, which is included in every error response.
     pub(crate) region: &'r str,
-    /// Where its operations are counted.
+    /// The statistics of the busiest callers and partitions, in which the request's operations are
+    /// counted.
     pub(crate) top: &'r Top,
     pub(crate) rates: &'r RateLimiter,
-    /// Where a write counts the stored values that it rewrites, if its caller has a rate of bytes.
+    /// The meter that charges the caller for existing values that a write stores again. `None` if
+    /// no byte rate limit applies.
     pub(crate) rewrites: Option<&'r Rc<RewriteMeter>>,
-    /// The first partition that was counted, for the log.
+    /// The first partition that the request counted an operation on. Used in the request log.
     pub(crate) first_partition: &'r OnceCell<Partition>,
 }
 
-/// What became of a request whose body was read.
+/// What a call handler returns: a response, or a future that produces the response.
 pub(crate) enum CallResult {
-    /// Its head needs no replica.
+    /// A response whose status and headers are ready. Its body may still be streamed.
     Now(HttpResponse),
-    /// It waits for replicas. It holds nothing of the request that it does not need: polls wait
-    /// long.
+    /// A future that waits for replicas and then produces the response. It must keep only the parts
+    /// of the request that it needs, because a poll can wait for a long time.
     Later(LocalBoxFuture<'static, Result<HttpResponse, ApiError>>),
-    /// As [`CallResult::Later`], for a call whose body decides which permission it needs, or whether
-    /// it is a poll.
+    /// Like [`CallResult::Later`], for a call whose body determines the required permission or
+    /// whether the call is a poll. `grant` and `is_poll` replace what was assumed before the body
+    /// was parsed.
     Revised {
         grant: Grant,
         is_poll: bool,
@@ -121,7 +125,7 @@ pub(crate) enum CallResult {
 }
 
 impl CallResult {
-    /// For an answer that has to wait.
+    /// Boxes a future that produces the response, and returns it as `CallResult::Later`.
     pub(super) fn later(
         answer: impl Future<Output = Result<HttpResponse, ApiError>> + 'static,
     ) -> Result<CallResult, ApiError> {
@@ -130,12 +134,14 @@ impl CallResult {
 }
 
 impl Admitted<'_> {
-    /// Counts one operation on a partition, or on the bucket's index.
+    /// Records one operation in the traffic statistics, for `partition` or, if that is `None`, for
+    /// the bucket as a whole.
     pub(super) fn count(&self, partition: Option<&Partition>) {
         self.count_as(partition, self.call.access());
     }
 
-    /// [`Admitted::count`] for a call that may read or write.
+    /// Like [`Admitted::count`], but the caller specifies whether the operation is a read or a
+    /// write.
     pub(super) fn count_as(&self, partition: Option<&Partition>, access: Access) {
         let requester = self.grant.requester();
         self.top.count(
@@ -150,7 +156,9 @@ impl Admitted<'_> {
         }
     }
 
-    /// Counts the queries of a batch, also towards the caller's rate.
+    /// Charges the queries of a batch to the caller's request rate limit, and records each query in
+    /// the traffic statistics. Fails if the batch has more queries than the limit ever allows, or
+    /// if the limit is currently exceeded.
     pub(super) fn count_queries<'q>(
         &self,
         partitions: impl ExactSizeIterator<Item = &'q Partition>,
@@ -175,8 +183,9 @@ impl Admitted<'_> {
         Ok(())
     }
 
-    /// Returns the meter for a write that may rewrite stored values, or a 429 if the caller has to
-    /// wait before such a write. Returns `None` if the caller has no rate of bytes.
+    /// Returns the meter that charges for existing values that the write stores again, or `None` if
+    /// the caller has no byte rate limit. Fails with 429 if the caller must wait before such a
+    /// write.
     pub(super) fn admit_rewrites(&self) -> Result<Option<Rc<RewriteMeter>>, ApiError> {
         if let Some(rewrites) = self.rewrites {
             rewrites.check()?;
@@ -193,7 +202,8 @@ impl Admitted<'_> {
         process(self.body, move |body| parse(body, &grant)).await
     }
 
-    /// The partition that the path names. Counts one operation on it.
+    /// Returns the partition named in the request path, after checking that the caller may access
+    /// it. Also records one operation on it in the traffic statistics.
     pub(super) fn partition(&self) -> Result<Partition, ApiError> {
         let partition = self
             .grant
@@ -202,7 +212,8 @@ impl Admitted<'_> {
         Ok(partition)
     }
 
-    /// The item that path and query name.
+    /// Returns the partition from the request path and the sort key from the query string. Also
+    /// records one operation in the traffic statistics.
     pub(super) fn item(&self) -> Result<(Partition, SortKey), ApiError> {
         let sort_key = self.query.sort_key.as_deref().ok_or(ApiError::Parameter {
             name: "sort_key",
@@ -234,8 +245,10 @@ impl Service {
         ResponseBudget::new(answers, request.grant.budget_owner())
     }
 
-    /// The origin of the request's bucket, for a cursor that was not issued here. It is not counted
-    /// once it is read, so drop it before the next wait.
+    /// Reads the record of the backup that the request's bucket was restored from, if any. It is
+    /// needed to interpret a seen marker or event id from before the restore.
+    ///
+    /// No memory budget covers the result, so drop it before the next wait.
     pub(super) async fn origin(
         &self,
         request: &Admitted<'_>,
@@ -250,7 +263,7 @@ impl Service {
         }
     }
 
-    /// Runs the transactions of a request with this permission.
+    /// Creates a `Transactor` that runs the request's transactions with the permission in `grant`.
     pub(super) fn transactor(&self, request: &Admitted<'_>, grant: &Grant) -> Transactor {
         Transactor {
             replicas: self.replicas.clone(),
@@ -261,7 +274,8 @@ impl Service {
         }
     }
 
-    /// The replicas, as the request wants them read.
+    /// Returns the handle for the request's reads. It makes non-monotonic reads if the
+    /// `x-garage-non-monotonic-read` header is `true`.
     pub(super) fn readers(&self, request: &Admitted<'_>) -> Result<Replicas, ApiError> {
         let mut values = request
             .head
@@ -278,7 +292,8 @@ impl Service {
         }
     }
 
-    /// Writes the item that the request names: what InsertItem and DeleteItem have in common.
+    /// Writes `value` to the item that the request names, as a conditional write if `condition` is
+    /// set. Implements both InsertItem and DeleteItem.
     pub(super) fn write_item(
         &self,
         request: &Admitted<'_>,
@@ -352,13 +367,13 @@ impl Service {
         value: Value<'static>,
     ) -> Result<CallResult, ApiError> {
         let (partition, sort_key) = request.item()?;
-        // The outcome of a condition tells what the item is.
+        // A conditional write needs read permission, because its result reveals the item's state.
         request.grant.require_read()?;
         if request.token()?.is_some() {
             return Err(ApiError::TokenAndCondition);
         }
 
-        // All that decides what the write does goes into the fingerprint of its request id.
+        // The idempotency fingerprint must cover everything that determines the write's effect.
         let query = &request.query;
         let hash = partition.hash;
         let expected: &[u8] = match condition {

@@ -1,5 +1,7 @@
-//! The parameter `stamp`. A subscriber's own write lies beyond its last event id, so the answer
-//! brings a stamp that it appends to that id. See `docs/design/history.md`.
+//! Implements the `stamp` query parameter of writes. A watching client's last event id does not
+//! cover its own write yet, so the response includes a history stamp, which the client appends to
+//! that id. The stamp lets the cluster detect later that the write was lost in a rollback. See
+//! `docs/design/history.md`.
 
 use super::service::{Admitted, CallResult, Service};
 use super::watch::ListEventIds;
@@ -20,7 +22,8 @@ struct Stamper {
     partition: Partition,
 }
 
-/// Runs `call`, and stamps its answer if the request asks for that.
+/// Runs `call`. If the request has the `stamp` parameter, adds a history stamp for the partition
+/// that it names to the response, in the `x-troupe-stamp` header.
 pub(super) async fn serve(
     service: &Service,
     request: &Admitted<'_>,
@@ -57,7 +60,8 @@ impl Stamper {
         Box::pin(async move {
             let mut response = answer.await?;
 
-            // The call has taken effect, so it succeeds even if the replicas are gone by now.
+            // The call has already taken effect, so return success without a stamp if the replicas
+            // are now unreachable.
             if let Ok(stamp) = self.replicas.stamp(&self.partition).await {
                 let id = self.ids.of_stamp(self.partition.hash, stamp);
                 let value = HeaderValue::try_from(id).expect("an id is printable ASCII");

@@ -1,5 +1,5 @@
-//! Take: returns the first items of a range and deletes them, or leases the jobs that are due, in
-//! one step. It can wait until there are any.
+//! Take: atomically returns and deletes the first items of a range, or leases the queue jobs that
+//! are due. The call can wait until an item is available.
 
 use super::idempotency_key::{idempotency, wait_ms_max};
 use super::item_json::push_live_values;
@@ -29,7 +29,7 @@ use troupe_shard::PollError;
 
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<CallResult, ApiError> {
     request.grant.require_read()?;
-    // The holder of the URL could otherwise empty the whole partition.
+    // Without a signed body, the holder of a presigned URL could empty the whole partition.
     if request.is_body_open {
         return Err(ApiError::Transaction {
             rule: "be signed: presign the URL with the hash of its body",
@@ -51,7 +51,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<CallRes
     })
 }
 
-/// A take, validated.
+/// A validated Take request.
 #[derive(Debug)]
 pub struct RequestedTake {
     partition: Partition,
@@ -62,15 +62,19 @@ pub struct RequestedTake {
 }
 
 impl RequestedTake {
-    /// A wait ends with one more attempt. It records the empty answer, so that no other copy of the
-    /// request takes an item afterwards, or it finds what such a copy has taken.
+    /// Runs the Take transaction. If it finds no items and the request asks to wait, tries again
+    /// whenever items may be available.
+    ///
+    /// When the wait ends, one final attempt is made. It stores the empty result under the
+    /// idempotency key, so that no duplicate of the request can take an item afterwards, or it
+    /// returns the items that a duplicate has already taken.
     async fn run(self, transactor: Transactor, stopping: Stop) -> Result<HttpResponse, ApiError> {
         let mut deadline = std::pin::pin!(tokio::time::sleep(transactor.grant.shorten(self.wait)));
         let mut waiter = (!self.wait.is_zero())
             .then(|| transactor.replicas.take_waiter(&self.partition, &self.kind));
 
         loop {
-            // On the heap, so that a take is small while it waits.
+            // Boxed, so that the future stays small while it waits.
             let (items, share) =
                 Box::pin(transactor.run(&mut self.transaction(waiter.is_some()))).await?;
             let Some(waiting) = waiter.as_mut().filter(|_| items.is_empty()) else {
@@ -107,7 +111,8 @@ impl RequestedTake {
         })
     }
 
-    /// `{"items":[{"sk":…,"v":[…]},…]}`. A leased job also has `"name"` and `"attempts"`.
+    /// Builds the response body `{"items":[{"sk":…,"v":[…]},…]}`. A leased job also has the fields
+    /// `"name"` and `"attempts"`.
     fn answer(&self, items: &[OperationResult]) -> Vec<u8> {
         let mut out = br#"{"items":"#.to_vec();
         push_list(&mut out, items, |out, item| {
@@ -128,34 +133,36 @@ impl RequestedTake {
     }
 }
 
-/// A range to take items from. Unknown fields are refused: a misspelt bound would delete items
-/// outside the intended range.
+/// The JSON body of a Take request. Unknown fields are rejected, because ignoring a misspelt bound
+/// would delete items outside the intended range.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct RawTake {
-    /// Only sort keys that begin with it.
+    /// Selects only sort keys that begin with this prefix.
     prefix: Option<String>,
     /// The first sort key, inclusive. It must begin with `prefix`.
     start: Option<String>,
     /// The last sort key, exclusive.
     end: Option<String>,
-    /// The maximum number of items: 1 unless given.
+    /// The maximum number of items to take. Defaults to 1.
     limit: Option<u64>,
-    /// Whether keys descend from `start`.
+    /// Whether to take items in descending key order, beginning at `start`.
     #[serde(deserialize_with = "null_is_false")]
     reverse: bool,
-    /// Only the item `start`. It forbids the other bounds and `limit`.
+    /// Whether to take only the item whose sort key is `start`. Cannot be combined with `prefix`,
+    /// `end`, `limit` or `reverse`.
     #[serde(deserialize_with = "null_is_false")]
     single_item: bool,
-    /// Takes jobs that are due, which come back after this time. It forbids a range.
+    /// If set, leases the queue jobs that are due instead of deleting items. The jobs become due
+    /// again after this duration. Cannot be combined with a range.
     lease: Option<Seconds>,
-    /// How long to wait if there is no item.
+    /// How long to wait for an item if none is available.
     wait: Option<Seconds>,
-    /// Makes a repetition safe.
+    /// The idempotency key, which makes the request safe to retry.
     id: Option<String>,
 }
 
-/// Reads and validates the whole body.
+/// Parses and validates the body of a Take request.
 pub fn parse_take(
     body: &[u8],
     grant: &Grant,
@@ -196,7 +203,8 @@ pub fn parse_take(
         wait.ms_within("wait", 0..=POLL_TIMEOUT_S_MAX * 1000)
     })?;
 
-    // All fields but `wait`: a client ends its wait by repeating the take without one.
+    // The fingerprint covers all fields except `wait`, because a client ends its wait by retrying
+    // the request without `wait`.
     let content = json!([
         listing.prefix,
         listing.start,

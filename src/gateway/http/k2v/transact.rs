@@ -1,5 +1,5 @@
-//! Transact: reads, checks and changes of items of one partition, as one step. Its operations
-//! decide which permissions it needs.
+//! Transact: atomically reads, checks and changes items of one partition. The required permissions
+//! depend on the operations.
 
 use super::expiry::{push_expiry, requested_expiry};
 use super::idempotency_key::idempotency;
@@ -32,7 +32,8 @@ pub(super) async fn serve(
     service: &Service,
     request: &Admitted<'_>,
 ) -> Result<CallResult, ApiError> {
-    // The holder of the URL could otherwise read and replace the whole partition.
+    // Without a signed body, the holder of a presigned URL could read and replace the whole
+    // partition.
     if request.is_body_open {
         return Err(ApiError::Transaction {
             rule: "be signed: presign the URL with the hash of its body",
@@ -84,26 +85,28 @@ pub(super) async fn serve(
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RawTransaction<'b> {
-    /// Makes a repetition safe.
+    /// The idempotency key, which makes the request safe to retry.
     #[serde(borrow, default)]
     id: Option<Text<'b>>,
     #[serde(borrow)]
     ops: List<RawOperation<'b>, CONDITIONAL_ITEMS_MAX>,
 }
 
-/// One operation. Unknown fields are refused: a misspelt `if` or `max` would let a write pass.
+/// One operation of a Transact request. Unknown fields are rejected, because ignoring a misspelt
+/// `if` or `max` would allow a write that should fail.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RawOperation<'b> {
-    /// The sort key; for `enqueue` the job's name.
+    /// The item's sort key, or the job's name in an `enqueue` operation.
     #[serde(borrow)]
     sk: Text<'b>,
-    /// `absent`, `exists`, or the ETag that the item must have.
+    /// The operation's condition: `absent`, `exists`, or the ETag that the item must have.
     #[serde(borrow, default, rename = "if")]
     condition: Option<Text<'b>>,
     #[serde(default, deserialize_with = "null_is_false")]
     get: bool,
-    /// `null` is refused, because it deletes in a batch and would do nothing here.
+    /// The value to write, in base64. `null` is rejected, because it deletes the item in an
+    /// InsertBatch but would do nothing here.
     #[serde(borrow, default)]
     set: Nullable<Text<'b>>,
     #[serde(default, deserialize_with = "null_is_false")]
@@ -123,7 +126,7 @@ pub(super) struct RawOperation<'b> {
     expires: Option<SecondsOrNever>,
 }
 
-/// Reads and validates the whole body. Times to live count from `now`.
+/// Parses and validates the body of a Transact request. TTLs are counted from `now`.
 pub fn parse_transact(
     body: &[u8],
     grant: &Grant,
@@ -158,7 +161,7 @@ pub fn parse_transact(
     });
     let operations = operations.collect::<Result<Vec<_>, _>>()?;
 
-    // A transaction that only reads is safe to repeat, so its outcome is not recorded.
+    // A read-only transaction is safe to retry, so it needs no idempotency record.
     let id = id.as_ref().filter(|_| {
         operations
             .iter()
@@ -194,7 +197,8 @@ impl RawOperation<'_> {
         })
     }
 
-    /// Why its fields do not go together. None of them is ever ignored.
+    /// Returns an error message if the operation's fields are an invalid combination, and `None`
+    /// otherwise. A field that does not apply to the operation is an error and is never ignored.
     fn broken_rule(&self) -> Option<&'static str> {
         let sets = self.set != Nullable::Absent;
         let adds = self.add.is_some();
@@ -274,7 +278,7 @@ impl RawOperation<'_> {
             delay.ms_within("delay", 0..=JOB_DELAY_MS_MAX)
         })?;
         if delay_ms > 0 || self.lease.is_some() {
-            // A due time cannot be set while the cluster's time is unknown.
+            // A job's due time cannot be computed while the cluster time is unknown.
             now.latest?;
         }
 
@@ -328,7 +332,8 @@ impl RawOperation<'_> {
     }
 }
 
-/// Whether the operation's result or its refusal depends on what the item is.
+/// Returns whether the operation's result or error can reveal the item's current state, in which
+/// case the caller needs read permission.
 fn reveals_item(operation: &ItemOperation) -> bool {
     let is_blind = matches!(
         operation.action,
@@ -337,8 +342,8 @@ fn reveals_item(operation: &ItemOperation) -> bool {
     !is_blind || operation.wants_values || operation.condition.is_some()
 }
 
-/// `{"results":[{"sk":…,"ct":…,"etag":…,"existed":…},…]}`. Unless it `shows_items`, a result has
-/// only its key.
+/// Builds the Transact response body `{"results":[{"sk":…,"ct":…,"etag":…,"existed":…},…]}`. If
+/// `shows_items` is false, each result contains only the sort key.
 pub fn transact_answer(
     transaction: &Transaction,
     results: &[OperationResult],

@@ -1,4 +1,4 @@
-//! The way to a partition's leader, which Transact, Take and conditional writes share.
+//! Sends transactions to a partition's leader. Used by Transact, Take and conditional writes.
 
 use super::expiry::push_expiry;
 use super::hang_up::despite_hang_up;
@@ -37,10 +37,12 @@ pub(super) struct Transactor {
 }
 
 impl Transactor {
-    /// Returns a result for each operation or taken item, and the share of a large answer.
+    /// Runs `transaction`. Returns one result per operation or taken item and, if the response may
+    /// be large, the memory budget share that covers it.
     ///
-    /// The memory for the answer is reserved first, because the answer may be the only copy of what
-    /// was deleted. If it is too little, nothing happens, and `transaction` runs again with more.
+    /// Memory for the response is reserved first, because the response may be the only copy of the
+    /// deleted values. If the reservation is too small, the transaction has no effect and is
+    /// retried with a larger reservation.
     pub(super) async fn run(
         &self,
         transaction: &mut Arc<Transaction>,
@@ -70,8 +72,8 @@ impl Transactor {
 
             let result = self.attempt(transaction).await;
             match quotas::end_reservation(room, result) {
-                // With some room to spare, so that an item which keeps growing does not outrun the
-                // request.
+                // Reserve an eighth more than needed, so that a growing item does not cause endless
+                // retries.
                 Err(ApiError::Write(WriteError::AnswerTooLarge { bytes })) if bytes > reserved => {
                     Arc::make_mut(transaction).answer_bytes_max = bytes.saturating_add(bytes / 8);
                 }
@@ -95,7 +97,8 @@ impl Transactor {
 
         self.control.until_awake().await;
 
-        // Checked after the last wait, during which the permission may have ended.
+        // Check after the last wait, because the permission may have expired or been revoked during
+        // it.
         check_serving(&self.control)?;
         self.grant.check(&self.control)?;
 
@@ -106,7 +109,7 @@ impl Transactor {
         };
 
         match result {
-            // Only a faulty peer sends too few.
+            // Only a faulty peer returns fewer results than there are operations.
             Ok(results) if results.len() < transaction.operations().len() => Err(
                 ApiError::TransactionUnknown(WriteError::Unknown(UnknownCause::Remote)),
             ),
@@ -116,7 +119,9 @@ impl Transactor {
         }
     }
 
-    /// Asks the leader, and counts what it has rewritten.
+    /// Sends the transaction to the partition's leader. If the caller has a byte rate limit, also
+    /// charges it for existing values that the transaction stored again, even if the client
+    /// disconnects.
     async fn transact(&self, transaction: &Arc<Transaction>) -> RequestResult {
         let transaction = Arc::clone(transaction);
         let rewrites = match &self.rewrites {
@@ -136,8 +141,9 @@ impl Transactor {
     }
 }
 
-/// A transaction of these operations. Unless many of them return values or keys, it begins without
-/// a share of memory.
+/// Builds a transaction from `operations`, with an initial estimate of the response size. The
+/// estimate is small enough to need no memory reservation, unless many operations return values or
+/// job keys.
 pub fn transaction_of(
     partition: Partition,
     once: Option<Idempotency>,
@@ -163,7 +169,8 @@ pub fn transaction_of(
     })
 }
 
-/// A conditional write: it replaces all values that the condition was checked against.
+/// Builds a conditional write operation. If `condition` holds, `value` replaces all values that the
+/// condition was checked against.
 pub fn set_if(sort_key: SortKey, condition: Condition, value: Value<'static>) -> ItemOperation {
     ItemOperation {
         sort_key,
@@ -173,8 +180,8 @@ pub fn set_if(sort_key: SortKey, condition: Condition, value: Value<'static>) ->
     }
 }
 
-/// Gives a 412 its list: `[{"pk":…,"sk":…,"reason":…,"ct":…,"etag":…},…]`. Other errors stay as
-/// they are.
+/// Converts a `ConditionFailed` error into a 412 error that lists the failed items as
+/// `[{"pk":…,"sk":…,"reason":…,"ct":…,"etag":…},…]`. Returns any other error unchanged.
 pub fn with_failed_items(error: ApiError, partition: &Partition, tokens: &TokenKey) -> ApiError {
     let ApiError::Write(WriteError::ConditionFailed(items)) = error else {
         return error;
@@ -209,7 +216,8 @@ pub fn with_failed_items(error: ApiError, partition: &Partition, tokens: &TokenK
     ApiError::BatchPreconditionFailed { failed, problem }
 }
 
-/// A reason as the list names it, and as the message says it of an item.
+/// Returns the code of a failure for the JSON field `reason`, and the phrase that describes the
+/// item's problem in the error message.
 fn name_and_problem(reason: FailureReason) -> (&'static str, &'static str) {
     match reason {
         FailureReason::Condition => ("condition", "is not what the request expects"),
@@ -221,7 +229,8 @@ fn name_and_problem(reason: FailureReason) -> (&'static str, &'static str) {
     }
 }
 
-/// Whether it writes items that a backup must hold together. A job that moves is two of them.
+/// Returns whether the transaction may write several items, which a backup must capture together.
+/// Requeuing or leasing a job changes its key, and therefore writes two items.
 fn is_batch(transaction: &Transaction) -> bool {
     match &transaction.body {
         TransactionBody::Operations(operations) => {
@@ -236,7 +245,8 @@ fn is_batch(transaction: &Transaction) -> bool {
     }
 }
 
-/// Whether it may write values that it does not bring.
+/// Returns whether the transaction may store existing values again, in addition to the values in
+/// the request. Examples are changing an expiry time and leasing a job.
 fn may_rewrite(transaction: &Transaction) -> bool {
     match &transaction.body {
         TransactionBody::Operations(operations) => operations

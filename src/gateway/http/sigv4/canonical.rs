@@ -19,8 +19,8 @@ pub(super) struct CanonicalParts<'a> {
 }
 
 impl CanonicalParts<'_> {
-    /// Replaces `out` by the canonical request up to its payload hash, and marks in `headers` those
-    /// that it covers.
+    /// Clears `out` and writes the canonical request to it, except for the final payload hash.
+    /// Marks the signed headers in `headers`.
     pub(super) fn write(
         &self,
         headers: &mut Headers<'_>,
@@ -41,15 +41,16 @@ impl CanonicalParts<'_> {
     }
 }
 
-/// Refuses a request whose signature omits an authentication header, because a relay could change
-/// or add that header without breaking the signature. `x-garage-*` headers may be omitted, as stock
-/// signers do: a causality token is sealed, so a relay can only add one that it has seen for the
-/// same item. `x-amz-content-sha256` may be omitted too, because its value always ends the
-/// canonical request.
+/// Rejects a request whose signature omits an authentication header, because an intermediary could
+/// change or add that header without breaking the signature.
 ///
-/// A write must also sign its condition. Otherwise the holder of a presigned URL or of a captured
-/// request could replace values that it has not seen, with `If-Match: *` or with the token of
-/// a 412.
+/// `x-garage-*` headers may be unsigned, because standard signers omit them. A causality token is
+/// sealed, so an intermediary can only add a token that it has seen for the same item.
+/// `x-amz-content-sha256` may be unsigned too, because its value always ends the canonical request.
+///
+/// A write must also sign its condition (`If-Match` or `If-None-Match`). Otherwise the holder of a
+/// presigned URL or of a captured request could replace values that it has not seen, using
+/// `If-Match: *` or the token from a 412 response.
 pub(super) fn check_all_signed(headers: &Headers<'_>, is_write: bool) -> Result<(), SigV4Error> {
     let must_be_signed = |name: &str| match name {
         "host" => true,
@@ -69,8 +70,11 @@ pub(super) fn check_all_signed(headers: &Headers<'_>, is_write: bool) -> Result<
     }
 }
 
-/// Names must ascend, so they are unique and no more numerous than the headers. The search below is
-/// therefore bounded by the square of the HTTP parser's header limit.
+/// Appends the canonical form of the headers named in `signed`, and marks them as signed. Fails if
+/// one of them is missing from the request.
+///
+/// The names must be in lower case and strictly ascending, so there cannot be more names than
+/// headers. The search is therefore bounded by the square of the HTTP parser's header limit.
 fn push_headers(
     out: &mut Vec<u8>,
     signed: &str,
@@ -101,8 +105,8 @@ fn push_headers(
     Ok(())
 }
 
-/// Appends a value, trimming outer spaces and collapsing inner runs of spaces. Other white space is
-/// signed unchanged.
+/// Marks a header as signed and appends its value, with outer spaces trimmed and inner runs of
+/// spaces collapsed. Other white space is left unchanged.
 fn push_value(out: &mut Vec<u8>, field: &mut Field<'_>) {
     field.is_signed = true;
     let value = trim_spaces(field.value);
@@ -126,7 +130,8 @@ fn trim_spaces(mut value: &[u8]) -> &[u8] {
     value
 }
 
-/// Checks every pair without stopping early, which lets the compiler check 16 at a time.
+/// Returns whether `value` contains two consecutive spaces. The loop does not stop early, so that
+/// the compiler can vectorise it to check 16 pairs at a time.
 fn has_double_space(value: &[u8]) -> bool {
     let Some(shifted) = value.get(1..) else {
         return false;

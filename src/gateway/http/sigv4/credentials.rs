@@ -1,5 +1,5 @@
-//! What a request claims about who signed it, read from the `Authorization` header or from a
-//! presigned query.
+//! Parses the unverified credentials of a request, from the `Authorization` header or from the
+//! query string of a presigned URL.
 
 use super::PRESIGNED_EXPIRES_S_MAX;
 use super::encode::hex_32;
@@ -18,18 +18,20 @@ pub(super) const TERMINATOR: &str = "aws4_request";
 /// Parsed credentials that are not verified yet.
 #[derive(Debug)]
 pub(super) struct Claim<'a> {
-    /// `key id/day/region/service/aws4_request`.
+    /// The credential string, in the form `key id/day/region/service/aws4_request`.
     pub(super) credential: Cow<'a, str>,
-    /// Header names, separated by `;`.
+    /// The names of the signed headers, separated by `;`.
     pub(super) signed_headers: Cow<'a, str>,
     pub(super) signature: [u8; 32],
     pub(super) date: AmzDate,
-    /// The lifetime of a presigned request; `None` for the header form.
+    /// The lifetime of a presigned URL in seconds. `None` if the request uses the `Authorization`
+    /// header.
     pub(super) expires_s: Option<u32>,
 }
 
 impl<'a> Claim<'a> {
-    /// Reads the header form or the presigned form, whichever the request uses.
+    /// Parses the credentials from the `Authorization` header or from the query string of a
+    /// presigned URL. Fails if the request has both or neither.
     pub(super) fn read(headers: &Headers<'a>, query: &CanonicalQuery) -> Result<Self, SigV4Error> {
         match (headers.authorization, query.is_presigned()) {
             (Some(authorization), false) => Self::from_header(authorization, headers.date),
@@ -39,7 +41,9 @@ impl<'a> Claim<'a> {
         }
     }
 
-    /// Reads the header form: `AWS4-HMAC-SHA256 Credential=…, SignedHeaders=…, Signature=…`.
+    /// Parses an `Authorization` header of the form
+    /// `AWS4-HMAC-SHA256 Credential=…, SignedHeaders=…, Signature=…`. `date` is the value of the
+    /// `x-amz-date` header.
     pub(super) fn from_header(
         authorization: &'a [u8],
         date: Option<&[u8]>,
@@ -55,7 +59,7 @@ impl<'a> Claim<'a> {
         })
     }
 
-    /// Reads the presigned form.
+    /// Parses the credentials from the query parameters of a presigned URL.
     pub(super) fn from_query(query: &CanonicalQuery) -> Result<Self, SigV4Error> {
         let text = |name, otherwise: SigV4Error| query.one(name)?.ok_or(otherwise);
         if text(parameter::ALGORITHM, MalformedPart::Algorithm.into())? != ALGORITHM {
@@ -78,7 +82,8 @@ impl<'a> Claim<'a> {
         })
     }
 
-    /// Checks the scope against this server and the request's own date, and returns the key id.
+    /// Checks that the credential scope names the service `k2v`, this server's `region` and the day
+    /// of the request's date. Returns the access key id.
     pub(super) fn key_id_in_scope(&self, region: &str) -> Result<&str, SigV4Error> {
         let last = |text| str::rsplit_once(text, '/').ok_or(MalformedPart::Credential);
         let (rest, terminator) = last(&self.credential)?;
@@ -102,14 +107,15 @@ impl<'a> Claim<'a> {
         Ok(key_id)
     }
 
-    /// The first second in which [`Claim::check_clock`] finds a presigned request expired,
-    /// since 1970.
+    /// Returns the first Unix second in which [`Claim::check_clock`] rejects a presigned URL as
+    /// expired. Returns `None` if the request is not presigned.
     pub(super) fn url_expires_s(&self) -> Option<u64> {
         Some(u64::try_from(self.date.unix_s() + i64::from(self.expires_s?) + 1).unwrap_or(0))
     }
 
-    /// Checks the date against the server's clock. A presigned request is valid from its date to
-    /// its expiry. For it, the window only tolerates a server clock that is behind.
+    /// Checks the request's date against the server's clock. A request with an `Authorization`
+    /// header must be dated within `window` of the current time. A presigned URL is valid until its
+    /// expiry, and from `window` before its date, to tolerate a server clock that is behind.
     pub(super) fn check_clock(&self, now_unix_s: i64, window: Duration) -> Result<(), SigV4Error> {
         let age_s = now_unix_s.saturating_sub(self.date.unix_s());
         let window_s = window.as_secs();
@@ -123,7 +129,8 @@ impl<'a> Claim<'a> {
     }
 }
 
-/// Digits only: a sign, a space, or more than the maximum is refused, however long the number is.
+/// Parses the lifetime of a presigned URL, in seconds. Rejects anything but digits, including a
+/// sign or a space, and any number outside 1 to `PRESIGNED_EXPIRES_S_MAX`.
 fn parse_expires(text: &str) -> Result<u32, SigV4Error> {
     let is_digits = text.bytes().all(|byte| byte.is_ascii_digit());
     let seconds: u32 = text.parse().map_err(|_| SigV4Error::InvalidExpires)?;
@@ -133,7 +140,8 @@ fn parse_expires(text: &str) -> Result<u32, SigV4Error> {
         .ok_or(SigV4Error::InvalidExpires)
 }
 
-/// The values of `Credential`, `SignedHeaders` and `Signature`.
+/// Splits an `Authorization` header into the values of `Credential`, `SignedHeaders` and
+/// `Signature`, in that order.
 fn authorization_fields(header: &[u8]) -> Result<[&str; 3], MalformedPart> {
     let header = std::str::from_utf8(header).map_err(|_| MalformedPart::Encoding)?;
     let (algorithm, rest) = header
@@ -171,7 +179,8 @@ fn authorization_fields(header: &[u8]) -> Result<[&str; 3], MalformedPart> {
     }
 }
 
-/// A valid calendar date with its original text, which the signature covers.
+/// A validated request timestamp (`YYYYMMDDTHHMMSSZ`). The original text is kept, because the
+/// signature covers it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct AmzDate {
     text: [u8; 16],
@@ -205,25 +214,26 @@ impl AmzDate {
         Some(Self { text, unix_s })
     }
 
-    /// The 16 bytes as received.
+    /// Returns the timestamp's 16 bytes of text, exactly as received.
     pub(super) fn text(&self) -> &[u8; 16] {
         &self.text
     }
 
-    /// The 8 digits of the day.
+    /// Returns the date part of the timestamp, as `YYYYMMDD`.
     pub(super) fn day(&self) -> [u8; 8] {
         let mut day = [0; 8];
         day.copy_from_slice(&self.text[..8]);
         day
     }
 
-    /// Seconds since 1970; negative before.
+    /// Returns the timestamp in Unix seconds, which are negative before 1970.
     pub(super) fn unix_s(&self) -> i64 {
         self.unix_s
     }
 }
 
-/// Four digits at most, so the value cannot overflow.
+/// Parses ASCII decimal digits, or returns `None` if there is any other character. Callers pass at
+/// most four digits, so the value cannot overflow.
 fn digits(text: &[u8]) -> Option<i16> {
     text.iter().try_fold(0, |value, digit| {
         digit

@@ -1,8 +1,8 @@
-//! Explains a signature mismatch by checking the signature again under each common mistake. This
-//! never admits a request.
+//! Explains a signature mismatch by verifying the signature again under the assumption of each
+//! common client mistake. This never admits a request.
 //!
-//! A mistake is named only if the signature is right under it, so only a holder of the secret
-//! learns anything.
+//! A mistake is reported only if the signature is valid under that assumption, so only a client
+//! that knows the secret learns anything.
 
 use super::canonical::CanonicalParts;
 use super::credentials::Claim;
@@ -13,8 +13,8 @@ use super::query::CanonicalQuery;
 use super::signing_key::{Proof, SigningKey, signing_key};
 use super::verifier::{SignerKey, VerifierConfig, session_token, signer};
 
-/// Headers that may hold the host that was signed for: most proxies add the first, and `k2v-client`
-/// sends the second.
+/// Headers that may contain the original host that the client signed. Most proxies add
+/// `x-forwarded-host`, and `k2v-client` sends `x-signed-host`.
 const ORIGINAL_HOST_HEADERS: [&str; 2] = ["x-forwarded-host", "x-signed-host"];
 
 /// The cause of a signature that does not match.
@@ -26,25 +26,29 @@ pub enum Mismatch {
          proxy to pass that header on unchanged"
     )]
     Host { signed: String, arrived: String },
-    /// The signer follows the rule of S3.
+    /// The client percent-encoded the path only once when signing, as S3 requires. K2V requires
+    /// encoding it twice.
     #[error(
         "the signature covers the path encoded once, as for S3: for the service 'k2v', percent-encode the path a second \
          time when signing ('%20' is signed as '%2520')"
     )]
     PathEncodedOnce,
-    /// The signer was not given the body, as is usual for presigned URLs.
+    /// The client signed an empty body although the request has a body. This is a common mistake
+    /// with presigned URLs.
     #[error(
         "the signature covers an empty body, but the request has one: sign the SHA-256 of the body, or UNSIGNED-PAYLOAD \
          for a URL that takes any body"
     )]
     EmptyBody,
-    /// The signer found a session token that belongs to other credentials.
+    /// The request has a session token but was signed with the access key's own secret. The client
+    /// probably picked up a token that belongs to other credentials.
     #[error(
         "the request has a session token, but was signed with the access key's own secret: unset AWS_SESSION_TOKEN, or \
          sign with the secret that came with the token"
     )]
     StraySessionToken,
-    /// An unknown key, a wrong secret, or any other change of the request.
+    /// No known mistake explains the mismatch. The key may be unknown, the secret may be wrong, or
+    /// the request may have been changed after signing.
     #[error(
         "the access key is unknown or the signature does not match: check the key id, the secret key, and that no proxy \
          changes the request, which arrived for the host '{arrived}'"
@@ -52,7 +56,8 @@ pub enum Mismatch {
     Unexplained { arrived: String },
 }
 
-/// The unverified key id of a request.
+/// Returns the access key id that a request claims, without verifying it. Returns `None` if the
+/// credentials cannot be parsed.
 pub fn claimed_key_id<H: HeaderSource + ?Sized>(head: &RequestHead<'_, H>) -> Option<String> {
     let mut query = CanonicalQuery::default();
     query.read(head.raw_query).ok()?;
@@ -60,7 +65,8 @@ pub fn claimed_key_id<H: HeaderSource + ?Sized>(head: &RequestHead<'_, H>) -> Op
     claim.credential.split('/').next().map(str::to_owned)
 }
 
-/// The unverified date of a request, in Unix seconds.
+/// Returns the signing time that a request claims, in Unix seconds, without verifying it. Returns
+/// `None` if the credentials cannot be parsed.
 pub fn claimed_date_s<H: HeaderSource + ?Sized>(head: &RequestHead<'_, H>) -> Option<i64> {
     let mut query = CanonicalQuery::default();
     query.read(head.raw_query).ok()?;
@@ -72,8 +78,9 @@ pub fn claimed_date_s<H: HeaderSource + ?Sized>(head: &RequestHead<'_, H>) -> Op
     )
 }
 
-/// Examines a request that was refused with [`SigV4Error::AccessDenied`]. `body` counts only if the
-/// head states no payload hash. An unknown key costs the same work as a wrong secret.
+/// Determines why a request was rejected with [`SigV4Error::AccessDenied`]. `body` is the hash of
+/// the received body, and is used as the payload hash only if the headers state none. An unknown
+/// key takes the same amount of work as a wrong secret.
 pub fn diagnose<H: HeaderSource + ?Sized, K: SignerKey>(
     head: &RequestHead<'_, H>,
     body: BodyHash,
@@ -160,7 +167,8 @@ pub fn diagnose<H: HeaderSource + ?Sized, K: SignerKey>(
     })
 }
 
-/// The canonical request with `line` in place of the one that begins with `start`.
+/// Returns a copy of the canonical request in which each line that begins with `start` is replaced
+/// by `line`.
 fn with_line(canonical: &[u8], start: &str, line: &str) -> Vec<u8> {
     let lines = canonical.split(|byte| *byte == b'\n');
     let lines = lines.map(|old| {
@@ -173,7 +181,8 @@ fn with_line(canonical: &[u8], start: &str, line: &str) -> Vec<u8> {
     lines.collect::<Vec<_>>().join(&b'\n')
 }
 
-/// In a chain of proxies each adds a value; the first is the client's.
+/// Returns the first comma-separated value of the header `name`. Each proxy in a chain appends a
+/// value, so the first value is the client's.
 fn first_value<'h>(headers: &Headers<'h>, name: &str) -> Option<&'h str> {
     let field = headers.fields.iter().find(|field| field.name == name)?;
     std::str::from_utf8(field.value)

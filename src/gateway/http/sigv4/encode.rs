@@ -18,8 +18,9 @@ pub(super) fn push_path(out: &mut Vec<u8>, raw_path: &str) {
     push_encoded(out, raw_path.as_bytes(), ESCAPED_IN_PATH);
 }
 
-/// Appends one name or value of the raw query, decoded and encoded again, so that every way to
-/// write the same text has one canonical form. A `+` is a space here, as in every form decoder.
+/// Appends one name or value of the raw query string, after decoding and re-encoding it, so that
+/// all encodings of the same text have one canonical form. A `+` is decoded as a space, as in HTML
+/// form data.
 pub(super) fn push_query_part(out: &mut Vec<u8>, raw: &[u8]) -> Result<(), SigV4Error> {
     if memchr::memchr2(b'%', b'+', raw).is_none() {
         push_encoded(out, raw, ESCAPED_IN_QUERY);
@@ -43,7 +44,8 @@ fn push_encoded(out: &mut Vec<u8>, bytes: &[u8], escaped: &'static AsciiSet) {
     }
 }
 
-/// Decodes a canonical name or value; `None` if it is not UTF-8.
+/// Percent-decodes a name or value of the canonical query. Returns `None` if the result is not
+/// UTF-8.
 pub(super) fn decode_canonical(encoded: &[u8]) -> Option<String> {
     percent_decode(encoded)
         .decode_utf8()
@@ -51,8 +53,8 @@ pub(super) fn decode_canonical(encoded: &[u8]) -> Option<String> {
         .map(Cow::into_owned)
 }
 
-/// Whether two hex digits follow each `%`. A decoder that passed other `%` signs through would map
-/// two texts to one.
+/// Returns whether every `%` is followed by two hex digits. If a stray `%` were accepted, two
+/// different strings would decode to the same text.
 pub(crate) fn escapes_are_complete(text: &[u8]) -> bool {
     memchr::memchr_iter(b'%', text).all(|at| {
         text.get(at + 1..at + 3)
@@ -60,8 +62,8 @@ pub(crate) fn escapes_are_complete(text: &[u8]) -> bool {
     })
 }
 
-/// Decodes 64 hex digits. The crate `hex` branches on each digit, which the processor cannot
-/// predict for a hash.
+/// Decodes exactly 64 hex digits, or returns `None`. The `hex` crate is slower, because it branches
+/// on each digit, and the CPU cannot predict those branches for a hash.
 pub(super) fn hex_32(digits: &[u8]) -> Option<[u8; 32]> {
     let digits: &[u8; 64] = digits.try_into().ok()?;
     let value = |digit: u8| (digit & 0xf) + 9 * (digit >> 6);
@@ -72,7 +74,7 @@ pub(super) fn hex_32(digits: &[u8]) -> Option<[u8; 32]> {
         .then(|| std::array::from_fn(|at| value(digits[2 * at]) << 4 | value(digits[2 * at + 1])))
 }
 
-/// Appends 32 bytes as lower-case hex. Unlike the table of the crate `hex`, this form is
+/// Appends 32 bytes as lower-case hex. Unlike the table lookup in the `hex` crate, this code can be
 /// vectorised.
 pub(super) fn push_hex(out: &mut Vec<u8>, bytes: &[u8; 32]) {
     let digit = |value: u8| value + if value < 10 { b'0' } else { b'a' - 10 };

@@ -1,4 +1,4 @@
-//! Why a request was not authenticated, and what the caller can do about it.
+//! The errors of request authentication. Each message tells the client how to fix the request.
 
 /// Why a request's signature was not accepted. In every case the body was not parsed and nothing
 /// was applied.
@@ -11,8 +11,8 @@ pub enum SigV4Error {
     )]
     NoCredentials,
 
-    /// The key id is unknown **or** the signature is wrong. The two are one variant so that
-    /// access keys cannot be enumerated.
+    /// The access key id is unknown **or** the signature is wrong. Both cases share one variant so
+    /// that access keys cannot be enumerated.
     #[error(
         "the access key is unknown or the signature does not match: check the key id, the secret key, \
          and that nothing between client and server changes the request"
@@ -97,7 +97,7 @@ pub enum SigV4Error {
     PayloadMismatch,
 }
 
-/// The part of the credentials that does not parse.
+/// Identifies the part of a request's credentials that could not be parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum MalformedPart {
     #[error("they must be ASCII text")]

@@ -1,12 +1,14 @@
-//! The part of a request that a signature covers, borrowed from whatever HTTP library received it.
+//! The request line and headers that a signature covers, borrowed from the HTTP library that
+//! received them.
 
 use super::error::SigV4Error;
 use smallvec::SmallVec;
 
-/// The head of a request, exactly as it came over the wire: nothing decoded, nothing normalised.
+/// The method, path, query and headers of a request exactly as received, without decoding or
+/// normalisation.
 #[derive(Debug, Clone, Copy)]
 pub struct RequestHead<'a, H: ?Sized> {
-    /// The method, in its own case.
+    /// The HTTP method as received, without case conversion.
     pub method: &'a str,
     /// The path before the `?`, still percent-encoded.
     pub raw_path: &'a str,
@@ -16,7 +18,7 @@ pub struct RequestHead<'a, H: ?Sized> {
 }
 
 impl<'a> RequestHead<'a, actix_web::http::header::HeaderMap> {
-    /// The head of a request that actix-web received.
+    /// Borrows the method, path, query and headers of an actix-web request.
     #[must_use]
     pub fn of(request: &'a actix_web::HttpRequest) -> Self {
         let uri = request.uri();
@@ -29,10 +31,11 @@ impl<'a> RequestHead<'a, actix_web::http::header::HeaderMap> {
     }
 }
 
-/// Headers that can be walked without allocating.
+/// A collection of HTTP headers that can be iterated without allocating.
 pub trait HeaderSource {
-    /// Calls `visit` with each header, names in **lower case**, the values of a repeated header in
-    /// the order in which they arrived. The number of headers is bounded by the HTTP parser.
+    /// Calls `visit` with the name and value of each header. Names must be in **lower case**, and
+    /// the values of a repeated header must be visited in the order in which they arrived. The HTTP
+    /// parser limits the number of headers.
     fn visit<'a>(&'a self, visit: impl FnMut(&'a str, &'a [u8]));
 }
 
@@ -51,9 +54,9 @@ pub(super) struct Field<'a> {
     pub(super) is_signed: bool,
 }
 
-/// All headers of a request, with the authentication headers picked out.
+/// All headers of a request, with direct references to the authentication headers.
 pub(super) struct Headers<'a> {
-    /// The headers of an ordinary client fit on the stack.
+    /// All headers. The inline capacity is large enough that a typical request needs no allocation.
     pub(super) fields: SmallVec<[Field<'a>; 16]>,
     pub(super) authorization: Option<&'a [u8]>,
     pub(super) date: Option<&'a [u8]>,
@@ -62,8 +65,9 @@ pub(super) struct Headers<'a> {
 }
 
 impl<'a> Headers<'a> {
-    /// Reads the headers once. An authentication header may occur at most once, and `host` exactly
-    /// once, so that a proxy and this server cannot pick different values.
+    /// Collects the headers of a request in one pass. Fails if an authentication header or `host`
+    /// is repeated, because a proxy and this server could then pick different values. Also fails if
+    /// `host` is missing.
     pub(super) fn collect<H: HeaderSource + ?Sized>(source: &'a H) -> Result<Self, SigV4Error> {
         let mut all = Headers {
             fields: SmallVec::new(),

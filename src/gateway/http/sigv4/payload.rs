@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 pub(super) const UNSIGNED_PAYLOAD: &[u8] = b"UNSIGNED-PAYLOAD";
 
-/// The hash that every request without a body states.
+/// The SHA-256 hash of an empty body, cached because every request without a body uses it.
 static EMPTY_SHA256: LazyLock<[u8; 32]> = LazyLock::new(|| bytes_of(hashing(&[]).finish()));
 
 /// The SHA-256 of a body.
@@ -25,8 +25,8 @@ impl BodyHash {
     }
 }
 
-/// The state of SHA-256 after `prefix`. Signatures use `ring` and not `sha2`, because it has
-/// assembly also for processors without SHA instructions.
+/// Returns a SHA-256 context that has already hashed `prefix`. Signatures use `ring` instead of
+/// `sha2`, because `ring` also has assembly code for CPUs without SHA instructions.
 pub(super) fn hashing(prefix: &[u8]) -> digest::Context {
     let mut context = digest::Context::new(&digest::SHA256);
     context.update(prefix);
@@ -37,21 +37,23 @@ pub(super) fn bytes_of(sha256: impl AsRef<[u8]>) -> [u8; 32] {
     sha256.as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-/// The check that remains once the body has arrived. The body must not be parsed before it passes.
+/// The check that a request's body must pass after its head has been authenticated. The body must
+/// not be parsed until it has passed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use = "the body is not trusted before it is checked"]
 pub enum PayloadCheck {
     /// The body must have this SHA-256.
     Sha256([u8; 32]),
-    /// The signature does not cover the body.
+    /// No check is needed, because the signature does not cover the body, or because
+    /// `Unproven::prove` has already verified the body.
     Unsigned,
 }
 
 impl PayloadCheck {
-    /// Checks the whole body.
+    /// Checks that the complete `body` has the hash that was signed.
     ///
     /// # Errors
-    /// [`SigV4Error::PayloadMismatch`] if it is not the body that was signed.
+    /// [`SigV4Error::PayloadMismatch`] if the hash differs.
     pub fn check(&self, body: &[u8]) -> Result<(), SigV4Error> {
         let Self::Sha256(signed) = self else {
             return Ok(());

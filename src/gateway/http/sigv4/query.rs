@@ -1,10 +1,11 @@
-//! The canonical query: every pair in its one encoded form, sorted by name, then by value.
+//! The canonical query string: all parameters in their canonical encoding, sorted by name and then
+//! by value.
 
 use super::encode::{decode_canonical, push_query_part};
 use super::error::SigV4Error;
 use std::ops::Range;
 
-/// The parameters that a presigned request may hold once each.
+/// The names of the authentication query parameters of a presigned URL. Each may occur only once.
 pub(super) mod parameter {
     pub(in super::super) const ALGORITHM: &str = "X-Amz-Algorithm";
     pub(in super::super) const CREDENTIAL: &str = "X-Amz-Credential";
@@ -15,23 +16,23 @@ pub(super) mod parameter {
     pub(in super::super) const SIGNED_HEADERS: &str = "X-Amz-SignedHeaders";
 }
 
-/// The pairs of one query. Reused from request to request, so that the buffers are allocated once
-/// per thread.
+/// The sorted, canonically encoded parameters of a query string. Reused between requests, so that
+/// the buffers are allocated once per thread.
 #[derive(Default)]
 pub(super) struct CanonicalQuery {
     encoded: Vec<u8>,
     pairs: Vec<QueryPair>,
 }
 
-/// Where a name and its value lie in `encoded`.
+/// The byte ranges of a parameter's name and value in `CanonicalQuery::encoded`.
 struct QueryPair {
     name: Range<usize>,
     value: Range<usize>,
 }
 
 impl CanonicalQuery {
-    /// Replaces the pairs by those of `raw_query`. A bare keyword has an empty value; empty
-    /// segments are no pairs.
+    /// Parses, encodes and sorts the parameters of `raw_query`, replacing the previous content. A
+    /// parameter without `=` gets an empty value, and empty segments are skipped.
     pub(super) fn read(&mut self, raw_query: &str) -> Result<(), SigV4Error> {
         self.encoded.clear();
         self.pairs.clear();
@@ -61,7 +62,7 @@ impl CanonicalQuery {
         Ok(start..self.encoded.len())
     }
 
-    /// Appends the canonical form, without the signature itself.
+    /// Appends the canonical query string to `out`, omitting the `X-Amz-Signature` parameter.
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         let mut is_first = true;
         for pair in &self.pairs {
@@ -79,7 +80,8 @@ impl CanonicalQuery {
         }
     }
 
-    /// Whether the query has either of the two parameters that only presigned requests use.
+    /// Returns whether the query has `X-Amz-Signature`, `X-Amz-Credential` or `X-Amz-Algorithm`,
+    /// which only presigned URLs use.
     pub(super) fn is_presigned(&self) -> bool {
         self.pairs.iter().any(|pair| {
             let name = &self.encoded[pair.name.clone()];
@@ -99,8 +101,8 @@ impl CanonicalQuery {
             .any(|pair| &self.encoded[pair.name.clone()] == name.as_bytes())
     }
 
-    /// The decoded value of a parameter that must occur exactly once. `Ok(None)` if it is not
-    /// UTF-8.
+    /// Returns the decoded value of the parameter `name`, or `Ok(None)` if the value is not UTF-8.
+    /// Fails if the parameter is missing or repeated.
     pub(super) fn one(&self, name: &'static str) -> Result<Option<String>, SigV4Error> {
         let mut found = self
             .pairs

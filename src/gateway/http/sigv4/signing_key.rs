@@ -1,8 +1,9 @@
-//! Signing keys: one per access key, UTC day and region, cached by each thread.
+//! Derives and caches signing keys. There is one signing key per access key, UTC day and region,
+//! and each thread has its own cache.
 //!
-//! Deriving one costs four HMACs, more than the rest of a verification. A cached key is used only
-//! with the secret it was derived from, so a key that was deleted and imported with another secret
-//! never verifies with the old one.
+//! Deriving a key costs four HMACs, which is more than the rest of a verification. A cached key is
+//! used only with the secret that it was derived from. If an access key is deleted and imported
+//! again with a different secret, the old secret is therefore never accepted.
 
 use super::SIGNING_KEY_SLOTS;
 use super::credentials::{ALGORITHM, AmzDate, SERVICE, TERMINATOR};
@@ -13,12 +14,14 @@ use ring::{digest, hmac};
 use std::cell::RefCell;
 use subtle::ConstantTimeEq;
 
-/// A keyed HMAC-SHA256 state, so that a signature needs no key schedule.
+/// A derived signing key, stored as an initialised HMAC-SHA256 state so that each signature skips
+/// the key setup.
 #[derive(Clone)]
 pub(super) struct SigningKey(hmac::Key);
 
 impl SigningKey {
-    /// The key of AWS Signature Version 4: the secret, then day, region, service and terminator.
+    /// Derives an AWS Signature Version 4 signing key from `secret`, by chaining HMACs over the
+    /// day, the region, the service and `aws4_request`.
     pub(super) fn derive(secret: &str, day: [u8; 8], region: &str, service: &str) -> Self {
         let mut key = keyed(&[b"AWS4", secret.as_bytes()].concat());
         for part in [
@@ -37,13 +40,15 @@ impl SigningKey {
     }
 }
 
-/// Separates this use of a secret from every other.
+/// The domain separation prefix for deriving session secrets. It keeps this use of an access key's
+/// secret distinct from all other uses.
 const SESSION_CONTEXT: &str = "troupe-delegation-v1\n";
 
-/// The secret of the temporary credentials with this session token: 64 lower-case hex digits.
+/// Derives the secret key of the temporary credentials that have `session_token`, as 64 lower-case
+/// hex digits.
 ///
-/// It is a MAC of the token under the parent key's secret, so a valid signature also proves the
-/// token.
+/// The secret is a MAC of the token under the parent access key's secret, so a valid request
+/// signature also proves that the token is authentic.
 pub fn session_secret(parent_secret: &str, session_token: &str) -> String {
     let mut mac = hmac::Context::with_key(&keyed(parent_secret.as_bytes()));
     mac.update(SESSION_CONTEXT.as_bytes());
@@ -55,14 +60,15 @@ fn keyed(key: &[u8]) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, key)
 }
 
-/// Secret, day, region and service: what a signing key is derived from.
+/// The inputs for deriving a signing key, or for finding it in the cache.
 #[derive(Clone, Copy)]
 pub(super) struct Signer<'a> {
     pub(super) key_id: &'a str,
     pub(super) secret: &'a str,
     pub(super) day: [u8; 8],
     pub(super) region: &'a str,
-    /// With a session token, `secret` is the parent's.
+    /// The request's session token, if any. If set, `secret` is the secret of the parent access
+    /// key, from which the session's secret is derived.
     pub(super) session_token: Option<&'a str>,
 }
 
@@ -75,7 +81,8 @@ struct CacheSlot {
 }
 
 impl CacheSlot {
-    /// Compares only the server's own data, so it need not run in constant time.
+    /// Returns whether this slot caches the signing key for `signer`. The comparison need not take
+    /// constant time, because both secrets come from the server's own data.
     fn holds(&self, signer: &Signer<'_>) -> bool {
         self.day == signer.day
             && *self.key_id == *signer.key_id
@@ -102,7 +109,7 @@ fn cached(slots: &mut [Option<CacheSlot>], signer: &Signer<'_>) -> SigningKey {
     }
 }
 
-/// FNV-1a over the key id and the day.
+/// Returns the cache slot for a signer, from an FNV-1a hash of the key id and the day.
 fn slot_index(signer: &Signer<'_>) -> usize {
     let hash = signer
         .key_id
@@ -115,13 +122,15 @@ fn slot_index(signer: &Signer<'_>) -> usize {
 }
 
 thread_local! {
-    /// A direct-mapped cache: colliding keys evict each other. The slot index need not be secret,
-    /// because only existing keys get here and an eviction costs one derivation.
+    /// This thread's direct-mapped cache of signing keys, in which colliding keys evict each other.
+    /// The slot index need not be secret, because only existing access keys and one dummy key are
+    /// cached, and an eviction costs just one derivation.
     static CACHE: RefCell<Vec<Option<CacheSlot>>> = RefCell::new((0..SIGNING_KEY_SLOTS).map(|_| None).collect());
 }
 
-/// Returns the cached signing key, or derives it. Keys of sessions are never cached: a stranger can
-/// invent any number of session tokens, and they would evict the parent's key.
+/// Returns the signing key from the cache, or derives it. Keys for session tokens are never cached,
+/// because an unauthenticated client can invent any number of tokens, which would evict the parent
+/// access key's entry.
 pub(super) fn signing_key(signer: &Signer<'_>) -> SigningKey {
     match signer.session_token {
         None => CACHE.with_borrow_mut(|slots| cached(slots, signer)),
@@ -134,11 +143,12 @@ pub(super) fn signing_key(signer: &Signer<'_>) -> SigningKey {
     }
 }
 
-/// A signature and everything it covers, except for the payload hash, which ends the canonical
-/// request.
+/// A request's signature and all inputs needed to verify it, except for the payload hash, which
+/// comes last in the canonical request.
 #[derive(Clone)]
 pub(super) struct Proof<'a> {
-    /// The hash state after the canonical request up to the payload hash.
+    /// The SHA-256 state after hashing the canonical request up to, but not including, the payload
+    /// hash.
     pub(super) canonical: digest::Context,
     pub(super) date: AmzDate,
     pub(super) region: &'a str,
@@ -147,8 +157,8 @@ pub(super) struct Proof<'a> {
 }
 
 impl Proof<'_> {
-    /// Whether the signature is right for this payload hash. Compares in constant time; `buffer` is
-    /// overwritten.
+    /// Returns whether the signature is valid for `payload_hash`, using a constant-time comparison.
+    /// `buffer` is scratch space and is overwritten.
     pub(super) fn holds_for(&self, payload_hash: &[u8], buffer: &mut Vec<u8>) -> bool {
         let mut canonical = self.canonical.clone();
         canonical.update(payload_hash);
@@ -159,28 +169,32 @@ impl Proof<'_> {
             SERVICE,
             &bytes_of(canonical.finish()),
         );
-        // Compared as words, not bytes, because each element passes an optimisation barrier.
+        // Compare four words instead of 32 bytes, which is faster because each element passes
+        // through an optimisation barrier.
         let words =
             |bytes: [u8; 32]| [0, 1, 2, 3].map(|at| u64::from_ne_bytes(bytes.as_chunks().0[at]));
         bool::from(words(self.key.sign(buffer)).ct_eq(&words(self.signature)))
     }
 }
 
-/// A request that was signed with a key that exists.
+/// The result of authenticating a request whose signature is valid for an existing access key.
 #[derive(Debug)]
 pub struct Authenticated<K> {
-    /// The key that signed, as the lookup gave it.
+    /// The access key that signed the request, as returned by the `lookup` function.
     pub key: K,
-    /// The session token whose secret signed. It restricts what `key` may do.
+    /// The session token, if the request was signed with temporary credentials. The token restricts
+    /// the permissions of `key`.
     pub session_token: Option<String>,
-    /// For a presigned URL: the first second in which it is refused, since 1970.
+    /// The first Unix second in which the presigned URL is rejected as expired. `None` if the
+    /// request is not presigned.
     pub url_expires_s: Option<u64>,
     /// The check that the body must pass.
     pub payload: PayloadCheck,
 }
 
-/// A request with a valid head and an existing key, whose signature covers a body that has not been
-/// read. Sending one needs only a key id.
+/// A request whose signature cannot be verified until its body has been read, because no header
+/// states the payload hash. The head is well-formed and the access key exists, but the request is
+/// not authenticated: anybody who knows a key id can send one.
 #[must_use = "nothing is proven before the body is there"]
 pub struct Unproven<'a, K> {
     pub(super) key: K,
@@ -190,7 +204,8 @@ pub struct Unproven<'a, K> {
 }
 
 impl<'a, K> Unproven<'a, K> {
-    /// Replaces the key, so that it need not stay borrowed while the body arrives.
+    /// Converts the access key with `map`, for example to an owned value, so that the key need not
+    /// stay borrowed while the body is received.
     pub fn map<L>(self, map: impl FnOnce(K) -> L) -> Unproven<'a, L> {
         let Unproven {
             key,
@@ -206,10 +221,12 @@ impl<'a, K> Unproven<'a, K> {
         }
     }
 
-    /// The signer of the request, if this is the body that was signed.
+    /// Verifies the signature with the hash of the received body, and returns the authenticated
+    /// signer.
     ///
     /// # Errors
-    /// [`SigV4Error::AccessDenied`]: a wrong secret and another body cannot be told apart.
+    /// [`SigV4Error::AccessDenied`] if the signature does not match. A wrong secret cannot be
+    /// distinguished from a modified body.
     pub fn prove(self, body: BodyHash) -> Result<Authenticated<K>, SigV4Error> {
         let mut payload_hash = Vec::with_capacity(64);
         let mut buffer = Vec::with_capacity(256);

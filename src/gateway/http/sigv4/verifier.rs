@@ -11,18 +11,19 @@ use super::{SCRATCH_BYTES_KEPT_MAX, SESSION_TOKEN_BYTES_MAX};
 use std::cell::Cell;
 use std::time::Duration;
 
-/// What the verification needs to know about this server.
+/// The server settings that signature verification needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VerifierConfig {
     /// The region that requests must be signed for (`s3_region`).
     pub region: String,
-    /// How far a request's date may be from the server's clock, either way; whole seconds count.
+    /// The maximum difference between a request's date and the server's clock, in either direction.
+    /// Fractions of a second are ignored.
     pub clock_skew_max: Duration,
 }
 
-/// An access key, as far as verification needs it.
+/// An access key that can provide its secret for signature verification.
 pub trait SignerKey {
-    /// The secret, as the client holds it.
+    /// Returns the secret key, in the same text form that the client uses for signing.
     fn secret(&self) -> &str;
 }
 
@@ -36,16 +37,17 @@ impl<K: SignerKey + ?Sized> SignerKey for &K {
 pub enum Authentication<'a, K> {
     /// The signature is valid.
     Proven(Authenticated<K>),
-    /// The signature can be verified only with the body.
+    /// The signature cannot be verified until the body has been read.
     Unproven(Unproven<'a, K>),
 }
 
-/// Verifies the head of a request. `now_unix_s` is the server's clock in seconds since 1970, UTC;
-/// `lookup` finds an access key by its id and is called at most once, after everything cheaper has
-/// been checked.
+/// Verifies the signature of a request from its head, without reading the body.
+///
+/// `now_unix_s` is the server's clock in Unix seconds. `lookup` finds an access key by its id. It
+/// is called at most once, after all cheaper checks have passed.
 ///
 /// # Errors
-/// Any variant of [`SigV4Error`] but `PayloadMismatch`. Nothing was applied.
+/// Any variant of [`SigV4Error`] except `PayloadMismatch`. The request has had no effect.
 pub fn authenticate<'a, H: HeaderSource + ?Sized, K: SignerKey>(
     head: &RequestHead<'_, H>,
     now_unix_s: i64,
@@ -121,7 +123,8 @@ fn verify<'a, H: HeaderSource + ?Sized, K: SignerKey>(
     }
 }
 
-/// An unknown key costs the same HMACs, under a secret that no client has.
+/// Collects the inputs for deriving the signing key. If the access key is unknown (`key` is
+/// `None`), uses a dummy secret, so that verification does the same work as for an existing key.
 pub(super) fn signer<'a, K: SignerKey>(
     key: Option<&'a K>,
     key_id: &'a str,
@@ -142,8 +145,9 @@ pub(super) fn signer<'a, K: SignerKey>(
     }
 }
 
-/// As long as a real secret. Signing with it grants nothing: without a key there is no identity to
-/// authenticate as.
+/// The secret that is used in place of an unknown access key's secret. It has the length of a real
+/// secret. Signing with it grants no access, because a request with an unknown key is always
+/// rejected.
 const DUMMY_SECRET: &str = "0000000000000000000000000000000000000000000000000000000000000000";
 
 /// Buffers that one thread reuses between requests.
@@ -154,8 +158,8 @@ pub(super) struct Scratch {
 }
 
 thread_local! {
-    /// Taken out while in use, so a lookup that verifies another request finds an empty one instead
-    /// of a panic.
+    /// This thread's reusable buffers. They are moved out while in use, so a nested verification
+    /// inside `lookup` gets empty buffers instead of panicking.
     pub(super) static SCRATCH: Cell<Scratch> = Cell::default();
 }
 
@@ -167,7 +171,8 @@ impl Scratch {
     }
 }
 
-/// The unverified session token of a request, from its header or its query.
+/// Returns the unverified session token from the request's header or query string, or `None` if it
+/// is absent or empty. Fails if the token is in both places, is too long or is not UTF-8.
 pub(super) fn session_token(
     headers: &Headers<'_>,
     query: &CanonicalQuery,
@@ -181,7 +186,7 @@ pub(super) fn session_token(
     let token = token
         .filter(|token| token.len() <= SESSION_TOKEN_BYTES_MAX)
         .ok_or(SigV4Error::InvalidSessionToken)?;
-    // Some signers send an empty variable as an empty token. Such a request must be signed with the
-    // key's own secret.
+    // Some signers send an empty token if their environment variable is empty. Such a request must
+    // be signed with the access key's own secret.
     Ok(Some(token).filter(|token| !token.is_empty()))
 }

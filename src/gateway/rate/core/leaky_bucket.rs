@@ -1,8 +1,9 @@
-//! A leaky bucket whose drain is shared fairly: generalised processor sharing (Parekh, Gallager
-//! 1993), in two levels.
+//! A leaky bucket whose drain rate is shared fairly, using two-level generalised processor sharing
+//! (Parekh, Gallager 1993).
 //!
-//! What an account uses becomes its debt. Half of the rate pays off the key's own credentials, and
-//! half pays off its users in equal parts. A part that is not needed goes to the others.
+//! A tenant's usage is added to its *debt*, which drains at the bucket's rate. Half of the rate
+//! drains the debt of the access key's own credentials, and the other half is divided equally among
+//! the key's users that have debt. Any unused share goes to the remaining debtors.
 
 use super::{BURST, DEBT_S_MAX, DEBTORS_MAX};
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,14 +11,17 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 use troupe_base::tenant::Tenant;
 
-/// Debts count billionths of a request or byte, so that a rate times nanoseconds is a debt.
+/// The number of debt units per request or byte. Debts are stored in billionths, so that a
+/// per-second rate multiplied by nanoseconds gives a debt.
 const UNIT: u128 = 1_000_000_000;
 
-/// Users of a key who may owe similar amounts of bytes, if those add up to more than a second's
-/// worth. Beyond it, a request of that size gets 429, and a response is slowed down.
+/// The number of an access key's users that may have a similar amount of outstanding bytes, if
+/// these amounts add up to more than one second of the key's rate limit. If exceeded, a request of
+/// that size fails with 429, and a response is throttled.
 const SIMILAR_DEBTORS_MAX: usize = 3;
 
-/// Amounts are similar if they differ by at most this factor.
+/// The maximum factor by which two amounts may differ to count as similar for
+/// `SIMILAR_DEBTORS_MAX`.
 const SIMILAR_FACTOR: u128 = 4;
 
 #[derive(Debug)]
@@ -25,9 +29,11 @@ pub(super) struct LeakyBucket {
     pub(super) per_second: NonZeroU64,
     drained_at: Duration,
     own_debt: u128,
-    /// What would have been paid off for a user who was always in debt.
+    /// The virtual clock of fair queueing: the total debt that would have drained so far for a user
+    /// who was always in debt.
     virtual_time: u128,
-    /// The virtual time at which the debt of each user ends.
+    /// For each user in debt, the value of `virtual_time` at which that user's debt will have
+    /// drained.
     ends: BTreeMap<Tenant, u128>,
     by_end: BTreeSet<(u128, Tenant)>,
 }
@@ -68,12 +74,14 @@ impl LeakyBucket {
         self.assert_invariants();
     }
 
-    /// How long `tenant` has to wait until its debt is `headroom` below the allowed one, or paid.
+    /// Returns how long `tenant` must wait until its debt is at least `headroom` below its share of
+    /// the burst allowance, or has drained completely.
     pub(super) fn wait(&self, tenant: Tenant, headroom: u64) -> Duration {
         let users = self.ends.len() as u128;
         let (debt, sharers) = match self.ends.get(&tenant) {
             Some(end) => (end - self.virtual_time, self.sharers_of_user()),
-            // Otherwise ever new users would exceed the rate together, with one request each.
+            // Limit the number of users in debt. Otherwise a stream of new users, with one request
+            // each, could exceed the rate together.
             None if tenant.is_user() => {
                 return if users < self.rate() {
                     Duration::ZERO
@@ -89,9 +97,11 @@ impl LeakyBucket {
         self.time_to_pay(debt.saturating_sub(allowed), sharers)
     }
 
-    /// How long `tenant` has to wait until few enough users owe about `amount`. This bounds what
-    /// new users can take together, and with it the number of large debts. Much larger debts do not
-    /// count, so they lock nobody out.
+    /// Returns how long `tenant` must wait until few enough users have a debt similar to `amount`.
+    /// The wait is zero for an access key's own credentials.
+    ///
+    /// This limits how much new users can consume together, and therefore the number of large
+    /// debts. Much larger debts are not counted, so they do not block smaller requests.
     pub(super) fn wait_for_similar(&self, tenant: Tenant, amount: u64) -> Duration {
         let fitting = self
             .per_second
@@ -115,10 +125,11 @@ impl LeakyBucket {
         })
     }
 
-    /// Forgives what would take the debt beyond `debt_s_max` seconds of the rate.
+    /// Adds `amount` to the tenant's debt, but does not raise the debt above `debt_s_max` seconds
+    /// of the rate.
     pub(super) fn charge(&mut self, tenant: Tenant, amount: u64, debt_s_max: u64) {
-        // A debt from a higher rate may exceed the maximum. It stays, or credentials with a low
-        // rate could erase it.
+        // A debt that was incurred at a higher rate may already exceed the maximum. Keep it,
+        // because otherwise credentials with a low rate could erase it.
         let debt_max = self.debt_of(debt_s_max);
         let added = |owed: u128| debt_max.saturating_sub(owed).min(u128::from(amount) * UNIT);
         if !tenant.is_user() {
@@ -136,8 +147,8 @@ impl LeakyBucket {
         self.assert_invariants();
     }
 
-    /// The nanoseconds in which the whole rate pays off all debts. At zero it is as good as a new
-    /// bucket.
+    /// Returns the nanoseconds needed to drain all debts at the full rate. If this is zero, the
+    /// bucket is empty and can be dropped.
     pub(super) fn backlog_ns(&self) -> u128 {
         let users: u128 = self.ends.values().map(|end| end - self.virtual_time).sum();
         (self.own_debt + users).div_ceil(self.rate())
@@ -147,23 +158,27 @@ impl LeakyBucket {
         self.per_second.get().into()
     }
 
-    /// The debt that the whole rate pays off in `seconds`.
+    /// Returns the amount of debt that drains in `seconds` at the full rate, in billionths of a
+    /// request or byte.
     fn debt_of(&self, seconds: u64) -> u128 {
         self.rate() * u128::from(seconds) * UNIT
     }
 
-    /// A user in debt gets the rate divided by this.
+    /// Returns the number by which the bucket's rate is divided to get the drain rate of one user
+    /// in debt.
     fn sharers_of_user(&self) -> u128 {
         self.ends.len() as u128 * if self.own_debt > 0 { 2 } else { 1 }
     }
 
-    /// It assumes that the number of debtors stays as it is.
+    /// Returns the time needed to drain `debt` at the bucket's rate divided by `sharers`. Assumes
+    /// that the number of tenants in debt does not change.
     fn time_to_pay(&self, debt: u128, sharers: u128) -> Duration {
         let nanos = debt.saturating_mul(sharers).div_ceil(self.rate());
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
-    /// Returns what the users did not need of `amount`.
+    /// Distributes `amount` equally among the users to reduce their debts, and removes the users
+    /// whose debt reaches zero. Returns the unused remainder.
     fn pay_users(&mut self, mut amount: u128) -> u128 {
         while let Some(&(end, _)) = self.by_end.first() {
             let users = self.ends.len() as u128;

@@ -1,4 +1,6 @@
-//! The leaky buckets of all keys and users that are in debt. Times count from any fixed moment.
+//! The rate limiting logic, with a leaky bucket for each access key and user that has *debt*:
+//! recent usage that has not yet drained at the permitted rate. Times are durations since an
+//! arbitrary fixed instant.
 
 mod leaky_bucket;
 
@@ -9,62 +11,72 @@ use std::time::Duration;
 use troupe_base::tenant::Tenant;
 use troupe_control::Limits;
 
-/// What a rate counts.
+/// The quantity that a leaky bucket of the rate limiter counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Measure {
     Requests,
     Bytes,
-    /// The bytes of small bodies that passed although their account had to wait. They count as
-    /// `Bytes` too.
+    /// The bytes of small bodies that were admitted although the tenant was over its byte rate
+    /// limit. This extra allowance is called the *reserve*. These bytes also count as `Bytes`.
     Reserve,
-    /// The bytes that an account rewrites while it is in debt. They count as `Bytes` too. They have
-    /// the reserve's rate, and close the reserve only to writes that may rewrite stored values.
+    /// The bytes of existing values that a tenant's writes stored again while the tenant was over
+    /// its byte rate limit. These bytes also count as `Bytes`.
+    ///
+    /// They are limited to the same rate as `Reserve`. Exceeding that rate blocks only writes that
+    /// may store existing values again, and other small requests can still use the reserve.
     Rewrites,
 }
 
-/// An account has separate debts for each of these.
+/// A class of requests. The rate limiter tracks a tenant's usage separately for each class.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Traffic {
     /// Reads and writes, whose number and size the caller chooses.
     Calls,
-    /// Polls and watches. The writers decide how much these carry, so they must not use up the
-    /// rates of the caller's other calls.
+    /// Polls and watches. Their volume depends on what other clients write, so they must not use up
+    /// the rate limits for the caller's other calls.
     Polls,
 }
 
-/// What a caller wants to use.
+/// An amount of requests or bytes to charge to a caller's rate limits.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Usage {
-    /// A request, with the length of its body if that is known.
+    /// One new request, with the length of its body in bytes if that is known.
     Request(Option<u64>),
-    /// Further bytes of an admitted request, which do not wait for the account's debt.
+    /// Additional bytes of a request that was already admitted. They are not delayed by the
+    /// tenant's own earlier usage.
     Admitted(u64),
-    /// The queries of an admitted batch, as so many further requests.
+    /// The queries of a batch that was already admitted, expressed as a number of additional
+    /// requests.
     Queries(u64),
-    /// A whole response, or the whole body of a request that announced no length.
+    /// The bytes of a whole response, or of a whole request body whose length was not declared in
+    /// advance.
     Body(u64),
-    /// A part of a response. It leaves `headroom` bytes of the burst to the account's requests.
+    /// One chunk of a streamed response. The chunk is admitted only if `headroom` bytes of the
+    /// burst allowance are still available for the tenant's requests.
     Chunk { bytes: u64, headroom: u64 },
-    /// What a refused call has used without having been admitted. It is spent, so it never waits.
+    /// The requests and bytes that a rejected call has consumed. This usage has already happened,
+    /// so it is always charged and never rejected.
     Refused { requests: u64, bytes: u64 },
-    /// The bytes of stored values that a write has rewritten. They are spent too.
+    /// The bytes of existing values that a write has stored again. This usage has already happened,
+    /// so it is always charged and never rejected.
     Rewritten(u64),
 }
 
-/// What an admitted usage is charged.
+/// The amounts to charge for an admitted `Usage`, by measure.
 type Costs = [(Measure, u64); 3];
 
-/// An account, and the limits that apply to it.
+/// A tenant, the rate limits that apply to it, and the class of traffic to charge.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Allowance {
     pub(crate) tenant: Tenant,
     pub(crate) key: Limits,
-    /// Those of its temporary credentials.
+    /// The limits from the tenant's temporary credentials, which apply in addition to the access
+    /// key's limits.
     pub(crate) user: Limits,
     pub(crate) traffic: Traffic,
 }
 
-/// A caller has to wait.
+/// The error for a caller that has exceeded a rate limit and must wait before it retries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "the limit of {per_second} {} a second for {}{} is reached: nothing was done, try again in {} s",
@@ -81,12 +93,13 @@ pub struct RateExceeded {
 #[derive(Debug, Default)]
 pub(super) struct RateCore {
     buckets: BTreeMap<(Tenant, Traffic, Measure), LeakyBucket>,
-    /// The number of buckets that starts the next sweep.
+    /// The number of leaky buckets at which the next cleanup (`sweep`) runs.
     sweep_at: usize,
 }
 
 impl Allowance {
-    /// The rates that apply, each with the account that it was set for.
+    /// Returns the per-second limits that apply to `measure`, each with the tenant that it was set
+    /// for: the access key, the user, or both.
     pub(crate) fn rates(
         &self,
         measure: Measure,
@@ -108,7 +121,7 @@ impl Allowance {
             .filter_map(move |(owner, rate)| Some((owner, rate?.saturating_mul(factor))))
     }
 
-    /// Whether any rate applies to `usage`.
+    /// Returns whether any of the tenant's rate limits applies to `usage`.
     pub(super) fn restricts(&self, usage: Usage) -> bool {
         let has = |measure| self.rates(measure).next().is_some();
         match usage {
@@ -123,12 +136,15 @@ impl Allowance {
         }
     }
 
-    /// The longest body that may be charged at once.
+    /// Returns the size of the largest body that may be charged at once: `DEBT_S_MAX` seconds of
+    /// the lowest byte rate limit, but at least `BODY_BYTES_AT_ANY_RATE`.
     pub(crate) fn body_bytes_max(&self) -> usize {
         self.debt_max(Measure::Bytes).max(BODY_BYTES_AT_ANY_RATE)
     }
 
-    /// The most requests that the queries of one batch may count as.
+    /// Returns the maximum number of requests that the queries of one batch may be charged as:
+    /// `DEBT_S_MAX` seconds of the lowest request rate limit, but at least
+    /// `BATCH_REQUESTS_AT_ANY_RATE`.
     pub(crate) fn batch_requests_max(&self) -> usize {
         self.debt_max(Measure::Requests)
             .max(BATCH_REQUESTS_AT_ANY_RATE)
@@ -141,7 +157,8 @@ impl Allowance {
             .unwrap_or(usize::MAX)
     }
 
-    /// Whether a body of `bytes` may use the reserve.
+    /// Returns whether a body of `bytes` is small enough for the reserve, the extra allowance that
+    /// admits small bodies while the tenant is over its byte rate limit.
     pub(crate) fn is_small(&self, bytes: u64) -> bool {
         bytes <= SMALL_BYTES_MAX
             && self
@@ -149,8 +166,9 @@ impl Allowance {
                 .all(|(_, rate)| bytes.max(SMALL_BYTES_MIN) <= rate.get())
     }
 
-    /// Its place in the bucket of `owner`. A user is alone in its own bucket, and so takes the
-    /// place of the key.
+    /// Returns the identity under which this tenant's usage is recorded in the leaky bucket of
+    /// `owner`. In an access key's bucket, this is the tenant itself. A user's own bucket has no
+    /// other users, so the usage is recorded there as if it were the key's own.
     fn debtor(&self, owner: Tenant) -> Tenant {
         if owner.is_user() {
             owner.key()
@@ -190,9 +208,12 @@ impl RateExceeded {
 }
 
 impl RateCore {
-    /// Charges `usage`, or nothing if the account has to wait. A debt beyond [`DEBT_S_MAX`] is
-    /// forgiven, so the caller bounds a usage by [`Allowance::body_bytes_max`] and
-    /// [`Allowance::batch_requests_max`]. What is rewritten has [`REWRITE_DEBT_S_MAX`] instead.
+    /// Admits `usage` and adds it to the tenant's debt (its recent usage that has not drained yet).
+    /// If the tenant must wait, returns an error and charges nothing.
+    ///
+    /// Debt beyond [`DEBT_S_MAX`] seconds of the rate is not recorded, so the caller must limit
+    /// `usage` to [`Allowance::body_bytes_max`] and [`Allowance::batch_requests_max`]. For
+    /// `Usage::Rewritten`, the tenant's own debt is capped at [`REWRITE_DEBT_S_MAX`] instead.
     pub(super) fn admit(
         &mut self,
         now: Duration,
@@ -212,7 +233,8 @@ impl RateCore {
         Ok(())
     }
 
-    /// Decides like [`RateCore::admit`], and charges nothing.
+    /// Checks whether [`RateCore::admit`] would admit `usage`, and returns the amounts that it
+    /// would charge. Charges nothing.
     pub(super) fn check(
         &mut self,
         now: Duration,
@@ -229,16 +251,18 @@ impl RateCore {
                     (Measure::Bytes, 0),
                     (Measure::Reserve, 0),
                 ];
-                // Several batches may have been admitted at once. The charge for this request alone
-                // causes only a short wait, so a longer one is the debt of another batch.
+                // Several batches may have been admitted concurrently. The charge for this request
+                // alone causes only a short wait, so a longer wait means that another batch has
+                // already used up the limit.
                 let exceeded = wait(Measure::Requests, 0, Some(0));
                 return exceeded
                     .filter(|exceeded| exceeded.wait > 2 * BURST)
                     .map_or(Ok(costs), Err);
             }
             Usage::Refused { requests, bytes } => {
-                // A pipeline passes a debt as a small request does, whatever its length. Unless it
-                // uses up the reserve, the next one passes too.
+                // A tenant in debt can get a pipeline of any length admitted as a small request.
+                // Charge the reserve too, because otherwise the next pipeline would also be
+                // admitted.
                 let is_in_debt = wait(Measure::Bytes, 0, Some(0)).is_some();
                 return Ok([
                     (Measure::Requests, requests),
@@ -247,7 +271,8 @@ impl RateCore {
                 ]);
             }
             Usage::Rewritten(bytes) => {
-                // A write that passes a debt as a small request may rewrite megabytes.
+                // A write that was admitted as a small request despite a debt may have rewritten
+                // megabytes, so track these bytes separately.
                 let is_in_debt = wait(Measure::Bytes, 0, Some(0)).is_some();
                 return Ok([
                     (Measure::Requests, 0),
@@ -291,9 +316,12 @@ impl RateCore {
         Ok([call, (Measure::Bytes, bytes), (Measure::Reserve, reserved)])
     }
 
-    /// Checks whether a request with a body of `bytes` may rewrite stored values. It may not if it
-    /// needs the reserve, and earlier rewrites have exceeded the reserve's rate. Call this before
-    /// the request is charged, because otherwise its own body counts as a debt.
+    /// Checks whether a request with a body of `bytes` may store existing values again. Fails if
+    /// the tenant is over its byte rate limit, and its earlier rewrites have also exceeded the rate
+    /// of the reserve for small requests.
+    ///
+    /// Call this before the request is charged, because otherwise the request's own body counts
+    /// against the limit.
     pub(super) fn check_rewrite(
         &mut self,
         now: Duration,
@@ -310,8 +338,11 @@ impl RateCore {
         }
     }
 
-    /// The wait for debts similar to `bytes`, and, unless `headroom` is `None`, for the account's
-    /// own debt.
+    /// Returns the longest wait that the access key's or the user's limit on `measure` imposes, or
+    /// `None` if the tenant need not wait.
+    ///
+    /// The tenant waits if too many users have a debt of about `bytes`. Unless `headroom` is
+    /// `None`, it also waits until its own debt is `headroom` below the burst allowance.
     fn longest_wait(
         &mut self,
         now: Duration,
@@ -357,13 +388,14 @@ impl RateCore {
             .entry(name)
             .or_insert_with(|| LeakyBucket::new(now, per_second));
         bucket.drain(now);
-        // Debts stay, and are paid off at the new rate.
+        // If the limit has changed, existing debts remain and drain at the new rate.
         bucket.per_second = per_second;
         bucket
     }
 
-    /// Drops the empty buckets, and then those of the users with the smallest debts, until half of
-    /// the places are free.
+    /// Frees memory by dropping all empty leaky buckets. If more than half of `DEBTORS_MAX` buckets
+    /// of users remain, also drops the users' buckets with the smallest backlog until that many are
+    /// left. Then sets the threshold for the next sweep.
     fn sweep(&mut self, now: Duration) {
         let mut users = Vec::new();
         self.buckets.retain(|name, bucket| {
@@ -390,43 +422,59 @@ impl RateCore {
     }
 }
 
-/// An idle caller may use at once what its rate allows in this time. Beyond it: 429.
+/// The burst allowance: an idle caller may use this much time's worth of its rate limit at once. If
+/// exceeded, further requests fail with 429.
 const BURST: Duration = Duration::from_secs(1);
 
-/// The largest debt, in seconds of its rate. It is short because all who share an account wait for
-/// it, also after the credentials that made it are revoked. A larger body gets 413, a larger batch
-/// of queries 400, and a larger response is slowed down.
+/// The maximum debt (usage that has not yet drained from the leaky bucket), in seconds of the rate
+/// limit.
+///
+/// It is short because all clients of a tenant must wait for the debt to drain, even after the
+/// credentials that caused it are revoked. A request body that exceeds it fails with 413, a batch
+/// of queries with 400, and a response is throttled.
 const DEBT_S_MAX: u64 = 30;
 
-/// The largest debt for rewritten values. Their size is known only afterwards, so writes that were
-/// admitted together all run. With [`DEBT_S_MAX`], a caller could repeat such a burst twice a minute.
-/// A user's debt with its key stays short, because it takes a share of that rate from other users.
+/// The maximum debt (usage that has not yet drained) for existing values that writes store again,
+/// in seconds of the rate limit.
+///
+/// The size of these values is known only after the write, so all concurrently admitted writes run.
+/// With a cap of [`DEBT_S_MAX`], a caller could repeat such a burst twice per minute. A user's debt
+/// against its access key's limit keeps the shorter cap, because that debt reduces the rate
+/// available to other users.
 const REWRITE_DEBT_S_MAX: u64 = 3600;
 
-/// Polls and watches get this multiple of a rate. With base64, which adds a third, and the reserve,
-/// which adds a quarter, a writer causes events of 1.67 times its rate. So a watch keeps up with one
-/// writer who floods at the same rate as its reader has.
+/// The factor by which rate limits are multiplied for polls and watches.
+///
+/// A writer can cause events at 1.67 times its own byte rate limit: base64 adds a third, and the
+/// reserve for small requests adds a quarter. With this factor, a watch keeps up with one writer
+/// that saturates a limit equal to the reader's.
 const POLLS_FACTOR: NonZeroU64 = NonZeroU64::new(2).expect("it is not zero");
 
-/// A body that no rate makes too large, because a value cannot be split. A batch with a value of
-/// the default maximum size fits.
+/// The body size in bytes that is accepted however low the rate limit is, because a client cannot
+/// split a value. It is enough for a batch with one value of the default maximum size.
 const BODY_BYTES_AT_ANY_RATE: usize = 2 << 20;
 
-/// What a batch of queries may count as at any rate. The clients' own batches fit.
+/// The number of requests that one batch of queries may be charged as, however low the rate limit
+/// is. It is enough for the batches that the client libraries build.
 const BATCH_REQUESTS_AT_ANY_RATE: usize = 100;
 
-/// The most leaky buckets of users on a node, and the most users with a debt in one bucket of a
-/// key. Each takes about 200 bytes. Beyond it, the smallest debts are forgiven.
+/// The maximum number of per-user leaky buckets on a node, and also of users that one access key's
+/// bucket tracks. Each takes about 200 bytes. If exceeded, the users with the smallest outstanding
+/// usage are forgotten.
 const DEBTORS_MAX: usize = if cfg!(test) { 64 } else { 1 << 16 };
 
-/// Small requests and responses may use a rate of bytes divided by this, whatever their account
-/// owes.
+/// The byte rate limit divided by this number gives the *reserve*: an extra rate that small
+/// requests and responses may use even while the tenant is over its limit.
 const RESERVE_DIVISOR: u64 = 4;
 
-/// The largest body that is small. It must also fit into a second of the reserve.
+/// The maximum size of a body that may use the reserve, the extra rate for small requests of a
+/// tenant that is over its byte rate limit. The body must also be no larger than one second of the
+/// reserve's rate.
 const SMALL_BYTES_MAX: u64 = 4 << 10;
 
-/// The least that a body takes from the reserve, so that a debtor cannot start reads without end.
+/// The minimum number of bytes that a body is charged to the reserve for small requests. Without
+/// it, a tenant that is over its byte rate limit could start unlimited reads, because they have no
+/// body.
 const SMALL_BYTES_MIN: u64 = 100;
 
 #[cfg(test)]

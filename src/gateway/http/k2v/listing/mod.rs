@@ -1,4 +1,4 @@
-//! What the parameters of a listing mean: which keys, in which direction, and how many.
+//! Interprets the parameters of a listing: the key range, the direction and the limit.
 
 use crate::http::json::{push_bool, push_optional};
 use std::ops::Bound;
@@ -6,34 +6,36 @@ use troupe_base::ids::{KeyError, SortKey};
 use troupe_base::limits::{PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
 use troupe_store::range::KeyRange;
 
-/// The parameters that ReadIndex, ReadBatch, DeleteBatch and PollRange share. Absent and `null` are
-/// the same.
+/// The range parameters that ReadIndex, ReadBatch, DeleteBatch and PollRange share. A missing field
+/// and `null` are equivalent.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Listing {
-    /// Only keys that begin with it.
+    /// Selects only keys that begin with this prefix.
     pub prefix: Option<String>,
-    /// Where to begin, inclusive; the highest key of a reverse listing.
+    /// The key at which the listing begins, inclusive. In a reverse listing, this is the highest
+    /// key.
     pub start: Option<String>,
-    /// Where to stop, exclusive.
+    /// The key at which the listing stops, exclusive.
     pub end: Option<String>,
-    /// How many keys to return, counted after every filter.
+    /// The maximum number of keys to return, counted after filtering.
     pub limit: Option<u64>,
-    /// Whether keys descend.
+    /// Whether to list keys in descending order.
     pub reverse: bool,
 }
 
-/// Parameters that contradict each other.
+/// An error for invalid or contradictory listing parameters.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ListingError {
-    /// The listing would begin outside of its own prefix.
+    /// The `start` key does not begin with `prefix`.
     #[error("Start key '{start}' does not start with prefix '{prefix}'")]
     StartOutsidePrefix { start: String, prefix: String },
-    /// A query for a single item also has range parameters.
+    /// A query for a single item lacks `start`, or also has other range parameters.
     #[error(
         "a query with 'singleItem' needs 'start' and takes none of 'prefix', 'end', 'limit', 'reverse'"
     )]
     SingleItem,
-    /// A call that deletes has an empty prefix, which is what an unset variable gives.
+    /// A deleting call has an empty `prefix`. This is rejected because it often comes from an unset
+    /// variable, and would delete every key.
     #[error("'prefix' is empty, so nothing was deleted: leave it out if every key is meant")]
     EmptyPrefix,
     /// The single item's key is empty or too long.
@@ -42,7 +44,8 @@ pub enum ListingError {
 }
 
 impl Listing {
-    /// The keys that the parameters select.
+    /// Returns the key range that the parameters select. Fails if `start` does not begin with
+    /// `prefix`.
     pub fn range(&self) -> Result<KeyRange, ListingError> {
         let mut range = KeyRange::prefix(self.prefix.as_deref().unwrap_or_default());
         range.descending = self.reverse;
@@ -75,7 +78,8 @@ impl Listing {
         Ok(shorten(range, KEY_BYTES_MAX))
     }
 
-    /// The keys that the parameters select for a call that deletes them.
+    /// Returns the key range for a call that deletes items. Like `range`, but rejects an empty
+    /// `prefix`.
     pub(super) fn range_to_delete(&self) -> Result<KeyRange, ListingError> {
         if self.prefix.as_deref() == Some("") {
             Err(ListingError::EmptyPrefix)
@@ -84,7 +88,8 @@ impl Listing {
         }
     }
 
-    /// The keys that the parameters select among those that begin with `prefix`.
+    /// Returns the key range that the parameters select, restricted to keys that begin with the
+    /// argument `prefix`.
     pub(crate) fn range_within(&self, prefix: &str) -> Result<KeyRange, ListingError> {
         let mut range = self.range()?;
         let within = KeyRange::prefix(prefix);
@@ -102,15 +107,16 @@ impl Listing {
     }
 }
 
-/// The longest key that a listing can meet.
+/// The maximum length of a listed key, whether it is a partition key or a sort key.
 const KEY_BYTES_MAX: usize = if PARTITION_KEY_BYTES_MAX > SORT_KEY_BYTES_MAX {
     PARTITION_KEY_BYTES_MAX
 } else {
     SORT_KEY_BYTES_MAX
 };
 
-/// A bound that is longer than any key is truncated, because the store cannot take it. No key lies
-/// between the truncated bound and the original.
+/// Truncates bounds that are longer than `bytes_max`, the maximum key length, because the store
+/// does not accept them. The range still selects the same keys, since no key lies between a
+/// truncated bound and the original.
 fn shorten(range: KeyRange, bytes_max: usize) -> KeyRange {
     let cut = |bound: Bound<Vec<u8>>, cut_bound: fn(Vec<u8>) -> Bound<Vec<u8>>| match bound {
         Bound::Included(key) | Bound::Excluded(key) if key.len() > bytes_max => {
@@ -125,7 +131,8 @@ fn shorten(range: KeyRange, bytes_max: usize) -> KeyRange {
     }
 }
 
-/// The low bound that lies higher: the prefix's, or beyond `end`.
+/// Returns the higher of two lower bounds: `low`, which comes from the prefix, and the exclusive
+/// bound `end` of a reverse listing.
 fn higher_low(low: Bound<Vec<u8>>, end: &[u8]) -> Bound<Vec<u8>> {
     match low {
         Bound::Included(low) if low.as_slice() > end => Bound::Included(low),
@@ -133,7 +140,7 @@ fn higher_low(low: Bound<Vec<u8>>, end: &[u8]) -> Bound<Vec<u8>> {
     }
 }
 
-/// The high bound that lies lower: the prefix's, or short of `end`.
+/// Returns the lower of two upper bounds: `high`, and the exclusive bound `end`.
 fn lower_high(high: Bound<Vec<u8>>, end: &[u8]) -> Bound<Vec<u8>> {
     match high {
         Bound::Excluded(high) if high.as_slice() < end => Bound::Excluded(high),
@@ -141,7 +148,8 @@ fn lower_high(high: Bound<Vec<u8>>, end: &[u8]) -> Bound<Vec<u8>> {
     }
 }
 
-/// The range that holds the one item at `start`.
+/// Returns the range that contains only the key `start`. Fails if `start` is missing or invalid, or
+/// if any other listing parameter is set.
 pub(super) fn single_item(listing: &Listing) -> Result<KeyRange, ListingError> {
     let Listing {
         prefix: None,
@@ -161,7 +169,7 @@ pub(super) fn single_item(listing: &Listing) -> Result<KeyRange, ListingError> {
     })
 }
 
-/// Appends the echo of the bounds: `"prefix":…,"start":…,"end":…`.
+/// Appends the request's range parameters to a JSON response, as `"prefix":…,"start":…,"end":…`.
 pub(super) fn push_bounds(out: &mut Vec<u8>, listing: &Listing) {
     out.extend_from_slice(br#""prefix":"#);
     push_optional(out, listing.prefix.as_deref());
@@ -171,7 +179,8 @@ pub(super) fn push_bounds(out: &mut Vec<u8>, listing: &Listing) {
     push_optional(out, listing.end.as_deref());
 }
 
-/// Closes a list with `more` and `nextStart`.
+/// Closes the JSON list of results, appends the pagination fields `more` and `nextStart`, and
+/// closes the enclosing object.
 pub(super) fn push_tail(out: &mut Vec<u8>, next_start: Option<&str>) {
     out.extend_from_slice(br#"],"more":"#);
     push_bool(out, next_start.is_some());

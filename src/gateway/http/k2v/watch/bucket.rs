@@ -1,12 +1,13 @@
-//! Renders the feed of a whole bucket.
+//! Renders the change feed of a whole bucket as server-sent events.
 //!
 //! ```text
 //! id   = stamp ("." part)+ ["~" partition key "~" sort key]
 //! part = (0, nonce) (log, offset)*      sealed as a seen marker
 //! ```
 //!
-//! An id has one log for each node, whatever the size of the bucket. Offsets count the writes of
-//! all users, so they are encrypted, and the nonce hides whether they have changed.
+//! An event id has one change log position per node, regardless of the size of the bucket. The
+//! offsets count the writes of all users, so they are encrypted, and the nonce hides whether they
+//! have changed.
 
 use super::event_text::{push_event, push_id};
 use super::id_parts::{
@@ -31,20 +32,25 @@ const PURPOSE: &str = "event id";
 
 pub(super) struct BucketEvents {
     ids: BucketEventIds,
-    /// The feed's last position.
+    /// The latest position that the feed has reported.
     position: Option<BucketPosition>,
-    /// Whether the client has had an event since its last id. The writes of others move the
-    /// position too, and an id for each move would reveal them.
+    /// Whether the client has received an event since its last event id, and therefore needs a new
+    /// id. Other users' writes also advance the position, and sending an id for every advance would
+    /// reveal those writes.
     owes_id: bool,
-    /// Whether that position was held back. The next item needs its stamp.
+    /// Whether the id for the latest position was withheld from the client. If so, the id is sent
+    /// before the next item, because the client needs its history stamp for that item.
     is_id_stale: bool,
     hasher: RandomState,
-    /// Hashes of the latest events, each in the slot of its item's key.
+    /// Hashes of recently sent item events, used to suppress duplicates. The slot is chosen by a
+    /// hash of the item's key.
     sent: Vec<u64>,
 }
 
 impl BucketEvents {
-    /// `prefix` comes from the request's grant.
+    /// Opens the change feed for the partitions whose keys begin with `prefix`, resuming from the
+    /// event id `last_id` if that is valid. `prefix` must already be restricted to what the
+    /// request's grant allows.
     pub(super) async fn resume(
         service: &Service,
         request: &Admitted<'_>,
@@ -75,7 +81,9 @@ impl BucketEvents {
     }
 }
 
-/// For an id from before the restore, a position that is expired or lost.
+/// Converts an event id that was issued before the bucket was restored from a backup. The resulting
+/// position contains only the translated history stamp, so the feed reports it as expired or lost.
+/// Returns `None` if the id is not valid for the backup.
 fn translate(origin: &BucketOrigin, prefix: &str, id: &str) -> Option<BucketPosition> {
     let scope = scope(PURPOSE, origin.backup.bucket, prefix);
     let (stamp, _) = id.split_once('.')?;
@@ -95,8 +103,7 @@ impl Render for BucketEvents {
         self.owes_id |= out.len() > start;
 
         match event {
-            // An item is not sent again in the same state: every replica logs a write, at its own
-            // time.
+            // Suppress duplicates: every replica logs the same write, each at a different time.
             FeedEvent::Item(partition, sort_key, _) => {
                 self.sent.resize(WATCH_SENT_ITEMS, 0);
                 let slot =
@@ -140,16 +147,18 @@ impl Render for BucketEvents {
     }
 }
 
-/// Writes and reads the ids for one prefix of one bucket.
+/// Encodes and decodes the event ids of a watch on a bucket, for one partition key prefix.
 #[derive(Debug)]
 pub struct BucketEventIds {
-    /// What the parts are sealed for.
+    /// A hash of the bucket and prefix. The parts of an id are sealed with it, so they are invalid
+    /// for any other bucket or prefix.
     scope: PartitionHash,
     pub(super) tokens: TokenKey,
 }
 
 impl BucketEventIds {
-    /// The ids are valid at every node that has `tokens`.
+    /// Creates the event id codec for `bucket` and `prefix`. Its ids are valid on every node that
+    /// has the same key `tokens`.
     pub fn new(tokens: TokenKey, bucket: BucketId, prefix: &str) -> BucketEventIds {
         BucketEventIds {
             scope: scope(PURPOSE, bucket, prefix),
@@ -157,7 +166,8 @@ impl BucketEventIds {
         }
     }
 
-    /// Reads the id that a client sends back; `None` unless it was issued for this prefix.
+    /// Decodes an event id from a client into a feed position. Returns `None` if the id is
+    /// malformed or was not issued for this bucket and prefix.
     pub fn open(&self, id: &str) -> Option<BucketPosition> {
         let (stamp, rest) = id.split_once('.')?;
         let mut position = BucketPosition {

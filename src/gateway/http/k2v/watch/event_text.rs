@@ -1,4 +1,4 @@
-//! How events look on the wire (HTML Living Standard, "Server-sent events").
+//! The wire format of watch events (HTML Living Standard, "Server-sent events").
 //!
 //! ```text
 //! event: item
@@ -6,7 +6,7 @@
 //! [id: …]
 //! ```
 //!
-//! The data is JSON, which has no line break. An empty line ends each event.
+//! The data is JSON without line breaks. An empty line ends each event.
 
 use crate::http::json::{push_base64, push_optional, push_string};
 use crate::http::k2v::item_json::{ItemFields, push_item, push_value_tokens};
@@ -16,7 +16,8 @@ use troupe_polls::feed::{FeedEvent, ResetReason};
 
 const END: &[u8] = b"\n\n";
 
-/// Appends an event without an id.
+/// Appends `event` as a server-sent event without an `id` field. Appends nothing for a `Position`
+/// event.
 pub(super) fn push_event<P>(out: &mut Vec<u8>, event: &FeedEvent<'_, P>, tokens: &TokenKey) {
     match *event {
         FeedEvent::Item(partition, sort_key, item) => {
@@ -76,8 +77,9 @@ pub(super) fn push_event<P>(out: &mut Vec<u8>, event: &FeedEvent<'_, P>, tokens:
     out.extend_from_slice(END);
 }
 
-/// FNV-1a with 64 bits, which any client can compute in three lines. A collision keeps a deleted
-/// item, and deletes none.
+/// Returns the 64-bit FNV-1a hash of a key, for the `keep` list of a `prune` event. Any client can
+/// implement this hash in three lines. A collision can only make the client keep a deleted item,
+/// never delete a live item.
 fn fnv1a(key: &str) -> u64 {
     key.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
@@ -94,8 +96,8 @@ pub(super) fn push_comment(out: &mut Vec<u8>) {
     out.extend_from_slice(b": keep-alive\n\n");
 }
 
-/// Gives the last event of `out` an id. Without an event the id stands alone, which moves the
-/// client's position too.
+/// Adds an `id` field to the last event in `out`. If `out` has no event, appends the id alone,
+/// which also updates the client's last event id.
 pub(super) fn push_id(out: &mut Vec<u8>, id: &str) {
     if out.ends_with(END) {
         out.pop();

@@ -1,8 +1,8 @@
-//! Keeps the watches of all users together within a part of each worker's time.
+//! Limits the fraction of each worker thread's time that the watches of all users can use together.
 //!
-//! One write can wake thousands of watches, of one user or of many. Fair queueing alone would let
-//! that keep every processor busy, and each thread that serves another user would then wait for the
-//! operating system. A watch sends present states, so it loses nothing by waiting.
+//! One write can wake thousands of watches, of one user or of many. With fair queueing alone, they
+//! could keep every CPU busy, and threads that serve other users would wait for the operating
+//! system's scheduler. A watch sends the current state of items, so a delay loses no data.
 
 use crate::http::limits::{FAN_OUT_BURST, FAN_OUT_PAGE_OVERHEAD, FAN_OUT_TIME_DIVISOR};
 use futures_util::FutureExt;
@@ -13,14 +13,17 @@ use tokio::time::{Instant, sleep};
 use troupe_base::tenant::{FairSemaphore, Tenant};
 
 thread_local! {
-    /// Held by the watch whose page is next.
+    /// Serializes the waiting watches of this thread in fair order. The watch that reads the next
+    /// page holds the permit.
     static NEXT: FairSemaphore = FairSemaphore::new(1);
-    /// When the pages so far are paid off.
+    /// The time until which watches have used up their share of this thread. A watch waits while
+    /// this is more than `FAN_OUT_BURST` in the future.
     static PAID_AT: Cell<Instant> = Cell::new(Instant::now());
 }
 
-/// Waits until a watch of `tenant` may read a page. It pays for its previous one, which took
-/// `last_page` of this thread.
+/// Waits until a watch of `tenant` may read its next page, and charges it for `last_page`, the
+/// thread time spent on its previous page. Returns immediately if the tenant is not a user with
+/// temporary credentials.
 pub(super) async fn pace(tenant: Tenant, last_page: Duration) {
     if !tenant.is_user() {
         return;
@@ -48,8 +51,8 @@ pub(super) async fn pace(tenant: Tenant, last_page: Duration) {
     });
 
     if paced.as_mut().now_or_never().is_none() {
-        // In a task, because a response whose client stalls is not polled, and would keep its
-        // permit.
+        // Wait in a separate task. A response whose client has stalled is not polled, and would
+        // never release the permit.
         JoinSet::from_iter([paced]).join_next().await;
     }
 }

@@ -1,7 +1,7 @@
-//! The parts that the event ids of both kinds of watch have.
+//! The event id components that are shared by bucket watches and partition list watches.
 //!
 //! ```text
-//! stamp = "~" [sealed pairs ("~" sealed pairs)*]      empty if the client holds nothing yet
+//! stamp = "~" [sealed pairs ("~" sealed pairs)*]      empty if the client has no data yet
 //! key   = base64url
 //! ```
 
@@ -14,7 +14,8 @@ use std::collections::BTreeSet;
 use troupe_base::ids::{BucketId, PartitionHash, SortKey};
 use troupe_causality::{HistoryStamp, MarkerKeys, SeenMarker, TokenKey};
 
-/// A client can splice an id from the parts of its earlier ones, so seals do not bound it.
+/// Rejects an event id that is too long or has too many parts. Sealing does not limit the size,
+/// because a client can assemble an id from valid parts of earlier ids.
 pub(super) fn check_size(id: &str) -> Result<(), ApiError> {
     if id.len() > WATCH_ID_BYTES_MAX || id.split('.').count() > WATCH_ID_PARTS_MAX {
         return Err(ApiError::EventIdTooLong);
@@ -22,7 +23,8 @@ pub(super) fn check_size(id: &str) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// What parts are sealed for that belong to no single partition. It is the hash of no partition.
+/// Returns the hash that takes the place of a partition hash when sealing event id parts that
+/// belong to no single partition. It differs from the hash of every real partition.
 pub(super) fn scope(purpose: &str, bucket: BucketId, prefix: &str) -> PartitionHash {
     let digest = Sha256::new_with_prefix(purpose)
         .chain_update(bucket.0)
@@ -31,8 +33,10 @@ pub(super) fn scope(purpose: &str, bucket: BucketId, prefix: &str) -> PartitionH
     PartitionHash(std::array::from_fn(|at| digest[at]))
 }
 
-/// Each seal repeats the stamp's first pair, so that the seals of two stamps cannot be mixed. Its
-/// time also hides whether the stores have changed.
+/// Encrypts and authenticates a history stamp for use in an event id, as one or more sealed chunks.
+///
+/// Each chunk repeats the stamp's first pair, so that chunks of different stamps cannot be mixed.
+/// That pair contains the issue time, so the ciphertext also hides whether the stores have changed.
 pub(super) fn seal_stamp(
     tokens: &TokenKey,
     scope: PartitionHash,
@@ -53,7 +57,9 @@ pub(super) fn seal_stamp(
     format!("~{}", seals.join("~"))
 }
 
-/// The stamp in a part of an id, or none if that is empty. `None` if it was not issued for `scope`.
+/// Verifies and decodes the history stamp in one part of an event id. Returns a list with the
+/// stamp, or an empty list if the part contains no stamp. Returns `None` if the part is malformed
+/// or was not issued for `scope`.
 pub(super) fn open_stamps(
     keys: &MarkerKeys,
     scope: PartitionHash,
@@ -72,7 +78,8 @@ pub(super) fn open_stamps(
     Some(HistoryStamp::from_pairs(&pairs).into_iter().collect())
 }
 
-/// In base64url without padding. No sort key is empty, so that stands for none.
+/// Encodes a sort key as base64url without padding. `None` becomes the empty string, which is
+/// unambiguous because sort keys cannot be empty.
 pub(super) fn encode_sort_key(key: Option<&SortKey>) -> String {
     URL_SAFE_NO_PAD.encode(key.map_or("", SortKey::as_str))
 }

@@ -1,4 +1,4 @@
-//! Renders the feed of a list of partitions.
+//! Renders the change feed of a list of partitions as server-sent events.
 //!
 //! ```text
 //! id       = group ("." group)*
@@ -7,9 +7,9 @@
 //! stage    = "l" | "f" | "p"                  listing, following, pruning after the key
 //! ```
 //!
-//! A marker is sealed for its partition, so the id needs no partition keys, and stays usable if the
-//! list changes. Ids can be joined. A partition then has the first of its positions, and the stamps
-//! of all of them.
+//! Each seen marker is sealed for its partition, so the event id needs no partition keys and stays
+//! usable if the list changes. Event ids can be concatenated. A partition that then occurs several
+//! times gets its first position, and the history stamps of all its positions.
 
 use super::event_text::{push_event, push_id};
 use super::id_parts::{decode_sort_key, encode_sort_key, open_stamps, scope, seal_stamp};
@@ -23,16 +23,18 @@ use troupe_polls::feed::{FeedEvent, PartitionPosition, PartitionPositions, Parti
 
 const PURPOSE: &str = "stamp of";
 
-/// Writes and reads the ids for any list of one bucket.
+/// Encodes and decodes the event ids of watches on any list of partitions in one bucket.
 #[derive(Debug)]
 pub struct ListEventIds {
     tokens: TokenKey,
-    /// What stamps are sealed for.
+    /// A hash of the bucket. History stamps are sealed with it, so they are invalid for any other
+    /// bucket.
     scope: PartitionHash,
 }
 
 impl ListEventIds {
-    /// The ids are valid at every node that has `tokens`.
+    /// Creates the event id codec for `bucket`. Its ids are valid on every node that has the same
+    /// key `tokens`.
     pub fn new(tokens: TokenKey, bucket: BucketId) -> ListEventIds {
         ListEventIds {
             tokens,
@@ -40,7 +42,8 @@ impl ListEventIds {
         }
     }
 
-    /// An id that only adds a stamp to the one that it is appended to.
+    /// Returns an event id that contains only a history stamp for `partition`. A client appends it
+    /// to its last event id, which adds the stamp without changing the client's position.
     pub fn of_stamp(&self, partition: PartitionHash, stamp: HistoryStamp) -> String {
         let position = PartitionPosition {
             seen: SeenMarker::default().issued_at(stamp.issued),
@@ -50,8 +53,11 @@ impl ListEventIds {
         self.seal_id(&[(partition, position)])
     }
 
-    /// The position of each of `partitions`. An id with a stamp of an unknown issuer has none,
-    /// because that stamp may be for any of them.
+    /// Decodes the event id `id` into a resume position for each of `partitions`. Also accepts ids
+    /// from before the bucket was restored from a backup.
+    ///
+    /// If a history stamp in the id cannot be verified, all partitions start from the beginning,
+    /// because that stamp could belong to any of them.
     pub(super) async fn resume(
         &self,
         service: &Service,
@@ -68,8 +74,9 @@ impl ListEventIds {
         Ok(positions.unwrap_or_else(|| vec![PartitionPosition::default(); partitions.len()]))
     }
 
-    /// The position of each of `partitions`. `None` if a stamp was issued neither for this bucket
-    /// nor for its `origin`.
+    /// Decodes the event id `id` into a position for each of `partitions`. Returns `None` if the id
+    /// contains a history stamp that was issued neither for this bucket nor for `origin`, the
+    /// backup that the bucket was restored from.
     pub fn open_id(
         &self,
         partitions: &[Partition],
@@ -92,7 +99,9 @@ impl ListEventIds {
         Some(positions)
     }
 
-    /// Writes each cursor once, so that the id is hardly longer than the one that the client sent.
+    /// Encodes the positions of the partitions as an event id. A partition's cursor is written only
+    /// once, even if it has several history stamps, so that the id is hardly longer than the id
+    /// that the client sent.
     pub fn seal_id(&self, positions: &[(PartitionHash, PartitionPosition)]) -> String {
         let cursors = positions.iter().map(|(partition, position)| {
             (position.stamps.first(), self.seal(*partition, position))
@@ -106,7 +115,8 @@ impl ListEventIds {
         parts.join(".")
     }
 
-    /// Each distinct stamp, followed by its sealed positions.
+    /// Groups sealed positions by history stamp. Returns the parts of an event id: each distinct
+    /// stamp, sealed, followed by its positions.
     fn grouped<'p>(
         &self,
         positions: impl Iterator<Item = (Option<&'p HistoryStamp>, String)>,
@@ -158,15 +168,17 @@ impl ListEventIds {
     }
 }
 
-/// The stamp that precedes some positions of an id.
+/// The decoded history stamp of a group in an event id, with the keys for decoding the positions
+/// that follow the stamp.
 enum IdGroup<'k> {
     Own(&'k MarkerKeys, Vec<HistoryStamp>),
-    /// It is from before the bucket was restored.
+    /// The stamp was issued before the bucket was restored from a backup.
     Restored(&'k BucketOrigin, HistoryStamp),
 }
 
 impl IdGroup<'_> {
-    /// `None` unless `text` is a position of `partition`.
+    /// Decodes `text` as a position of `partition`, and attaches this group's history stamp.
+    /// Returns `None` if `text` is not a valid position of that partition.
     fn open(&self, partition: &Partition, text: &str) -> Option<PartitionPosition> {
         match self {
             IdGroup::Own(keys, stamps) => {
@@ -187,7 +199,8 @@ impl IdGroup<'_> {
     }
 }
 
-/// A position that only tells which partition a stamp is for.
+/// Returns an empty position. It serves as a placeholder in an event id, to associate a history
+/// stamp with a partition.
 fn without_cursor() -> PartitionPosition {
     PartitionPosition {
         stage: Stage::Following,

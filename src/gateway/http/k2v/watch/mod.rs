@@ -1,8 +1,8 @@
-//! Watch: the changes of several partitions, or of a whole bucket, as server-sent events on one
-//! connection.
+//! Watch: streams the changes of several partitions, or of a whole bucket, as server-sent events on
+//! one connection.
 //!
-//! The engine's feed decides what to send. `list` and `bucket` render it as events, and `stream`
-//! sends those at the client's pace.
+//! The engine's change feed decides what to send. The modules `list` and `bucket` render the feed
+//! as events, and `stream` sends the events as fast as the client reads them.
 
 mod bucket;
 mod event_text;
@@ -31,8 +31,9 @@ use troupe_base::ids::{Partition, PartitionKey};
 use troupe_causality::{HistoryStamp, NodeTag, StoreChange};
 use troupe_polls::feed::PartitionPosition;
 
-/// Only the request is checked here. Whatever fails later is an `error` event: an `EventSource`
-/// reconnects after a stream that ends, but gives up after any other status than 200.
+/// Handles Watch: validates the request and starts the event stream. Failures after validation are
+/// sent as an `error` event in a 200 response, because a browser's `EventSource` reconnects when a
+/// stream ends but gives up on any status other than 200.
 pub(super) async fn serve(
     service: &Service,
     request: &Admitted<'_>,
@@ -44,7 +45,8 @@ pub(super) async fn serve(
         WatchQuery::from_url(&request.query)?
     };
 
-    // A browser keeps its URL when it reconnects, so the header is the newer of the two.
+    // Prefer the header to the query parameter: a browser reconnects with the original URL, so the
+    // header is newer.
     let header = request
         .head
         .headers
@@ -87,7 +89,8 @@ pub(super) async fn serve(
     };
     let watched: Vec<_> = partitions.into_iter().zip(positions).collect();
 
-    // A long list or id takes as much memory as several polls, and counts as so many.
+    // A long partition list or event id uses as much memory as several polls, so it is charged as
+    // that many polls.
     let bytes = last_id.len() + watched.iter().map(watched_bytes).sum::<usize>();
     let share = request
         .grant
@@ -105,7 +108,8 @@ pub(super) async fn serve(
     Ok(CallResult::Now(share.into_iter().fold(response, hold)))
 }
 
-/// A stamp is in the id once, but in memory once for each of its partitions.
+/// Estimates the bytes of memory that a watch uses for one partition. This includes the history
+/// stamps, which occur once in the event id but are copied for each partition in memory.
 fn watched_bytes((partition, position): &(Partition, PartitionPosition)) -> usize {
     let changes = position.stamps.iter().flat_map(HistoryStamp::changes);
     let stamp_bytes =
@@ -113,29 +117,32 @@ fn watched_bytes((partition, position): &(Partition, PartitionPosition)) -> usiz
     WATCHED_PARTITION_BYTES + partition.key.as_str().len() + stamp_bytes
 }
 
-/// What to follow. Unknown fields are refused: a misspelt one would follow the whole bucket.
+/// The parameters of a Watch request. Unknown fields are rejected, because ignoring a misspelt
+/// field would watch the whole bucket.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct WatchQuery {
-    /// The partition keys. Without them, the whole bucket.
+    /// The keys of the partitions to watch. If absent, the whole bucket is watched.
     partitions: Option<Vec<String>>,
-    /// Instead of `partitions`: only partition keys that begin with it.
+    /// Watches only partitions whose key begins with this prefix. Cannot be combined with
+    /// `partitions`.
     prefix: Option<String>,
     /// The id of the last event that was received, to resume from.
     pub last_event_id: Option<String>,
-    /// With `partitions`: an id that has expired is answered with the changed items and `prune`
-    /// events, not with a `reset`.
+    /// Whether to resume from an expired event id by sending the changed items and `prune` events,
+    /// instead of a `reset` event. Requires `partitions`.
     #[serde(default, deserialize_with = "null_is_false")]
     prune: bool,
 }
 
 impl WatchQuery {
-    /// Reads the body of a POST.
+    /// Parses the Watch parameters from the JSON body of a POST request.
     pub fn from_body(body: &[u8]) -> Result<WatchQuery, ApiError> {
         parse(body)
     }
 
-    /// Reads the form that an `EventSource` can send.
+    /// Parses the Watch parameters from the query string, which is the only form that a browser's
+    /// `EventSource` can send.
     pub fn from_url(query: &Query<'_>) -> Result<WatchQuery, ApiError> {
         let partitions = query
             .partitions
@@ -150,7 +157,8 @@ impl WatchQuery {
         })
     }
 
-    /// The distinct keys of `partitions`; `None` without it.
+    /// Validates the parameters and returns the distinct keys in `partitions`. Returns `None` if
+    /// `partitions` is absent, which means a watch of the whole bucket or of a prefix.
     pub fn keys(&self) -> Result<Option<BTreeSet<PartitionKey>>, ApiError> {
         let Some(keys) = &self.partitions else {
             return if self.prune {

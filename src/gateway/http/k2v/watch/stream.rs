@@ -1,8 +1,8 @@
-//! The response of a watch: pages of events at the client's pace, until the client, the grant or
-//! the node ends.
+//! Streams the response of a watch as pages of events, until the client disconnects, its permission
+//! ends or the node shuts down.
 //!
-//! Nothing is queued for a slow client. The next page is read only when the connection has taken
-//! the previous one, and then shows the items as they are by that time.
+//! Nothing is queued for a slow client. The next page is read only when the connection has accepted
+//! the previous page, and it shows the state of the items at that time.
 
 use super::event_text::{push_comment, push_error};
 use super::fan_out::pace;
@@ -27,23 +27,26 @@ use troupe_control::Control;
 use troupe_polls::feed::{Feed, FeedEvent, ResetReason};
 use troupe_quorum::ReadError;
 
-/// Writes the events of one kind of feed.
+/// Serializes the events of one kind of change feed as server-sent events.
 pub(super) trait Render: Send + Unpin + 'static {
     type Feed: Feed + Unpin;
 
     fn push(&mut self, out: &mut Vec<u8>, event: FeedEvent<'_, <Self::Feed as Feed>::Position>);
 
-    /// Writes the id that goes with a comment, if the feed needs one.
+    /// Appends a fresh event id before a keep-alive comment, if this kind of feed needs that. The
+    /// default does nothing.
     fn renew_id(&self, _out: &mut Vec<u8>) {}
 }
 
-/// A feed as pages of text. [`PageEnd::Last`] means that nothing is left for now, and no error is
-/// final.
+/// A change feed that is rendered as pages of event text. Unlike in other responses,
+/// [`PageEnd::Last`] only means that there are no more events for now, and reading can be retried
+/// after any error.
 pub(super) struct Rendered<R: Render> {
     pub(super) feed: R::Feed,
     pub(super) events: R,
-    /// Whether the client has sent an id. If the feed can use nothing of it, it is of another
-    /// cluster or bucket.
+    /// Whether the client sent an event id. If the feed cannot use any part of that id, it comes
+    /// from another cluster or bucket, and the `reset` event gets the reason `lost` instead of
+    /// `new`.
     pub(super) has_id: bool,
 }
 
@@ -76,7 +79,7 @@ impl<R: Render> Pages for Rendered<R> {
     }
 }
 
-/// A 200 response that sends the events of `source`.
+/// Returns a 200 response that streams the events of `source`.
 pub(super) fn respond(
     service: &Service,
     request: &Admitted<'_>,
@@ -102,14 +105,15 @@ pub(super) fn respond(
     head().streaming(chunks)
 }
 
-/// A 200 response whose only event is an error.
+/// Logs `error`, and returns a 200 response whose only event is an `error` event.
 pub(super) fn fail(request: &Admitted<'_>, error: &ApiError) -> HttpResponse {
     request.grant.log_stream_failure(error);
     head().body(error_event(error, request.region, request.head.raw_path))
 }
 
 fn head() -> HttpResponseBuilder {
-    // A stream ends only for a reason that also ends the use of its connection.
+    // Close the connection afterwards, because whatever ends a stream also makes its connection
+    // useless.
     unbuffered_ok("text/event-stream").force_close().take()
 }
 
@@ -126,11 +130,12 @@ fn error_event(error: &ApiError, region: &str, raw_path: &str) -> Vec<u8> {
 struct EventStream<R: Render> {
     source: Rendered<R>,
     state: State,
-    /// Pages that found too few replicas, since the source last caught up.
+    /// The number of page reads that failed because too few replicas were available, since the feed
+    /// last caught up.
     failures: u32,
     /// The time that this thread spent on the previous page.
     last_page: Duration,
-    /// For the chunk that is being sent.
+    /// The memory budget share that covers the chunk being sent.
     share: Option<Share>,
     memory: ResponseBudget,
     grant: Grant,
@@ -148,9 +153,11 @@ enum State {
 }
 
 impl<R: Render> EventStream<R> {
-    /// `None` ends the response.
+    /// Waits for the next chunk of the event stream. A failure or a lost permission produces a
+    /// final `error` event. Returns `None` after that event, or when the node shuts down, which
+    /// ends the response.
     async fn next_chunk(&mut self) -> Option<Bytes> {
-        // The previous chunk was sent. No share is held while waiting for one.
+        // The previous chunk was sent. Release its share before waiting for the next share.
         self.share = None;
         if self.state == State::Over {
             return None;
@@ -166,8 +173,8 @@ impl<R: Render> EventStream<R> {
 
         self.control.until_awake().await;
 
-        // Checked after the read, so that the chunk holds nothing that was written after a
-        // revocation.
+        // Check after the read, so that the chunk contains nothing that was written after access
+        // was revoked.
         if let Err(error) = self.check_grant().and(filled) {
             self.grant.log_stream_failure(&error);
             out = error_event(&error, &self.region, &self.raw_path);
@@ -176,13 +183,13 @@ impl<R: Render> EventStream<R> {
         Some(out.into())
     }
 
-    /// Writes events, or a comment if there are none for [`WATCH_KEEP_ALIVE`].
+    /// Waits for the next events and writes them to `out`. Writes a keep-alive comment instead if
+    /// there are no events for [`WATCH_KEEP_ALIVE`].
     async fn fill(&mut self, out: &mut Vec<u8>) -> Result<(), ApiError> {
         let keep_alive_at = Instant::now() + self.grant.shorten(WATCH_KEEP_ALIVE);
         loop {
             if self.state == State::CaughtUp {
-                // The source is also asked at a timeout, so that it can renew the client's
-                // position.
+                // Read the feed after a timeout too, so that it can renew the client's position.
                 tokio::select! {
                     biased;
                     _ = timeout_at(keep_alive_at, self.source.feed.changed()) => {}
@@ -195,7 +202,7 @@ impl<R: Render> EventStream<R> {
             self.state = State::Reading;
             pace(self.grant.requester().tenant(), self.last_page).await;
             let page = {
-                // Boxed, so that an idle stream does not carry the memory for it.
+                // Boxed, so that an idle stream does not keep the memory of the read future.
                 let mut reading =
                     time_sliced(Box::pin(next_page(&mut self.source, out, &self.memory)));
                 let page = (&mut reading).await;
@@ -232,7 +239,8 @@ impl<R: Render> EventStream<R> {
         }
     }
 
-    /// The error that the same request would get now.
+    /// Checks that the node still serves requests and that the caller still has permission. Returns
+    /// the error that a new request would get.
     fn check_grant(&self) -> Result<(), ApiError> {
         check_serving(&self.control)?;
         self.grant.check(&self.control)
