@@ -1,9 +1,10 @@
-//! Removes what a replica no longer needs. Each replica does this for itself, and sends nothing.
+//! Removes data that a replica no longer needs. Each replica does this independently, without
+//! sending messages to other nodes.
 //!
 //! | module | removes |
 //! |---|---|
-//! | [`expiries`] | values whose time has passed |
-//! | [`tombstones`] | tombstones that are older than the delay |
+//! | [`expiries`] | values that have expired |
+//! | [`tombstones`] | tombstones that are older than the configured tombstone delay |
 //! | [`removal`] | a shard that has moved to other nodes |
 
 pub mod expiries;

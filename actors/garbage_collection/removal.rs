@@ -1,5 +1,5 @@
-//! Removes a shard that no live layout version assigns to this node: its rows in bounded batches,
-//! then its clock.
+//! Removes a shard that no live layout version assigns to this node. The rows are removed in
+//! bounded batches, and the shard clock is reset afterwards.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -11,18 +11,21 @@ use troupe_shard::{Removal, Shards, StoredShards, Transition};
 use troupe_store::segments::Segment;
 use troupe_store::{Snapshot, StoreError};
 
-/// Removes every row of a shard, in batches, and its clock last.
+/// Marks `shard` as being dropped, removes all of its rows in batches, and then resets its shard
+/// clock.
+///
+/// Retries after errors. Never returns if the shard's actor has stopped.
 pub async fn remove(shards: Shards, shard: ShardIndex) {
-    // A shard that has stopped must not be reported as removed, so this never returns then. The
-    // removal resumes after the next start.
+    // If the shard's actor has stopped, never return, because the caller would report the shard as
+    // removed. The removal resumes after the next start.
     if shards.transition(shard, Transition::Dropped).await.is_err() {
         return std::future::pending().await;
     }
 
     let mut is_drained = false;
     job::repeat(async move || {
-        // An empty removal waits for all staged writes to commit. Otherwise the scan would miss
-        // their rows.
+        // The first iteration removes no rows, and only waits for all staged writes to commit.
+        // Otherwise the scan would miss the rows of those writes.
         let page = if is_drained {
             rows_of(&shards, shard)
         } else {
@@ -50,7 +53,8 @@ pub async fn remove(shards: Shards, shard: ShardIndex) {
     .await;
 }
 
-/// The first [`ANTI_ENTROPY_REMOVED_ROWS`] rows of a shard, or fewer. Empty if no row is left.
+/// Returns the keys of up to [`ANTI_ENTROPY_REMOVED_ROWS`] item rows of `shard`, as the next batch
+/// to remove. The result is empty if the shard has no rows left.
 pub fn rows_of(
     shards: &impl StoredShards,
     shard: ShardIndex,
@@ -73,8 +77,8 @@ pub fn rows_of(
         }
     };
 
-    // Segments with a non-zero digest come first: a full scan also walks rows whose removal is not
-    // checkpointed yet.
+    // Scan the segments with a non-zero digest first. A scan of the whole shard is slower, because
+    // it also visits rows whose removal is not checkpointed yet.
     for segment in Segment::all_of(shard).filter(|segment| digests[usize::from(segment.index)] != 0)
     {
         snapshot.scan_segment(segment, None, &mut |partition, name, _| {

@@ -1,5 +1,9 @@
-//! A replica that has been compared with its peers takes over what their histories vouch for.
-//! Otherwise subscribers would be told of a loss once the nodes that they knew are replaced.
+//! Copies (*adopts*) the commit histories of peers, once this node has synced with those peers.
+//!
+//! A subscriber's history stamp names the last commits that it has seen at some nodes. After
+//! adopting the history of such a node, this node can confirm that it has those commits too.
+//! Without adoption, subscribers would be told of a data loss once the nodes in their stamps are
+//! replaced.
 
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
@@ -15,27 +19,33 @@ use troupe_quorum::message::{HistoryEntry, HistoryPurpose, HistoryQuery};
 use troupe_quorum::router::Router;
 use troupe_store::timelines::StoreProgress;
 
-/// [`after_comparisons`] pauses twice in each pass, and so keeps the pace of anti-entropy.
+/// The duration of each of the two sleeps in an iteration of [`after_comparisons`]. An iteration
+/// thus takes one anti-entropy interval.
 const PAUSE: Duration = Duration::from_millis(ANTI_ENTROPY_INTERVAL_MS / 2);
 
-/// Each peer with the shards that this node was compared in with it.
+/// Maps each peer to the shards for which this node adopts that peer's commit history.
 type Sources = BTreeMap<NodeId, ShardSet>;
 
-/// A peer's history, which this node may adopt once it has caught up with that peer.
+/// A commit history fetched from a peer. This node may adopt it only after it has synced with that
+/// peer.
 struct PendingHistory {
     peer: NodeId,
     progress: StoreProgress,
     entries: Vec<HistoryEntry>,
 }
 
-/// Adopts the peers' histories of the shards that have `recovered` from a loss. The node may vote
-/// once this returns `true`. Shards that the node has gained since are left to [`after_sync`].
+/// Adopts the peers' commit histories for the shards that have `recovered` from a data loss.
+///
+/// Returns `true` on success, after which the node may count towards quorums again. Returns `false`
+/// if the caller must retry. Shards that the node has gained since the loss are handled by
+/// [`after_sync`].
 pub(crate) async fn after_recovery(router: &Router, recovered: &ShardSet) -> bool {
     let layout = router.layout();
     let mut sources = Sources::new();
     let is_complete = |shard: &ShardIndex| router.shards().status(*shard).may_vote();
     for shard in recovered.indexes().filter(is_complete) {
-        // Recovery compares with the replicas of the oldest version that names this node.
+        // Recovery syncs with the replicas of the oldest layout version that assigns the shard to
+        // this node.
         let mut sets = layout.write_sets(shard).iter();
         let set = sets.find(|set| set.nodes.contains(&router.node()));
         for peer in set.into_iter().flat_map(|set| set.nodes.iter()) {
@@ -48,26 +58,29 @@ pub(crate) async fn after_recovery(router: &Router, recovered: &ShardSet) -> boo
         return false;
     }
 
-    // An older disk may lack the empty change that followed a hand-over of shards.
+    // A rolled-back disk may lack the empty commit that the node made after it handed shards over.
     router.history().move_past_hand_over().await;
     true
 }
 
-/// For a node whose shards `synced` have caught up to a layout version. It may report them once
-/// this returns `true`.
+/// Adopts the commit histories of the peers from which this node has synced the shards `synced` for
+/// layout version `version`.
+///
+/// Returns `true` if the node may now report these shards as synced, and `false` if the caller must
+/// retry later.
 pub async fn after_sync(router: &Router, version: u64, synced: &ShardSet) -> bool {
     let node = router.node();
     let layout = router.layout();
     let is_gained = |shard: &ShardIndex| !layout.read_set(*shard).nodes.contains(&node);
     let gained: ShardSet = synced.indexes().filter(is_gained).collect();
 
-    // A replica that stays is compared only if reads are going to ask fewer replicas.
+    // An existing replica syncs only if the new version's quorums could miss earlier writes.
     let compares_all = !layout.comparing_all().is_empty();
     if gained.is_empty() && !compares_all {
         return true;
     }
 
-    // Shards that were reported before are included, so that their entries merge into one.
+    // Include the shards that were reported earlier, so that their history entries merge into one.
     let tracker = layout.progress(node).map(|progress| &progress.tracker);
     let was_reported = |shard| tracker.is_some_and(|it| it.has_synced(shard, version));
     let compared = ShardIndex::all()
@@ -81,14 +94,17 @@ pub async fn after_sync(router: &Router, version: u64, synced: &ShardSet) -> boo
     }
     drop(layout);
 
-    // In this order, each stamp has either changes of the sources that are adopted, or a change of
-    // this node that counts for the shards.
+    // The order matters. It ensures that every history stamp contains either adopted commits of the
+    // sources, or a commit of this node that is valid for the shards.
     router.history().received(version, &gained).await.is_ok()
         && adopt(router, sources, synced, HistoryPurpose::HandOver).await
 }
 
-/// Where one replica is enough for a read, a stamp may name only that one. Its peers must then know
-/// its history before its disk dies, so they keep adopting it. Never returns.
+/// Periodically adopts the peers' commit histories for shards whose read quorum is less than a
+/// majority. Never returns.
+///
+/// If one replica is enough for a read, a subscriber's history stamp may name only that replica.
+/// The other replicas must then have adopted its history before its disk fails.
 pub async fn after_comparisons(router: Arc<Router>, entropy: AntiEntropy) {
     loop {
         sleep(PAUSE).await;
@@ -96,7 +112,11 @@ pub async fn after_comparisons(router: Arc<Router>, entropy: AntiEntropy) {
     }
 }
 
-/// Reads the histories first, so that they vouch for nothing that the comparisons have missed.
+/// Fetches the peers' new commit histories, runs anti-entropy with the peers, and adopts the
+/// histories for the shards that were compared. Returns `None` if nothing was adopted.
+///
+/// The histories are fetched first, so that they contain no commit that the comparisons could have
+/// missed.
 async fn compare_and_adopt(router: &Router, entropy: &AntiEntropy) -> Option<()> {
     let own_timeline = || router.shards().store().timelines().progress().running;
     let timeline = own_timeline();
@@ -123,14 +143,17 @@ async fn compare_and_adopt(router: &Router, entropy: &AntiEntropy) -> Option<()>
         .flatten()
         .collect();
 
-    // This node ends its timeline when it gives up rows, which may be those that were compared.
+    // This node starts a new timeline when it gives up rows, and those may be the rows that were
+    // just compared.
     if confirmed.is_empty() || own_timeline() != timeline {
         return None;
     }
     router.history().adopt(confirmed).await.ok()
 }
 
-/// Shards that are moving are left to [`after_sync`].
+/// Returns each peer with the shards that it shares with this node and whose read quorum is less
+/// than a majority. Shards that are moving in a layout change are omitted, because [`after_sync`]
+/// handles them.
 fn peers_that_read_alone(router: &Router) -> Sources {
     let layout = router.layout();
     let mut sources = Sources::new();
@@ -147,7 +170,11 @@ fn peers_that_read_alone(router: &Router) -> Sources {
     sources
 }
 
-/// `None` if this node already vouches for the peer's last change, as in an idle cluster.
+/// Fetches the commit history of `peer` for those of `shards` in which the peer is in sync and this
+/// node has not adopted its last commit yet.
+///
+/// Returns `None` if there is no such shard, as in an idle cluster, or if the peer does not
+/// respond.
 async fn read_if_new(router: &Router, peer: NodeId, shards: ShardSet) -> Option<PendingHistory> {
     let mut query = HistoryQuery {
         shards,
@@ -168,8 +195,12 @@ async fn read_if_new(router: &Router, peer: NodeId, shards: ShardSet) -> Option<
     })
 }
 
-/// The entries for the shards `compared`. `None` if there are none, or if the peer may have gone
-/// back before it was compared.
+/// Returns the entries of `history` that are safe to adopt: the entries for the shards in
+/// `compared`.
+///
+/// Returns `None` if there are no such entries, if the peer does not respond, or if the peer has
+/// started a new timeline since the history was fetched. In the last case, its store may have been
+/// rolled back before the comparison.
 async fn confirm(
     router: &Router,
     mut history: PendingHistory,
@@ -187,8 +218,11 @@ async fn confirm(
     (is_same_run && !history.entries.is_empty()).then_some(history.entries)
 }
 
-/// Returns whether the entries are stored. That needs those of each source at which a shard of
-/// `required` is read, unless an operator has declared it dead.
+/// Fetches the commit histories of the peers in `sources`, and stores them locally. Returns whether
+/// they were stored.
+///
+/// Returns `false` if a required peer supplies no history. A peer is required if it serves reads of
+/// one of its shards in `required`, unless an operator has declared it dead.
 async fn adopt(
     router: &Router,
     mut sources: Sources,
@@ -214,7 +248,7 @@ async fn adopt(
         let is_needed =
             !skipped.contains_key(&peer) && shards.within(required).indexes().any(is_read);
 
-        // A source that has just restarted vouches for nothing until its data is verified.
+        // A peer that has just restarted reports no shard as in sync until its data is verified.
         match answer.filter(|it| !it.complete.is_empty()) {
             Some(answer) => histories.push(answer.entries),
             None if is_needed => return false,

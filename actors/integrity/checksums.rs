@@ -1,7 +1,7 @@
-//! The checksums of a snapshot, in the format of `sha256sum`. The first start from the snapshot
-//! checks and removes them.
+//! The checksums of an on-disk snapshot, in the format of `sha256sum`. When a node first starts
+//! from the snapshot, it verifies the checksums and removes them.
 //!
-//! The folder `store` has a file of its own, because it is often restored alone.
+//! The directory `store` has its own checksum file, because it is often restored alone.
 
 use sha2::{Digest, Sha256};
 use std::fs::{self, File};
@@ -12,7 +12,8 @@ use troupe_base::whole_file;
 const FILE: &str = "SHA256SUMS";
 const STORE: &str = "store";
 
-/// Records the checksums of all files of the snapshot in `home`.
+/// Computes the checksums of all files of the snapshot in the directory `home`, and writes them to
+/// `SHA256SUMS` and `store/SHA256SUMS`.
 pub fn write(home: &Path) -> io::Result<()> {
     for folder in [home.to_owned(), home.join(STORE)] {
         let mut lines = String::new();
@@ -33,10 +34,12 @@ pub fn write(home: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Call it before the store is opened.
+/// Verifies the files in `home` against the checksum files of a restored snapshot, and then deletes
+/// the checksum files. Does nothing if there are none. Must be called before the store is opened.
 ///
 /// # Errors
-/// The file of checksums, and what failed. Only the kind `InvalidData` means a damaged snapshot.
+/// Returns the path of the checksum file and the error. Only the kind `InvalidData` means that the
+/// snapshot is damaged.
 pub fn check_and_remove(home: &Path) -> Result<(), (PathBuf, io::Error)> {
     let mut folders = Vec::new();
     for folder in [home.to_owned(), home.join(STORE)] {

@@ -25,20 +25,21 @@ use troupe_store::committer::{Owner, PersistError};
 use troupe_store::idempotency::{ForgottenIds, IdempotencyRecords};
 use troupe_transport::Peers;
 
-/// The shortest time between two checks of this node's shards and peers. A layout change takes many
-/// small steps.
+/// The minimum interval between two checks of which shards this node has and which peers replicate
+/// them. It limits the work during a layout change, which consists of many small updates.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often a node that lost data asks again for its peers' histories.
+/// The interval at which a node that has lost data retries fetching its peers' commit histories.
 const ADOPTION_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The number of shards that are notified concurrently.
+/// The maximum number of shards that are notified concurrently.
 const NOTIFICATIONS_MAX: usize = 64;
 
-/// Every shard that a live version assigns to this node, with its other replicas.
+/// Maps each shard that a live layout version assigns to this node to the shard's other replicas.
 type HeldShards = BTreeMap<ShardIndex, BTreeSet<NodeId>>;
 
-/// Whether this node has lost data. Cheap to clone.
+/// A handle that reports whether this node has lost data, and drives the recovery of its shards.
+/// Cheap to clone.
 #[derive(Clone)]
 pub struct DataLossStatus {
     node: NodeId,
@@ -47,21 +48,27 @@ pub struct DataLossStatus {
     router: Arc<Router>,
     incarnation: IncarnationHandle,
     former: Arc<Mutex<FormerShards>>,
-    /// When the engine started. A salvage loses rows only before that.
+    /// The time at which the engine started. Any rows that a salvage has lost were lost before this
+    /// time.
     started: Instant,
 }
 
-/// A shard votes only while the node's data is intact, unless it has no other replica that could
-/// reveal a loss.
+/// Returns a predicate that tells whether `node`'s replica of a shard may count towards quorums.
+///
+/// The predicate is true while the node's data is known to be intact. It is always true for a shard
+/// that has no other replica, because no peer could detect a loss there.
 pub fn may_vote(node: NodeId, control: Control, incarnation: IncarnationHandle) -> Votes {
     Arc::new(move |shard| {
         incarnation.may_vote() || control.snapshot().layout.is_sole_replica(node, shard)
     })
 }
 
-/// A shard also answers reads if no peer has verified the node, but the node serves when it is cut
-/// off. Transactions and anti-entropy still wait, because they rely on complete replicas in every
-/// consistency mode.
+/// Returns a predicate that tells whether `node`'s replica of a shard may serve client reads.
+///
+/// The predicate is true whenever that of `may_vote` is. It is also true while the node waits for
+/// peers to verify its data, if the consistency mode lets an isolated node serve requests.
+/// Transactions and anti-entropy do not use this exception, because they need in-sync replicas in
+/// every consistency mode.
 pub fn may_read(node: NodeId, control: Control, incarnation: IncarnationHandle) -> Votes {
     let may_vote = may_vote(node, control.clone(), incarnation.clone());
     Arc::new(move |shard| may_vote(shard) || reads_unverified(&control, &incarnation))
@@ -72,7 +79,8 @@ fn reads_unverified(control: &Control, incarnation: &IncarnationHandle) -> bool 
 }
 
 impl DataLossStatus {
-    /// The status of the router's node. Nothing is verified before [`DataLossStatus::start`].
+    /// Creates the handle for the node that `router` belongs to. Verification of the node's data
+    /// does not begin until [`DataLossStatus::start`] is called.
     pub fn new(
         router: Arc<Router>,
         control: Control,
@@ -89,10 +97,12 @@ impl DataLossStatus {
         }
     }
 
-    /// How many of the shards that this node holds have lost data, and wait to be compared.
+    /// Returns the number of shards assigned to this node that have lost data and are waiting to be
+    /// repaired from other replicas.
     ///
-    /// An older disk has an older layout, so a shard that has since moved away may be marked as
-    /// recovering too. If it is empty, nothing ever compares or removes it, so it must not count.
+    /// Shards that the layout no longer assigns to this node are not counted. A rolled-back disk
+    /// has an older layout, so such a shard may be marked as recovering too, and if it is empty,
+    /// nothing ever repairs or removes it.
     pub fn recovering_shards(&self) -> usize {
         self.recovering().len()
     }
@@ -107,8 +117,9 @@ impl DataLossStatus {
             .collect()
     }
 
-    /// How many of the [`DataLossStatus::recovering_shards`] have lost rows and have no other replica
-    /// that could supply them. They serve no reads or transactions until [`DataLossStatus::accept`].
+    /// Returns the number of [`DataLossStatus::recovering_shards`] that have lost rows and have no
+    /// other replica to restore them from. These shards serve no reads or transactions until
+    /// [`DataLossStatus::accept`] is called.
     pub fn unrecoverable_shards(&self) -> usize {
         let snapshot = self.control.snapshot();
         // The replicas of a newer layout version can only fetch the shard from this node.
@@ -119,9 +130,11 @@ impl DataLossStatus {
             .count()
     }
 
-    /// Marks the shards that this node may have held before its loss as recovering, and returns
-    /// when they have recovered. The incarnation actor cancels this call and makes a new one
-    /// whenever the node's shards or their replicas change.
+    /// Marks the shards that this node may have stored before its data loss as recovering. Returns
+    /// once they have recovered and the node has adopted its peers' commit histories.
+    ///
+    /// The incarnation actor cancels and restarts this call whenever the node's shards or their
+    /// replicas change.
     async fn recover_former_shards(&self) {
         let incarnation = self.incarnation.status().incarnation;
         let known = lock(&self.former).of(incarnation);
@@ -138,7 +151,8 @@ impl DataLossStatus {
         }
         self.recovered().await;
 
-        // An accepted loss has ended the state `Lost`, and takes over nothing.
+        // If an operator has accepted the loss, the state is no longer `Lost`, and no history is
+        // adopted.
         let recovered = held.into_keys().collect();
         let is_lost = || matches!(self.incarnation.status().data, DataState::Lost(_));
         while is_lost() && !adoption::after_recovery(&self.router, &recovered).await {
@@ -146,17 +160,23 @@ impl DataLossStatus {
         }
     }
 
-    /// Waits until the voters confirm the layout that `marked` was taken from, and then records
-    /// those shards as the former shards. Never returns if the layout turns out to be outdated,
-    /// because the recovery must then start over.
+    /// Waits until the control plane's voters confirm that the layout from which `marked` was
+    /// computed is current. Then records the shards in `marked` as the shards that the data loss
+    /// may have affected.
+    ///
+    /// Returns without recording if all shards recover before a confirmation arrives. Never returns
+    /// if the layout turns out to be outdated, because the caller is then cancelled and the
+    /// recovery starts over.
     async fn confirm_former_shards(&self, incarnation: u64, marked: &HeldShards) {
         loop {
-            // The readiness is read first, so that the layout is at least as new.
+            // Read the readiness before the layout, so that the layout is at least as new as the
+            // readiness.
             let readiness = self.control.status().readiness;
             let is_confirmed =
                 matches!(readiness, Readiness::AgreedAt(_)) && self.control.is_current();
             if self.held_shards() != *marked {
-                // `forward_changes` misses a layout that is replaced within its interval.
+                // Report the replicas here too, because `forward_changes` misses a layout that is
+                // replaced between two of its checks.
                 self.incarnation.set_replicas(self.other_replicas()).await;
                 return std::future::pending().await;
             }
@@ -165,8 +185,9 @@ impl DataLossStatus {
                 return;
             }
 
-            // A node that needs no other voter, or was cut off after it had joined, gets no
-            // confirmation. Its recovery ends when all shards that it knows of have recovered.
+            // A node gets no confirmation if it needs no other voter, or if it became isolated
+            // after joining. Its recovery then ends once all shards that it knows of have
+            // recovered.
             let knows_shards = readiness != Readiness::Joining && !marked.is_empty();
             if knows_shards && self.recovering_shards() == 0 {
                 return;
@@ -175,7 +196,7 @@ impl DataLossStatus {
         }
     }
 
-    /// Waits until there are no [`DataLossStatus::recovering_shards`].
+    /// Waits until [`DataLossStatus::recovering_shards`] is zero.
     async fn recovered(&self) {
         let mut statuses = self.shards.status_changes();
         let mut layouts = self.control.layout_changes();
@@ -188,8 +209,11 @@ impl DataLossStatus {
         }
     }
 
-    /// Why this node does not vote in some or all reads. `None` if it votes, or has lost no rows
-    /// and shares no shard with another node.
+    /// Returns a message for operators that explains why this node does not count towards some or
+    /// all read quorums.
+    ///
+    /// Returns `None` if the node counts towards all of them, or if it has lost no rows and shares
+    /// no shard with another node.
     pub fn warning(&self) -> Option<String> {
         let unrecoverable = self.unrecoverable_shards();
         if unrecoverable > 0 {
@@ -220,12 +244,15 @@ impl DataLossStatus {
         })
     }
 
-    /// Lets the shards and the control plane vote again, because an operator has accepted the
-    /// possible loss.
+    /// Accepts a possible data loss at an operator's request, so that this node's shards and its
+    /// control plane count towards quorums again.
+    ///
+    /// First revokes all temporary credentials issued up to `now`. For shards that have lost rows,
+    /// also records the loss in the commit history and marks their idempotency keys as forgotten.
     ///
     /// # Errors
-    /// What comes first was not stored: the revocation of all temporary credentials up to `now`,
-    /// or the record of the loss in the history and in the forgotten request ids.
+    /// Returns an error if one of these first steps could not be stored. The loss is then not
+    /// accepted.
     pub async fn accept(&self, now: WallMs) -> Result<(), ControlError> {
         if self.control.snapshot().layout.is_assigned() {
             self.control
@@ -236,7 +263,8 @@ impl DataLossStatus {
                 .await?;
         }
 
-        // The commit history of a rolled-back store shows the loss. That of a salvaged store does not.
+        // The commit history of a rolled-back store already shows the loss. The history of a
+        // salvaged store does not, so the loss must be recorded there.
         let is_intact = self.incarnation.status().data == DataState::Intact;
         let recovering = self.recovering();
         let has_lost_rows = |shard: &ShardIndex| {
@@ -253,13 +281,13 @@ impl DataLossStatus {
         Ok(())
     }
 
-    /// Records as forgotten every request id whose idempotency record `shards` may have lost, so that
-    /// a retry is rejected instead of running a second time.
+    /// Marks as forgotten every idempotency key whose record `shards` may have lost, so that a
+    /// retry is rejected instead of running a second time.
     ///
-    /// The lost records were stored before the engine started, and an id is at most
-    /// [`IDEMPOTENCY_KEY_AHEAD_MS_MAX`] ahead of the clock. New ids are therefore rejected only until that
-    /// long after the start. The time of the start is derived from the present time, because the
-    /// clock may have been set since.
+    /// The lost records were stored before the engine started, and the timestamp of a key is at
+    /// most [`IDEMPOTENCY_KEY_AHEAD_MS_MAX`] ahead of the clock. New keys are therefore rejected
+    /// only until that long after the start. The start time is computed from the current time,
+    /// because the clock may have been adjusted since.
     async fn forget_idempotency_keys(&self, shards: &ShardSet) -> Result<(), PersistError> {
         let running = monotonic_now().saturating_duration_since(self.started);
         let now_ms = self.shards.time().now().highest.0;
@@ -278,12 +306,14 @@ impl DataLossStatus {
         self.shards.committer().store(Owner::Repair, writes).await
     }
 
-    /// After the first start on a copy of the store: revokes the temporary credentials from before
-    /// this call, unless peers confirm that no revocation is missing.
+    /// Revokes all temporary credentials issued before this call, unless peers confirm that the
+    /// store is missing no revocation. Call this when the node first starts on a copied, moved or
+    /// restored store.
     pub async fn review_copy(&self) {
         let started = monotonic_now();
 
-        // Nobody verifies a node without shards, and a sole replica does not wait for it.
+        // Wait for peers to verify this node's data. Do not wait if the node has no shards, because
+        // nobody verifies it then, or if it is the sole replica of a shard.
         let replicas = self.other_replicas();
         if !replicas.is_empty() && !replicas.iter().any(BTreeSet::is_empty) {
             let mut statuses = self.incarnation.status_changes();
@@ -293,7 +323,10 @@ impl DataLossStatus {
         lost_revocations::revoke_unless_confirmed(&self.router, &self.control, started).await;
     }
 
-    /// Starts verification. Returns the task that keeps it up to date.
+    /// Starts the incarnation actor, which verifies with peers that this node has lost no data.
+    ///
+    /// Returns a future that the caller must run. The future forwards layout changes to the actor,
+    /// and the result of the verification to the control plane.
     pub async fn start(
         &self,
         opened: OpenedIncarnation,
@@ -308,13 +341,14 @@ impl DataLossStatus {
             shards: Arc::new(self.clone()),
         });
         self.incarnation.set_replicas(self.other_replicas()).await;
-        // The control plane must know this before it contacts any peer.
+        // The control plane must know whether its data is intact before it contacts any peer.
         let forwarded = Forwarded::of(self, None);
         self.control.set_data_intact(forwarded.remembers).await;
         self.clone().forward_changes(forwarded)
     }
 
-    /// Forwards layout changes to the incarnation actor, and its verdict to the control plane.
+    /// Runs forever, forwarding changes of this node's replica sets to the incarnation actor, and
+    /// telling the control plane whether the node's data is intact.
     async fn forward_changes(self, mut forwarded: Forwarded) {
         let mut layouts = self.control.layout_changes();
         let mut statuses = self.incarnation.status_changes();
@@ -340,7 +374,8 @@ impl DataLossStatus {
         held(self.node, &self.control.snapshot().layout).collect()
     }
 
-    /// The distinct sets of other replicas of this node's shards.
+    /// Returns, for each shard of this node, the set of its other replicas. Equal sets appear only
+    /// once.
     fn other_replicas(&self) -> BTreeSet<BTreeSet<NodeId>> {
         self.held_shards().into_values().collect()
     }
@@ -358,11 +393,13 @@ impl DataLossStatus {
     }
 }
 
-/// What was last forwarded to the incarnation actor and the control plane.
+/// The values last sent to the incarnation actor and the control plane, kept in order to detect
+/// changes.
 struct Forwarded {
     snapshot: Arc<ControlSnapshot>,
     held: Arc<HeldShards>,
-    /// Whether this node has every control plane row that it ever acknowledged.
+    /// Whether this node is known to still have every control-plane row that it has ever
+    /// acknowledged.
     remembers: bool,
 }
 
@@ -386,7 +423,8 @@ impl Forwarded {
     }
 }
 
-/// Every shard that a live version assigns to `node`, with its other replicas.
+/// Returns each shard that a live layout version assigns to `node`, together with the shard's other
+/// replicas.
 fn held(
     node: NodeId,
     layout: &Layout,
@@ -406,14 +444,16 @@ fn held(
     })
 }
 
-/// Notifies shards concurrently. In sequence, each of a thousand shards would wait for a busy
-/// thread in turn.
+/// Calls `notify` for each of `shards`, up to `NOTIFICATIONS_MAX` at a time, and ignores errors.
+/// Sequential calls would be slow, because each of a thousand shards would wait for a busy thread
+/// in turn.
 fn notify_each<T: Future<Output = Result<(), PollError>> + Send + 'static>(
     shards: Vec<ShardIndex>,
     notify: impl Fn(ShardIndex) -> T + Send + 'static,
 ) -> BoxFuture<'static, ()> {
     let notifying = stream::iter(shards).for_each_concurrent(NOTIFICATIONS_MAX, move |shard| {
-        // An error only means that the shard is stopping; it acknowledges nothing more.
+        // An error only means that the shard is stopping, in which case it acknowledges no more
+        // writes.
         notify(shard).map(drop)
     });
     notifying.boxed()

@@ -3,26 +3,28 @@
 
 use troupe_control::layout::ShardSet;
 
-/// The shards that a node may have held when it lost data.
+/// The shards that a node may have stored at the time when it lost data.
 ///
-/// The set is not stored. After a restart it is determined again from a later layout, which still
-/// includes every former shard that the node holds.
+/// The set is not persisted. After a restart it is computed again from a later layout, which still
+/// includes every affected shard that remains assigned to the node.
 #[derive(Debug, Default)]
 pub(crate) struct FormerShards {
-    /// The incarnation that began with the loss, and the shards of its first current layout.
+    /// The incarnation that began with the data loss, and the node's shards in the first layout
+    /// confirmed as current in that incarnation. `None` until such a layout is known.
     known: Option<(u64, ShardSet)>,
 }
 
 impl FormerShards {
-    /// Returns the shards that the loss which began `incarnation` may have affected, or `None` if
-    /// that may be any shard, because the node has not had a current layout since.
+    /// Returns the shards that may be affected by the data loss with which `incarnation` began.
+    /// Returns `None` if any shard may be affected, because no layout has been confirmed as current
+    /// since the loss.
     pub(crate) fn of(&self, incarnation: u64) -> Option<ShardSet> {
         let known = self.known.filter(|(known, _)| *known == incarnation);
         known.map(|(_, shards)| shards)
     }
 
-    /// Records that a current layout assigns `held` to the node. Only the first call for each
-    /// incarnation has an effect.
+    /// Records `held` as the node's shards according to a layout that is confirmed as current. Only
+    /// the first call for each incarnation has an effect.
     pub(crate) fn record(&mut self, incarnation: u64, held: ShardSet) {
         if self.of(incarnation).is_none() {
             self.known = Some((incarnation, held));

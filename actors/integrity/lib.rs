@@ -1,19 +1,20 @@
-//! Finds out what a node's disk has lost or damaged, and has it repaired.
+//! Detects lost or damaged data on a node's disk, and starts the repair.
 //!
-//! | fault | module | when | consequence |
+//! | fault | module | when it is detected | consequence |
 //! |---|---|---|---|
-//! | a damaged file of `troupe meta snapshot`, put in the store's place | [`checksums`] | before the store is opened | The node refuses to start. |
-//! | a store that was copied, and so may be an old one | [`store_identity`], [`lost_revocations`] | at the start | Users are signed out, unless peers confirm that it is up to date. |
-//! | a rollback that no peer remembers | [`lost_revocations`] | when a client's cursor names a commit that the store lacks | Users are signed out. |
-//! | a disk that was rolled back or emptied | [`data_loss`] | when peers answer | The shards fetch their items again before they count in quorums. The node also copies its peers' records of past commits ([`adoption`]). |
-//! | a damaged page that no request uses | `page_check`, and a scrub ([`repair`]) | after each start, and on an operator's order | The node [salvages](troupe_store::salvage) its store, and the shards that lost rows recover from their other replicas. |
-//! | a partition's wrong count of items or bytes | [`repair`], by an [`recount`] of each partition | on an operator's order | The counters are corrected. If items are missing, the shard is compared with its other replicas. |
+//! | the store was replaced with a damaged snapshot from `troupe meta snapshot` | [`checksums`] | before the store is opened | The node refuses to start. |
+//! | the store was copied, and may therefore be outdated | [`store_identity`], [`lost_revocations`] | at startup | Users are signed out, unless peers confirm that the store is up to date. |
+//! | a rollback that no peer can detect | [`lost_revocations`] | when a client's cursor refers to a commit that the store lacks | Users are signed out. |
+//! | the disk was rolled back or emptied | [`data_loss`] | when peers respond | The shards fetch their items again before they count towards quorums. The node also copies its peers' commit histories ([`adoption`]). |
+//! | a damaged page that no request reads | `page_check`, and a scrub ([`repair`]) | after each start, and at an operator's request | The node [salvages](troupe_store::salvage) its store, and the shards that lost rows recover from their other replicas. |
+//! | a partition has a wrong item or byte count | [`repair`], using a [`recount`] of each partition | at an operator's request | The counters are corrected. If items are missing, the shard is repaired from its other replicas. |
 //!
-//! Users are signed out because an old store may lack the revocation of their credentials.
+//! Users are signed out, by revoking all temporary credentials, because an outdated store may lack
+//! earlier revocations.
 //!
-//! Two parts lie in lower crates, because those cannot work without them. The store verifies its
-//! own files and rows ([`troupe_store::integrity`]). The crate for membership has the protocol by
-//! which peers remember how many commits each other's store has made
+//! Two related parts are in lower-level crates, which depend on them. The store verifies its own
+//! files and rows ([`troupe_store::integrity`]). The membership crate has the protocol by which
+//! peers remember how many commits each other's stores have made
 //! ([`troupe_membership::incarnation`]).
 
 pub mod adoption;

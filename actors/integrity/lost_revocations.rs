@@ -1,6 +1,8 @@
-//! A store that has gone back may lack revocations, and nobody knows which. So all temporary
-//! credentials are revoked: on a copy that no peer confirms, and when a subscriber proves a
-//! rollback.
+//! Revokes all temporary credentials when the store may have been rolled back.
+//!
+//! A rolled-back store may lack revocations, and there is no way to tell which. All temporary
+//! credentials are therefore revoked in two cases: when the node starts on a copied store that no
+//! peer confirms as up to date, and when a subscriber's history stamp proves a rollback.
 
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
@@ -15,12 +17,16 @@ use troupe_quorum::router::Router;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often peers are asked to confirm a copy. One that has just started needs a few seconds until
-/// it is verified itself.
+/// The maximum number of times that peers are asked to confirm that a copied store is up to date.
+/// Retries are needed because a peer that has just started takes a few seconds to be verified
+/// itself.
 const CONFIRMATION_ATTEMPTS: usize = 8;
 
-/// For the first start on a copy of the store, at `started`, once the peers have compared it with
-/// what they remember.
+/// Revokes all temporary credentials issued before `started`, unless peers confirm that this node's
+/// copied store has every revocation.
+///
+/// Called on the first start on a copied store, after the peers have checked the store against the
+/// commit counts that they remember.
 pub(crate) async fn revoke_unless_confirmed(router: &Router, control: &Control, started: Instant) {
     if is_confirmed(router).await {
         log::info!("the store was copied or moved, and its peers have every revocation");
@@ -34,8 +40,9 @@ pub(crate) async fn revoke_unless_confirmed(router: &Router, control: &Control, 
     revoke_all(router, control, started).await;
 }
 
-/// Raises an alarm when a subscriber proves a rollback. Also revokes all temporary credentials,
-/// unless that has been done since its stamp was issued. Never returns.
+/// Runs forever, and raises an alarm whenever a subscriber's history stamp proves that the store
+/// was rolled back. Also revokes all temporary credentials, unless that has already been done since
+/// the stamp was issued.
 pub async fn revoke_after_rollbacks(router: Arc<Router>, control: Control) {
     loop {
         let stamp = router.history().next_rollback().await;
@@ -57,7 +64,8 @@ pub async fn revoke_after_rollbacks(router: Arc<Router>, control: Control) {
             );
             revoke_all(&router, &control, monotonic_now()).await;
 
-            // If a clock was ahead, the stamp's date alone would make it news again.
+            // Record the rollback as handled. If a clock was ahead, the stamp's issue time is in
+            // the future, and the stamp would otherwise trigger another revocation.
             if let Err(error) = router.history().rollback_handled(&stamp).await {
                 log::warn!("the rollback is not recorded, and may sign users out again: {error}");
             }
@@ -65,8 +73,11 @@ pub async fn revoke_after_rollbacks(router: Arc<Router>, control: Control) {
     }
 }
 
-/// Whether each shard of this node has a complete replica that is no fresh copy itself. That one
-/// would know if this node had gone back. Nodes that were restored together cannot tell.
+/// Returns whether every shard of this node has an in-sync replica whose own store is not an
+/// unconfirmed copy. Asks the replicas up to `CONFIRMATION_ATTEMPTS` times.
+///
+/// Such a replica would know if this node had been rolled back, whereas nodes that were restored
+/// together cannot tell. Returns `false` if this node is the sole replica of any shard.
 async fn is_confirmed(router: &Router) -> bool {
     let layout = router.layout();
     if layout.holds_any_alone(router.node()) {
@@ -102,13 +113,15 @@ async fn is_confirmed(router: &Router) -> bool {
     false
 }
 
-/// Revokes what was issued before `moment`, as soon as the time is known and the disk takes it.
+/// Revokes all temporary credentials issued before `moment`. Retries until the cluster has a
+/// layout, the cluster time is known, and the revocation is stored.
 async fn revoke_all(router: &Router, control: &Control, moment: Instant) {
     loop {
         let is_assigned = router.layout().is_assigned();
         let time = router.shards().time().now();
         if is_assigned && let Ok(now) = time.for_revocations() {
-            // A date from before a clock was set back need not have advanced during the wait.
+            // If `now` dates from before a clock moved backwards, it may not have advanced during
+            // the wait, so do not subtract the wait.
             let waited_ms = if now > time.estimate {
                 0
             } else {

@@ -10,7 +10,8 @@ use troupe_base::limits::{PAGE_CHECK_BYTES_PER_S, PAGE_CHECK_INTERVAL_FACTOR};
 use troupe_base::{blocking, job};
 use troupe_store::journalled::NodeStore;
 
-/// Runs until all pages are verified, a step fails, or `stop` begins.
+/// Verifies the pages of the store's file at a limited rate. Returns when all pages are verified, a
+/// step fails, or the node begins to shut down.
 pub(crate) async fn run(store: Arc<NodeStore>, stop: Stop) {
     let mut offset = 0;
     while !stop.has_begun() {

@@ -1,12 +1,14 @@
-//! Scrubs, recounts and compactions, which an operator orders.
+//! Repairs that an operator starts: scrubs, recounts and compactions.
+//!
+//! The progress is saved in a file, so that a repair continues after a restart:
 //!
 //! ```text
 //! metadata_dir/repair      KIND STATE SHARD CORRECTED PAGE_OFFSET, or nothing
 //! ```
 //!
 //! A recount reads every item, and corrects the counters and digests of partitions. A scrub also
-//! verifies every page of the store. Damage ends the repair with an error, and makes the node
-//! salvage its store.
+//! verifies every page of the store. If a repair finds damage, it ends with an error and the node
+//! salvages its store.
 
 use crate::page_check;
 use crate::recount::{PartitionRecount, RecountReport, RecountStep};
@@ -38,53 +40,53 @@ const FILE: &str = "repair";
 /// How often the progress of a repair is saved. A restart repeats at most this much work.
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Runs the repairs of this node's store, one at a time.
+/// A handle that runs scrubs, recounts and compactions of this node's store, one at a time.
 #[derive(Clone)]
 pub struct Repairs(Arc<RepairsInner>);
 
 #[derive(Clone)]
 pub struct RepairParts {
-    /// Where the progress is saved.
+    /// The directory that contains the file in which the repair's progress is saved.
     pub metadata_dir: PathBuf,
-    /// The store to read.
+    /// The store that is repaired.
     pub store: Arc<NodeStore>,
-    /// Commits corrections.
+    /// The committer through which corrected counters and digests are written.
     pub committer: CommitterHandle,
-    /// This node's replicas.
+    /// This node's shards. A shard is notified when a recount finds that it lacks rows.
     pub shards: Shards,
-    /// Has the layout.
+    /// The control plane, which provides the current layout.
     pub control: Control,
-    /// Runs the job.
+    /// The runtime on which repairs and the background page check run.
     pub runtime: Handle,
-    /// Interrupts a repair when the node stops.
+    /// The node's shutdown signal, which interrupts a running repair.
     pub stop: Stop,
 }
 
-/// An operator's order for a repair.
+/// An operator's command that controls a scrub, recount or compaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RepairCommand {
-    /// Begin at the first shard.
+    /// Starts a new repair from the beginning.
     Start,
-    /// Stop, and keep the place.
+    /// Suspends the repair, and keeps its progress so that it can be resumed.
     Pause,
-    /// Continue after a pause.
+    /// Continues a paused repair where it stopped.
     Resume,
-    /// Stop, and forget the place.
+    /// Stops the repair, and discards its progress.
     Cancel,
 }
 
 struct RepairsInner {
     parts: RepairParts,
-    /// Held while one partition is repaired. Two concurrent corrections would each subtract the
-    /// same excess.
+    /// A lock that is held while one partition is recounted and corrected. Corrections are deltas,
+    /// so two concurrent corrections would apply the same delta twice.
     partition_lock: Mutex<()>,
     bytes_per_s: AtomicU64,
     progress: Progress<RepairProgress>,
 }
 
 impl Repairs {
-    /// Resumes a repair that the node's last run did not finish, and starts the background check
-    /// of all pages.
+    /// Creates the handle, and starts the background check of all pages. Resumes a repair that was
+    /// running when the node last stopped.
     pub fn start(parts: RepairParts) -> Repairs {
         let check = page_check::run(Arc::clone(&parts.store), parts.stop.clone());
         parts.runtime.spawn(check);
@@ -107,22 +109,27 @@ impl Repairs {
         repairs
     }
 
-    /// The current repair, or the last one.
+    /// Returns the progress of the current repair, or the result of the last repair if none is in
+    /// progress.
     pub fn progress(&self) -> RepairProgress {
         self.0.progress.get()
     }
 
-    /// The rate at which a repair reads.
+    /// Returns the rate limit of repairs, in bytes per second.
     pub fn bytes_per_s(&self) -> u64 {
         self.0.bytes_per_s.load(Ordering::Relaxed)
     }
 
-    /// Changes the rate, also for a repair in progress.
+    /// Sets the rate limit of repairs, in bytes per second. The limit also applies to a repair in
+    /// progress.
     pub fn set_bytes_per_s(&self, rate: u64) {
         self.0.bytes_per_s.store(rate, Ordering::Relaxed);
     }
 
-    /// Starts, pauses, resumes or cancels a repair. The error is human-readable.
+    /// Starts, pauses, resumes or cancels a repair of the given `kind`, and saves the new state.
+    ///
+    /// Returns a message for the operator if `command` is `Start` while a repair is unfinished, or
+    /// if another command finds no repair of this kind.
     pub fn order(&self, kind: RepairKind, command: RepairCommand) -> Result<(), String> {
         let mut progress = self.0.progress.lock();
         let is_other = progress.kind != kind || progress.state == RepairState::Idle;
@@ -145,11 +152,11 @@ impl Repairs {
 
         let text = progress.to_text();
         let is_running = progress.state == RepairState::Running;
-        // Reports read the progress, and the rest waits for the disk.
+        // Release the lock before the disk I/O below, so that status reports are not blocked.
         drop(progress);
 
-        // The file of a finished compaction has the gaps of all deletions since, so a start
-        // discards it too.
+        // `Start` also discards the file of a finished compaction, because that file contains the
+        // free space of all deletions made since.
         let discards_file = matches!(command, RepairCommand::Start | RepairCommand::Cancel);
         if kind == RepairKind::Compact && discards_file {
             self.0.parts.store.tree().stop_compaction();
@@ -205,19 +212,19 @@ impl RepairsInner {
     }
 }
 
-/// The result of a step: the number of finished shards, `Break` if the repair was stopped, or an
-/// error message.
+/// The result of one step of a repair: `Continue` with the number of finished shards, `Break` if
+/// the repair was stopped, or an error message.
 type StepResult = Result<ControlFlow<(), usize>, String>;
 
-/// One thread's work on a repair.
+/// The state of the worker that executes a repair on a blocking thread.
 struct RepairRun<'p> {
     shared: &'p RepairsInner,
     run: u64,
-    /// Bytes that the compaction has written.
+    /// The number of bytes that the compaction has copied so far.
     copied: u64,
     pace: Pace,
-    /// The last shard that was marked as incomplete. This is needed only once for all of its
-    /// partitions.
+    /// The shard that was last marked as out of sync. It avoids marking a shard again for each of
+    /// its partitions that lacks rows.
     marked_out_of_sync: Option<ShardIndex>,
 }
 
@@ -232,8 +239,10 @@ impl RepairRun<'_> {
         }
     }
 
-    /// Works for [`SAVE_INTERVAL`] and saves the progress. Returns `copied` for the next pass, or
-    /// `None` if the run ends.
+    /// Runs repair steps for about [`SAVE_INTERVAL`], and then saves the progress.
+    ///
+    /// Returns the value of `copied` for the next pass, or `None` if the repair has finished,
+    /// failed or been stopped.
     fn pass(mut self) -> Option<u64> {
         let began = monotonic_now();
         while self.is_wanted() {
@@ -291,7 +300,7 @@ impl RepairRun<'_> {
         is_current_run && !self.shared.parts.stop.has_begun()
     }
 
-    /// Runs one step of the compaction; `None` if it is finished.
+    /// Runs one step of the compaction. Returns `None` if the compaction has finished.
     fn compact(&mut self) -> Option<StepResult> {
         if self.copied == 0 {
             self.checkpoint();
@@ -308,25 +317,27 @@ impl RepairRun<'_> {
         };
         self.copied += step.bytes as u64;
         let used = tree.stats().used_bytes.max(1);
-        // Only the end of the compaction counts as all of it.
+        // Stay below 100% until the compaction has finished.
         let copied = self.copied.min(used - 1);
         let done = (u128::from(copied) * SHARD_COUNT as u128 / u128::from(used)) as usize;
         Some(Ok(self.spend(step.bytes).map_continue(|()| done)))
     }
 
-    /// Brings the writes so far into the tree. A compaction copies only the tree, so it would keep
-    /// the space of the items whose deletion is still in the journal.
+    /// Checkpoints the journal into the LMDB tree before a compaction. A compaction copies only the
+    /// tree, so it would otherwise keep the space of items whose deletion is still in the journal.
     fn checkpoint(&self) {
         let store = &self.shared.parts.store;
 
-        // One checkpoint may be under way, and the next takes the rest. A busy store is never idle.
+        // Wait for at most two checkpoints: the first may already be in progress, and the second
+        // covers the remaining writes. A busy store would never report `Idle`.
         let mut finished = 0;
         while finished < 2 && self.is_wanted() {
             match store.checkpoint_step(*CHECKPOINT_STEP_ROWS.end()) {
                 Ok(CheckpointStep::Partial) => {}
                 Ok(CheckpointStep::Finished) => finished += 1,
                 Ok(CheckpointStep::Idle) => return,
-                // A tree that is full needs its compaction most.
+                // Compact anyway: if the checkpoint failed because the tree is full, the compaction
+                // is needed most.
                 Err(error) => {
                     log::warn!("the compaction will not free the latest deletions: {error}");
                     return;
@@ -335,8 +346,9 @@ impl RepairRun<'_> {
         }
     }
 
-    /// Recounts a shard, and verifies as large a share of the store's file. The pages are read in
-    /// the order of the file, so they do not belong to that shard.
+    /// Runs one step of a scrub: verifies the next 1/`SHARD_COUNT` of the pages in the store's
+    /// file, and then recounts `shard`. The pages are read in file order, so they are unrelated to
+    /// the shard.
     fn scrub(&mut self, shard: ShardIndex) -> StepResult {
         let tree = self.shared.parts.store.tree();
         let share = |bytes: u64| bytes.div_ceil(SHARD_COUNT as u64) * (shard.index() as u64 + 1);
@@ -371,7 +383,8 @@ impl RepairRun<'_> {
         Ok(ControlFlow::Continue(shard.index() + 1))
     }
 
-    /// Sleeps as long as the rate limit requires after reading `bytes`.
+    /// Sleeps as long as the rate limit requires after reading `bytes`. Returns `Break` if the
+    /// repair should stop.
     fn spend(&mut self, bytes: usize) -> ControlFlow<()> {
         let mut pace = std::mem::take(&mut self.pace);
         let rate = || self.shared.bytes_per_s.load(Ordering::Relaxed);
@@ -380,7 +393,8 @@ impl RepairRun<'_> {
         next
     }
 
-    /// Corrects a partition's counters and digest.
+    /// Recounts a partition, and corrects its stored counters and digest if they are wrong. If rows
+    /// are missing, also marks the shard as out of sync. Returns `Break` if the repair was stopped.
     fn partition(
         &mut self,
         store: &NodeStore,
@@ -403,7 +417,9 @@ impl RepairRun<'_> {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Computes a partition's totals from its rows; `None` if it has no rows.
+    /// Computes a partition's totals from its rows, and retries if the partition changes meanwhile.
+    /// Returns `Continue(None)` if the partition has no rows, and `Break` if the repair was
+    /// stopped.
     fn recount(
         &mut self,
         store: &NodeStore,
@@ -433,8 +449,11 @@ impl RepairRun<'_> {
         Ok(ControlFlow::Continue(None))
     }
 
-    /// Marks a shard as incomplete. Rows that its clock covers may be missing, and other replicas
-    /// would treat them as deleted.
+    /// Marks a shard that lacks rows as out of sync, so that it drops its shard clock and is
+    /// repaired from the other replicas. Otherwise the clock would cover the missing rows, and
+    /// other replicas would treat them as deleted.
+    ///
+    /// Does nothing if the shard has no other replica, or was just marked.
     fn mark_out_of_sync(&mut self, shard: ShardIndex) -> Result<(), String> {
         let RepairParts {
             control,
@@ -466,7 +485,7 @@ impl RepairRun<'_> {
     }
 }
 
-/// The partitions of a shard that have rows.
+/// Returns the hashes of all partitions of `shard` that have rows.
 fn partitions(store: &NodeStore, shard: ShardIndex) -> Result<Vec<PartitionHash>, StoreError> {
     let snapshot = store.snapshot()?;
     let mut found = Vec::new();
@@ -481,9 +500,9 @@ fn partitions(store: &NodeStore, shard: ShardIndex) -> Result<Vec<PartitionHash>
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RepairKind {
-    /// Verifies every page, and corrects counters and digests.
+    /// Verifies every page of the store, and corrects the counters and digests of partitions.
     Scrub,
-    /// Corrects counters and digests.
+    /// Reads every item, and corrects the counters and digests of partitions.
     Recount,
     /// Reclaims the free space in the store's file.
     Compact,
@@ -491,29 +510,32 @@ pub enum RepairKind {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RepairState {
-    /// None has begun, or the last one has ended.
+    /// No repair is in progress: none was started, or the last repair has ended.
     Idle,
-    /// It is at work, and continues after a restart.
+    /// The repair is running. It continues automatically after a restart.
     Running,
-    /// It keeps its place until it is resumed.
+    /// The repair is paused. It keeps its progress until it is resumed.
     Paused,
 }
 
 /// The progress of the current repair, or the result of the last one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RepairProgress {
-    /// What it does.
+    /// Whether the repair is a scrub, a recount or a compaction.
     pub kind: RepairKind,
     pub state: RepairState,
-    /// Finished shards. For a compaction, the finished fraction in units of 1/[`SHARD_COUNT`].
+    /// The number of finished shards. For a compaction, the finished fraction in units of
+    /// 1/[`SHARD_COUNT`].
     pub shards: usize,
-    /// Partitions whose counters or digest did not match their rows.
+    /// The number of partitions that were corrected because their counters or digest did not match
+    /// their rows.
     pub corrected: u64,
-    /// Why the last repair ended early.
+    /// The error that ended the repair early, if any.
     pub failure: Option<String>,
     /// The offset in `data.mdb` up to which a scrub has verified the pages.
     page_offset: u64,
-    /// Identifies the thread that runs the repair.
+    /// A generation number that is incremented whenever a worker is spawned. A worker with an older
+    /// number stops.
     run: u64,
 }
 
@@ -531,7 +553,8 @@ impl RepairProgress {
         }
     }
 
-    /// The text that is saved; empty for a finished repair.
+    /// Formats the progress for the file `metadata_dir/repair`. Returns an empty string if no
+    /// repair is in progress.
     fn to_text(&self) -> String {
         let RepairProgress {
             kind,

@@ -1,9 +1,12 @@
-//! The file `store-identity` in `metadata_dir`, by which a node notices its first start on a copy
-//! of its store. The copy may be a move or a restore, so this only makes the node doubt that it has
-//! every revocation. Subscribers do not depend on it.
+//! Detects a node's first start on a copy of its store, by means of the file `store-identity` in
+//! `metadata_dir`.
+//!
+//! The copy may come from a harmless move or from a restore. Its only consequence is therefore that
+//! the node checks whether it has every revocation. The detection of rollbacks for subscribers does
+//! not depend on this file.
 //!
 //! ```text
-//! 1798761600123456789     when the folder `store` was created, in nanoseconds, or else its inode
+//! 1798761600123456789     the creation time of the directory `store` in nanoseconds, or else its inode
 //! ```
 
 use std::os::unix::fs::MetadataExt;
@@ -13,13 +16,17 @@ use troupe_base::whole_file;
 
 pub const FILE: &str = "store-identity";
 
-/// Whether a store exists. Call it before the store is opened.
+/// Returns whether `metadata_dir` contains a store. Must be called before the store is opened,
+/// because opening creates a missing store.
 pub fn has_store(metadata_dir: &Path) -> bool {
     identity(metadata_dir).is_some()
 }
 
-/// Whether the store is another folder than at the last [`record`]. A store that this start has
-/// created is none, and is recorded.
+/// Returns whether the store was copied, that is, whether the identity of its directory differs
+/// from the identity saved by the last [`record`].
+///
+/// If `had_store` is false, this start has created the store. The function then saves its identity
+/// and returns `false`.
 pub fn is_copy(metadata_dir: &Path, had_store: bool) -> bool {
     if !had_store {
         record(metadata_dir);
@@ -30,7 +37,8 @@ pub fn is_copy(metadata_dir: &Path, had_store: bool) -> bool {
     saved.trim().parse().ok() != identity(metadata_dir)
 }
 
-/// Makes the present folder the known one.
+/// Saves the identity of the current store directory, so that later starts do not treat it as a
+/// copy. Logs a warning if the file cannot be written.
 pub fn record(metadata_dir: &Path) {
     let line = format!("{}\n", identity(metadata_dir).unwrap_or_default());
     if let Err(error) = whole_file::replace(metadata_dir, FILE, line.as_bytes()) {

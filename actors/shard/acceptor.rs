@@ -1,5 +1,5 @@
-//! A shard's part in Paxos: the requests of a leader, and the rules by which its [`Register`]
-//! follows them.
+//! A shard's role as a Paxos acceptor: the requests that a leader sends, and the rules by which
+//! they change the shard's [`Register`].
 
 use super::BatchId;
 use super::head::RangeHead;
@@ -13,48 +13,59 @@ use troupe_causality::{Context, Item};
 use troupe_store::StoreError;
 use troupe_store::idempotency::{IdempotencyState, TransactionId};
 
-/// A request of a leader. The order of the variants is the wire format.
+/// A Paxos request from a leader to a replica. The order of the variants is part of the wire
+/// format.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum RegisterRequest {
-    /// Promise the ballot, and return the register, items and outcomes. It costs no commit if the
-    /// ballot is promised already.
+    /// Paxos phase 1: asks the replica to promise `ballot`, and to return its register and the
+    /// requested items and idempotency records. If the request reads something and the ballot is
+    /// already promised, no commit is needed.
     Prepare {
         ballot: RegisterBallot,
-        /// The newest proposal that the leader knows to be finished. A request that reads nothing
-        /// stores this fact.
+        /// The newest proposal that the leader knows to be finished (chosen and stored at a
+        /// majority). The replica records this in its register, unless the request only reads under
+        /// a ballot that is already promised.
         finished: ProposalId,
         lineage: Lineage,
         items: Vec<ItemQuery>,
-        /// The requests whose outcomes are looked up.
+        /// The idempotency keys whose records the replica should look up.
         ids: Vec<TransactionId>,
-        /// The ranges in which the replica looks for values that the leader lacks.
+        /// The key ranges in which the replica should check for values that the leader has not
+        /// listed.
         heads: Vec<RangeHead>,
-        /// A proposal that the leader has evaluated on its own replica alone. The replica accepts
-        /// it if its promise would tell the leader nothing new. Any other reply means that it never
-        /// will, because no request is delivered twice.
+        /// An optional proposal that is sent with Prepare to save a round trip. The leader has
+        /// evaluated it using only its own replica.
+        ///
+        /// The replica accepts the offer if its promise would tell the leader nothing new. After
+        /// any other reply it will never accept the offer, because no request is delivered twice.
         offer: Option<Box<Register>>,
     },
     Accept {
-        /// Its id, with the leader's ballot.
+        /// The id of the proposal, which contains the leader's ballot.
         id: ProposalId,
         proposal: Proposal,
         lineage: Lineage,
     },
 }
 
-/// An item that a leader asks for, and what the leader has of it.
+/// A leader's request for one item. It describes the leader's own state of the item, so that the
+/// replica can omit what the leader already has.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ItemQuery {
     pub key: ItemKey,
-    /// A state with this hash is only confirmed.
+    /// The hash of the leader's state of the item. If the replica's state has the same hash, the
+    /// replica returns `None` instead of the state.
     pub hash: Option<u64>,
-    /// The values that this covers are sent empty. The leader has them, or knows that they are
-    /// overwritten.
+    /// A context that covers the values which the leader already has or knows to be overwritten.
+    /// The replica returns these values with empty contents.
     pub known: Context,
 }
 
 impl ItemQuery {
-    /// The entry of [`RegisterPromise::items`].
+    /// Builds the entry of [`RegisterPromise::items`] for this query from the replica's `item`.
+    ///
+    /// Returns `None` if the item matches `self.hash`. Otherwise returns the encoded item, without
+    /// the contents of the values that `self.known` covers.
     pub(super) fn answer(&self, mut item: Item<'_>) -> Option<ByteBuf> {
         if self.hash == Some(item.state_hash()) {
             return None;
@@ -72,7 +83,7 @@ impl ItemQuery {
 }
 
 impl RegisterRequest {
-    /// The ranges that it asks about.
+    /// Returns the key ranges that a `Prepare` asks the replica to check. Empty for an `Accept`.
     pub fn heads(&self) -> &[RangeHead] {
         if let RegisterRequest::Prepare { heads, .. } = self {
             heads
@@ -81,7 +92,8 @@ impl RegisterRequest {
         }
     }
 
-    /// The proposal that the replica may accept with it.
+    /// Returns the proposal that the request carries: the proposal of an `Accept`, or the offer of
+    /// a `Prepare` if there is one.
     pub fn proposal(&self) -> Option<&Proposal> {
         match self {
             RegisterRequest::Prepare { offer, .. } => offer.as_ref()?.open.as_ref(),
@@ -89,7 +101,7 @@ impl RegisterRequest {
         }
     }
 
-    /// Whether it asks for an item, an outcome or a range.
+    /// Returns whether the request reads any item, idempotency record or key range.
     pub(super) fn reads(&self) -> bool {
         match self {
             RegisterRequest::Prepare {
@@ -100,43 +112,53 @@ impl RegisterRequest {
     }
 }
 
-/// The reply to a [`RegisterRequest`]. It is sent only when all that it states is durable.
+/// A replica's reply to a [`RegisterRequest`]. It is sent only once the state that it reports is
+/// durable.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum RegisterReply {
-    /// The replica has promised this higher ballot, and did nothing.
+    /// The replica rejected the request, because it has already promised this higher ballot.
     Rejected(RegisterBallot),
     /// The replica has promised the ballot.
     Promised(Box<RegisterPromise>),
-    /// The replica has accepted the proposal, or the offer.
+    /// The replica has accepted the proposal of an `Accept`, or the offer of a `Prepare`.
     Accepted { is_in_sync: bool },
-    /// A sole replica is a majority, so it has accepted and stored the proposal in one commit.
+    /// The replica has accepted the proposal and stored its items in the same commit. Only a
+    /// shard's sole replica replies this way, because it is a majority by itself.
     Finished,
 }
 
-/// What a replica reports with its promise.
+/// The data that a replica returns to the leader when it promises a ballot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RegisterPromise {
     pub is_in_sync: bool,
-    /// Its register, if that has a newer proposal than the finished one that the leader named.
+    /// The replica's register, if it contains a proposal that is newer than the `finished` proposal
+    /// in the leader's request.
     pub newer: Option<Register>,
-    /// The newest time that the replica knows to be used. The leader mints above it.
+    /// The highest proposal time that the replica knows to be in use. The leader must give its new
+    /// dots higher times.
     pub newest_time: u64,
-    /// The first items of the request, as many as fit into
-    /// [`super::ShardLimits::proposal_bytes_max`] and at least one. Each is encoded and stripped by
-    /// `clock`, or `None`: see [`ItemQuery`].
+    /// The results for the requested items, in order. The list is truncated to fit into
+    /// [`super::ShardLimits::proposal_bytes_max`], but always includes the first item.
+    ///
+    /// Each entry is the encoded item, stripped by `clock`, or `None` if the item equals the
+    /// leader's state (see [`ItemQuery`]).
     pub items: Vec<Option<ByteBuf>>,
-    /// The replica's shard clock; empty if no item needs it.
+    /// The replica's shard clock, which is needed to restore the full contexts of `items`. Empty if
+    /// all entries of `items` are `None`.
     pub clock: Context,
-    /// What it knows about the first ids of the request, again as many as fit and at least one.
+    /// The replica's state of each requested idempotency key, in order. The list is truncated to
+    /// fit into `proposal_bytes_max`, but always includes the first key.
     pub idempotency_records: Vec<IdempotencyState>,
-    /// Whether a range of the request may have a value, here or at a third replica, that the leader
-    /// has not listed.
+    /// Whether a requested key range may contain a value that the leader has not listed, either at
+    /// this replica or at a third replica.
     pub has_unlisted_keys: bool,
 }
 
 impl RegisterPromise {
-    /// The promise of a complete replica to a leader that knows `finished`. The replica itself
-    /// knows that the proposals up to `finished_time` are finished.
+    /// Builds the promise of an in-sync replica.
+    ///
+    /// `finished` is the newest proposal that the leader knows to be finished. `finished_time` is
+    /// the time up to which the replica itself knows all proposals to be finished.
     pub(super) fn new(
         register: Register,
         finished: ProposalId,
@@ -159,8 +181,9 @@ impl RegisterPromise {
         }
     }
 
-    /// Whether a leader that knows `finished` evaluates its group in the same way with this promise
-    /// and without it.
+    /// Returns whether this promise contains nothing that could change the leader's evaluation of
+    /// its transactions, so that the replica may accept the leader's offer. `finished` is the
+    /// newest proposal that the leader knows to be finished.
     pub(super) fn tells_nothing_new(&self, finished: ProposalId) -> bool {
         let is_new = |known: &IdempotencyState| *known != IdempotencyState::Unseen;
         let has_same_rows = self.items.iter().all(Option::is_none);
@@ -174,15 +197,17 @@ impl RegisterPromise {
     }
 }
 
-/// Looks up a request id in a snapshot. Uncommitted outcomes may be missing, because their proposal
-/// is not finished here.
+/// A callback that looks up an idempotency key in a snapshot. It may miss uncommitted records,
+/// which is acceptable because their proposal is not finished at this replica.
 pub type ReadIdempotencyState<'r> =
     &'r dyn Fn(TransactionId) -> Result<IdempotencyState, StoreError>;
 
-/// [`RegisterPromise::items`] and [`RegisterPromise::idempotency_records`].
+/// The data read for a promise: the values of [`RegisterPromise::items`] and
+/// [`RegisterPromise::idempotency_records`].
 type PromisedRows = (Vec<Option<ByteBuf>>, Vec<IdempotencyState>);
 
-/// Reads what a leader has asked for. `read` applies [`ItemQuery::answer`] to an item.
+/// Reads the items and idempotency records that a leader has requested, and truncates each of the
+/// two lists to `bytes_max`. `read` must read one item and apply [`ItemQuery::answer`] to it.
 pub(super) fn read_for_leader(
     queries: &[ItemQuery],
     ids: &[TransactionId],
@@ -201,7 +226,8 @@ pub(super) fn read_for_leader(
     Ok((items, idempotency_records))
 }
 
-/// As many rows as fit into `bytes_max`, and at least one.
+/// Collects the leading `rows` whose total `size` fits into `bytes_max`. The first row is included
+/// even if it is larger.
 fn first_within<T>(
     rows: impl ExactSizeIterator<Item = Result<T, StoreError>>,
     bytes_max: usize,
@@ -221,7 +247,8 @@ fn first_within<T>(
 }
 
 impl RegisterRequest {
-    /// Whether a request of another node is within its bounds, and all its items belong to `shard`.
+    /// Validates a request received from another node. Returns whether it is within the size
+    /// limits, and all its items belong to `shard`.
     pub fn is_of(&self, shard: ShardIndex) -> bool {
         let reads_within_it = match self {
             RegisterRequest::Prepare {
@@ -236,24 +263,29 @@ impl RegisterRequest {
         reads_within_it && self.proposal().is_none_or(|proposal| proposal.is_of(shard))
     }
 
-    /// Whether a full disk must refuse it. Deletions continue there, conditional ones too.
+    /// Returns whether the request carries a proposal that adds data, and must therefore be
+    /// rejected if the disk is full. Deletions, including conditional deletions, are still allowed
+    /// on a full disk.
     pub(super) fn grows(&self) -> bool {
         self.proposal().is_some_and(Proposal::grows)
     }
 }
 
-/// The register of one replica, and its changes that are not durable yet.
+/// The Paxos acceptor state of one replica: its register, and the changes to the register that are
+/// not durable yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ShardAcceptor {
-    /// Everything that was answered, and what was copied from other replicas.
+    /// The register with all committed changes, and with everything copied from other replicas. It
+    /// includes all that this replica has reported to a leader.
     kept: Register,
-    /// The registers in batches that are not committed yet, oldest first. A refused batch takes its
-    /// change with it, so a full disk is not asked again and again to store a proposal.
+    /// The registers in uncommitted batches, oldest first. If a batch is rejected, its change is
+    /// discarded, so that a proposal is not written again and again to a full disk.
     pending: Vec<(BatchId, Register)>,
-    /// Whether `kept` has something that no stored or pending register has.
+    /// Whether the next batch must store the register, because `kept` may contain changes that are
+    /// neither stored nor pending.
     is_dirty: bool,
     stored_promise: RegisterBallot,
-    /// Changes whenever `kept` or `stored_promise` does.
+    /// A counter that is incremented whenever `kept` or `stored_promise` changes.
     revision: u64,
 }
 
@@ -270,8 +302,8 @@ impl ShardAcceptor {
         &self.kept
     }
 
-    /// Whether the promise of [`ShardAcceptor::kept`] is durable. One that was copied may not be
-    /// yet.
+    /// Returns whether the promised ballot of [`ShardAcceptor::kept`] is durable. A promise that
+    /// was copied from another replica may not be stored yet.
     pub(super) fn is_promise_stored(&self) -> bool {
         self.kept.promised == self.stored_promise
     }
@@ -280,7 +312,8 @@ impl ShardAcceptor {
         self.revision
     }
 
-    /// The register that the next request builds on.
+    /// Returns the register including its uncommitted changes. The next request is applied to this
+    /// state.
     pub(super) fn current(&self) -> Register {
         let mut current = self.kept.clone();
         if let Some((_, pending)) = self.pending.last() {
@@ -289,15 +322,17 @@ impl ShardAcceptor {
         current
     }
 
-    /// The register after `request`, or the higher promise that forbids the request.
+    /// Returns the register that would result from applying `request`, without changing the
+    /// acceptor. Returns `Err` with the promised ballot if that is higher than the request's
+    /// ballot.
     pub(super) fn after(&self, request: &RegisterRequest) -> Result<Register, RegisterBallot> {
         let mut register = self.current();
         let promised = register.promised;
 
         match request {
             RegisterRequest::Prepare { ballot, .. } if *ballot < promised => return Err(promised),
-            // The next proposal will record the end of this one, so a leader that goes on causes no
-            // commit here.
+            // Do not record `finished` here, because the leader's next proposal will record it. A
+            // stable leader thus causes no commit in this phase.
             RegisterRequest::Prepare { ballot, .. } if *ballot == promised && request.reads() => {}
             RegisterRequest::Prepare {
                 ballot,
@@ -334,7 +369,8 @@ impl ShardAcceptor {
         Ok(register)
     }
 
-    /// Adds the register of another replica.
+    /// Merges the register of another replica into this replica's register, and marks it as dirty
+    /// if it has changed.
     pub(super) fn copy(&mut self, other: &Register) {
         let before = self.kept.clone();
         self.kept.join(other);
@@ -345,7 +381,7 @@ impl ShardAcceptor {
         }
     }
 
-    /// Empties the register, because the shard has moved to other nodes.
+    /// Resets the register to its empty state. Called when the shard has moved to other nodes.
     pub(super) fn clear(&mut self) {
         let is_dirty = self.is_dirty || self.current() != Register::default();
         *self = ShardAcceptor {
@@ -360,12 +396,13 @@ impl ShardAcceptor {
         self.is_dirty
     }
 
-    /// The newest uncommitted batch that stores the register.
+    /// Returns the newest uncommitted batch that writes the register, if any.
     pub(super) fn pending_batch(&self) -> Option<BatchId> {
         self.pending.last().map(|(batch, _)| *batch)
     }
 
-    /// Records that `batch` stores `register`, which includes the current one.
+    /// Records that the uncommitted `batch` writes `register`, which must include everything in the
+    /// current register.
     pub(super) fn begin(&mut self, batch: BatchId, register: Register) {
         assert!(
             self.pending_batch() < Some(batch),
@@ -390,7 +427,8 @@ impl ShardAcceptor {
         self.is_dirty = false;
     }
 
-    /// Returns whether the batch has stored the register.
+    /// Handles the commit of `batch`: if the batch wrote the register, merges that pending register
+    /// into `kept`. Returns whether the batch wrote the register.
     pub(super) fn committed(&mut self, batch: BatchId) -> bool {
         assert!(
             self.pending
@@ -412,7 +450,8 @@ impl ShardAcceptor {
         true
     }
 
-    /// All uncommitted batches are refused.
+    /// Discards the pending registers after the committer has rejected the uncommitted batches. If
+    /// there were any, the next batch stores the register again.
     pub(super) fn refused(&mut self) {
         self.is_dirty |= !self.pending.is_empty();
         self.pending.clear();

@@ -1,10 +1,12 @@
-//! The shell of a shard: an actix actor that turns messages into events and carries out effects.
+//! The I/O shell of a shard: an actix actor that turns messages into events for the core, and
+//! executes the core's effects.
 //!
 //! actix drains an actor's mailbox before it runs anything else on the thread, and each clone of an
-//! address may exceed the mailbox's capacity. So the mailbox takes only the outcomes of work that
-//! the shard has begun, which that work bounds. Requests wait in a bounded channel, and the actor
-//! takes them for one time slice whenever its mailbox is empty. A flooded shard therefore handles
-//! its commits first, and yields to the other shards of its thread.
+//! address may exceed the mailbox's capacity. The mailbox therefore receives only the results of
+//! work that the shard has started, whose number is bounded by that work. Requests wait in a
+//! separate bounded channel, and the actor processes them for one time slice whenever its mailbox
+//! is empty. As a result, an overloaded shard handles its commits first, and yields to the other
+//! shards on its thread.
 
 use super::batch_lookup::BatchLookup;
 use super::batch_sender::{BatchSender, OutgoingMerge, PeerAnswered};
@@ -52,51 +54,57 @@ pub(super) struct ShardActor {
     services: ShardServices,
     sender: Rc<BatchSender>,
     address: Arc<ShardAddress>,
-    /// The same mailbox, for the answers of peers.
+    /// The address of this actor's own mailbox, to which the responses of other replicas are
+    /// delivered.
     peer_answers: Arc<Recipient<PeerAnswered>>,
-    /// Bytes of the new states that this time slice has produced.
+    /// The size in bytes of the new item states produced in the current time slice.
     time_slice_bytes: usize,
     publisher: Publisher,
     requests: BTreeMap<RequestId, PendingReply>,
     next_request: RequestId,
     polls: BTreeMap<PollId, Arc<Notify>>,
-    /// Committer capacity for the next batch. It is reserved before the batch takes effect, so that
-    /// the committer never turns one away.
+    /// The committer capacity reserved for the next batch. It is reserved before the batch is
+    /// submitted to the core, so that the committer never has to reject a batch for lack of
+    /// capacity.
     permit: Option<CommitterPermit>,
-    /// While a chosen proposal is submitted: the replicas that have it already, and its states.
+    /// The replicas that already have the chosen proposal, and the proposal's item states. Set only
+    /// while that proposal is being submitted to the core.
     chosen: Option<(Acceptors, Arc<States>)>,
-    /// The uncommitted batch that stores a proposal of this node's leader.
+    /// The uncommitted batch that stores a proposal chosen by this node as the leader, and the id
+    /// of that proposal.
     storing: Option<(BatchId, ProposalId)>,
 }
 
-/// The sending end of a shard's queue of requests. They are boxed because a channel allocates 32
-/// slots at a time, and a node has a thousand shards.
+/// The sending end of a shard's request queue. Requests are boxed to save memory, because a channel
+/// allocates 32 slots at a time and a node has a thousand shards.
 pub(super) type RequestSender = mpsc::Sender<Box<ShardRequest>>;
 
-/// Where the outcomes of a shard's own work go.
+/// The address to which the results of a shard's asynchronous work, such as commits and timers, are
+/// delivered.
 struct ShardAddress {
     actor: Addr<ShardActor>,
-    /// Receives the keys of the shard's commits.
+    /// The node's change logs, which record the keys of the items that the shard commits.
     change_logs: Arc<ChangeLogs>,
 }
 
-/// The timer of [`Effect::ScheduleTick`] has fired.
+/// The message that the actor receives when the timer of [`Effect::ScheduleTick`] fires.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Tick;
 
-/// Gives the actor its queued requests. actix polls it after the mailbox.
+/// The future that feeds queued requests to the shard actor. actix polls it after it has drained
+/// the mailbox.
 struct InboxTask(Inbox);
 
-/// A request that waits for [`Effect::Answer`].
+/// A submitted request whose caller is waiting for the core to emit [`Effect::Answer`].
 struct PendingReply {
     answer: ReplyTo,
     timing: Option<TimedWrite>,
-    /// What the caller receives on success.
+    /// The versions of the written items, which the caller receives if the request succeeds.
     item_versions: Vec<WrittenVersion>,
 }
 
-/// What the shards of a node share.
+/// The services that all shard actors of a node share.
 #[derive(Clone)]
 pub(super) struct ShardServices {
     pub(super) store: Arc<dyn Store>,
@@ -108,7 +116,8 @@ pub(super) struct ShardServices {
 }
 
 impl ShardAddress {
-    /// Never finds the mailbox full. A shard that has stopped needs no outcome.
+    /// Puts `result` into the actor's mailbox, which is unbounded. The message is dropped if the
+    /// shard has stopped.
     fn send<M: Message<Result = ()> + Send + 'static>(&self, result: M)
     where
         ShardActor: Handler<M>,
@@ -140,7 +149,8 @@ impl Actor for ShardActor {
 impl ActorFuture<ShardActor> for InboxTask {
     type Output = ();
 
-    /// One time slice: a bounded number of requests and bytes.
+    /// Processes queued requests for one time slice, which is limited in both requests and bytes,
+    /// and then yields to the other tasks on the thread.
     fn poll(
         mut self: Pin<&mut Self>,
         shard: &mut ShardActor,
@@ -174,8 +184,8 @@ impl Handler<Persisted> for ShardActor {
 
     fn handle(&mut self, persisted: Persisted, _: &mut Context<Self>) {
         self.persisted(persisted.batch, persisted.result);
-        // The batch's committer capacity is released only now that the core has let go of its
-        // states.
+        // Release the batch's committer capacity only now, after the core has freed the batch's
+        // item states.
         drop(persisted.permit);
     }
 }
@@ -201,9 +211,11 @@ impl Handler<Tick> for ShardActor {
 }
 
 impl ShardActor {
-    /// Returns the shard's queue, which takes requests at once, and a function that starts the
-    /// actor on the thread that calls it. The actor runs until that thread stops. Requests that are
-    /// still queued then are dropped, which fails them.
+    /// Creates the shard's request queue. Returns its sender, which can be used immediately, and a
+    /// function that starts the actor on the calling thread.
+    ///
+    /// The actor runs until that thread stops. Requests that are still queued at that point are
+    /// dropped, and their callers receive an error.
     pub(super) fn prepare(
         shard: ShardIndex,
         core: ShardCore,
@@ -213,7 +225,7 @@ impl ShardActor {
     ) -> (RequestSender, impl FnOnce(Rc<BatchSender>) + Send) {
         let (queue, requests) = mpsc::channel(SHARD_REQUESTS_MAX);
         let start = move |sender| {
-            // A capacity of 0 is no limit: an outcome must never be refused.
+            // A capacity of 0 makes the mailbox unbounded, because a result must never be dropped.
             let (actor, mailbox) = channel(0);
             let actor = Addr::new(actor);
             let mut ctx = Context::with_receiver(mailbox);
@@ -337,7 +349,8 @@ impl ShardActor {
         let is_large_user_write =
             bytes > SMALL_WRITE_COST_MAX && tenant.is_some_and(Tenant::is_user);
         if is_large_user_write && self.is_half_full() {
-            // Staging has done the work, so the user is charged for it.
+            // Charge the user although the write is rejected, because staging has already done the
+            // work.
             self.time_slice_bytes += bytes;
             return answer.send(Err(WriteError::Overloaded));
         }
@@ -358,8 +371,11 @@ impl ShardActor {
         })
     }
 
-    /// Runs `stage` on a snapshot that is taken now, after every earlier event. Up to `new_items`
-    /// of the rows that it reads may not exist yet.
+    /// Takes a new snapshot, which reflects every earlier event, and calls `stage` with the core
+    /// and a function that reads rows from the snapshot.
+    ///
+    /// `new_items` is the number of rows to be read that may not exist yet. It is only a hint for
+    /// optimising the lookups.
     fn with_rows<T>(
         &mut self,
         new_items: usize,
@@ -370,7 +386,8 @@ impl ShardActor {
         stage(&mut self.core, &mut |key| lookup.row(key))
     }
 
-    /// Gives [`ShardCore::stage_register`] all that it reads, from one snapshot.
+    /// Takes a snapshot, and calls [`ShardCore::stage_register`] so that all its reads use that one
+    /// snapshot.
     fn stage_register(
         &mut self,
         now: WallMs,
@@ -398,7 +415,8 @@ impl ShardActor {
             .stage_expiry(now, upto, &due, &mut |key| snapshot.stored_item(key))
     }
 
-    /// Reserves committer capacity for what was staged and submits it, or answers with the refusal.
+    /// Reserves committer capacity for a staged request, and submits it to the core. Sends an error
+    /// to `answer` instead if staging has failed or the committer has no capacity.
     fn submit(
         &mut self,
         staged: Result<Staged, WriteError>,
@@ -426,8 +444,9 @@ impl ShardActor {
         self.step(Event::Submit { request, staged });
     }
 
-    /// Whether the rest of the shard's or the committer's bytes is reserved for small writes and
-    /// for keys' own credentials.
+    /// Returns whether more than half of the shard's or the committer's in-flight byte limit is in
+    /// use. Large writes of users are then rejected, because the second half is reserved for small
+    /// writes and for requests signed with an access key's own credentials.
     fn is_half_full(&self) -> bool {
         self.core.bytes_in_flight() > SHARD_BYTES_IN_FLIGHT_MAX / 2
             || self.services.committer.waiting_bytes() > COMMITTER_BYTES_MAX / 2
@@ -459,8 +478,10 @@ impl ShardActor {
         }
     }
 
-    /// The cause of the effect may be a request that was `submitted`, or the answer of the replica
-    /// `answered_by`.
+    /// Executes one effect of the core.
+    ///
+    /// `submitted` is the request whose submission caused the effect, and `answered_by` is the
+    /// replica whose response caused it, if any. Both are used only for tracing and timing.
     fn run(&mut self, effect: Effect, submitted: Option<RequestId>, answered_by: Option<NodeId>) {
         match effect {
             Effect::Persist {
@@ -540,8 +561,8 @@ impl ShardActor {
 
     fn persisted(&mut self, batch: BatchId, result: Result<(), PersistError>) {
         if result == Err(PersistError::Stopping) {
-            // The disk will not remember the dots of this batch, so the writer ids of this epoch
-            // must not be resumed.
+            // The dots of this batch will not reach the disk. End the epoch, so that its writer ids
+            // are not reused after a restart.
             self.services.store.end_epoch();
         }
         let is_durable = result.is_ok();
@@ -553,8 +574,8 @@ impl ShardActor {
         }
     }
 
-    /// Stores the shard's row now if the committer has capacity. Otherwise the next batch carries
-    /// it.
+    /// Writes the shard's metadata row and register if they are out of date and the committer has
+    /// capacity. Without capacity, they are written with the next batch.
     fn store_row(&mut self) {
         if self.core.has_row_to_store() {
             self.permit = self.services.committer.reserve(0);
@@ -564,7 +585,7 @@ impl ShardActor {
         }
     }
 
-    /// Runs `work` beside the actor, and puts its result into the mailbox.
+    /// Spawns `work` on the actor's thread, and delivers its result to the actor's mailbox.
     fn send_to_self<M: Message<Result = ()> + Send + 'static>(
         &self,
         work: impl Future<Output = M> + 'static,
@@ -596,7 +617,7 @@ impl ShardActor {
     }
 }
 
-/// The caller may have hung up, which changes nothing for the shard.
+/// Sends `result` to the caller of a request. Ignores the error if the caller is no longer waiting.
 fn send<T>(answer: oneshot::Sender<T>, result: T) {
     let _ = answer.send(result);
 }

@@ -1,32 +1,35 @@
-//! Reading the items of a batch from a snapshot.
+//! Reads the items of a batch from a snapshot, with an optimisation for new items.
 //!
-//! The new items of a batch are mostly adjacent, in a range that has no rows yet. So after a miss
-//! the lookup searches once for the next row. The items of the batch before that row are misses
-//! too, and need no search of their own.
+//! The new items of a batch are usually adjacent, in a key range that has no rows yet. After a
+//! miss, the lookup therefore searches once for the next existing row. All keys of the batch before
+//! that row are misses too, and need no further search.
 
 use std::ops::ControlFlow;
 use troupe_base::ids::{ItemKey, PartitionHash, SortKey};
 use troupe_store::range::KeyRange;
 use troupe_store::{Snapshot, StoreError, StoredItem};
 
-/// Batches of fewer items are read one by one.
+/// The minimum batch size for which gaps are searched. The items of a smaller batch are looked up
+/// individually.
 const ITEMS_MIN: usize = 8;
 
-/// Reads items in key order.
+/// Looks up the items of a batch in key order, and skips the lookup of keys that fall into a range
+/// known to be empty.
 pub(super) struct BatchLookup<'s, V> {
     snapshot: &'s V,
     gap: Option<Gap>,
-    /// Turned off once a gap contained no other item: the keys are then scattered, and each gap
-    /// costs a search.
+    /// Whether to search for the end of the gap after a miss. Disabled once a gap has saved no
+    /// lookup, because the keys are then scattered and each gap only costs an extra search.
     searches_gaps: bool,
 }
 
-/// A part of a partition without rows.
+/// A range of sort keys within a partition that is known to contain no rows.
 struct Gap {
     partition: PartitionHash,
-    /// An item without a row.
+    /// The first sort key of the gap (inclusive): the key whose lookup found no row.
     first: SortKey,
-    /// The next row; `None` if there is none in the partition.
+    /// The sort key of the first row after the gap, or `None` if the gap extends to the end of the
+    /// partition.
     end: Option<String>,
     has_helped: bool,
 }
@@ -43,7 +46,7 @@ impl Gap {
 }
 
 impl<'s, V: Snapshot> BatchLookup<'s, V> {
-    /// For a batch of `items` items.
+    /// Creates a lookup for a batch of `items` items.
     pub(super) fn new(snapshot: &'s V, items: usize) -> BatchLookup<'s, V> {
         BatchLookup {
             snapshot,
@@ -52,7 +55,8 @@ impl<'s, V: Snapshot> BatchLookup<'s, V> {
         }
     }
 
-    /// Reads an item with the serial number of its last change.
+    /// Reads an item and the sequence number of its last change. Returns `None` if the item has no
+    /// row.
     pub(super) fn row(&mut self, key: &ItemKey) -> Result<Option<StoredItem<'s>>, StoreError> {
         if let Some(gap) = self.gap.as_mut().filter(|gap| gap.holds(key)) {
             gap.has_helped = true;
@@ -71,7 +75,8 @@ impl<'s, V: Snapshot> BatchLookup<'s, V> {
         Ok(row)
     }
 
-    /// `None` if the rows after the item cannot be read. That does not fail this batch.
+    /// Returns the gap from the missing `key` to the next existing row. Returns `None` if the scan
+    /// fails, which only disables the optimisation and does not fail the batch.
     fn gap_from(&self, key: &ItemKey) -> Option<Gap> {
         let mut behind = KeyRange::all();
         behind.pass(key.sort_key.as_str());

@@ -1,9 +1,9 @@
-//! Sends the output of all shards of one thread: batches to the committer, merges to other nodes,
-//! and answers.
+//! Batches and sends the output of all shards on one thread: commit batches to the committer,
+//! merges to other nodes, and responses to callers.
 //!
-//! A client's batch over many partitions produces one of each for every shard that it touches.
-//! Those that are produced at about the same time share one message, and merges also share one
-//! answer. That spreads the cost of a message over all of them, at both ends.
+//! A client batch over many partitions produces all three for every shard that it touches. Outputs
+//! that are produced at about the same time share one message, and merges also share one response.
+//! This amortises the cost of a message at both ends.
 
 use super::message::{MergeAnswer, MergeRequest, MergedProposal};
 use super::request::{ReplyTo, WriteResult};
@@ -30,7 +30,7 @@ use troupe_causality::Context;
 use troupe_store::committer::{Batch, CommitterHandle};
 use troupe_transport::{Link, OnResult, Peers, Subsystem, wait_for_peers};
 
-/// Another replica has stored a batch, or has failed to.
+/// A message that tells a shard whether another replica has durably stored one of its batches.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(super) struct PeerAnswered {
@@ -39,17 +39,18 @@ pub(super) struct PeerAnswered {
     pub(super) durable: bool,
 }
 
-/// The states of a batch, for the other replicas.
+/// The item states of one batch, to be sent to the shard's other replicas.
 pub(super) struct OutgoingMerge {
     pub(super) shard: ShardIndex,
     pub(super) batch: BatchId,
     pub(super) states: States,
-    /// If the batch stores a proposal: the replicas that have it, and its states.
+    /// If the batch stores a chosen proposal, the replicas that already have the proposal, and the
+    /// proposal's item states.
     pub(super) chosen: Option<(Acceptors, Arc<States>)>,
 }
 
-/// Collects what the shards of one thread send, and sends it once the shards that are ready have
-/// had their time slices.
+/// Buffers the commit batches, merges and responses of all shards on one thread, and flushes them
+/// after every runnable shard has had its time slice.
 pub(super) struct BatchSender {
     sender: Arc<MergeSender>,
     peer_batches: RefCell<BTreeMap<NodeId, PeerBatch>>,
@@ -59,22 +60,25 @@ pub(super) struct BatchSender {
     is_flush_scheduled: Cell<bool>,
 }
 
-/// The next message to one node.
+/// The merges that are buffered for one peer, to be sent in a single message.
 #[derive(Default)]
 struct PeerBatch {
     body: Vec<u8>,
     merges: Vec<PendingMerge>,
 }
 
-/// A merge that awaits its answer. Dropping it reports the outcome to its shard.
+/// A merge that is waiting for a peer's response. Dropping it reports `is_durable` to the shard
+/// that sent the merge.
 struct PendingMerge {
     batch: BatchId,
     peer: NodeId,
-    /// The clients' requests that it belongs to, for the peer's log.
+    /// The ids of the client requests that caused the merge. They are sent along for the peer's
+    /// log.
     ids: CorrelationIds,
     is_durable: bool,
     shard: Arc<Recipient<PeerAnswered>>,
-    /// What to send again if the peer cannot restore what was left out.
+    /// The shard and the complete states, kept in order to resend the merge if the peer cannot
+    /// restore the omitted parts. `None` if nothing was omitted.
     whole: Option<(ShardIndex, Arc<States>)>,
 }
 
@@ -86,7 +90,7 @@ impl Drop for PendingMerge {
             is_durable: durable,
             ..
         } = *self;
-        // The mailbox has no limit, and a shard that has stopped needs no answer.
+        // The mailbox is unbounded, so this fails only if the shard has stopped.
         let _ = self.shard.try_send(PeerAnswered {
             batch,
             peer,
@@ -111,8 +115,8 @@ impl BatchSender {
         }
     }
 
-    /// Resolves when peers have had one more tick to answer. Time in which a link works off a
-    /// backlog does not count.
+    /// Returns a future that completes after one tick (`PEER_TICK_MS`) of the timeout for peer
+    /// responses. Time during which a link is working through a backlog does not count.
     pub(super) fn peer_tick(&self) -> impl Future<Output = ()> + use<> {
         let peers = Arc::clone(&self.sender.peers);
         async move {
@@ -131,8 +135,8 @@ impl BatchSender {
         self.batches.borrow_mut().push(batch);
     }
 
-    /// Queues an answer. Answers leave together, so that the thread which they wake can pass them
-    /// on in one message.
+    /// Queues the response to a request until the next flush. Responses are sent together, so that
+    /// the thread which they wake can forward them in one message.
     pub(super) fn answer(self: &Rc<Self>, to: ReplyTo, result: WriteResult) {
         self.schedule_flush();
         self.replies.borrow_mut().push((to, result));
@@ -144,8 +148,8 @@ impl BatchSender {
         }
         let sender = Rc::clone(self);
         actix::spawn(async move {
-            // A new task runs before the shards that other threads have woken. One that has yielded
-            // runs after them.
+            // Yield first. A newly spawned task runs before the shards that other threads have
+            // woken, whereas a task that has yielded runs after them.
             tokio::task::yield_now().await;
             sender.is_flush_scheduled.set(false);
             sender.flush();
@@ -174,7 +178,9 @@ impl BatchSender {
         }
     }
 
-    /// Queues a merge for the other replicas of a shard.
+    /// Encodes a merge and queues it for each replica in `to`, omitting the data that the replica
+    /// already has. A large merge is sent immediately. The result for each replica is delivered to
+    /// `address`.
     pub(super) fn send(
         self: &Rc<Self>,
         outgoing: OutgoingMerge,
@@ -191,11 +197,12 @@ impl BatchSender {
         self.schedule_flush();
         let states = Arc::new(states);
 
-        // Peers that get the same form share the bytes.
+        // Reuse the encoded body for consecutive peers for which the same parts are omitted.
         let mut body = Bytes::new();
         let mut encoded = None;
         for peer in to {
-            // Leave out what the peer has already: old entries of the clock, and accepted values.
+            // Omit what the peer already has: old entries of the shard clock, and the values of a
+            // proposal that it has accepted.
             let short = self.sender.shorten(peer, shard, &states.clock);
             let proposal = chosen.as_ref().map(|(acceptors, proposed)| {
                 let id = acceptors.id;
@@ -248,27 +255,30 @@ impl BatchSender {
     }
 
     fn send_now(&self, peer: NodeId, body: Bytes, merges: Vec<PendingMerge>) {
-        // Whatever other nodes receive must already be on its way to this node's disk, even if this
-        // thread stops now.
+        // Anything sent to other nodes must already be queued at the local committer, even if this
+        // thread stops right afterwards.
         self.flush_committer();
         self.sender.send(peer, body, merges);
     }
 }
 
-/// A thread may stop between a shard's time slice and the flush. Its links have closed by then.
+/// Flushes the buffered commit batches and responses, because the thread may stop between a shard's
+/// time slice and the next flush. Merges are not sent, because the links are closed by then.
 impl Drop for BatchSender {
     fn drop(&mut self) {
         self.flush_within_node();
     }
 }
 
-/// Sends merges, and repeats those that the peer cannot restore.
+/// Sends merges to peers, and resends a merge in full if the peer cannot restore its omitted parts.
 struct MergeSender {
     peers: Peers,
     unshared: Mutex<BTreeMap<(NodeId, ShardIndex), UnsharedWriters>>,
 }
 
-/// The writer ids of a shard whose entries differed when a peer last answered with its clock.
+/// The writer ids whose entries in a shard clock differed between this node and a peer, when the
+/// peer last returned its clock. The next `merges_left` merges to that peer include these entries
+/// explicitly.
 struct UnsharedWriters {
     writers: BTreeSet<WriterId>,
     merges_left: u32,
@@ -331,7 +341,8 @@ impl MergeSender {
         });
     }
 
-    /// Sends a merge once more, whole. The peer may have answered with `theirs`, its clock.
+    /// Resends a merge with nothing omitted. If the peer has returned its shard clock as `theirs`,
+    /// also records which entries differ, so that later merges do not omit them.
     fn repeat(self: &Arc<Self>, mut merge: PendingMerge, theirs: Option<Context>) {
         let Some((shard, states)) = merge.whole.take() else {
             return;

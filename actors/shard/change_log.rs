@@ -1,9 +1,9 @@
-//! The change logs of this node: for each bucket that is watched, the items that were committed
-//! here, in order.
+//! The change logs of this node. For each watched bucket, a log lists the items committed on this
+//! node, in commit order.
 //!
-//! A log lives in memory and holds only keys. It begins when the first node subscribes to it, and
-//! its id is never used again. So a [`LogPosition`] either names everything that was committed here
-//! since, or is recognised as unusable. A bucket without a log costs a commit one lookup.
+//! A log is kept in memory and contains only keys. It is created when the first node subscribes to
+//! it, and its id is never reused. A [`LogPosition`] therefore either yields every later commit, or
+//! is detected as invalid. For a bucket without a log, a commit costs only one lookup.
 
 use super::change_overflow::{Overflow, change_bytes};
 use serde::{Deserialize, Serialize};
@@ -22,25 +22,25 @@ use troupe_store::Write;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct LogId(pub u64);
 
-/// A place in a change log.
+/// A position in a change log, from which a reader can continue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LogPosition {
     pub log: LogId,
-    /// The number of changes before this place.
+    /// The number of changes that were appended to the log before this position.
     pub offset: u64,
 }
 
-/// A part of a change log.
+/// One page of changes read from a change log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LogPage {
-    /// Whether the page begins at the requested position. If not, it is empty and `reached` is the
-    /// end of the log.
+    /// Whether the page continues from the requested position without missing any change. If
+    /// `false`, the page is empty and `reached` is the end of the log.
     pub is_continuous: bool,
     /// The items that changed. An item may be listed more than once.
     pub changes: Vec<(PartitionKey, SortKey)>,
-    /// Where the next page begins.
+    /// The position from which to read the next page.
     pub reached: LogPosition,
-    /// Whether `reached` was the end of the log.
+    /// Whether `reached` was the end of the log when the page was read.
     pub is_end: bool,
 }
 
@@ -59,28 +59,33 @@ struct LogTable {
 #[derive(Debug)]
 struct ChangeLog {
     id: LogId,
-    /// The offset of the first of `changes`.
+    /// The log offset of the first entry in `changes`.
     first: u64,
     changes: VecDeque<(PartitionKey, SortKey)>,
     bytes: usize,
-    /// What is left of the changes before `first`.
+    /// The older changes, before offset `first`, that were evicted from `changes` but are still
+    /// retained.
     overflow: Overflow,
-    /// A `watch` channel would wake them in random order, and no seed would repeat a run.
+    /// The subscribers to notify of new changes. A `watch` channel would wake them in random order,
+    /// so that simulations could not be reproduced from a seed.
     subscribers: Vec<Weak<Notify>>,
-    /// Whether it had a subscriber since the last [`ChangeLogs::drop_if_unused`].
+    /// Whether the log has had a subscriber since the last call of [`ChangeLogs::drop_if_unused`].
     was_used: bool,
 }
 
 impl ChangeLogs {
-    /// Sets the id of the next log. It must be random, so that no position of an earlier process is
-    /// recognised.
+    /// Sets the id of the next log. The id must be random, so that positions issued before a
+    /// restart are not mistaken for valid positions.
     pub(super) fn seed(&self, next_id: u64) {
         self.table_mut().next_id = next_id;
     }
 
-    /// Subscribes to a bucket's log. Every commit after this returns is in the log, and is
-    /// signalled until the first result is dropped. The second is whether the log is new: the
-    /// caller must then see to [`ChangeLogs::drop_if_unused`].
+    /// Subscribes to a bucket's change log, and creates the log if necessary. Every commit after
+    /// this call returns is recorded in the log.
+    ///
+    /// Returns a `Notify` that is signalled on each commit until it is dropped, and whether the log
+    /// is new. For a new log, the caller must arrange periodic calls of
+    /// [`ChangeLogs::drop_if_unused`].
     pub fn subscribe(&self, bucket: BucketId) -> (Arc<Notify>, bool) {
         let mut table = self.table_mut();
         let signals = Arc::new(Notify::new());
@@ -107,14 +112,15 @@ impl ChangeLogs {
         };
         table.logs.insert(bucket, Mutex::new(log));
 
-        // The logs share one budget, so the share of each has shrunk.
+        // The logs share one memory budget, so the new log reduces the share of each.
         for log in table.logs.values() {
             lock(log).trim(table.log_bytes_max());
         }
         (signals, true)
     }
 
-    /// Ends a log that had no subscriber since the previous call. Returns whether the log is gone.
+    /// Deletes the bucket's log if it has had no subscriber since the previous call. Returns `true`
+    /// if the bucket now has no log.
     pub fn drop_if_unused(&self, bucket: BucketId) -> bool {
         let mut table = self.table_mut();
         let is_kept = table.logs.get(&bucket).is_some_and(|log| {
@@ -133,8 +139,11 @@ impl ChangeLogs {
         !is_kept
     }
 
-    /// The changes after `from` in partitions that begin with `prefix`, until they exceed
-    /// `bytes_max`. `None` if the bucket has no log.
+    /// Reads the changes after position `from` whose partition key starts with `prefix`, up to
+    /// about `bytes_max` bytes. Returns `None` if the bucket has no log.
+    ///
+    /// If `from` is `None` or no longer valid, returns an empty page that points to the end of the
+    /// log.
     pub fn read(
         &self,
         bucket: BucketId,
@@ -146,9 +155,12 @@ impl ChangeLogs {
         Some(lock(table.logs.get(&bucket)?).read(from, prefix, bytes_max))
     }
 
-    /// Appends the items of a batch that snapshots already contain. A removed tombstone is no
-    /// change: readers have received it. A removed value is one: its tombstone was collected
-    /// elsewhere before it came here.
+    /// Appends the keys of a committed batch to the logs of their buckets, and notifies the
+    /// subscribers. The batch must already be visible in snapshots.
+    ///
+    /// The removal of a tombstone is not logged, because readers have already received the
+    /// deletion. The removal of a live value is logged: it happens when another replica collected
+    /// the tombstone before it reached this node.
     pub(super) fn record(&self, writes: &[Write]) {
         let table = self.table();
         if table.logs.is_empty() {
@@ -177,7 +189,7 @@ impl ChangeLogs {
             | Write::Recount { .. } => None,
         });
 
-        // Each run of items of one bucket takes one lock and sends one signal.
+        // Take the lock and notify only once for consecutive items of the same bucket.
         let mut items = items.peekable();
         while let Some(bucket) = items.peek().map(|(partition, _)| partition.bucket) {
             let of_bucket =
@@ -251,7 +263,8 @@ impl ChangeLog {
             offset: self.first + self.changes.len() as u64,
         };
 
-        // The position must be of this log, and no change under the prefix may be missing since.
+        // The position must belong to this log, and no later change under the prefix may have been
+        // dropped.
         let from = from.filter(|from| from.log == self.id && from.offset <= end.offset);
         let older = from.and_then(|from| self.overflow.since(from.offset, prefix));
         let Some((from, older)) = from.zip(older) else {

@@ -1,7 +1,9 @@
-//! The changes that have left a full log. Those of busy prefixes are dropped first, so that a flood
-//! under one prefix does not cost the readers of other prefixes their place.
+//! The changes that were evicted from a full change log. Changes under busy partition key prefixes
+//! are dropped first, so that a flood of writes under one prefix does not invalidate the positions
+//! of readers of other prefixes.
 //!
-//! Merges and expiries have no account, so the busy prefix is found among the keys themselves.
+//! Merges and expiries belong to no tenant, so the busy prefix is determined from the keys
+//! themselves.
 
 use std::collections::VecDeque;
 use troupe_base::ids::{PartitionKey, SortKey};
@@ -9,13 +11,14 @@ use troupe_base::limits::{CHANGE_BYTES_FIXED, CHANGE_SAMPLES, CHANGE_SAMPLES_BUS
 
 #[derive(Debug, Default)]
 pub(super) struct Overflow {
-    /// With their offsets, ascending.
+    /// The retained changes with their log offsets, in ascending order of offset.
     changes: Vec<(u64, (PartitionKey, SortKey))>,
     bytes: usize,
-    /// Each is an offset, and a prefix whose changes before that offset were dropped. Ascending.
+    /// The records of dropped changes, in ascending order of offset. Each is an offset, and a
+    /// partition key prefix whose changes before that offset were dropped.
     gaps: VecDeque<(u64, Box<[u8]>)>,
     gap_bytes: usize,
-    /// Any change before this offset may be missing.
+    /// The offset before which changes under any prefix may be missing.
     first: u64,
 }
 
@@ -25,8 +28,9 @@ impl Overflow {
         self.changes.push((offset, change));
     }
 
-    /// Brings the changes and the gaps down to `bytes_max` each. All changes lie before the offset
-    /// `end`.
+    /// Drops the changes of the busiest prefixes until the remaining changes fit into `bytes_max`,
+    /// and then the oldest gap records until those fit into `bytes_max` too. `end` is an offset
+    /// after all retained changes.
     pub(super) fn trim(&mut self, bytes_max: usize, end: u64) {
         while self.bytes > bytes_max {
             let prefix = self.busy_prefix();
@@ -43,7 +47,8 @@ impl Overflow {
             self.gaps.push_back((end, prefix));
         }
 
-        // Once a gap is forgotten, a change under any prefix may be missing before its end.
+        // Without the gap record the prefix is unknown, so a change under any prefix may be missing
+        // before the gap's end.
         while self.gap_bytes > bytes_max
             && let Some((end, prefix)) = self.gaps.pop_front()
         {
@@ -52,7 +57,8 @@ impl Overflow {
         }
     }
 
-    /// The changes from the offset `from` on; `None` if one under `prefix` may be missing.
+    /// Returns the retained changes from offset `from` onwards, for all prefixes. Returns `None` if
+    /// a change under `prefix` may have been dropped from that range.
     pub(super) fn since(
         &self,
         from: u64,
@@ -70,9 +76,10 @@ impl Overflow {
         (from >= self.first && !has_gap).then(|| &self.changes[skipped..])
     }
 
-    /// The longest prefix that many of the changes share. There must be a change.
+    /// Estimates, from a sample, the longest partition key prefix that many of the retained changes
+    /// share. There must be at least one change.
     fn busy_prefix(&self) -> Box<[u8]> {
-        // The middle of each of `CHANGE_SAMPLES` equal parts.
+        // Sample the middle change of each of `CHANGE_SAMPLES` equal parts.
         let sample = |number: usize| {
             let middle = (2 * number + 1) * self.changes.len() / (2 * CHANGE_SAMPLES);
             let (_, (partition_key, _)) = &self.changes[middle];
@@ -81,25 +88,27 @@ impl Overflow {
         let mut samples: [&[u8]; CHANGE_SAMPLES] = std::array::from_fn(sample);
         samples.sort_unstable();
 
-        // The second step leaves out a quiet neighbour that has completed the run of a busy prefix.
+        // Narrow the window a second time, to exclude an unrelated key that merely sorts next to
+        // the keys of the busy prefix.
         let run = closest(&samples, CHANGE_SAMPLES_BUSY);
         shared_prefix(closest(run, CHANGE_SAMPLES_BUSY / 2)).into()
     }
 }
 
-/// The memory that a change takes, in a log or in its overflow.
+/// Returns the memory in bytes that one change uses in a change log or in its overflow.
 pub(super) fn change_bytes((partition_key, sort_key): &(PartitionKey, SortKey)) -> usize {
     CHANGE_BYTES_FIXED + partition_key.as_str().len() + sort_key.as_str().len()
 }
 
-/// The `count` neighbours among sorted keys that share the longest prefix.
+/// Returns the window of `count` adjacent keys that has the longest common prefix. `keys` must be
+/// sorted.
 fn closest<'k>(keys: &'k [&'k [u8]], count: usize) -> &'k [&'k [u8]] {
     keys.windows(count)
         .max_by_key(|run| shared_prefix(run).len())
         .unwrap_or(keys)
 }
 
-/// The keys are sorted, and there is one at least.
+/// Returns the longest common prefix of `keys`, which must be sorted and not empty.
 fn shared_prefix<'k>(keys: &[&'k [u8]]) -> &'k [u8] {
     let low = keys[0];
     let high = keys[keys.len() - 1];

@@ -1,4 +1,4 @@
-//! What changed in a range since a seen marker.
+//! Determines which items of a range have changed since a seen marker was issued.
 
 use super::dots::Dots;
 use std::collections::{BTreeSet, VecDeque};
@@ -7,67 +7,73 @@ use troupe_causality::{Dot, SeenMarker};
 use troupe_store::SequenceNumber;
 use troupe_store::range::KeyRange;
 
-/// The answer to "what changed since this marker?".
+/// A description of what has changed in a range at this replica since a seen marker was issued.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Changes {
-    /// The new marker. Any snapshot taken from now on contains everything that it covers.
+    /// The new seen marker. Any snapshot taken from now on contains every change that this marker
+    /// covers.
     pub marker: SeenMarker,
-    /// Where the changes are.
+    /// Which items the caller must read to find the changes.
     pub since: Since,
-    /// Selects the rows that changed since the old marker; `None` if that marker covers nothing of
-    /// this replica.
+    /// A filter for the rows that have changed since the old marker. `None` if the old marker
+    /// contains no sequence number of this replica.
     pub unseen: Option<Unseen>,
 }
 
-/// Where the changes since a marker are.
+/// Which items of a range a reader must read to find the changes since its seen marker.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Since {
-    /// Everywhere: the marker covers nothing that this replica knows of.
+    /// All items, because the marker contains no sequence number that this replica recognises.
     Everything,
-    /// In these items of the range, and no other.
+    /// Only the items with these sort keys. No other item in the range has changed.
     Recent(Vec<SortKey>),
-    /// In the items of the range that [`Changes::unseen`] selects.
+    /// The items that [`Changes::unseen`] selects. The reader must scan the range, because the
+    /// marker is older than the shard's list of recent changes.
     Unseen,
 }
 
-/// Selects the rows of this replica that a reader has not seen. An item's live dots cannot do that:
-/// a merge may bring dots that are older than the marker, or bring none and only remove values.
+/// A filter that selects, by sequence number, the rows of this replica that a reader has not seen.
+///
+/// An item's live dots cannot be used for this, because a merge may add dots that are older than
+/// the marker, or add no dot and only remove values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Unseen {
-    /// The reader has seen everything up to this serial number.
+    /// The sequence number up to which the reader has seen all changes.
     after: SequenceNumber,
 }
 
 impl Unseen {
-    /// For a reader that has seen everything up to `after`.
+    /// Creates the filter for a reader that has seen all changes up to `after`.
     #[cfg(test)]
     pub(super) fn after(after: SequenceNumber) -> Unseen {
         Unseen { after }
     }
 
-    /// Whether the reader has not seen the row of this replica that changed at `changed`.
+    /// Returns whether a row of this replica, last changed at sequence number `changed`, is new to
+    /// the reader.
     pub fn is_unseen(self, changed: SequenceNumber) -> bool {
         changed > self.after
     }
 }
 
-/// The latest commits of a shard. They spare a reader that keeps up a scan of its range.
+/// A bounded list of the most recent commits of a shard. It lets a reader with a recent marker find
+/// the changes without scanning its range.
 ///
-/// Serial numbers ascend as long as the shard is open, whichever of its writer ids mints.
+/// Sequence numbers increase for as long as the shard is open, even if the writer id changes.
 #[derive(Clone, Debug)]
 pub(super) struct RecentChanges {
-    /// Every commit above this serial number is in `changes`.
+    /// The sequence number after which `changes` is complete. Earlier commits may be missing.
     floor: u64,
-    /// Ascending by serial number.
+    /// The sequence number and item key of each recent commit, in ascending order.
     changes: VecDeque<(u64, ItemKey)>,
-    /// The newest committed serial number.
+    /// The highest committed sequence number, with the writer id that it was issued under.
     committed: Option<Dot>,
     changes_max: usize,
 }
 
 impl RecentChanges {
-    /// Starts with a history that reaches up to `committed`, and remembers at most `changes_max`
-    /// commits.
+    /// Creates an empty list for a shard whose last commit is `committed`. The list keeps at most
+    /// `changes_max` commits.
     pub(super) fn new(committed: Option<Dot>, changes_max: usize) -> RecentChanges {
         RecentChanges {
             floor: committed.map_or(0, |dot| dot.time),
@@ -77,8 +83,9 @@ impl RecentChanges {
         }
     }
 
-    /// Records a commit, with its item unless nothing of the item is left to return. Commits come
-    /// in the order of minting.
+    /// Records a committed change. `key` is the changed item, or `None` if the change has left
+    /// nothing that a poll could return. Changes must be recorded in the order of their sequence
+    /// numbers.
     pub(super) fn committed(&mut self, dot: Dot, key: Option<ItemKey>) {
         // Otherwise a marker would already cover this change.
         debug_assert!(
@@ -95,7 +102,7 @@ impl RecentChanges {
         self.changes.push_back((dot.time, key));
     }
 
-    /// What changed in a range since `marker`.
+    /// Returns which items of the range have changed since `marker`, together with a new marker.
     pub(super) fn since(
         &self,
         dots: &Dots,
@@ -103,8 +110,8 @@ impl RecentChanges {
         range: &KeyRange,
         marker: &SeenMarker,
     ) -> Changes {
-        // A marker that names a writer id no longer in the history would not be recognised.
-        // Serial numbers continue under the newest writer id.
+        // If the writer id has been dropped from the shard's list, a marker that names it would not
+        // be recognised. Use the current writer id, under which the sequence numbers continue.
         let named = |dot: &Dot| match dots.end_of(dot.writer) {
             Some(_) => (dot.writer, dot.time),
             None => (dots.writer(), dot.time),
@@ -113,7 +120,8 @@ impl RecentChanges {
             seen: self.committed.iter().map(named).collect(),
         };
 
-        // Only this replica's writer ids count, each as far as its history goes here.
+        // Use only the entries for this replica's writer ids, each capped at the last sequence
+        // number that this replica has for the writer id.
         let sequence_number = |(writer, time): (WriterId, u64)| {
             let end = dots.end_of(writer)?;
             Some(time.min(end))

@@ -1,31 +1,37 @@
-//! The shard clock: for each writer id, the time up to which this replica has taken in all its
-//! dots.
+//! The shard clock: a version vector that records, for each writer id, the time up to which this
+//! replica has received all dots of that writer id.
 //!
 //! ```text
 //!                      own commits ──▶ committed ─┐
-//! rounds that are stored ──▶ taken_in ────────────┴─▶ advertised to other nodes
+//!         stored repairs ──▶ taken_in ────────────┴─▶ advertised to other nodes
 //!                               └─▶ strips the rows of the batch that stores it, and of later batches
 //! ```
 //!
-//! * The own entry is what is *committed*, not what is minted. Otherwise a read would declare a
-//!   peer's copy of an uncommitted write dead.
-//! * A *round* of anti-entropy with another writer id's node raises that writer id's entry to what
-//!   was committed there when the round began. This happens once everything that the round brought
-//!   is stored here.
-//! * A writer id that has *ended* mints no more. It is *closed* once this replica has been compared
-//!   with every other one, in rounds that began after the end, each with a complete replica.
-//! * A round does not compare values that were *under way* when it began, so it does not count
-//!   towards closing their writer ids (`in_flight.rs`). An ended writer id has no new values, so
-//!   those run out however busy the shard is. From then on each of its values is in some store, and
-//!   another replica can only get it from one that this replica is compared with.
-//! * The dots of conditional writes belong to [`WriterId::REGISTER`], which has no node. A finished
-//!   proposal is stored at a majority. So the entry may rise to a time after rounds with a
-//!   majority, each replica complete and aware that the proposals up to that time are finished.
-//!   That would lose a proposal which a damaged disk has lost and an absent replica still has, so
-//!   the entry waits for all replicas until a tombstone is overdue.
+//! A *writer id* is the id under which one replica mints dots. To save space, the context entries
+//! that the clock covers are removed from a stored item (*stripping*), and added again before a
+//! merge (*filling*). A *repair* is one run of anti-entropy for one shard with one peer.
+//!
+//! * The entry for this replica's own writer id covers what is *committed*, not what is minted.
+//!   Otherwise a read would treat a peer's copy of an uncommitted write as overwritten.
+//! * A repair raises the entry for the peer's writer id to the time that the peer had committed
+//!   when the repair began. This happens once everything that the repair fetched is stored locally.
+//! * A writer id has *ended* when it mints no more dots. It is *closed* once this replica has
+//!   completed a repair with every other replica, where each repair began after the end and the
+//!   peer was in sync.
+//! * A repair does not compare values that were *in flight* when it began, so it does not count
+//!   towards closing their writer ids (see `in_flight.rs`). An ended writer id has no new values,
+//!   so its in-flight values drain however busy the shard is. From then on each of its values is in
+//!   some store, and another replica can get the value only from a replica that this replica
+//!   repairs with.
+//! * The dots of conditional writes belong to [`WriterId::REGISTER`], which belongs to no node. A
+//!   finished proposal is stored at a majority. The entry could therefore be raised to a time after
+//!   repairs with a majority of in-sync replicas that know the proposals up to that time to be
+//!   finished. However, that would discard a proposal that a damaged disk has lost and that only an
+//!   unavailable replica still has. The entry therefore waits for all replicas, until a tombstone
+//!   is overdue for collection.
 //! * Rows are stripped only by a clock that is stored before them or in the same batch. Otherwise a
-//!   crash could roll back the clock and keep the rows, and nothing would record what they had
-//!   overwritten.
+//!   crash could roll back the clock but keep the rows, and nothing would record which values the
+//!   rows had overwritten.
 
 use super::RepairEnd;
 use serde::{Deserialize, Serialize};
@@ -35,8 +41,11 @@ use troupe_base::limits::OPEN_WRITERS_MAX;
 use troupe_causality::{CLOSED, Context};
 use troupe_control::layout::ReplicaSet;
 
-/// A logical time of one shard clock. It grows whenever the shard learns something, so a repeated
-/// round that began at the same moment has no effect.
+/// A logical timestamp that orders the changes of one shard clock relative to the start of
+/// anti-entropy repairs.
+///
+/// It increases whenever the clock learns something new, so repeating a repair that began at the
+/// same moment has no effect.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Moment(pub u64);
 
@@ -47,34 +56,38 @@ impl Moment {
     }
 }
 
-/// What another replica reported about itself when a round with it began.
+/// The state that a peer replica reported when an anti-entropy repair with it began.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PeerSide {
     pub peer: NodeId,
     pub writer: WriterId,
-    /// Every dot of `writer` up to this time was committed there.
+    /// The time up to which the peer had committed every dot of `writer`.
     pub committed: u64,
-    /// Whether it had everything that it ever acknowledged.
+    /// Whether the peer was in sync, that is, had every write that it ever acknowledged.
     pub is_in_sync: bool,
-    /// It knew that the conditional writes up to this time are finished.
+    /// The time up to which the peer knew all conditional writes to be finished (chosen and stored
+    /// at a majority).
     pub finished: u64,
 }
 
-/// The progress towards closing one writer id.
+/// The progress towards closing one writer id, that is, establishing that it mints no more dots and
+/// that this replica has all its surviving values.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 struct OpenWriter {
     /// When this replica first saw the writer id.
     first_seen: Moment,
-    /// When this replica learned that the writer id mints no more.
+    /// When this replica learned that the writer id mints no more dots. `None` if the writer id may
+    /// still be in use.
     ended: Option<Moment>,
-    /// Before `ended`: replicas known not to own this writer id. After it: complete replicas that
-    /// this one was compared with. Ascending.
+    /// A sorted list of replicas. While `ended` is `None`, these are the replicas known not to use
+    /// this writer id. Afterwards, they are the in-sync replicas with which this replica has
+    /// completed a repair since the end.
     replicas: Vec<NodeId>,
 }
 
 impl OpenWriter {
-    /// Allocates no spare capacity, because every shard has an open writer id for each recent
-    /// crash.
+    /// Adds `replica` to the sorted list, unless it is already there. Allocates no spare capacity,
+    /// because every shard keeps such a list for each recent crash.
     fn add(&mut self, replica: NodeId) {
         if let Err(at) = self.replicas.binary_search(&replica) {
             self.replicas.reserve_exact(1);
@@ -100,24 +113,33 @@ impl OpenWriter {
 pub struct ShardClock {
     writer: WriterId,
     committed: u64,
-    /// The own writer id's entry is what was committed when the shard's row was last built.
+    /// For each writer id, the time up to which this replica has received all dots. The entry for
+    /// the current writer id is updated only when the shard's metadata row is built, so it may lag
+    /// behind `committed`.
     taken_in: Context,
-    /// Whether the shard's newest row, stored or in flight, has an older clock.
+    /// Whether the next batch must store the shard's metadata row, usually because the clock has
+    /// changed since that row was last built.
     is_dirty: bool,
-    /// The writer ids that are not closed, except the own one.
+    /// The known writer ids that are not closed yet, excluding this replica's current writer id.
     open: BTreeMap<WriterId, OpenWriter>,
-    /// The conditional writes up to this time are stored at a majority, though perhaps not here.
+    /// The time up to which all conditional writes are known to be stored at a majority, though not
+    /// necessarily at this replica.
     finished: u64,
-    /// For each replica, the newest [`PeerSide::finished`] of a round in which it was complete.
+    /// For each other replica, the highest [`PeerSide::finished`] that it has reported in a repair
+    /// while it was in sync.
     finished_at: BTreeMap<NodeId, u64>,
     now: Moment,
-    /// Rounds that began before this moment were with a copy that has been removed.
+    /// The moment at which the clock was last reset. Repairs that began earlier refer to data that
+    /// this replica has since removed or lost.
     since: Moment,
 }
 
 impl ShardClock {
-    /// The clock of a shard whose row holds `stored`. `writer` mints now, and has committed
-    /// everything up to `committed`. The `earlier` writer ids minted on this node before.
+    /// Creates the clock from the value `stored` in the shard's metadata row.
+    ///
+    /// `writer` is the current writer id, which has committed all dots up to `committed`. `earlier`
+    /// lists the writer ids that the shard has used on this node. All of them except `writer` are
+    /// marked as ended.
     pub fn open(
         stored: Context,
         writer: WriterId,
@@ -145,7 +167,8 @@ impl ShardClock {
         clock
     }
 
-    /// Starts over with an empty clock, in which `writer` mints.
+    /// Resets the clock to empty, with `writer` as the current writer id. Repairs that began before
+    /// the reset no longer count.
     pub(super) fn reset(&mut self, writer: WriterId) {
         let since = self.now.advance();
         *self = ShardClock {
@@ -155,13 +178,14 @@ impl ShardClock {
         };
     }
 
-    /// Whether a round that began at `began` was with this copy. A round with a removed copy would
-    /// raise the clock over values that were removed with it.
+    /// Returns whether a repair that began at `began` started after the clock was last reset. An
+    /// older repair must be ignored, because it would make the clock cover values that have since
+    /// been removed from this replica.
     pub(crate) fn is_of_this_copy(&self, began: Moment) -> bool {
         began >= self.since
     }
 
-    /// The writer id that mints now.
+    /// Returns the writer id under which this replica currently mints dots.
     pub fn writer(&self) -> WriterId {
         self.writer
     }
@@ -171,28 +195,33 @@ impl ShardClock {
         self.committed
     }
 
-    /// The clock that other nodes receive, and fill this replica's states with. It holds what the
-    /// own writer id has committed, and what was taken in of other writer ids.
+    /// Returns the clock that is sent to other nodes, which use it to restore the full contexts of
+    /// this replica's items. It covers the committed dots of the current writer id, and the
+    /// received dots of all other writer ids.
     pub fn advertised(&self) -> Context {
         self.known(self.committed)
     }
 
-    /// The clock that fills this replica's state before another replica's state is merged into it.
-    /// `minted` is the newest time of the current writer id: everything that it minted is in a row
-    /// or in flight.
+    /// Returns the clock used to restore the full context of a local item before another replica's
+    /// state is merged into it.
+    ///
+    /// The entry for the current writer id is `minted`, its newest dot time, because every dot that
+    /// it has minted is either stored or in flight.
     pub fn known(&self, minted: u64) -> Context {
         let mut known = self.taken_in.clone();
         known.raise(self.writer, minted);
         known
     }
 
-    /// The clock that strips the rows of the next batch. If [`ShardClock::is_dirty`], that batch
-    /// also stores the shard's row.
+    /// Returns the clock by which the items of the next batch are stripped: context entries that
+    /// this clock covers are not stored. If [`ShardClock::is_dirty`], that batch also stores the
+    /// clock in the shard's metadata row.
     pub fn strips_by(&self) -> &Context {
         &self.taken_in
     }
 
-    /// The current moment. A round that begins now begins after everything that was learned so far.
+    /// Returns the current logical time of this clock. A repair that starts now records this value,
+    /// which orders it after everything that the clock has learned so far.
     pub fn moment(&self) -> Moment {
         self.now
     }
@@ -202,17 +231,19 @@ impl ShardClock {
         self.committed = self.committed.max(time);
     }
 
-    /// A time up to which all conditional writes are known to be finished.
+    /// Returns a time up to which all conditional writes are known to be finished (chosen and
+    /// stored at a majority).
     pub fn finished(&self) -> u64 {
         self.finished
     }
 
-    /// Records that the conditional writes up to `time` are finished.
+    /// Records that all conditional writes up to `time` are finished (chosen and stored at a
+    /// majority).
     pub fn finished_up_to(&mut self, time: u64) {
         self.finished = self.finished.max(time);
     }
 
-    /// Retires the current writer id. `writer` mints from now on.
+    /// Switches to the new writer id `writer`, and marks the previous writer id as ended.
     pub fn writer_begins(&mut self, writer: WriterId) {
         assert_ne!(writer, self.writer, "a retired writer id mints no more");
         self.raise(self.writer, self.committed);
@@ -221,9 +252,11 @@ impl ShardClock {
         self.committed = 0;
     }
 
-    /// Records a writer id that a state or another node's clock named. Only rounds can establish
-    /// that it has ended. At most [`OPEN_WRITERS_MAX`] writer ids are tracked; the items keep their
-    /// own entries for the others until a slot is free.
+    /// Starts tracking a writer id seen in an item state or in another node's clock, so that
+    /// anti-entropy repairs can later establish that it has ended and close it.
+    ///
+    /// At most [`OPEN_WRITERS_MAX`] writer ids are tracked. For any further writer id, items keep
+    /// their own context entries until a slot is free.
     pub fn observe(&mut self, writer: WriterId) {
         let is_open = writer != self.writer
             && writer != WriterId::REGISTER
@@ -240,11 +273,13 @@ impl ShardClock {
         }
     }
 
-    /// Records that everything that a round brought is stored here.
+    /// Updates the clock after an anti-entropy repair, once everything that the repair fetched is
+    /// stored locally. Raises the entries that the repair has covered, and closes writer ids where
+    /// possible.
     pub fn repair_is_stored(&mut self, end: &RepairEnd) {
         self.compared(end);
         self.cover_finished(end);
-        // The round has brought everything that the other replica's clock covers.
+        // The repair has fetched everything that the peer's clock covers.
         let own = self.writer;
         end.clock
             .dots()
@@ -253,7 +288,9 @@ impl ShardClock {
         self.assert_invariants();
     }
 
-    /// Covers the conditional writes up to the time that every other replica has shown as finished.
+    /// Records up to which time the repair's peer knows conditional writes to be finished. Then
+    /// raises the clock's entry for conditional writes to the lowest such time among all other
+    /// replicas.
     fn cover_finished(&mut self, end: &RepairEnd) {
         let RepairEnd { side, others, .. } = end;
         self.finished_up_to(side.finished);
@@ -273,8 +310,11 @@ impl ShardClock {
         self.raise(WriterId::REGISTER, at_all.unwrap_or(0));
     }
 
-    /// Covers the conditional writes up to `time`, as far as a majority of the read set has shown
-    /// them. This replica, on `node`, must be complete.
+    /// Raises the clock's entry for conditional writes to `time`, but no further than a majority of
+    /// `read_set` has reported them as finished. Used when tombstones are overdue for collection
+    /// because a replica is unavailable.
+    ///
+    /// `node` is the local node, whose replica must be in sync.
     pub fn cover_by_majority(&mut self, time: u64, node: NodeId, read_set: &ReplicaSet) {
         let shown = |replica: &NodeId| match self.finished_at.get(replica) {
             _ if *replica == node => self.finished,
@@ -290,7 +330,8 @@ impl ShardClock {
         self.raise(WriterId::REGISTER, time.min(by_majority));
     }
 
-    /// Takes in the peer's own dots, and counts the round towards ending and closing writer ids.
+    /// Applies a completed repair: raises the entry for the peer's writer id, and counts the repair
+    /// as evidence for ending and closing other writer ids.
     fn compared(&mut self, end: &RepairEnd) {
         let &RepairEnd {
             began,
@@ -301,14 +342,15 @@ impl ShardClock {
             ..
         } = end;
 
-        // This node's own writer id is known by its own commits. A writer id that has committed
-        // nothing is not tracked until a state names it. Otherwise each crash would leave a closed
-        // writer id in every idle shard.
+        // Only local commits raise the entry for this node's writer id. A writer id that has
+        // committed nothing is not tracked until an item state names it, because otherwise each
+        // crash would leave a closed writer id in every idle shard.
         if side.writer != self.writer && side.committed > 0 {
             self.raise(side.writer, side.committed);
         }
 
-        // A request of the peer may predate what this replica has learned, so only answers count.
+        // Only a response to this replica's own request is evidence, because a request from the
+        // peer may predate what this replica has learned.
         if !is_answer {
             return;
         }
@@ -322,16 +364,18 @@ impl ShardClock {
             .filter(|(writer, _)| is_quiescent(writer))
         {
             let is_evidence = match open.ended {
-                // The writer id existed before the round, and the peer mints under another one.
+                // The writer id existed before the repair began, and the peer uses a different
+                // writer id.
                 None => open.first_seen <= began,
-                // The round has brought all values of the writer id that the peer has.
+                // The repair has fetched all values of the writer id that the peer has.
                 Some(ended) => side.is_in_sync && ended <= began,
             };
             if is_evidence {
                 open.add(side.peer);
             }
 
-            // No replica mints under it. Ending it starts the list of replicas anew.
+            // No replica uses the writer id, so it has ended. `end` clears the list of replicas for
+            // the closing phase.
             if open.ended.is_none() && open.has_all(others) {
                 open.end(self.now.advance());
             }
@@ -345,11 +389,14 @@ impl ShardClock {
         }
     }
 
-    /// Closes every writer id that has ended. Valid only if no other node holds the shard, as far
-    /// as this node knows. The other open writer ids may belong to replicas in a layout version
-    /// that this node has not received yet.
+    /// Closes every writer id that has ended, without waiting for repairs, and makes the clock
+    /// cover the finished conditional writes. May be called only if this node is the shard's sole
+    /// replica according to its layout.
+    ///
+    /// Writer ids that have not ended stay open, because they may belong to replicas in a layout
+    /// version that this node has not received yet.
     pub fn close_ended_writers(&mut self) {
-        // A sole replica is the majority that has the finished conditional writes.
+        // A sole replica is a majority by itself, so it has all finished conditional writes.
         self.raise(WriterId::REGISTER, self.finished);
         let ended = self
             .open
@@ -361,33 +408,36 @@ impl ShardClock {
         }
     }
 
-    /// Whether the next batch has to store the shard's row.
+    /// Returns whether the next batch must store the clock in the shard's metadata row.
     pub fn is_dirty(&self) -> bool {
         self.is_dirty
     }
 
-    /// The clock for the shard's row that the next batch stores.
+    /// Returns the clock to write to the shard's metadata row in the next batch, and clears the
+    /// dirty flag. First raises the current writer id's entry to its committed time.
     pub fn for_row(&mut self) -> Context {
         self.taken_in.raise(self.writer, self.committed);
         self.is_dirty = false;
         self.taken_in.clone()
     }
 
-    /// Has the next batch store the shard's row, because that batch removes tombstones and the
-    /// clock takes their place.
+    /// Forces the next batch to store the clock. Needed when that batch removes tombstones, because
+    /// the stored clock then becomes the only record of the deletions.
     pub fn require_stored(&mut self) {
         self.is_dirty = true;
     }
 
-    /// Has the next batch store the shard's row, for example because the batch that carried it may
-    /// have been refused.
+    /// Forces the next batch to store the clock, and advances the clock's logical time. Called when
+    /// the clock has changed, or when the batch that contained it may have been rejected.
     pub fn mark_dirty(&mut self) {
         self.is_dirty = true;
-        // A round makes the shard store its row, so the next one is no repetition.
+        // Advance the moment, so that the next repair is not skipped as a duplicate. A repair makes
+        // the shard store its metadata row.
         self.now.advance();
     }
 
-    /// Walks the open writer ids, so it follows only rounds, which walk them too.
+    /// Checks the clock's invariants in debug builds. This iterates over all open writer ids, so it
+    /// is called only after a repair, which iterates over them anyway.
     fn assert_invariants(&self) {
         if !cfg!(debug_assertions) {
             return;
@@ -421,7 +471,8 @@ impl ShardClock {
         }
     }
 
-    /// Records that every dot of `writer` up to `time` was taken in.
+    /// Records that this replica has received every dot of `writer` up to `time`. A `time` of
+    /// `CLOSED` closes the writer id.
     fn raise(&mut self, writer: WriterId, time: u64) {
         debug_assert!(
             writer != self.writer || time <= self.committed,

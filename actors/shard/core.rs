@@ -1,14 +1,14 @@
 //! The state machine of one shard.
 //!
-//! Every change of rows takes the same three steps, whether it is a client's write, a merge of
-//! another replica's states or a removal:
+//! Every change to rows takes the same three steps, whether it is a client's write, a merge of
+//! another replica's states, or a removal:
 //!
-//! 1. **Stage** ([`ShardCore::stage`] and its siblings). The core computes the new states, or
-//!    refuses. A refusal leaves no trace.
-//! 2. **Submit** ([`Event::Submit`]). The new states enter the overlay and go to the committer. A
-//!    client's write also goes to the other replicas.
-//! 3. **Answer** ([`Event::Persisted`], [`Event::PeerAnswered`]). The request is answered once its
-//!    quorum is durable or can no longer be reached.
+//! 1. **Stage** ([`ShardCore::stage`] and the other `stage_*` methods). The core computes the new
+//!    item states, or rejects the request. A rejected request changes no item.
+//! 2. **Submit** ([`Event::Submit`]). The new states are added to the overlay of uncommitted items,
+//!    and sent to the committer. A client's write is also sent to the other replicas.
+//! 3. **Respond** ([`Event::Persisted`], [`Event::PeerAnswered`]). The request succeeds once a
+//!    quorum has stored it durably, and fails once a quorum can no longer be reached.
 
 use super::acceptor::{ReadIdempotencyState, ShardAcceptor, read_for_leader};
 use super::changes::{Changes, RecentChanges};
@@ -42,7 +42,7 @@ use troupe_store::schedule::ScheduleKey;
 use troupe_store::totals::Growth;
 use troupe_store::{Epoch, SequenceNumber, ShardMeta, ShardState, StoredItem, Write};
 
-/// The decisions of one shard.
+/// The state machine of one shard replica, which makes all decisions but performs no I/O.
 ///
 /// The caller passes in the time, a seed for randomness, and a function that reads stored items.
 #[derive(Clone, Debug)]
@@ -56,9 +56,11 @@ pub struct ShardCore {
     sync_state: SyncState,
     horizon: CollectionHorizon,
     acceptor: ShardAcceptor,
-    /// The uncommitted batch in which a sole replica accepts and stores a proposal. Only its commit
-    /// chooses the proposal, so until then no write may carry its states to a replica of a newer
-    /// layout version.
+    /// The uncommitted batch, if any, in which a sole replica both accepts and stores a Paxos
+    /// proposal.
+    ///
+    /// The proposal is chosen only when this batch commits. Until then, no write may send the
+    /// proposal's states to a replica of a newer layout version.
     unchosen: Option<BatchId>,
     overlay: Overlay,
     in_flight: InFlightBatches,
@@ -73,9 +75,9 @@ pub struct ShardCore {
 impl ShardCore {
     /// Opens the replica of a shard on `node`.
     ///
-    /// `meta` is the shard's stored row, `epoch` the store's current epoch, and `fence` the fence
-    /// of the first batch. `seed` generates further writer ids within the epoch: it is
-    /// unpredictable in production and fixed in a simulation.
+    /// `meta` is the shard's stored metadata row, `epoch` is the store's current epoch, and `fence`
+    /// is the fencing token for the first batch. `seed` is used to generate further writer ids
+    /// within the epoch. It is unpredictable in production, and fixed in a simulation.
     pub fn open(
         shard: ShardIndex,
         node: NodeId,
@@ -118,13 +120,14 @@ impl ShardCore {
         }
     }
 
-    /// Restores the stored register of a shard that was just opened.
+    /// Sets the Paxos register to the value read from the store. Must be called right after the
+    /// shard is opened.
     pub(crate) fn restore_register(&mut self, stored: Register) {
         self.clock.finished_up_to(stored.finished_time());
         self.acceptor = ShardAcceptor::new(stored);
     }
 
-    /// Handles one event.
+    /// Handles one event, and returns the effects that the caller must execute in order.
     pub fn step(&mut self, event: Event) -> Vec<Effect> {
         let mut effects = Vec::new();
         match event {
@@ -156,7 +159,8 @@ impl ShardCore {
                 }
             }
 
-            // A round with a copy that has since been removed proves nothing about this copy.
+            // Ignore a repair that began before this replica was reset, because it proves nothing
+            // about the current data.
             Event::RepairStored(end) if !self.clock.is_of_this_copy(end.began) => {}
             Event::RepairStored(end) => {
                 self.acceptor.copy(&end.register);
@@ -231,7 +235,7 @@ impl ShardCore {
     /// Checks that one more poller may subscribe.
     ///
     /// # Errors
-    /// [`PollError::TooMany`].
+    /// [`PollError::TooMany`] if the shard already has `SHARD_POLLERS_MAX` pollers.
     pub fn admit_poller(&self) -> Result<(), PollError> {
         if self.pollers.len() < SHARD_POLLERS_MAX {
             Ok(())
@@ -245,11 +249,12 @@ impl ShardCore {
         self.pollers.len()
     }
 
-    /// The changes in a range since `marker`, and a new marker that any snapshot taken from now on
-    /// covers.
+    /// Returns which items of a range have changed since `marker`, and a new marker. Any snapshot
+    /// taken from now on contains every change that the new marker covers.
     ///
     /// # Errors
-    /// [`PollError::MarkerExpired`].
+    /// [`PollError::MarkerExpired`] if a tombstone that the reader has not seen may have been
+    /// collected.
     pub fn changes(
         &self,
         now: WallMs,
@@ -264,14 +269,15 @@ impl ShardCore {
         Ok(changes)
     }
 
-    /// Whether the shard's stored row or register is out of date. Item rows written from now on may
-    /// rely on what it lacks.
+    /// Returns whether the shard's stored metadata row or Paxos register is out of date. If so, the
+    /// next batch must store it, because item rows written from now on may depend on the new
+    /// contents.
     pub fn has_row_to_store(&self) -> bool {
         self.is_row_dirty() || self.acceptor.is_dirty()
     }
 
-    /// The register, with everything that this replica has answered to a leader or copied from
-    /// another replica.
+    /// Returns the shard's Paxos register. It includes every promise and acceptance that this
+    /// replica has reported to a leader, and everything copied from other replicas.
     pub fn register(&self) -> &Register {
         self.acceptor.kept()
     }
@@ -291,27 +297,31 @@ impl ShardCore {
         &self.clock
     }
 
-    /// The writer ids with values in flight, ascending. No comparison sees these values yet, but
-    /// some replica will store them.
+    /// Returns the writer ids that have values in flight, in ascending order. Anti-entropy cannot
+    /// see these values yet, although some replica will store them.
     pub fn in_progress(&self) -> impl Iterator<Item = WriterId> {
         self.in_flight.writers()
     }
 
-    /// Whether a request or a comparison is waiting for the answers of other replicas. If not,
-    /// their answers have no effect yet.
+    /// Returns whether a response from another replica could have an effect now. That is the case
+    /// if a locally committed batch is waiting for its quorum, or if peers may still store a batch
+    /// that the local committer has rejected.
     pub fn awaits_answers(&self) -> bool {
         self.in_flight.await_answers()
     }
 
-    /// Whether this replica is complete, and if not, why.
+    /// Returns the replica's sync status: whether it is in sync, and if not, why.
     pub fn status(&self) -> ReplicaStatus {
         self.sync_state.status()
     }
 
-    /// A replica that has finished receiving the shard mints under a new writer id. A node that
-    /// still used an older layout version did not count this node as a replica, so it may have
-    /// taken the old writer id for an ended one and closed it. By now every node knows the version
-    /// that gave this node the shard. A `Clockless` replica may have been receiving the shard too.
+    /// Applies `transition` to the replica's sync state, and switches to a new writer id if the
+    /// replica has just finished receiving the shard. This includes a `Clockless` replica, which
+    /// may have been receiving the shard too.
+    ///
+    /// The new writer id is needed because a node with an older layout version did not count this
+    /// node as a replica. That node may have concluded that the old writer id had ended, and closed
+    /// it. By now, every node knows the layout version that assigned the shard to this node.
     fn transition(&mut self, transition: Transition) {
         let before = self.status().state;
         self.sync_state.apply(transition);
@@ -322,16 +332,18 @@ impl ShardCore {
         }
     }
 
-    /// Starts over with an empty clock, as if this node had never held the shard, and keeps the
-    /// rows that exist. This follows the removal of the shard, or the loss of an unknown part of
-    /// it: what the old clock covered is missing, not dead.
+    /// Resets the shard clock to empty and switches to a new writer id, as if this node had never
+    /// had the shard. Existing rows are kept. `cause` updates the sync state.
+    ///
+    /// Called after the shard has been removed, or has lost an unknown set of rows. The old clock
+    /// would make the missing values look deleted.
     fn reset(&mut self, cause: fn(&mut SyncState)) {
         self.dots.retire();
         self.clock.reset(self.dots.writer());
         self.clock.mark_dirty();
         cause(&mut self.sync_state);
-        // Range polls will see the rows that anti-entropy brings back, but not the tombstones that
-        // were collected by then.
+        // Expire older seen markers. Range polls will see the rows that anti-entropy restores, but
+        // not the deletions whose tombstones were collected in the meantime.
         self.horizon.raise(SequenceNumber(self.dots.newest_time()));
     }
 
@@ -340,7 +352,7 @@ impl ShardCore {
         self.clock.writer_begins(self.dots.writer());
     }
 
-    /// Gives the clock the new writer id, if staging has retired the old one.
+    /// Updates the shard clock's current writer id, if staging has switched to a new writer id.
     fn sync_writer(&mut self) {
         if self.dots.writer() != self.clock.writer() {
             self.clock.writer_begins(self.dots.writer());
@@ -350,11 +362,11 @@ impl ShardCore {
 
 /// Step 1: staging.
 impl ShardCore {
-    /// Stages a client's writes on top of the stored items that `read` returns. [`Event::Submit`]
-    /// must be the next event.
+    /// Stages a client's writes: computes the new item states from the stored items that `read`
+    /// returns. If this succeeds, [`Event::Submit`] must be the next event.
     ///
     /// # Errors
-    /// [`WriteError`]. Nothing was applied.
+    /// [`WriteError`] if the request is rejected. None of the writes is applied.
     pub fn stage(
         &mut self,
         now: WallMs,
@@ -382,7 +394,7 @@ impl ShardCore {
             staged.item_versions = vec![WrittenVersion::default(); writes.len()].into();
         }
         let applied = self.apply_writes(now, expiry_time, writes, quota, read, Some(&mut staged));
-        // A write that is refused may have retired the writer id too.
+        // Staging may have switched to a new writer id even if the write was rejected.
         self.sync_writer();
         applied?;
 
@@ -393,7 +405,8 @@ impl ShardCore {
         Ok(staged)
     }
 
-    /// Whether one of the items may hold states of a proposal that is not chosen yet.
+    /// Returns whether any item in `writes` may contain uncommitted state from a Paxos proposal
+    /// that is not chosen yet.
     fn builds_on_unchosen(&self, writes: &[ItemWrite]) -> bool {
         let is_changed_since =
             |write: &ItemWrite| self.overlay.batch_of(&write.key()) >= self.unchosen;
@@ -417,12 +430,14 @@ impl ShardCore {
         applied
     }
 
-    /// Stages the merge of another replica's states into the stored items that `read` returns.
-    /// [`Event::Submit`] must be the next event. The caps on an item never refuse a merge, and an
-    /// item that the merge does not change is not stored again.
+    /// Stages a merge of another replica's item states into the stored items that `read` returns.
+    /// If this succeeds, [`Event::Submit`] must be the next event.
+    ///
+    /// The limits on an item's concurrent values and bytes do not apply to merges. An item that the
+    /// merge does not change is not written again.
     ///
     /// # Errors
-    /// [`WriteError`]. Nothing was applied.
+    /// [`WriteError`] if the merge is rejected. Nothing is applied.
     pub fn stage_merge(
         &mut self,
         now: WallMs,
@@ -432,12 +447,15 @@ impl ShardCore {
         self.merge_states(now, states, None, read)
     }
 
-    /// Stages the states that a leader has decided. They are merged, and the whole results go to
-    /// the other replicas as those of a write do. The request is answered once a majority of each
-    /// live layout version has them.
+    /// Stages the item states of a transaction group that this node has decided as the Paxos
+    /// leader.
+    ///
+    /// The states are merged into the local items, and the complete results are replicated like a
+    /// client's write. The request succeeds once a majority in each live layout version has stored
+    /// them.
     ///
     /// # Errors
-    /// As [`ShardCore::stage_merge`].
+    /// The same as for [`ShardCore::stage_merge`].
     pub fn stage_decided(
         &mut self,
         now: WallMs,
@@ -451,33 +469,38 @@ impl ShardCore {
         Ok(staged)
     }
 
-    /// Stages a leader's request: this is the acceptor's part in Paxos. The reply is valid once
-    /// [`Effect::Answer`] reports success. [`Event::Submit`] must be the next event.
+    /// Stages a Paxos request from a leader, with this replica acting as the acceptor. If this
+    /// succeeds, [`Event::Submit`] must be the next event. The returned reply may be sent only
+    /// after [`Effect::Answer`] reports success.
     ///
-    /// The acceptor decides what the request does to the register. This function adds what needs the
-    /// rest of the shard: the rows that a promise reports, and the commit that a reply waits for.
+    /// `ShardAcceptor` decides how the request changes the register. This function adds the parts
+    /// that need the rest of the shard: it reads the rows that a promise returns, and determines
+    /// which commit the reply must wait for.
     ///
-    /// | request | the register | reply |
+    /// | request | effect on the register | reply |
     /// |---|---|---|
-    /// | any, below the promised ballot | stays | `Rejected` |
-    /// | Prepare | promises the ballot | `Promised`, with the rows and outcomes that it asks for |
-    /// | Prepare with an offer, where those would be no news to the leader | accepts the offer | `Accepted` |
+    /// | any request below the promised ballot | none | `Rejected` |
+    /// | Prepare | promises the ballot | `Promised`, with the requested items and idempotency records |
+    /// | Prepare with an offer, if the promise would tell the leader nothing new | accepts the offer | `Accepted` |
     /// | Accept | accepts the proposal | `Accepted` |
-    /// | Accept at a sole replica | accepts it, and closes it in the commit of its items | `Finished` |
+    /// | Accept at a sole replica | accepts the proposal, and finishes it in the commit that stores its items | `Finished` |
     ///
-    /// No reply may state what a crash could undo. If the register has promised ballot 8 in a batch
-    /// that is not on disk yet, a second Prepare for 8 changes nothing, but waits for that batch.
-    /// Otherwise the replica could restart with ballot 7, and accept what it has promised to reject.
-    /// In the same way, a promise waits for the commit of each uncommitted row that it reports.
+    /// A reply must not report anything that a crash could undo. For example, if ballot 8 was
+    /// promised in a batch that is not on disk yet, a second Prepare for ballot 8 changes nothing,
+    /// but still waits for that batch. Otherwise the replica could restart with ballot 7, and
+    /// accept a proposal that it has promised to reject. Likewise, a promise waits for the commit
+    /// of each uncommitted row that it returns.
     ///
-    /// `is_sole` says that the leader is this node, and that its layout has no other replica. The
-    /// replica then stores a proposal in the commit that accepts it. As for reads, it counts as
-    /// complete unless it is known to have lost rows. `unlisted` is [`super::HeadScan::unlisted`]
-    /// for the request's ranges, from the snapshot of `read`.
+    /// `is_sole` means that this node is the leader, and that its layout has no other replica of
+    /// the shard. The replica then stores a proposal in the same commit that accepts it. As for
+    /// reads, a sole replica counts as in sync unless it is known to have lost rows. `unlisted` is
+    /// the result of [`super::HeadScan::unlisted`] for the request's ranges, from the same snapshot
+    /// as `read`.
     ///
     /// # Errors
-    /// [`WriteError`]. Nothing was promised or accepted. A replica that has lost data refuses until
-    /// it has the others' registers, because it may have promised more than it remembers.
+    /// [`WriteError`] if the request cannot be processed. Nothing is promised or accepted. A
+    /// replica that has lost data returns an error until it has copied the registers of the other
+    /// replicas, because it may have forgotten a promise.
     pub fn stage_register(
         &mut self,
         now: WallMs,
@@ -501,7 +524,8 @@ impl ShardCore {
             Ok(register) => register,
             Err(promised) => return Ok((staged, RegisterReply::Rejected(promised))),
         };
-        // The reply builds on the uncommitted changes of the register, so it waits for them.
+        // The reply depends on the register's uncommitted changes, so it must wait for their
+        // commit.
         staged.after = self.acceptor.pending_batch();
 
         let is_in_sync = status.may_vote() || is_sole;
@@ -524,8 +548,9 @@ impl ShardCore {
                 offer,
                 ..
             } => {
-                // The overlay is newer than the snapshot. A leader that saw only the snapshot could
-                // find a lock free that its own last proposal has taken.
+                // Read the overlay first, because it is newer than the snapshot. From the snapshot
+                // alone, a leader could see a lock as free although its own last proposal has taken
+                // it.
                 let bytes_max = self.limits.proposal_bytes_max;
                 let rows =
                     read_for_leader(items, ids, bytes_max, read_idempotency_state, |query| {
@@ -547,9 +572,9 @@ impl ShardCore {
                     ..promise
                 };
 
-                // The leader has evaluated the offer on its own rows. That result stands if this
-                // replica has nothing newer, which saves the round of Accept. A promise that was cut
-                // to size says nothing of the rows after the cut.
+                // The leader has evaluated the offer on its own rows. If this replica has nothing
+                // newer, that result is valid, which saves the Accept round trip. A truncated
+                // promise proves nothing about the rows that it omits.
                 let is_whole = promise.items.len() == items.len()
                     && promise.idempotency_records.len() == ids.len();
                 match offer {
@@ -562,7 +587,7 @@ impl ShardCore {
             }
         };
 
-        // A request that leaves the register as it is stored costs no commit.
+        // No commit is needed if the request leaves the stored register unchanged.
         if register != self.acceptor.current() || self.acceptor.is_dirty() {
             staged.batch.bytes += register.bytes();
             self.admit_bytes(staged.batch.bytes)?;
@@ -582,14 +607,16 @@ impl ShardCore {
         Ok((staged, reply))
     }
 
-    /// Like [`ShardCore::uncommitted`], and has the answer to `staged` wait for the item's commit.
+    /// Returns the item's uncommitted state, like [`ShardCore::uncommitted`], and makes the
+    /// response to `staged` wait until that state is committed.
     fn await_uncommitted(&self, key: &ItemKey, staged: &mut Staged) -> Option<Bytes> {
         staged.after = staged.after.max(self.overlay.batch_of(key));
         self.uncommitted(key)
     }
 
-    /// Whether uncommitted batches delete all these items. The leader's last take may still be on
-    /// its way to this disk.
+    /// Returns whether all items in `keys` are deleted by uncommitted batches, and makes the
+    /// response to `staged` wait for those batches. This happens when the leader's last take (a
+    /// transaction that dequeues the first items of a range) is not committed here yet.
     fn are_being_deleted(&self, keys: &[ItemKey], staged: &mut Staged) -> bool {
         keys.iter().all(|key| {
             self.await_uncommitted(key, staged)
@@ -597,13 +624,15 @@ impl ShardCore {
         })
     }
 
-    /// Stages the removal of rows, and skips those that may not be removed or have a write in
-    /// flight. [`Event::Submit`] must be the next event. The request is answered once every batch
-    /// staged before it is stored. So a shard that is [`ShardState::Dropping`] stores no more items
-    /// after it has answered the removal of no rows.
+    /// Stages the removal of `rows`, skipping rows that `why` does not allow to be removed or that
+    /// have a write in flight. If this succeeds, [`Event::Submit`] must be the next event.
+    ///
+    /// The response is sent only after every earlier batch is stored. A removal with no rows
+    /// therefore acts as a barrier: after its response, a shard in the state
+    /// [`ShardState::Dropping`] stores no more items.
     ///
     /// # Errors
-    /// [`WriteError`]. Nothing was applied.
+    /// [`WriteError`] if the removal is rejected. Nothing is applied.
     pub(crate) fn stage_removal(
         &mut self,
         now: WallMs,
@@ -663,13 +692,15 @@ impl ShardCore {
         Ok(staged)
     }
 
-    /// Stages the deletion of the values that are due at `upto` in the items that `due` names.
-    /// [`Event::Submit`] must be the next event. `due` are rows of the stored schedule, each with
-    /// its partition. No other replica is told: each has its own schedule. An item whose row is not
-    /// due yet is stored again as it is, which only wakes its subscribers.
+    /// Stages the deletion of the values that have expired by `upto`. `due` lists the expiry
+    /// schedule rows of the items, each with its partition. If this succeeds, [`Event::Submit`]
+    /// must be the next event.
+    ///
+    /// The deletion is not replicated, because each replica has its own schedule. An item whose
+    /// schedule row is not due yet is stored again unchanged, which only wakes its subscribers.
     ///
     /// # Errors
-    /// [`WriteError`]. Nothing was applied.
+    /// [`WriteError`] if the request is rejected. Nothing is applied.
     pub(crate) fn stage_expiry(
         &mut self,
         now: WallMs,
@@ -712,7 +743,8 @@ impl ShardCore {
                 &old,
                 &new,
             );
-            // The due row is removed in any case, so that every pass makes progress.
+            // Always remove the due schedule row, even if no value has expired, so that every pass
+            // makes progress.
             if at.is_due(upto) {
                 put.unschedule(*at);
             }
@@ -726,7 +758,7 @@ impl ShardCore {
         Ok(staged)
     }
 
-    /// The bytes of the new states that are not stored yet.
+    /// Returns the total size in bytes of the submitted item states that are not committed yet.
     pub(super) fn bytes_in_flight(&self) -> usize {
         self.in_flight.bytes()
     }
@@ -739,8 +771,9 @@ impl ShardCore {
         }
     }
 
-    /// New states stay in memory until they are stored. A request is always admitted if nothing
-    /// else is in flight.
+    /// Returns `WriteError::Overloaded` if `bytes` more of uncommitted item states would exceed the
+    /// shard's memory limit, `SHARD_BYTES_IN_FLIGHT_MAX`. A request of any size is admitted if
+    /// nothing else is in flight.
     fn admit_bytes(&self, bytes: usize) -> Result<(), WriteError> {
         let in_flight = self.in_flight.bytes();
         let fits = in_flight == 0 || in_flight + bytes <= SHARD_BYTES_IN_FLIGHT_MAX;
@@ -762,12 +795,12 @@ impl ShardCore {
         Ok(())
     }
 
-    /// Applies the writes item by item, adds the new states to `staged` unless this is a dry run,
-    /// and returns the quota that they need (zero if there is no quota).
+    /// Applies the writes item by item, and adds the new states to `staged`, which is `None` in a
+    /// dry run. Returns the quota that the writes need, or zero if there is no quota.
     ///
-    /// Each item is read once, however often the request names it, and its old state is dropped
-    /// before the next item is read. The first refusal ends the request. The dots that were minted
-    /// for it are never used again.
+    /// Each item is read only once, even if the request writes it several times, and its old state
+    /// is freed before the next item is read. The first error fails the whole request. Dots that
+    /// were already minted for a failed request are never reused.
     fn apply_writes(
         &mut self,
         now: WallMs,
@@ -816,7 +849,7 @@ impl ShardCore {
             }
 
             bytes += row_bytes(partition, sort_key, &new);
-            // A single item is never too large for a batch.
+            // The batch size limit does not apply to a request that writes a single item.
             if index > 0 && bytes > BATCH_BYTES_MAX {
                 return Err(WriteError::BatchTooLarge {
                     bytes_max: BATCH_BYTES_MAX,
@@ -838,9 +871,10 @@ impl ShardCore {
 
                 let put = Write::put_item(partition.clone(), sort_key.clone(), changed, &old, &new);
                 if staged.batch.quorum.has_peers() {
-                    // Other replicas receive the item's whole state. With only the new value, a
-                    // replica could hold a newer dot of a writer id without an older one. A token
-                    // read there would then cover a value that was never read.
+                    // Send the item's whole state to the other replicas. If only the new value were
+                    // sent, a replica could have a newer dot of a writer id but lack an older dot.
+                    // A causality token read from that replica would then cover a value that the
+                    // client never saw.
                     staged.states.items.extend(ItemState::stored_by(&put));
                 }
                 staged.writes.push(put);
@@ -866,8 +900,8 @@ impl ShardCore {
             self.dots.mint(now, context, item)
         });
 
-        // The writes that this replica has missed may have overwritten its surplus values. Another
-        // replica decides.
+        // If the write exceeds a limit but its context covers writes that this replica has missed,
+        // those writes may have overwritten the excess values. Let another replica decide.
         let is_missed =
             |dot| !item.covers(dot) && !self.clock.known(self.dots.newest_time()).covers(dot);
         if applied.is_err() && write.context.dots().any(is_missed) {
@@ -904,7 +938,7 @@ impl ShardCore {
             let key = state.key();
             let uncommitted = self.uncommitted(&key);
             let old = match &uncommitted {
-                // An uncommitted item counts as changed just now.
+                // Treat an uncommitted item as having the newest sequence number.
                 Some(encoded) => StoredItem {
                     changed: SequenceNumber(self.dots.newest_time()),
                     item: decode_uncommitted(encoded),
@@ -918,7 +952,8 @@ impl ShardCore {
                 self.merge_item(&mut new, more, &ours, &states.clock);
             }
 
-            // Peers get a decided state even if it changes nothing here.
+            // The states of a decided transaction are sent to peers even if they change nothing
+            // locally.
             if staged.batch.quorum.has_peers() {
                 let partition = state.partition.clone();
                 let sort_key = state.sort_key.clone();
@@ -926,7 +961,8 @@ impl ShardCore {
                 staged.states.items.push(merged);
             }
 
-            // An unchanged item is not stored again, but its last change must become durable.
+            // An unchanged item is not written again, but the response must wait until its last
+            // change is durable.
             if new == old.item {
                 staged.after = staged.after.max(self.overlay.batch_of(&key));
             } else {
@@ -991,7 +1027,8 @@ impl ShardCore {
 
         // Not even a tombstone is left, so the other replica has collected it.
         if new.sibling_count() == 0 && old.item.sibling_count() > 0 {
-            // A range poll that has seen a tombstone's row has seen the deletion.
+            // If the old row was already a tombstone, a range poll that has seen that row has seen
+            // the deletion.
             let deleted_at = if old.item.is_tombstone() {
                 old.changed
             } else {
@@ -1017,10 +1054,13 @@ impl ShardCore {
         Ok(())
     }
 
-    /// Records the writer ids that another replica names. If that replica knows dots of the current
-    /// writer id that were never minted here, this shard has lost data without the store noticing.
-    /// The writer id is then retired before anything is merged. Otherwise those dots would count as
-    /// known here, and their values would be discarded.
+    /// Registers with the shard clock the writer ids that appear in another replica's clock
+    /// (`theirs`) and items.
+    ///
+    /// If that replica has dots of the current writer id that were never minted here, this shard
+    /// has lost data without the store noticing. The shard then switches to a new writer id before
+    /// merging. Otherwise those dots would count as already seen, and their values would be
+    /// discarded.
     fn observe_writers<'i>(
         &mut self,
         theirs: &Context,
@@ -1044,14 +1084,14 @@ impl ShardCore {
         }
     }
 
-    /// The encoded state of an item that has a change in flight. It takes precedence over the
-    /// stored row.
+    /// Returns the encoded state of an item that has an uncommitted change, or `None` if it has no
+    /// such change. This state takes precedence over the stored row.
     fn uncommitted(&self, key: &ItemKey) -> Option<Bytes> {
         self.overlay.get(key).cloned()
     }
 
-    /// The next batch, still without rows. With a layout it needs a write quorum, without one only
-    /// this replica's commit.
+    /// Returns an empty `Staged` for the next batch. With a `layout`, the batch needs a write
+    /// quorum. With `None`, it needs only the local commit.
     fn empty_staged(&self, layout: Option<Layout>) -> Staged {
         let quorum = Quorum::new(self.node, self.shard, layout);
         Staged::empty(
@@ -1061,7 +1101,7 @@ impl ShardCore {
     }
 }
 
-/// Steps 2 and 3: a batch from its submission to its last answer.
+/// Steps 2 and 3: submitting a batch, and responding to its requests.
 impl ShardCore {
     fn submit(&mut self, request: RequestId, staged: Staged, effects: &mut Vec<Effect>) {
         staged.assert_invariants();
@@ -1086,8 +1126,8 @@ impl ShardCore {
         );
 
         if !needs_committer {
-            // The request changes nothing, so it is answered as soon as the states that it found
-            // are stored.
+            // The request changes nothing, so respond as soon as the states that it has read are
+            // durable.
             match after.and_then(|after| self.in_flight.get_mut(after)) {
                 Some(earlier) => earlier.waiting.push(request),
                 None => effects.push(Effect::Answer {
@@ -1123,12 +1163,14 @@ impl ShardCore {
         }
     }
 
-    /// A batch that changes no item and needs no other replica.
+    /// Returns an empty batch that needs only the local commit. It is used to store the shard's
+    /// metadata row or register without any item.
     fn local_batch(&self) -> InFlightBatch {
         InFlightBatch::new(None, self.fence, Quorum::new(self.node, self.shard, None))
     }
 
-    /// Hands a batch to the committer, together with the shard's row if that is out of date.
+    /// Emits the effect that sends `writes` to the committer, and records the batch as in flight.
+    /// Adds the shard's register and metadata row to the writes if they are out of date.
     fn persist(&mut self, mut writes: Vec<Write>, batch: InFlightBatch, effects: &mut Vec<Effect>) {
         let id = self.next_batch;
         self.next_batch = BatchId(id.0 + 1);
@@ -1146,8 +1188,9 @@ impl ShardCore {
             });
         }
 
-        // Otherwise a crash could keep these rows, and lose the watermark above their dots, the
-        // clock that has stripped them, or the horizon that allowed their removal.
+        // Otherwise a crash could keep these rows but lose the metadata that they depend on: the
+        // watermark above their dots, the clock that stripped them, or the collection horizon that
+        // allowed their removal.
         debug_assert!(
             !self.has_row_to_store(),
             "no batch overtakes the shard's row"
@@ -1191,7 +1234,7 @@ impl ShardCore {
         let dots = std::mem::take(&mut batch.dots);
         let emptied = std::mem::take(&mut batch.emptied);
 
-        // The clock's own entry follows only the writer id that still mints.
+        // Only dots of the current writer id advance the clock's committed time.
         if let Some((last, _)) = dots
             .last()
             .filter(|(last, _)| last.writer == self.clock.writer())
@@ -1216,8 +1259,8 @@ impl ShardCore {
         let writer = self.dots.writer();
         let mut has_sent_dots = batch.has_sent_dots_of(writer);
 
-        // Every uncommitted item was staged under this fence, on top of the refused batch. The
-        // committer will refuse those too.
+        // All uncommitted batches were staged with this fence, on top of the rejected batch, so the
+        // committer will reject them too.
         if batch.fence == self.fence {
             has_sent_dots |= self
                 .in_flight
@@ -1226,7 +1269,7 @@ impl ShardCore {
             self.fence = self.fence.raised();
             self.overlay.clear();
 
-            // The refused batches may have carried the shard's row.
+            // The rejected batches may have contained the shard's metadata row.
             self.dots.mark_dirty();
             self.clock.mark_dirty();
             self.sync_state.mark_dirty();
@@ -1236,8 +1279,8 @@ impl ShardCore {
         }
 
         if has_sent_dots {
-            // Other replicas may hold dots that this replica lacks, so its clock must never cover
-            // them.
+            // Other replicas may have dots that this replica lacks. Switch to a new writer id, so
+            // that the local clock does not cover those dots.
             self.retire_writer();
         }
 
@@ -1250,7 +1293,8 @@ impl ShardCore {
             "a writer id ends once only peers may have one of its dots"
         );
 
-        // A batch that was sent to other replicas may be stored there.
+        // If the batch was sent to other replicas, they may have stored it, so the outcome is
+        // unknown.
         let error = match batch.quorum.has_peers() {
             true => WriteError::Unknown(UnknownCause::Committer(cause.clone())),
             false => WriteError::from(cause.clone()),
@@ -1262,8 +1306,9 @@ impl ShardCore {
         }));
     }
 
-    /// Gives up on peers that take too long, so that they block neither a batch nor a client for
-    /// ever.
+    /// Handles a timer tick: times out the peers that have not responded within `PEER_TICKS_MAX`
+    /// ticks, so that they cannot block a batch or a client forever. Schedules another tick if any
+    /// batch is still waiting for peers.
     fn tick(&mut self, effects: &mut Vec<Effect>) {
         self.tick_is_scheduled = false;
         for id in self.in_flight.tick() {
@@ -1281,7 +1326,9 @@ impl ShardCore {
         }
     }
 
-    /// Answers a batch's request, once, as soon as its quorum is reached or has become unreachable.
+    /// Responds to a batch's request, exactly once, when its quorum is reached or has become
+    /// unreachable. After the local commit, also responds to the requests that were waiting for
+    /// this batch, and forgets the batch once no request is left.
     fn answer_if_decided(&mut self, id: BatchId, effects: &mut Vec<Effect>) {
         let Some(batch) = self.in_flight.get_mut(id) else {
             return;
@@ -1307,7 +1354,8 @@ impl ShardCore {
                 request,
                 result: Ok(()),
             }));
-            // Once the request is answered, later answers of other replicas no longer matter.
+            // Once the request has its response, further responses from other replicas do not
+            // matter.
             if batch.request.is_none() {
                 self.in_flight.end(id);
             }

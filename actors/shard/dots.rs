@@ -1,4 +1,5 @@
-//! Minting dots. No dot is ever minted twice.
+//! Mints dots, the unique ids of writes. A dot consists of a writer id and a time, and no dot is
+//! ever minted twice.
 
 use super::ShardLimits;
 use sha2::{Digest, Sha256};
@@ -8,37 +9,42 @@ use troupe_base::limits::WATERMARK_STEP_MS;
 use troupe_causality::{Context, Dot, Item};
 use troupe_store::{Epoch, SequenceNumber, ShardMeta, ShardState};
 
-/// A shard's source of times, and the writer ids that it has minted under.
+/// The generator of a shard's dots and sequence numbers, with the list of writer ids that the shard
+/// has used.
 ///
-/// Times follow the cluster's time and never step back: `max(newest + 1, time)`, a hybrid logical
-/// clock (Kulkarni et al., "Logical Physical Clocks", 2014) without its receive rule, as no input
-/// may advance it. A durable watermark runs ahead of the newest time, so that a clean restart
-/// resumes above everything that was minted.
+/// Times follow the cluster time and never decrease: each is `max(newest + 1, time)`. This is a
+/// hybrid logical clock (Kulkarni et al., "Logical Physical Clocks", 2014) without its receive
+/// rule, because no input may advance it. A durable watermark is kept ahead of the newest time, so
+/// that after a clean restart the shard continues above all times that it has issued.
 #[derive(Clone, Debug)]
 pub(super) struct Dots {
     epoch: Epoch,
-    /// Oldest first; the last one mints.
+    /// The writer ids that this shard has used, oldest first. The last entry is the current writer
+    /// id.
     writers: Vec<WriterId>,
-    /// See [`ShardMeta::ends`].
+    /// For each writer id except the newest, the last time that it reached. See
+    /// [`ShardMeta::ends`].
     ends: Vec<u64>,
     newest: u64,
-    /// A dot above the watermark must be stored together with a higher watermark.
+    /// The upper bound on dot times that is saved in the shard's metadata row. A dot above the
+    /// watermark must be committed together with a higher watermark.
     watermark: u64,
-    /// How many writer ids are remembered.
+    /// The maximum length of `writers`. The oldest writer ids are forgotten first.
     writers_max: usize,
-    /// The seed of further writer ids, and how many were drawn from it.
+    /// The seed from which further writer ids are generated. `drawn` counts how many have been
+    /// generated.
     seed: [u8; 32],
     drawn: u64,
     is_resumed: bool,
 }
 
 impl Dots {
-    /// Resumes the stored writer id if it belongs to this epoch, and begins the epoch's first
-    /// writer id otherwise.
+    /// Creates the generator from the shard's metadata row. Continues with the stored writer id if
+    /// it belongs to `epoch`, and otherwise starts the first writer id of that epoch.
     ///
-    /// The new writer id is stored with its first dot. Until then it is derived from the epoch, so
-    /// that a clean restart still recognises the markers that name it. Restoring another image
-    /// changes the epoch, so a reader of one image is not assumed to have seen the other.
+    /// A new writer id is stored only with its first dot. It is derived from the epoch, so that
+    /// seen markers that name it are still recognised after a clean restart. Restoring a disk image
+    /// changes the epoch, so a reader of one image is not assumed to have seen another image.
     pub(super) fn open(
         shard: ShardIndex,
         meta: Option<&ShardMeta>,
@@ -72,12 +78,13 @@ impl Dots {
         dots
     }
 
-    /// Every writer id of this shard, oldest first.
+    /// Returns the writer ids that this shard remembers using, oldest first.
     pub(super) fn writers(&self) -> &[WriterId] {
         &self.writers
     }
 
-    /// The newest time of the newest writer id: nothing above it was minted.
+    /// Returns the current writer id with the newest time. No dot with a higher time has been
+    /// minted.
     pub(super) fn newest(&self) -> Option<Dot> {
         self.writers.last().map(|&writer| Dot {
             writer,
@@ -85,35 +92,40 @@ impl Dots {
         })
     }
 
-    /// The highest serial number of `writer` that the rows may have; `None` if this replica does
-    /// not remember minting under it. The rows are a prefix of its history, which a restored image
-    /// cuts off at its watermark.
+    /// Returns the highest sequence number of `writer` that this replica's rows can contain, which
+    /// is `u64::MAX` for the current writer id. Returns `None` if this replica does not remember
+    /// using `writer`.
+    ///
+    /// The rows contain a prefix of the writer id's changes. In a restored disk image, that prefix
+    /// ends at the image's watermark.
     pub(super) fn end_of(&self, writer: WriterId) -> Option<u64> {
         let at = self.writers.iter().rposition(|known| *known == writer)?;
         Some(self.ends.get(at).copied().unwrap_or(u64::MAX))
     }
 
-    /// The writer id that mints now.
+    /// Returns the writer id under which the shard currently mints dots.
     pub(super) fn writer(&self) -> WriterId {
         self.writers.last().copied().unwrap_or(WriterId(0))
     }
 
-    /// Nothing above it was minted.
+    /// Returns an upper bound on the times of all dots and sequence numbers issued so far.
     pub(super) fn newest_time(&self) -> u64 {
         self.newest
     }
 
-    /// The time up to which the current writer id's dots were committed before the shard was
-    /// opened. After a clean close, that is all of them.
+    /// Returns the time up to which the current writer id's dots were committed before the shard
+    /// was opened. If the writer id was resumed after a clean shutdown, that covers all its dots.
+    /// For a new writer id, returns 0.
     pub(super) fn committed_before(&self) -> u64 {
         if self.is_resumed { self.newest } else { 0 }
     }
 
-    /// A new dot for a write with `context` onto `item`.
+    /// Mints a dot for a write to `item` with the causal context `context`.
     ///
-    /// If either contains a dot of the current writer id that this shard never minted, the shard
-    /// has lost data without the store noticing (an image of the whole disk was restored). The
-    /// writer id may then have minted any dot, so it is retired.
+    /// If the item or the context contains a dot of the current writer id that this shard never
+    /// minted, the shard has lost data without the store noticing, for example because a disk image
+    /// was restored. It is then unknown which dots the writer id has used, so the shard first
+    /// switches to a new writer id.
     pub(super) fn mint(&mut self, now: WallMs, context: &Context, item: &Item<'_>) -> Dot {
         let writer = match self.writers.last().copied() {
             Some(writer) if self.newest >= newest_known_time(writer, context, item) => writer,
@@ -127,8 +139,9 @@ impl Dots {
         }
     }
 
-    /// The serial number of a change that has no dot of its own, such as a merge. It names the
-    /// current writer id, which mints no dot at that time.
+    /// Issues a sequence number for a change that has no dot of its own, such as a merge. The
+    /// number is returned as a `Dot` of the current writer id, and no write will get a dot with
+    /// that time.
     pub(super) fn mint_sequence_number(&mut self, now: WallMs) -> Dot {
         self.newest = self.newest.saturating_add(1).max(now.0);
         Dot {
@@ -137,26 +150,29 @@ impl Dots {
         }
     }
 
-    /// Retires the current writer id if another replica knows a dot of it, at `known`, that was
-    /// never minted here.
+    /// Switches to a new writer id if `known` is later than any time minted here, which means that
+    /// this replica has lost data. `known` is the newest time of the current writer id that another
+    /// replica has seen.
     pub(super) fn retire_if_behind(&mut self, known: u64) {
         if known > self.newest {
             self.draw_writer();
         }
     }
 
-    /// Begins a new writer id. Needed when other replicas may hold dots of the current writer id
-    /// that this replica lacks.
+    /// Switches to a new writer id. Needed when other replicas may have dots of the current writer
+    /// id that this replica lacks.
     pub(super) fn retire(&mut self) {
         self.draw_writer();
     }
 
-    /// Whether the shard's row must be stored together with the dots minted so far.
+    /// Returns whether the newest time exceeds the watermark, so that the next batch must store the
+    /// shard's metadata row.
     pub(super) fn is_dirty(&self) -> bool {
         self.newest > self.watermark
     }
 
-    /// The shard's row, to be stored together with the dots minted so far.
+    /// Builds the shard's metadata row for the next batch. First advances the watermark if the
+    /// newest time has passed it.
     pub(super) fn for_row(
         &mut self,
         clock: Context,
@@ -178,8 +194,8 @@ impl Dots {
         }
     }
 
-    /// Has the next batch store the watermark again, because the batch that carried it may have
-    /// been refused.
+    /// Forces the next batch to store the watermark and the writer ids. Called when a new writer id
+    /// begins, or when the batch that contained them may have been rejected.
     pub(super) fn mark_dirty(&mut self) {
         self.watermark = 0;
     }
@@ -214,8 +230,10 @@ impl Dots {
     }
 }
 
-/// The first writer id of a shard in an epoch. Epochs are random, so it is as unique as a random
-/// id. Seen markers name it before it is stored, so the hashed text must not change.
+/// Derives the first writer id of a shard in an epoch. Epochs are random, so the result is as
+/// unique as a random id.
+///
+/// Seen markers can contain this id before it is stored, so the hashed text must never change.
 fn first_writer(shard: ShardIndex, epoch: Epoch) -> WriterId {
     let mut hasher = Sha256::new();
     hasher.update(b"troupe first actor of an epoch");

@@ -1,8 +1,8 @@
-//! Why a write or a poll was refused.
+//! The errors of writes and polls.
 //!
-//! [`WriteError`] is the only error on the write path: the shard returns it, nodes send it to each
-//! other, and the gateway maps it to an HTTP status. A new refusal needs a variant at the end of
-//! the enum, its [`WriteError::class`], and a row in the gateway's table.
+//! [`WriteError`] is the only error type on the write path: the shard returns it, nodes send it to
+//! each other, and the gateway maps it to an HTTP status. To add an error, append a variant to the
+//! enum, classify it in [`WriteError::class`], and add a row to the gateway's table.
 
 use super::{FailedCondition, QuotaExceeded};
 use serde::{Deserialize, Serialize};
@@ -12,10 +12,11 @@ use troupe_base::limits::{IDEMPOTENCY_KEPT_MS, WRITE_TIMEOUT_S};
 use troupe_store::StoreError;
 use troupe_store::committer::PersistError;
 
-/// Why a write, a merge or a removal was not acknowledged.
+/// The reason why a write, a merge or a removal has failed.
 ///
-/// The message is meant for clients. The source is meant for the log: it stays on the node where
-/// the error arose, and is not sent to other nodes. The order of the variants is the wire format.
+/// The error's message is meant for clients. Its source is meant for the log of the node where the
+/// error occurred, and is not sent to other nodes. The order of the variants is part of the wire
+/// format.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum WriteError {
     /// The item would hold too many concurrent values.
@@ -23,15 +24,15 @@ pub enum WriteError {
         "the item holds {max} concurrent values already: read it, and write with the causality token that comes with it"
     )]
     TooManyConcurrentValues {
-        /// The configured limit.
+        /// The maximum number of concurrent values per item.
         max: usize,
     },
-    /// The concurrent values of the item would be too large together.
+    /// The total size of the item's concurrent values would exceed the limit.
     #[error(
         "the concurrent values of the item would hold more than {bytes_max} bytes together: read it, and write with the causality token that comes with it"
     )]
     TooManyConcurrentBytes {
-        /// The configured limit.
+        /// The configured maximum for the total size of an item's concurrent values, in bytes.
         bytes_max: usize,
     },
     /// The items that the batch changes are too large to be held in memory at once.
@@ -42,7 +43,7 @@ pub enum WriteError {
     /// The bucket, the key or the user would exceed its quota.
     #[error(transparent)]
     QuotaExceeded(#[from] QuotaExceeded),
-    /// The replica's disk or map is full.
+    /// The replica's disk or LMDB map is full.
     #[error(
         "a node that holds the item has no free space or has lost its files, nothing was stored: if it is only full, deletions still work"
     )]
@@ -61,7 +62,8 @@ pub enum WriteError {
         #[source]
         Option<StoreError>,
     ),
-    /// The replica is at another step of a layout change than the node that has asked it.
+    /// The node does not currently store the shard, because it is at a different step of a layout
+    /// change than the node that sent the request.
     #[error("the item is moving to other nodes, nothing was stored: try again")]
     NotHere,
     #[error("the node is stopping, nothing was stored: try again at another one")]
@@ -73,82 +75,89 @@ pub enum WriteError {
     )]
     NoLayout,
     /// None of the replicas that were tried can coordinate the write. A coordinator must be
-    /// reachable, be in the read set, and reach a write quorum.
+    /// reachable, be in the shard's read set, and be able to reach a write quorum.
     #[error("too few replicas of the item can be reached, nothing was stored: try again")]
     NoCoordinator,
-    /// The write may or may not be stored.
+    /// The outcome is unknown: the write may or may not have been stored.
     #[error("the write may or may not be kept: read the item, or write again")]
     Unknown(
         #[serde(skip)]
         #[source]
         UnknownCause,
     ),
-    /// The conditions of these items did not hold. There is at least one.
+    /// The conditions of the listed items were not met. The list is never empty.
     #[error("an item is not what the condition of its write expects, nothing was stored")]
     ConditionFailed(Vec<FailedCondition>),
-    /// Other nodes keep taking over as the shard's leader.
+    /// The transaction's leader was repeatedly preempted by other nodes that compete to lead the
+    /// shard.
     #[error("several nodes compete to lead the item's shard, nothing was stored: try again")]
     Preempted,
-    /// The answer needs more memory than the caller has reserved. It may reserve this much, and ask
-    /// again.
+    /// The response needs more memory than the caller has reserved. The caller may reserve `bytes`
+    /// and retry.
     #[error(
         "the answer would have {bytes} bytes of values, nothing was stored: ask for fewer items"
     )]
     AnswerTooLarge {
-        /// The bytes of its values and keys.
+        /// The total size of the keys and values in the response.
         bytes: usize,
     },
     #[error(
         "another request had the same id, nothing was stored: repeat a request unchanged, or give it a new id"
     )]
     IdReused,
-    /// The id is so old that its outcome may be purged.
+    /// The idempotency key is so old that its record may have been purged.
     #[error(
         "the request id is too old, so this request did nothing, and what an earlier one with this id did is unknown: check \
          the client's clock, and repeat requests within ten minutes"
     )]
     IdExpired,
-    /// The outcomes of the caller's recent requests have filled their budget.
+    /// The idempotency records of the caller's recent requests have used up their space budget.
     #[error(
         "the requests with an id that these credentials sent in the last {} minutes fill their space for answers, nothing \
          was stored: send fewer or smaller ones", IDEMPOTENCY_KEPT_MS / 60_000
     )]
     TooManyIdempotencyRecords,
-    /// An item of the transaction has a value that may have expired.
+    /// An item of the transaction has an expiring value, and the cluster time is not known well
+    /// enough to tell whether the value has expired.
     #[error("{TimeUnknown}")]
     TimeUnknown,
-    /// The transaction has waited too long behind the other writes of its leader's node.
+    /// The transaction has waited too long behind other writes on the leader's node.
     #[error("the node is busy with other writes, nothing was stored: try again")]
     NotAdmitted,
-    /// The leader's queue for the shard, or for the range of a take, is full.
+    /// The leader's transaction queue is full, either for the shard or for the key range of a take
+    /// (a dequeue operation).
     #[error("too many conditional writes wait for the item's shard, nothing was stored: try again")]
     QueueFull,
-    /// The keys that were listed for a take are used up or outdated, and its range may have more.
+    /// A take (a dequeue operation) found all its candidate keys already taken or outdated,
+    /// although its range may contain more items.
     #[error("other requests keep taking the first items, nothing was stored: try again")]
     OutOfCandidates,
-    /// The client went away before its transaction was evaluated, so no client receives this.
+    /// The client disconnected before its transaction was evaluated. No client ever receives this
+    /// error.
     #[error("the client has gone, nothing was stored")]
     Abandoned,
-    /// The leader has given way to a replica that ranks before it.
+    /// The leader has returned the transaction without evaluating it, so that a higher-ranked
+    /// replica can lead the shard.
     #[error("the item's shard is changing its leader, nothing was stored: try again")]
     Yielded,
-    /// The only replica has lost rows, and no operator has accepted the loss yet.
+    /// The shard's only replica has lost rows, and no operator has accepted the loss yet.
     #[error(
         "the disk has lost data of this shard, and no other node has a copy, nothing was stored: see `troupe status`"
     )]
     DataLost,
 }
 
-/// What the receiver of a [`WriteError`] may conclude and do next.
+/// The class of a [`WriteError`], which tells whether the write may have been stored and whether
+/// another replica may be tried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteErrorClass {
-    /// Nothing was stored, and the request has to change or wait: asking another replica does not
-    /// help.
+    /// Nothing was stored, and trying another replica will not help. The caller must change the
+    /// request or wait.
     CallerFault,
     /// Nothing was stored. Another replica may accept the same write.
     NotApplied,
-    /// The write may be stored. No other replica may be tried, because it would mint a second dot
-    /// for the same write.
+    /// The write may have been stored. It must not be retried on another replica, which would mint
+    /// a second dot for the same write.
     OutcomeUnknown,
 }
 
@@ -183,12 +192,13 @@ impl WriteError {
         }
     }
 
-    /// Whether nothing was stored, by the error's class.
+    /// Returns whether the error guarantees that nothing was stored.
     pub fn is_certainly_not_stored(&self) -> bool {
         self.class() != WriteErrorClass::OutcomeUnknown
     }
 
-    /// Whether a transaction has lost out to other transactions, or to their leaders.
+    /// Returns whether a transaction has failed because of contention with other transactions or
+    /// between leaders.
     pub fn is_contention(&self) -> bool {
         matches!(
             self,
@@ -199,7 +209,7 @@ impl WriteError {
         )
     }
 
-    /// The message followed by its source, for operators.
+    /// Formats the error's message followed by its source, if any, for operators and logs.
     pub fn with_source(&self) -> String {
         self.source()
             .map_or_else(|| self.to_string(), |source| format!("{self}: {source}"))
@@ -212,7 +222,7 @@ impl From<StoreError> for WriteError {
     }
 }
 
-/// For a batch that no other replica has received.
+/// Converts a commit error. Valid only for a batch that was not sent to any other replica.
 impl From<PersistError> for WriteError {
     fn from(cause: PersistError) -> WriteError {
         match cause {
@@ -229,20 +239,20 @@ impl From<PersistError> for WriteError {
 /// Why the outcome of a write is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, Default, thiserror::Error)]
 pub enum UnknownCause {
-    /// The committer failed during the commit, or refused a batch that other replicas have
-    /// received.
+    /// The committer failed during the commit, or rejected a batch that was already sent to other
+    /// replicas.
     #[error(transparent)]
     Committer(PersistError),
-    /// Fewer replicas than the write quorum acknowledged it.
+    /// Fewer replicas than the write quorum acknowledged the write.
     #[error("too few replicas answered")]
     Replicas,
-    /// The shard did not answer in time.
+    /// The shard did not respond within `WRITE_TIMEOUT_S`.
     #[error("the disk did not answer within {WRITE_TIMEOUT_S} s")]
     Timeout,
     /// The shard stopped before it answered.
     #[error("the node is stopping")]
     Stopping,
-    /// Another node handled the write, and either did not answer or does not know the outcome
+    /// Another node coordinated the write, and either did not respond or does not know the outcome
     /// itself.
     #[default]
     #[error("the replica that coordinates the write did not report its outcome")]
@@ -255,12 +265,14 @@ pub enum PollError {
     /// The shard has reached its limit of pollers.
     #[error("too many polls are waiting: try again later")]
     TooMany,
-    /// A tombstone that the holder of the marker has not seen may have been collected.
+    /// The seen marker is too old: a tombstone that the client has not seen may already have been
+    /// collected.
     #[error(
         "the seen marker is older than deletions that were forgotten: poll once without it, and start again"
     )]
     MarkerExpired,
-    /// The replicas' histories lack what the marker's stamp covers.
+    /// The cluster may have lost writes that the client has seen: the marker's history stamp names
+    /// commits that are missing from the replicas' commit histories.
     #[error(
         "the store may have lost writes that the seen marker covers: keep your copy, and poll once without it"
     )]

@@ -9,121 +9,130 @@ use troupe_control::layout::ReplicaSet;
 use troupe_store::committer::PersistError;
 use troupe_store::{SequenceNumber, Write};
 
-/// An input of [`super::ShardCore::step`].
+/// An input event of the shard's state machine, passed to [`super::ShardCore::step`].
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// The write, merge or removal that was just staged takes effect. All of it is stored in one
-    /// transaction, or none.
+    /// Submits the write, merge or removal that was just staged. Its changes are stored atomically.
     Submit {
         request: RequestId,
-        /// The new states.
+        /// The result of staging, which contains the new item states.
         staged: Staged,
     },
-    /// Store the shard's row in a batch of its own. Does nothing unless
-    /// [`super::ShardCore::has_row_to_store`].
+    /// Stores the shard's metadata row and register in a batch of their own. Does nothing unless
+    /// [`super::ShardCore::has_row_to_store`] is true.
     StoreRow,
-    /// The committer has finished a batch. Batches finish in the order in which they were handed
-    /// over.
+    /// The committer has committed or rejected a batch. These events arrive in the order in which
+    /// the batches were sent to the committer.
     Persisted {
         batch: BatchId,
-        /// Whether it is durable here.
+        /// `Ok` if the batch is durable on this node.
         result: Result<(), PersistError>,
     },
-    /// Another replica has finished a batch.
+    /// Another replica has responded to a batch that was sent to it, or the request to that replica
+    /// has failed.
     PeerAnswered {
         batch: BatchId,
         peer: NodeId,
-        /// Whether it is durable there.
+        /// Whether the peer has confirmed that it stored the batch durably.
         durable: bool,
     },
-    /// Another replica has lost data. Its acknowledgements of batches that are not answered yet no
-    /// longer count.
+    /// Another replica has lost data. Its acknowledgements no longer count for the batches that are
+    /// still waiting for their quorum.
     PeerLostData { peer: NodeId },
-    /// Everything that a round of anti-entropy brought is stored here.
+    /// An anti-entropy repair has finished, and everything that it fetched is stored locally.
     RepairStored(RepairEnd),
-    /// A report that may change whether this replica is complete.
+    /// A notification that may change the replica's sync state.
     Transition(Transition),
-    /// A salvage or a recount found that rows of the shard are missing. The replica drops its
-    /// clock, which would declare the missing values dead, and has to be compared with every other
-    /// replica.
+    /// A salvage or a recount has found that rows of the shard are missing. The replica resets its
+    /// shard clock, which would make the missing values look deleted, and must then be repaired
+    /// from every other replica.
     Distrusted,
-    /// A pass of tombstone collection has ended. The next pass may remove more
-    /// ([`super::Removal::Collected`]).
+    /// A pass of tombstone collection has finished this shard. Raises the collection horizon, so
+    /// that the next pass may remove more tombstones ([`super::Removal::Collected`]).
     AllowCollection {
-        /// Tombstones that this replica stored up to this serial number may be collected.
+        /// The new collection horizon: the sequence number up to which this replica's tombstones
+        /// may be removed.
         upto: SequenceNumber,
-        /// Whether no other node holds the shard in any live layout version.
+        /// Whether this node is the shard's only replica in all live layout versions.
         is_sole_replica: bool,
     },
-    /// Tombstones have outlived their delay, and wait for the clock to cover the conditional writes
-    /// up to `time`. Only for a complete replica.
+    /// Some tombstones are old enough to collect, but the shard clock does not yet cover the
+    /// conditional writes up to `time`. Lets the clock advance based on a majority of `read_set`
+    /// instead of all replicas. May be sent only to an in-sync replica.
     TombstonesOverdue { time: u64, read_set: ReplicaSet },
     /// The last row of a shard that this node is dropping has been removed.
     Removed,
     /// The timer of [`super::Effect::ScheduleTick`] has fired.
     Tick,
-    /// A poller wants to be woken by every matching commit from now on.
+    /// Registers a poller, which is then woken by every commit to the item or range that it
+    /// watches.
     Subscribe {
         poll: PollId,
-        /// The item or range that it watches.
+        /// The item or key range that the poller watches.
         watched: Watched,
     },
-    /// A poller has left.
+    /// Removes a poller.
     Unsubscribe { poll: PollId },
 }
 
-/// The result of a round of anti-entropy: both replicas hold the values that either held when the
-/// round began, or newer ones.
+/// The result of a completed anti-entropy repair of one shard with one peer. Both replicas now have
+/// every value that either had when the repair began, or a newer value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RepairEnd {
-    /// This replica's [`Moment`] when the round began.
+    /// The [`Moment`] of this replica's shard clock when the repair began.
     pub began: Moment,
-    /// The other replica when the round began.
+    /// The state of the peer when the repair began.
     pub side: PeerSide,
     /// All other replicas of the shard, in every live layout version.
     pub others: BTreeSet<NodeId>,
-    /// The writer ids of which the comparison missed values, because those were on their way to or
-    /// from either replica.
+    /// The writer ids whose values the repair may have missed, because the values were in flight to
+    /// or from either replica.
     pub in_progress: BTreeSet<WriterId>,
-    /// Whether `side` comes from an answer to this replica's request. A request of the other
-    /// replica may predate the end of a writer id that this replica knows of by now.
+    /// Whether `side` comes from a response to this replica's own request, rather than from a
+    /// request of the peer. Only a response helps to close writer ids, because a peer's request may
+    /// have been sent before a writer id ended.
     pub is_answer: bool,
-    /// The other replica's clock when the round began, if this replica asked for it. This replica
-    /// now has everything that it covers.
+    /// The peer's shard clock when the repair began, if this replica requested it. This replica now
+    /// has everything that this clock covers.
     pub clock: Context,
-    /// The other replica's register, if this replica asked for it. Otherwise an empty one.
+    /// The peer's Paxos register if this replica requested it, and an empty register otherwise.
     pub register: Register,
 }
 
-/// An output of [`super::ShardCore::step`]. The shell runs effects in order.
+/// An action that [`super::ShardCore::step`] asks its caller to perform. Effects must be executed
+/// in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Store the writes in one transaction. Batches reach the committer in the order of these
-    /// effects.
+    /// Commit `writes` atomically. Batches must reach the committer in the order of these effects.
     Persist {
-        /// Comes back in [`super::Event::Persisted`].
+        /// The id of the batch, to be passed back in [`super::Event::Persisted`].
         batch: BatchId,
-        /// Raised whenever a batch is refused. The committer then refuses every batch with an older
-        /// fence, because its items build on state that was never stored.
+        /// The fencing token of the batch. The shard increases the token after a batch is rejected.
+        /// The committer rejects all later batches with the old token, because their items build on
+        /// state that was never stored.
         fence: Fence,
         writes: Vec<Write>,
     },
-    /// Send the whole new states to the other replicas, in one message each. This may run before
-    /// the batch is durable here: dots that a crash loses are never minted again.
+    /// Send the complete new item states to the other replicas, in one message per replica. This
+    /// may happen before the batch is durable locally, because dots that are lost in a crash are
+    /// never minted again.
     SendMerge {
-        /// Comes back in [`super::Event::PeerAnswered`], once for each replica.
+        /// The id of the batch, to be passed back in one [`super::Event::PeerAnswered`] per
+        /// replica.
         batch: BatchId,
         peers: Vec<NodeId>,
-        /// The items of the batch, and the clock to fill them with.
+        /// The item states of the batch, and the shard clock that restores their full contexts.
         states: States,
     },
-    /// Answer a request. Success is reported only once the quorum, this node included, is durable.
+    /// Respond to a request. Success is reported only once the change is durable on a quorum that
+    /// includes this node.
     Answer {
         request: RequestId,
         result: Result<(), WriteError>,
     },
-    /// Send [`super::Event::Tick`] in [`troupe_base::limits::PEER_TICK_MS`]. At most one tick is
-    /// pending, and it is scheduled only while the shard waits for another replica.
+    /// Deliver [`super::Event::Tick`] after [`troupe_base::limits::PEER_TICK_MS`]. At most one tick
+    /// is pending at a time, and a tick is scheduled only while the shard is waiting for another
+    /// replica.
     ScheduleTick,
     /// Notify a poller that it should read again. Emitted only after the commit that the read will
     /// see.

@@ -1,5 +1,7 @@
-//! The first keys of a range that have a value. A leader lists them for a take, and another replica
-//! checks the list.
+//! Scans the head of a key range: its first keys that have a value.
+//!
+//! The leader lists these keys for a *take*, a transaction that removes or leases the first items
+//! of a range. Another replica then checks that the list is complete.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -11,24 +13,28 @@ use troupe_causality::Item;
 use troupe_store::Snapshot;
 use troupe_store::range::KeyRange;
 
-/// The keys of a range that have a value at the leader's replica.
+/// A key range, with the keys in it that have a value at the leader's replica. Other replicas use
+/// it to check that the leader has missed no item.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RangeHead {
     pub partition: PartitionHash,
     pub range: KeyRange,
     pub keys: BTreeSet<SortKey>,
-    /// The result of [`HeadScan::values`] there.
+    /// The checksum of the tombstones that the leader skipped in the range, as returned by
+    /// [`HeadScan::values`].
     pub omitted: u64,
 }
 
-/// Scans ranges of one snapshot, which share the limit [`HEAD_SCAN_COST_MAX`].
+/// Scans key ranges of one snapshot for items that have a value. All its scans together are limited
+/// to the cost [`HEAD_SCAN_COST_MAX`].
 pub struct HeadScan<'s, S> {
     snapshot: &'s S,
     cost: usize,
 }
 
 impl RangeHead {
-    /// Whether it belongs to `shard`, and its bounds are no longer than keys.
+    /// Returns whether the range belongs to `shard`, and its bounds do not exceed the maximum
+    /// length of a sort key.
     pub(super) fn is_of(&self, shard: ShardIndex) -> bool {
         let is_short = |bound: &Bound<Vec<u8>>| match bound {
             Bound::Included(key) | Bound::Excluded(key) => key.len() <= SORT_KEY_BYTES_MAX,
@@ -43,9 +49,13 @@ impl<'s, S: Snapshot> HeadScan<'s, S> {
         HeadScan { snapshot, cost: 0 }
     }
 
-    /// Visits the items that have a value, expired or not, until `visit` breaks. Returns the sum of
-    /// the state hashes of the tombstones between them that plain writes have left, which a
-    /// majority may lack. `None` if a row cannot be read, or the limit is reached first.
+    /// Calls `visit` for each item in the range that has a value, expired or not, until `visit`
+    /// returns `Break`.
+    ///
+    /// Returns a checksum of the visited tombstones that come from plain (non-transactional)
+    /// writes, because a majority of replicas may lack those tombstones. The checksum is the sum of
+    /// their state hashes. Returns `None` if a row cannot be read, or if the cost limit is reached
+    /// first.
     pub fn values(
         &mut self,
         partition: PartitionHash,
@@ -59,7 +69,7 @@ impl<'s, S: Snapshot> HeadScan<'s, S> {
         let scanned = self
             .snapshot
             .scan_items_skipping_runs(partition, range, &mut |key, row| {
-                // A row beyond the limit fails the scan, as an unreadable one does.
+                // Exceeding the cost limit fails the scan, just like an unreadable row.
                 let item =
                     Some(row.item).filter(|_| *cost <= Knob::HeadScanCost.or(HEAD_SCAN_COST_MAX));
                 *cost += ITEM_COST + item.as_ref().map_or(0, Item::encoded_bytes);
@@ -82,8 +92,9 @@ impl<'s, S: Snapshot> HeadScan<'s, S> {
         (scanned.is_ok() && !has_failed).then_some(omitted)
     }
 
-    /// The items within `heads` that have a value here and are not listed. `None` if the scan
-    /// fails, or passes other tombstones than the leader's.
+    /// Returns the items in the ranges of `heads` that have a value at this replica but that the
+    /// leader has not listed. Returns `None` if the scan fails, or if the checksum of the
+    /// tombstones differs from the leader's.
     pub fn unlisted(mut self, heads: &[RangeHead]) -> Option<Vec<ItemKey>> {
         let mut unlisted = Vec::new();
         for RangeHead {

@@ -1,9 +1,9 @@
-//! The batches of a shard between their submission and their last answer.
+//! Tracks a shard's batches from their submission until their last response.
 //!
-//! A value is *under way* if no comparison of replicas can see it yet, although some replica will
-//! store it. Either it is on its way to this replica's disk, or it was sent to other replicas in a
-//! batch that the local committer then refused. [`super::ShardClock`] does not close a writer id
-//! that has values under way.
+//! A value is *in flight* if anti-entropy cannot see it yet, although some replica will store it.
+//! Either it is waiting for the local commit, or it was sent to other replicas in a batch that the
+//! local committer then rejected. [`super::ShardClock`] does not close a writer id that has values
+//! in flight.
 
 use super::{BatchId, Fence, RequestId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -12,38 +12,44 @@ use troupe_base::limits::PEER_TICKS_MAX;
 use troupe_causality::Dot;
 use troupe_control::layout::{Layout, ReplicaSet};
 
-/// Frees the node that an empty map keeps. By the shard's next time slice that memory would be out
-/// of the cache, whereas the allocator hands out what another shard has just freed.
+/// Frees the tree node that an empty `BTreeMap` keeps allocated.
+///
+/// This improves cache locality. By the shard's next time slice the old node would have left the
+/// CPU cache, whereas a new allocation reuses memory that another shard has just freed.
 pub(super) fn free_if_empty<K, V>(map: &mut BTreeMap<K, V>) {
     if map.is_empty() {
         map.clear();
     }
 }
 
-/// What the shard remembers of one batch. Staging fills it in.
+/// The state that a shard keeps for one batch until the batch is committed and its requests have
+/// their responses. It is filled in during staging.
 #[derive(Clone, Debug)]
 pub(super) struct InFlightBatch {
-    /// The request to answer; `None` once it is answered.
+    /// The request that is waiting for this batch's quorum. `None` once the response has been sent,
+    /// or if the batch has no request.
     pub(super) request: Option<RequestId>,
-    /// Requests that changed nothing themselves, and are answered after this batch's local commit.
-    /// If the commit fails, so do they.
+    /// Requests that changed nothing themselves, but whose responses must wait for this batch's
+    /// local commit. If the commit fails, these requests fail too.
     pub(super) waiting: Vec<RequestId>,
     pub(super) fence: Fence,
-    /// The changes, in the order of minting. The local commit takes them.
+    /// The dot or sequence number of each change with the key of its item, in ascending order of
+    /// time. Emptied when the batch commits locally.
     pub(super) dots: Vec<(Dot, ItemKey)>,
-    /// The writer ids whose values it adds; empty after the local commit.
+    /// The writer ids of the values that the batch adds. Empty after the local commit.
     pub(super) writers: BTreeSet<WriterId>,
-    /// The items of which it leaves nothing that a range poll could return.
+    /// The items that the batch leaves without any value or tombstone, so that a range poll has
+    /// nothing to return for them.
     pub(super) emptied: BTreeSet<ItemKey>,
-    /// The memory that its new states take; zero after the local commit.
+    /// The memory in bytes that the batch's new item states use. Zero after the local commit.
     pub(super) bytes: usize,
     pub(super) quorum: Quorum,
-    /// How long its peers have had to answer.
+    /// The number of timer ticks for which the batch has been waiting for peers.
     ticks: u32,
 }
 
 impl InFlightBatch {
-    /// A batch without changes.
+    /// Creates a batch that contains no changes yet.
     pub(super) fn new(request: Option<RequestId>, fence: Fence, quorum: Quorum) -> InFlightBatch {
         InFlightBatch {
             request,
@@ -66,16 +72,17 @@ impl InFlightBatch {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct InFlightBatches {
-    /// Ascending. Batches enter at the back and mostly leave from the front.
+    /// The batches in ascending order of id. They are added at the back, and usually removed from
+    /// the front.
     batches: VecDeque<(BatchId, InFlightBatch)>,
-    /// The sum of their `bytes`.
+    /// The sum of `InFlightBatch::bytes` over all batches.
     bytes: usize,
-    /// How many of them are committed locally and wait for other replicas.
+    /// The number of batches that are committed locally and are waiting for other replicas.
     stored: usize,
-    /// Batches that the local committer refused, with their writer ids and the peers that may still
-    /// store them.
+    /// The batches that the local committer has rejected but that peers may still store. Each entry
+    /// has the writer ids of the batch's values, and the peers that have not responded yet.
     orphans: BTreeMap<BatchId, (BTreeSet<WriterId>, BTreeSet<NodeId>)>,
-    /// The writer ids of `batches` and `orphans`.
+    /// The writer ids that have values in flight in `batches` or `orphans`, with reference counts.
     in_progress: WriterCounts,
 }
 
@@ -84,12 +91,12 @@ impl InFlightBatches {
         self.batches.len()
     }
 
-    /// The memory that new states take until they are stored.
+    /// Returns the memory in bytes that the item states of all uncommitted batches use.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The writer ids with values under way, ascending.
+    /// Returns the writer ids that have values in flight, in ascending order.
     pub(super) fn writers(&self) -> impl Iterator<Item = WriterId> {
         self.in_progress.0.keys().copied()
     }
@@ -116,8 +123,9 @@ impl InFlightBatches {
             .is_some_and(|index| !self.batches[index].1.quorum.is_own_durable())
     }
 
-    /// Whether an answer of another replica can have an effect now. Before a batch's local commit
-    /// it cannot.
+    /// Returns whether a response from another replica could have an effect now: whether a locally
+    /// committed batch or a locally rejected batch is waiting for peers. Before the local result is
+    /// known, a response is only recorded.
     pub(super) fn await_answers(&self) -> bool {
         self.stored > 0 || !self.orphans.is_empty()
     }
@@ -149,7 +157,8 @@ impl InFlightBatches {
         self.batches.push_back((id, batch));
     }
 
-    /// Records the local commit of a batch.
+    /// Records that a batch has committed locally, and returns the batch. Returns `None` if `id` is
+    /// not in flight.
     pub(super) fn stored(&mut self, id: BatchId) -> Option<&mut InFlightBatch> {
         let index = self.index_of(id)?;
         let batch = &mut self.batches[index].1;
@@ -161,8 +170,8 @@ impl InFlightBatches {
         Some(batch)
     }
 
-    /// Removes a batch that the local committer refused. Peers may still store it, or a later batch
-    /// that builds on it.
+    /// Removes and returns a batch that the local committer has rejected. Its writer ids still
+    /// count as in flight while peers may store this batch, or a later batch that builds on it.
     pub(super) fn refused(&mut self, id: BatchId) -> Option<InFlightBatch> {
         let batch = self.end(id)?;
         assert!(
@@ -203,7 +212,8 @@ impl InFlightBatches {
         }
     }
 
-    /// Voids the peer's acknowledgements, and returns all batches.
+    /// Invalidates the acknowledgements of `peer` in all batches, because the peer has lost data.
+    /// Returns the ids of all batches, so that the caller can check their quorums again.
     pub(super) fn peer_lost_data(&mut self, peer: NodeId) -> Vec<BatchId> {
         self.batches
             .iter_mut()
@@ -211,7 +221,8 @@ impl InFlightBatches {
         self.batches.iter().map(|(id, _)| *id).collect()
     }
 
-    /// Counts one tick, and returns the batches whose peers have now timed out.
+    /// Counts one timer tick for each batch that is waiting for peers. Returns the batches that
+    /// have reached `PEER_TICKS_MAX`, after marking their pending peers as failed.
     pub(super) fn tick(&mut self) -> Vec<BatchId> {
         let mut timed_out = Vec::new();
         for (id, batch) in self
@@ -230,7 +241,7 @@ impl InFlightBatches {
 
     pub(super) fn end(&mut self, id: BatchId) -> Option<InFlightBatch> {
         let (_, batch) = self.batches.remove(self.index_of(id)?)?;
-        // For the reason of `free_if_empty`.
+        // Free the empty buffer for better cache locality. See `free_if_empty`.
         if self.batches.is_empty() {
             self.batches = VecDeque::new();
         }
@@ -258,7 +269,7 @@ impl InFlightBatches {
             self.stored < self.len() || self.bytes == 0,
             "only uncommitted batches take memory"
         );
-        // A writer id that stayed under way could never be closed.
+        // A writer id that counted as in flight forever could never be closed.
         debug_assert!(
             self.len() > 0 || !self.orphans.is_empty() || self.in_progress.0.is_empty(),
             "values are under way only in a batch"
@@ -272,7 +283,7 @@ impl InFlightBatches {
     }
 }
 
-/// For each writer id, the number of batches that carry values of it.
+/// For each writer id, the number of in-flight batches that contain values with that writer id.
 #[derive(Clone, Debug, Default)]
 struct WriterCounts(BTreeMap<WriterId, usize>);
 
@@ -300,17 +311,19 @@ impl WriterCounts {
     }
 }
 
-/// Tracks which replicas have stored one batch, and which still may.
+/// Tracks the acknowledgements of one batch: which replicas have stored it, and which are still
+/// pending.
 #[derive(Clone, Debug)]
 pub(super) struct Quorum {
     node: NodeId,
     shard: ShardIndex,
-    /// `None` if this node's own commit is enough.
+    /// The layout that defines the write quorums, or `None` if the local commit is enough.
     layout: Option<Layout>,
     is_own_durable: bool,
-    /// Whether a majority is needed even in a consistency mode that acknowledges fewer copies.
+    /// Whether a majority is required even if the consistency mode has a smaller write quorum.
     needs_majority: bool,
-    /// The other replicas of all live layout versions, ascending.
+    /// The shard's other replicas in all live layout versions, sorted by node id, each with the
+    /// state of its acknowledgement.
     peers: Vec<(NodeId, PeerAck)>,
 }
 
@@ -318,7 +331,7 @@ pub(super) struct Quorum {
 enum PeerAck {
     Pending,
     Durable,
-    /// The peer did not store the batch, or did not answer in time.
+    /// The peer did not store the batch, did not respond in time, or has lost data since.
     Failed,
 }
 
@@ -330,7 +343,8 @@ pub(super) enum QuorumStatus {
 }
 
 impl Quorum {
-    /// The quorum of a batch that `node` coordinates.
+    /// Creates the quorum state for a batch that `node` coordinates, with all replicas pending. If
+    /// `layout` is `None`, only the local commit is required.
     pub(super) fn new(node: NodeId, shard: ShardIndex, layout: Option<Layout>) -> Quorum {
         let mut quorum = Quorum {
             node,
@@ -352,14 +366,17 @@ impl Quorum {
         quorum
     }
 
-    /// Also requires a majority of each replica set.
+    /// Makes the batch require a majority of each replica set, if that is more than the set's write
+    /// quorum.
     pub(super) fn require_majority(&mut self) {
         self.needs_majority = true;
     }
 
-    /// A write quorum of each replica set must be durable. This node's own commit is always
-    /// required, because its shard has to remember the dot. That commit counts in each set that
-    /// contains the node.
+    /// Returns whether the quorum is reached, still pending, or unreachable.
+    ///
+    /// The batch must be durable on a write quorum of each replica set. The local commit is always
+    /// required, because the coordinating shard must remember the dot. It counts in each set that
+    /// contains this node.
     pub(super) fn status(&self) -> QuorumStatus {
         let mut is_reached = self.is_own_durable;
         for set in self.sets() {
@@ -405,7 +422,7 @@ impl Quorum {
         self.awaited().next().is_some()
     }
 
-    /// The peers that may still answer.
+    /// Returns the peers that have neither responded nor failed yet.
     pub(super) fn awaited(&self) -> impl Iterator<Item = NodeId> {
         self.peers
             .iter()
@@ -429,8 +446,8 @@ impl Quorum {
         }
     }
 
-    /// Voids the peer's acknowledgement, which came from a disk that may no longer exist. No later
-    /// one counts either.
+    /// Marks `peer` as failed, because its acknowledgement came from a disk whose data may be lost.
+    /// A later acknowledgement from that peer is ignored too.
     pub(super) fn peer_lost_data(&mut self, peer: NodeId) {
         if let Some((_, ack)) = self.peers.iter_mut().find(|(node, _)| *node == peer) {
             *ack = PeerAck::Failed;

@@ -1,8 +1,8 @@
-//! The order in which a shard takes its requests.
+//! Determines the order in which a shard processes its requests.
 //!
-//! Requests are taken as they arrive. Once others wait behind a user's write, they go through a
-//! fair queue of their accounts, until none is left. Only writes of clients change their places,
-//! which is the same as if they had arrived at another time.
+//! Requests are normally processed in arrival order. When other requests are waiting behind a
+//! user's write, they pass through a per-tenant fair queue until that queue is empty. Only client
+//! writes are reordered, which is equivalent to their arriving at a different time.
 
 use super::WriteError;
 use super::request::ShardRequest;
@@ -13,12 +13,13 @@ use tokio::sync::mpsc;
 use troupe_base::limits::{ITEM_COST, SHARD_REQUESTS_MAX};
 use troupe_base::tenant::{FairQueue, Tenant};
 
-/// The receiving end of a shard's queue.
+/// The receiving end of a shard's request queue, with fair queueing between tenants.
 pub(super) struct Inbox {
     channel: mpsc::Receiver<Box<ShardRequest>>,
-    /// Requests that have left the channel. `None` while they are taken as they arrive.
+    /// The fair queue of requests that were already taken from the channel. `None` while requests
+    /// are processed in arrival order.
     sorted: Option<Box<FairQueue<Box<ShardRequest>>>>,
-    /// Their number, for the metrics.
+    /// The number of requests in the fair queue, for metrics.
     gauge: Arc<AtomicUsize>,
 }
 
@@ -34,7 +35,8 @@ impl Inbox {
         }
     }
 
-    /// The next request; `None` once the node has stopped.
+    /// Polls for the next request to process. Returns `None` once the channel is closed because the
+    /// node has stopped.
     pub(super) fn poll_next(
         &mut self,
         task: &mut task::Context<'_>,
@@ -54,8 +56,8 @@ impl Inbox {
             },
         };
 
-        // Requests without an account cannot be refused here, so they stay in the channel when
-        // there are too many.
+        // Requests without a tenant cannot be rejected here, so leave requests in the channel if
+        // the fair queue has too many of those.
         let room = (SHARD_REQUESTS_MAX / 2).saturating_sub(sorted.len_of(None));
         for _ in 0..self.channel.len().min(room) {
             let Ok(request) = self.channel.try_recv() else {
@@ -72,8 +74,8 @@ impl Inbox {
         Poll::Ready(next)
     }
 
-    /// Charges the bytes of new states that the last request has made. A small write to a large
-    /// item makes many.
+    /// Charges `tenant` in the fair queue, if that is active, for a request that has produced
+    /// `bytes` of new item states. Even a small write is expensive if it rewrites a large item.
     pub(super) fn charge(&mut self, tenant: Option<Tenant>, bytes: usize) {
         if let Some(sorted) = &mut self.sorted {
             sorted.charge(tenant, (ITEM_COST + bytes) as u64);
@@ -81,7 +83,8 @@ impl Inbox {
     }
 }
 
-/// Returns whether it has made room.
+/// Makes room in a full fair queue by rejecting the newest write of the tenant with the most queued
+/// requests. Returns `false` if that request is not a write, in which case it is queued again.
 fn refuse_heaviest(sorted: &mut FairQueue<Box<ShardRequest>>) -> bool {
     let Some((tenant, request)) = sorted.pop_heaviest() else {
         return false;

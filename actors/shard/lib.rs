@@ -1,4 +1,5 @@
-//! A shard owns its items and serialises their writes. It is the only place where dots are minted.
+//! The shard actor, which owns the items of one shard and serialises their writes. It is the only
+//! place where dots (the unique ids of writes) are minted.
 //!
 //! ```text
 //!             ShardActor (shell)                         CommitterActor
@@ -9,15 +10,15 @@
 //!  other replicas ◀─ SendMerge ◀────┘  └─ PeerAnswered ◀── other replicas
 //! ```
 //!
-//! A write is first *staged*: its item's new state is computed. Staged states are then submitted,
-//! which sends them to the disk and to the other replicas. Capitalised names are the messages
-//! between the parts.
+//! A write is first *staged*: the new state of its item is computed. The staged states are then
+//! *submitted*, which sends them to the disk and to the other replicas. The capitalised names in
+//! the diagram are the messages between the components.
 //!
-//! * [`ShardCore`] decides: the next state of an item, its dot, and when requests are answered and
-//!   pollers woken.
-//! * `ShardActor` reads the items that the core asks for, and carries out the core's effects. It is
-//!   an actix actor.
-//! * [`Shards`] is the handle through which the rest of the node reaches all shards.
+//! * [`ShardCore`] is a state machine without I/O. It computes the next state of an item and its
+//!   dot, and decides when to respond to requests and to wake pollers.
+//! * `ShardActor` is the actix actor around the core. It reads the items that the core needs, and
+//!   executes the core's effects.
+//! * [`Shards`] is the handle through which the rest of the node accesses all shards.
 
 mod acceptor;
 mod actor;
@@ -84,7 +85,7 @@ use troupe_base::ids::{ItemKey, PartitionHash, ShardIndex};
 use troupe_store::committer::{BatchId, Fence};
 use troupe_store::range::KeyRange;
 
-/// Identifies a request that waits for its answer. Unique within one shard.
+/// Identifies a request that is waiting for a shard's response. Unique within one shard.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct RequestId(pub u64);
 
@@ -92,7 +93,7 @@ pub struct RequestId(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct PollId(pub u64);
 
-/// What a poller waits for.
+/// The item or key range whose changes a poller waits for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Watched {
     /// Any write to one item.
@@ -102,7 +103,7 @@ pub enum Watched {
 }
 
 impl Watched {
-    /// The shard of the item or range.
+    /// Returns the shard that contains the watched item or range.
     pub fn shard(&self) -> ShardIndex {
         match self {
             Watched::Item(key) => key.partition.shard(),

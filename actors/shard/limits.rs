@@ -1,26 +1,31 @@
-//! The bounds that a shard is started with.
+//! The configurable limits of a shard.
 
 use troupe_base::limits::{
     CONCURRENT_VALUES_MAX_DEFAULT, ITEM_BYTES_MAX_DEFAULT, PROPOSAL_BYTES_MAX, RECENT_CHANGES_MAX,
     TOMBSTONE_DELAY_MS_DEFAULT, WRITER_HISTORY_MAX,
 };
 
-/// The bounds of a shard. An operator may set the first two. Tests lower them all.
+/// The limits that a shard enforces. Operators can configure `concurrent_values_max`,
+/// `item_bytes_max` and `tombstone_delay_ms`. Tests may lower any limit.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardLimits {
-    /// Concurrent values that one item may hold before a client write without a covering token is
-    /// refused.
+    /// The maximum number of concurrent values in one item. A client write that would leave more
+    /// values is rejected.
     pub concurrent_values_max: usize,
-    /// Bytes that the concurrent values of one item may hold together before such a write is
-    /// refused.
+    /// The maximum total size in bytes of one item's concurrent values. A client write that would
+    /// exceed it is rejected, unless it leaves only a single value.
     pub item_bytes_max: usize,
-    /// Commits that a shard remembers for range polls.
+    /// The number of recent commits that a shard keeps in memory, so that range polls can avoid a
+    /// scan.
     pub recent_changes_max: usize,
-    /// Writer ids that a shard remembers, the current one included.
+    /// The maximum number of its own writer ids that a shard remembers, including the current
+    /// writer id.
     pub writer_history_max: usize,
-    /// How long a tombstone is kept for range polls.
+    /// The minimum time in milliseconds for which a tombstone is kept, so that range polls can
+    /// report the deletion.
     pub tombstone_delay_ms: u64,
-    /// Bytes of the items that one transaction group reads, and of those that it writes.
+    /// The maximum size in bytes of the items that one transaction group (one Paxos proposal)
+    /// reads, and separately of the items that it writes.
     pub proposal_bytes_max: usize,
 }
 

@@ -1,19 +1,20 @@
-//! What a coordinator sends to the other replicas of a shard, and what they answer.
+//! The merge messages that a write's coordinator sends to the shard's other replicas, and their
+//! responses.
 //!
 //! ```text
 //! body    = merge+                                      the subsystem's byte precedes it
-//! merge   = shard varint ‖ clock ‖ (0 | 1 ‖ omitted) ‖ states varint ‖ state* ‖ outcomes ‖ (0 | 1 ‖ proposal)
-//! proposal = id ‖ (0 | 1)                               1 if its values and outcomes are omitted
+//! merge   = shard varint ‖ clock ‖ (0 | 1 ‖ omitted) ‖ states varint ‖ state* ‖ records ‖ (0 | 1 ‖ proposal)
+//! proposal = id ‖ (0 | 1)                               1 if its values and records are omitted
 //! omitted = before varint ‖ digest[16]                  see short_clock.rs
 //! clock   = pairs varint ‖ (writer varint ‖ time varint)*   ascending by writer, once for all states
 //! state   = bucket[32] ‖ len ‖ partition key ‖ len ‖ sort key ‖ len ‖ Item::encode, stripped by the clock
-//! outcomes = [(time varint ‖ hash[16] ‖ len ‖ outcome)] ‖ [(first varint ‖ last varint)]    the latter are forgotten
+//! records = [(time varint ‖ hash[16] ‖ len ‖ record)] ‖ [(first varint ‖ last varint)]    idempotency records, forgotten keys
 //! answer  = progress ‖ (0 stored | 1 ‖ WriteError | 2 ‖ clock | 3)+    one for each merge, in their order
 //! ```
 //!
-//! The order of the variants is the wire format, so new ones are appended. Every length is checked
-//! against the remaining input before anything is allocated. The body is no longer than
-//! [`troupe_base::limits::MESSAGE_BYTES_MAX`].
+//! The order of enum variants is part of the wire format, so new variants must be appended. Every
+//! length is checked against the remaining input before anything is allocated. A body is at most
+//! [`troupe_base::limits::MESSAGE_BYTES_MAX`] long.
 
 pub use super::short_clock::Omitted;
 
@@ -27,7 +28,7 @@ use troupe_causality::Context;
 use troupe_store::idempotency::IdempotencyRecords;
 use troupe_store::timelines::StoreProgress;
 
-/// A [`MergeRequest`] as it is sent.
+/// The wire representation of a [`MergeRequest`].
 #[derive(Serialize, Deserialize)]
 pub struct Message<'a> {
     shard: ShardIndex,
@@ -39,16 +40,16 @@ pub struct Message<'a> {
     proposal: Option<MergedProposal>,
 }
 
-/// The chosen proposal that a merge stores.
+/// Identifies the chosen Paxos proposal whose item states a merge contains.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MergedProposal {
     pub id: ProposalId,
-    /// Whether the states omit its values and outcomes. The receiver has to restore them from its
-    /// register.
+    /// Whether the merge omits the proposal's values and idempotency records. The receiver must
+    /// then restore them from the proposal in its own register.
     pub is_omitted: bool,
 }
 
-/// An [`ItemState`] that borrows from a message.
+/// The wire representation of an [`ItemState`], which borrows from the message buffer.
 #[derive(Serialize, Deserialize)]
 pub struct WireItemState<'a> {
     bucket: BucketId,
@@ -58,34 +59,37 @@ pub struct WireItemState<'a> {
     item: &'a [u8],
 }
 
-/// Asks a replica to merge states, and to answer once they are durable.
+/// A request that asks a replica to merge item states into its own, and to respond once the result
+/// is durable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MergeRequest {
-    /// The shard of all states.
+    /// The shard to which all the item states belong.
     pub shard: ShardIndex,
-    /// The states and the sender's clock.
+    /// The item states to merge, and the sender's shard clock.
     pub states: States,
-    /// The digest of the entries that the clock omits. The receiver has to restore them before it
-    /// merges.
+    /// A digest of the entries that the sender has omitted from its shard clock, if any. The
+    /// receiver must restore these entries from its own clock before it merges.
     pub omitted: Option<Omitted>,
     pub proposal: Option<MergedProposal>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum MergeAnswer {
-    /// The states are merged, and durable.
+    /// The replica has merged the states and stored them durably.
     Stored,
-    /// They are not known to be durable.
+    /// The merge has failed with this error, so the states are not known to be durable at the
+    /// replica.
     Refused(WriteError),
-    /// Nothing was merged, because the omitted entries differ from those in this clock of the
-    /// replica. It needs the whole clock.
+    /// Nothing was merged, because the replica could not restore the omitted clock entries from its
+    /// own shard clock, which is returned here. The sender must resend the merge with the full
+    /// clock.
     OtherClock(Context),
-    /// Nothing was merged, because the replica's register does not hold the proposal. The replica
-    /// needs the values.
+    /// Nothing was merged, because the replica's register does not contain the proposal whose
+    /// values were omitted. The sender must resend the merge with the values.
     OtherProposal,
 }
 
-/// The bytes are not a message, or the message exceeds its bounds.
+/// The error returned when a merge request or response cannot be decoded, or exceeds its limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the message is malformed or exceeds its bounds")]
 pub struct MalformedMerge;
@@ -96,8 +100,11 @@ impl MergeRequest {
         MergeRequest::encode_short(shard, states, None, None)
     }
 
-    /// Like [`MergeRequest::encode`], with `short` in place of the clock, for a merge that may
-    /// store a `chosen` proposal with these states.
+    /// Like [`MergeRequest::encode`], but can omit data that the receiver already has.
+    ///
+    /// `short`, if given, replaces the full shard clock. `chosen` is the Paxos proposal that the
+    /// merge stores, with the proposal's states. If its `is_omitted` is set, the proposal's values
+    /// and the idempotency records are left out.
     pub fn encode_short(
         shard: ShardIndex,
         states: &States,
@@ -133,10 +140,11 @@ impl MergeRequest {
         to_bytes(&message)
     }
 
-    /// Decodes one or more concatenated merges. The items share the body's memory.
+    /// Decodes one or more concatenated merges. The decoded items share memory with `body`.
     ///
     /// # Errors
-    /// [`MalformedMerge`], also if there are more than [`MERGES_PER_MESSAGE_MAX`].
+    /// [`MalformedMerge`] if the body is invalid, or contains more than [`MERGES_PER_MESSAGE_MAX`]
+    /// merges.
     pub fn decode(body: &Bytes) -> Result<Vec<MergeRequest>, MalformedMerge> {
         let mut requests = Vec::new();
         let mut rest = &body[..];
@@ -151,7 +159,8 @@ impl MergeRequest {
         Ok(requests)
     }
 
-    /// Decodes the first merge in `bytes`, which is a suffix of `body`.
+    /// Decodes the first merge in `bytes`, which must be a suffix of `body`. Returns the merge and
+    /// the remaining bytes.
     fn take<'b>(body: &Bytes, bytes: &'b [u8]) -> Result<(MergeRequest, &'b [u8]), MalformedMerge> {
         let (message, rest) = postcard::take_from_bytes(bytes).map_err(|_| MalformedMerge)?;
         let Message {
@@ -191,8 +200,9 @@ impl MergeRequest {
     }
 }
 
-/// Encodes a message with one allocation of exactly its size. A vector that grew would be
-/// reallocated several times, and would need one more allocation to become [`Bytes`].
+/// Serialises `value` with postcard, using a single allocation of exactly the right size. A growing
+/// vector would be reallocated several times, and would need one more allocation to become
+/// [`Bytes`].
 pub fn to_bytes(value: &impl Serialize) -> Vec<u8> {
     let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
     let mut bytes = vec![0; size.expect("it is made of what postcard knows")];
@@ -201,8 +211,9 @@ pub fn to_bytes(value: &impl Serialize) -> Vec<u8> {
 }
 
 impl MergeAnswer {
-    /// Encodes the answers to several merges as one body. `progress` is that after the merges, so a
-    /// subscriber's stamp can cover a read repair.
+    /// Encodes the responses to several merges as one message body. `progress` is the store's
+    /// commit position after the merges. It is included so that a subscriber's history stamp can
+    /// cover a read repair.
     pub fn encode_all(progress: StoreProgress, answers: &[MergeAnswer]) -> Vec<u8> {
         let mut body = to_bytes(&progress);
         for answer in answers {
@@ -211,10 +222,10 @@ impl MergeAnswer {
         body
     }
 
-    /// Decodes the progress and `count` answers.
+    /// Decodes a response body into the peer's commit position and `count` merge responses.
     ///
     /// # Errors
-    /// [`MalformedMerge`], also if there are more or fewer.
+    /// [`MalformedMerge`] if the body is invalid, or does not contain exactly `count` responses.
     pub fn decode_all(
         body: &[u8],
         count: usize,

@@ -1,5 +1,5 @@
-//! The states that are on their way to the disk. The next change of an item builds on them, and so
-//! need not wait for their commit.
+//! The overlay: a shard's item states that are submitted but not committed yet. The next change to
+//! an item builds on its state in the overlay, and so does not have to wait for the commit.
 
 use super::BatchId;
 use super::in_flight::free_if_empty;
@@ -9,7 +9,8 @@ use troupe_base::ids::ItemKey;
 use troupe_causality::Item;
 use troupe_store::Write;
 
-/// Uncommitted items by key, encoded. They share their bytes with the committer.
+/// The newest uncommitted state of each item, in encoded form. The buffers are shared with the
+/// committer.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Overlay {
     items: BTreeMap<ItemKey, (BatchId, Bytes)>,
@@ -24,12 +25,14 @@ impl Overlay {
         self.items.get(key).map(|(_, item)| item)
     }
 
-    /// The batch that carries the item's newest state.
+    /// Returns the batch that contains the item's newest uncommitted state, or `None` if the item
+    /// has no uncommitted change.
     pub(super) fn batch_of(&self, key: &ItemKey) -> Option<BatchId> {
         self.items.get(key).map(|(batch, _)| *batch)
     }
 
-    /// Adds the items that a batch stores or removes.
+    /// Adds the items that a batch writes or removes. A removed item is represented by an empty
+    /// state.
     pub(super) fn put_all(&mut self, batch: BatchId, writes: &[Write]) {
         for write in writes {
             let (partition, sort_key, item) = match write {
@@ -66,8 +69,8 @@ impl Overlay {
         }
     }
 
-    /// The batch is stored, so snapshots return the item now. It stays in the overlay if a later
-    /// batch has changed it again.
+    /// Removes the item from the overlay after `batch` has committed, because snapshots now contain
+    /// its state. Keeps the item if a later batch has changed it again.
     pub(super) fn committed(&mut self, batch: BatchId, key: &ItemKey) {
         if self.batch_of(key) == Some(batch) {
             self.items.remove(key);
@@ -75,8 +78,8 @@ impl Overlay {
         free_if_empty(&mut self.items);
     }
 
-    /// Called when a batch is refused. Every later batch will be refused too, so only the stored
-    /// state remains.
+    /// Discards all uncommitted states. Called when the committer rejects a batch, because it will
+    /// reject all later uncommitted batches too.
     pub(super) fn clear(&mut self) {
         self.items.clear();
     }

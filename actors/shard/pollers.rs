@@ -51,7 +51,8 @@ impl Pollers {
         }
     }
 
-    /// Wakes each poller that watches one of the changed items, once.
+    /// Appends one `Effect::Wake` to `effects` for each poller that watches any of the changed
+    /// items.
     pub(super) fn wake(&self, changes: &[(Dot, ItemKey)], effects: &mut Vec<Effect>) {
         if self.watched.is_empty() {
             return;

@@ -1,4 +1,5 @@
-//! The state of a shard that any thread may read without asking its actor.
+//! The part of a shard's state that any thread can read without sending a request to the shard's
+//! actor.
 
 use super::acceptor::ShardAcceptor;
 use super::clock::Moment;
@@ -14,9 +15,10 @@ use troupe_base::ids::WriterId;
 use troupe_base::lock;
 use troupe_causality::Context;
 
-/// The clock and status of one shard, as its actor last published them. The actor publishes a clock
-/// after a commit and before its answer, and before it hands the committer any row that was
-/// stripped by that clock.
+/// The clock, status and register of one shard, as last published by its actor.
+///
+/// The actor publishes the clock after a commit and before it responds to the commit's request. It
+/// also publishes a clock before it sends the committer any row that was stripped by that clock.
 pub(super) struct PublishedShard {
     clock: ArcSwap<PublishedClock>,
     moment: AtomicU64,
@@ -24,9 +26,9 @@ pub(super) struct PublishedShard {
     in_progress: Mutex<SmallVec<[WriterId; 2]>>,
     register: Mutex<PublishedRegister>,
     finished: AtomicU64,
-    /// How often another replica has reported a loss of data.
+    /// The number of times that another replica of the shard has reported a data loss.
     peer_losses: AtomicU64,
-    /// The last chosen proposal whose states this replica has committed.
+    /// The id of the last chosen Paxos proposal whose item states this replica has committed.
     stored_proposal: Mutex<Option<ProposalId>>,
     stored_proposal_changed: ChangeSignal,
 }
@@ -51,14 +53,15 @@ struct PublishedClock {
     committed: AtomicU64,
 }
 
-/// A consistent view of one shard: its rows, and the clock that fills them when they are sent to
-/// another node.
+/// A snapshot of one shard's rows, together with the matching shard clock. Another node needs this
+/// clock to restore the full contexts of the rows.
 pub struct View<T> {
     pub snapshot: T,
     pub clock: Context,
-    /// The writer id that was minting when the snapshot was taken.
+    /// The shard's current writer id at the time of the snapshot.
     pub writer: WriterId,
-    /// Every dot of `writer` up to this time is in the snapshot, or dead.
+    /// The time up to which every write of `writer` is either in the snapshot or has been
+    /// overwritten.
     pub committed: u64,
 }
 
@@ -72,17 +75,18 @@ impl PublishedClock {
     }
 }
 
-/// The shard's own end of its [`PublishedShard`]. It remembers what it has published, and so
-/// touches only the shared memory that has to change.
+/// The writing side of a [`PublishedShard`], owned by the shard's actor. It remembers what it last
+/// published, so that it writes only the shared fields that have changed.
 pub(super) struct Publisher {
     shared: Arc<PublishedShard>,
     clock: Arc<PublishedClock>,
     moment: Moment,
     status: ReplicaStatus,
     register_revision: u64,
-    /// Signals a change of the status. All shards of a node share the channel.
+    /// Notified when the shard's sync status changes. All shards of a node share this signal.
     status_changed: ChangeSignal,
-    /// Signals that the register has an open proposal. All shards of a node share it.
+    /// Notified when the shard's register has an accepted proposal that is not finished yet. All
+    /// shards of a node share this signal.
     proposal_accepted: Arc<Notify>,
 }
 
@@ -123,15 +127,17 @@ impl Publisher {
         &self.shared
     }
 
-    /// Call this after every event of the core, before running its effects.
+    /// Publishes the current state of `core`. Must be called after every event, before the event's
+    /// effects are executed.
     pub(super) fn publish(&mut self, core: &ShardCore) {
         let clock = core.clock();
 
-        // Publish this before the clock: a reader that sees the next writer id must also see the
-        // values under way of this one.
+        // Publish this before the clock, because a reader that sees a new writer id must also see
+        // the in-flight values of the previous writer id.
         *lock(&self.shared.in_progress) = core.in_progress().collect();
 
-        // Before the status: a replica that is complete has the registers of the others.
+        // Publish the register before the status, because a replica that is seen as in sync must
+        // already have the registers copied from its peers.
         if self.register_revision != core.acceptor().revision() {
             self.publish_register(core.acceptor());
         }
@@ -145,7 +151,8 @@ impl Publisher {
             self.status_changed.notify();
         }
 
-        // Mostly only the own entry has changed, which needs no new allocation.
+        // Usually only the committed time of the current writer id has changed, which needs no
+        // allocation.
         if self.moment == clock.moment() && self.clock.writer == clock.writer() {
             self.clock
                 .committed
@@ -174,7 +181,8 @@ impl PublishedShard {
         lock(&self.register).kept.clone()
     }
 
-    /// The register, if it has durably promised exactly `ballot`.
+    /// Returns the Paxos register if its promised ballot is exactly `ballot` and that promise is
+    /// durable.
     pub(super) fn register_if_promised(&self, ballot: RegisterBallot) -> Option<Register> {
         let register = lock(&self.register);
         (register.is_promise_stored && register.kept.promised == ballot)
@@ -225,10 +233,13 @@ impl PublishedShard {
         clock
     }
 
-    /// Takes a snapshot together with its clock. The own entry is read before the snapshot is
-    /// taken, so it covers no commit that the snapshot lacks. The other entries must be the same
-    /// before and after: an older clock does not cover what the rows were stripped by, and a newer
-    /// one covers values that the rows lack.
+    /// Takes a snapshot by calling `snapshot`, and returns it with the matching shard clock.
+    /// Retries if the clock is replaced in the meantime.
+    ///
+    /// The current writer id's entry is read before the snapshot is taken, so that it covers no
+    /// commit that the snapshot lacks. The other entries must be the same before and after. An
+    /// older clock would lack entries that were stripped from the rows, and a newer clock would
+    /// cover values that the rows lack.
     pub(super) fn view<T, E>(&self, snapshot: impl Fn() -> Result<T, E>) -> Result<View<T>, E> {
         loop {
             let before = self.clock.load_full();

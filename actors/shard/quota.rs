@@ -1,5 +1,5 @@
-//! Quotas, as the coordinator of a write enforces them. It knows the bucket's, and the write brings
-//! those of its caller.
+//! Quotas, as enforced by the coordinator of a write. The coordinator looks up the bucket's quota,
+//! and the write request carries the quotas of its caller.
 
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -10,68 +10,72 @@ use troupe_base::limits::{
 };
 use troupe_store::totals::Growth;
 
-/// What one write may add: the tightest of the quotas that apply to it. The order of fields is the
-/// wire format.
+/// The limits on how much one write may add. Each limit is the tightest of the quotas that apply to
+/// the write. The order of the fields is part of the wire format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Quota {
-    /// Items that have a value.
+    /// The limit on the number of items that have a value.
     pub items: Option<QuotaLimit>,
-    /// Bytes of their keys, values and overhead.
+    /// The limit on the total bytes of items that have a value, including keys, values and
+    /// overhead.
     pub bytes: Option<QuotaLimit>,
-    /// Bytes of the keys and overhead of deleted items.
+    /// The limit on the total bytes of deleted items (tombstones), including keys and overhead.
     pub tombstone_bytes: Option<QuotaLimit>,
     pub idempotency_records: IdempotencyLimits,
 }
 
-/// Bytes of each kind of outcomes that a leader keeps. Only the leader knows how many are used.
+/// The limits in bytes on the idempotency records that a leader keeps per bucket, per access key
+/// and per user. The current usage is not included, because only the leader knows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct IdempotencyLimits {
     pub bucket: Option<u64>,
-    /// For the access key with its users.
+    /// The limit for an access key and all its users together.
     pub key: Option<u64>,
     pub user: Option<u64>,
 }
 
-/// One limit, and how much of it is known to be used.
+/// One limit of a quota, with its currently known usage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct QuotaLimit {
     pub max: u64,
     pub used: u64,
-    /// Whose they are.
+    /// The bucket, access key or user to which the limit applies.
     pub owner: QuotaOwner,
 }
 
-/// Whom a quota limits. The order of the variants is the wire format.
+/// The kind of entity to which a quota applies. The order of the variants is part of the wire
+/// format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum QuotaOwner {
     Bucket,
-    /// An access key, with its users.
+    /// An access key and all its users together.
     Key,
-    /// A user, by the policy of its credentials.
+    /// A user, limited by the policy of the user's temporary credentials.
     User,
-    /// A user, by its share of the bucket's or the key's quota.
+    /// A user, limited to a share of the bucket's or the access key's quota.
     UserShare,
 }
 
-/// Returns the quota of a bucket, or `None` if it has none.
+/// A callback that returns the quota of a bucket, or `None` if the bucket has no quota.
 pub type QuotaLookup = Arc<dyn Fn(BucketId) -> Option<Quota> + Send + Sync>;
 
 /// A write would exceed a quota.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum QuotaExceeded {
-    /// Too many items.
+    /// The write would exceed the limit on the number of items.
     #[error("{}, nothing was stored: have the quota raised, or delete items", .0.describe("items"))]
     Items(QuotaLimit),
-    /// Too many bytes.
+    /// The write would exceed the limit on the total size of items.
     #[error("{}, nothing was stored: have the quota raised, or delete values", .0.describe("bytes of keys and values"))]
     Bytes(QuotaLimit),
-    /// The quota of the bucket or the key, as a user sees it.
+    /// The write would exceed the quota of the bucket or the access key. Users receive this
+    /// variant, which has no details, so that they cannot learn how much others store.
     #[error(
         "a quota that these credentials share with others has too little room, nothing was stored: have it raised, or \
          delete values. If tombstones have filled it, deleting does not help"
     )]
     Common,
-    /// Too many deleted items.
+    /// The write would exceed the limit on the total size of tombstones.
     #[error(
         "{}, nothing was stored. Deleted items and moved jobs leave tombstones, which are collected after a day by \
          default. To write at once, have {} raised well above the bytes of these tombstones: their allowance is at \
@@ -81,7 +85,9 @@ pub enum QuotaExceeded {
 }
 
 impl QuotaExceeded {
-    /// The refusal for a user, whose message must not tell what others store.
+    /// Returns the error to show to a user with temporary credentials. An error about the bucket's
+    /// or the access key's quota becomes `Common`, so that the message does not reveal how much
+    /// others store.
     #[must_use]
     pub fn for_user(self) -> QuotaExceeded {
         let (QuotaExceeded::Items(limit)
@@ -98,8 +104,11 @@ impl QuotaExceeded {
 }
 
 impl Quota {
-    /// The limits of `owner`, who stores `used`, with their allowance for tombstones. `free_bytes`
-    /// is the space of this node's store.
+    /// Creates the quota of `owner` from its configured limits and its current usage `used`.
+    ///
+    /// The limit for tombstones is derived from `bytes_max`, or else from `items_max`, and has a
+    /// minimum. That minimum is capped at a fraction of `free_bytes`, the free space of this node's
+    /// store.
     pub fn new(
         owner: QuotaOwner,
         items_max: Option<u64>,
@@ -130,7 +139,8 @@ impl Quota {
         }
     }
 
-    /// Refuses growth that does not fit. Shrinking always fits.
+    /// Returns an error if `growth` would exceed any of the limits. Zero or negative growth always
+    /// passes, even if a limit is already exceeded.
     pub fn check(self, growth: Growth) -> Result<(), QuotaExceeded> {
         let fits = |limit: Option<QuotaLimit>, amount| {
             limit
@@ -142,7 +152,7 @@ impl Quota {
         fits(self.tombstone_bytes, growth.tombstone_bytes).map_err(QuotaExceeded::Tombstones)
     }
 
-    /// The largest growth that fits.
+    /// Returns the remaining capacity under each limit, or `i64::MAX` where there is no limit.
     pub fn room(self) -> Growth {
         let room = |limit: Option<QuotaLimit>| limit.map_or(i64::MAX, QuotaLimit::room);
         Growth {
@@ -152,8 +162,9 @@ impl Quota {
         }
     }
 
-    /// The quota that allows only what both allow. If both have the same room, a refusal names this
-    /// one.
+    /// Combines two quotas by keeping, for each kind of limit, the limit with less remaining
+    /// capacity. On a tie, the limit of `self` is kept and appears in errors. For idempotency
+    /// records, the limits of `self` take precedence.
     #[must_use]
     pub fn and(self, other: Quota) -> Quota {
         let tighter =
@@ -179,7 +190,7 @@ impl Quota {
         }
     }
 
-    /// The quota with `factor` times as many items, bytes and tombstones.
+    /// Returns the quota with its limits on items, bytes and tombstones multiplied by `factor`.
     #[must_use]
     pub fn times(self, factor: u64) -> Quota {
         self.map(Growth::default(), |one, _| QuotaLimit {
@@ -188,7 +199,8 @@ impl Quota {
         })
     }
 
-    /// Changes each limit, given its quantity in `amounts`.
+    /// Returns the quota with `change` applied to its limits on items, bytes and tombstones.
+    /// `change` receives each limit and the corresponding field of `amounts`.
     #[must_use]
     pub fn map(self, amounts: Growth, change: impl Fn(QuotaLimit, i64) -> QuotaLimit) -> Quota {
         Quota {
@@ -203,7 +215,7 @@ impl Quota {
 }
 
 impl QuotaOwner {
-    /// What sets its limit of bytes.
+    /// Returns the name of the setting that controls this owner's byte limit, for error messages.
     fn setting(self) -> &'static str {
         match self {
             QuotaOwner::Bucket => "the bucket's --max-size",
@@ -214,7 +226,7 @@ impl QuotaOwner {
 }
 
 impl QuotaLimit {
-    /// What remains free. It is never negative.
+    /// Returns the remaining capacity, `max - used`, or zero if the limit is already exceeded.
     pub fn room(self) -> i64 {
         i64::try_from(self.max.saturating_sub(self.used)).unwrap_or(i64::MAX)
     }
@@ -226,7 +238,7 @@ impl QuotaLimit {
             QuotaOwner::Key => "the access key",
             QuotaOwner::User | QuotaOwner::UserShare => "the prefix of these credentials",
         };
-        // The size of a share follows from what the others store.
+        // Do not show the size of a share, because it would reveal how much other users store.
         if owner == QuotaOwner::UserShare {
             return format!(
                 "{name} holds {used} {unit} and would exceed its share of a common quota"

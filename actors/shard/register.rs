@@ -1,13 +1,13 @@
-//! The Paxos register of a shard, which orders its conditional writes
-//! (`docs/design/conditional-writes.md`).
+//! The Paxos register of a shard, which orders the shard's conditional writes (see
+//! `docs/design/conditional-writes.md`).
 //!
-//! The register holds one proposal: the newest. A leader proposes only after the proposal before it
-//! is stored in the rows of a majority, so older proposals need not be kept.
+//! The register contains only the newest proposal. A leader makes a proposal only after a majority
+//! has stored the items of the previous proposal, so older proposals need not be kept.
 //!
 //! ```text
 //! register = postcard: promised ballot ‖ accepted id ‖ (0 | 1 ‖ proposal) ‖ id*          the ids are its lineage
 //! ballot   = round varint ‖ leader varint          id = ballot ‖ time varint
-//! proposal = origin ballot ‖ previous varint ‖ count varint ‖ item state* ‖ outcomes
+//! proposal = origin ballot ‖ previous varint ‖ count varint ‖ item state* ‖ idempotency records
 //! ```
 
 use super::message::to_bytes;
@@ -17,39 +17,42 @@ use std::sync::Arc;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, LINEAGE_LEADERS_MAX};
 
-/// A Paxos ballot. No two leaders use the same one.
+/// A Paxos ballot. No two leaders use the same ballot.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
 )]
 pub struct RegisterBallot {
-    /// Above every round that the leader has seen.
+    /// The Paxos round number. A leader chooses it higher than every round that it has seen.
     pub round: u64,
-    /// A random number that breaks ties. 0 is no leader's.
+    /// A random id of the leader, which breaks ties between equal rounds. No leader uses 0.
     pub leader: u64,
 }
 
-/// The place of a proposal in the order of Paxos.
+/// Identifies a Paxos proposal. Proposals are ordered by ballot, and then by time.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
 )]
 pub struct ProposalId {
-    /// The ballot under which it is proposed. A leader that finishes another leader's proposal uses
-    /// its own.
+    /// The ballot under which the proposal is made. A leader that completes another leader's
+    /// proposal proposes it again under its own ballot.
     pub ballot: RegisterBallot,
-    /// A time above those of its dots. Times ascend from one chosen proposal to the next.
+    /// The logical time of the proposal, which is higher than the times of all its dots. It
+    /// increases from each chosen proposal to the next.
     pub time: u64,
 }
 
-/// The result of a group of transactions. Cheap to clone.
+/// The value on which the replicas vote in Paxos: the changes made by one group of transactions.
+/// Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Proposal {
-    /// The ballot under which it was first proposed. With its time, this identifies it under any
-    /// later ballot.
+    /// The ballot under which the proposal was first made. Together with the proposal's time, it
+    /// identifies the proposal even if a later leader proposes it again.
     pub origin: RegisterBallot,
-    /// The time of the proposal before it, which is finished.
+    /// The time of the preceding proposal, which is already finished (chosen and stored at a
+    /// majority).
     pub previous: u64,
-    /// The new states of the items with their dots and contexts, and the outcomes of the requests.
-    /// The clock is empty.
+    /// The new item states with their dots and full contexts, and the idempotency records of the
+    /// requests. The `clock` field is empty.
     #[serde(
         serialize_with = "serialize_states",
         deserialize_with = "deserialize_states"
@@ -57,31 +60,35 @@ pub struct Proposal {
     pub states: Arc<States>,
 }
 
-/// The other replicas to which a leader has sent a proposal. They are not sent its values again
-/// when it is stored.
+/// The other replicas to which a leader has sent a proposal. When the chosen proposal is stored,
+/// the merges to these replicas omit its values.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Acceptors {
     pub id: ProposalId,
     pub nodes: Vec<NodeId>,
 }
 
-/// The newest proposal of each of the last leaders, newest first, each under the ballot of its
-/// origin. A proposal's lineage is that of the chosen proposal before it, and the proposal itself.
-/// So a leader that was interrupted can find out whether its own proposal was chosen.
+/// The recent history of a Paxos proposal: the newest proposal of each of the last few leaders,
+/// newest first, each identified by its original ballot.
+///
+/// The lineage of a proposal is the lineage of the preceding chosen proposal, plus the proposal
+/// itself. A leader that was interrupted uses it to find out whether its own proposal was chosen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Lineage([ProposalId; LINEAGE_LEADERS_MAX]);
 
-/// What became of a proposal.
+/// The final result of a Paxos proposal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ProposalStatus {
-    /// It was chosen, and is stored at a majority.
+    /// The proposal was chosen, and its items are stored at a majority of the replicas.
     Finished,
-    /// It was not chosen, and never will be.
+    /// The proposal was not chosen, and never will be.
     Aborted,
 }
 
 impl Lineage {
-    /// The lineage of the next proposal.
+    /// Returns the lineage of the proposal `next`, which follows this lineage. Puts `next` first,
+    /// and drops any earlier entry of the same leader, or else the oldest entry if the list is
+    /// full.
     #[must_use]
     pub fn followed_by(self, next: ProposalId) -> Lineage {
         let others = self
@@ -92,9 +99,12 @@ impl Lineage {
         Lineage(std::array::from_fn(|_| ids.next().unwrap_or_default()))
     }
 
-    /// What became of the proposal `id`, which followed the one of the time `previous`. This must
-    /// be the lineage of a finished proposal that outranks it. `None` if later proposals have
-    /// displaced its record.
+    /// Determines whether the proposal `id` was chosen. `previous` is the time of the proposal that
+    /// preceded `id`, and `self` must be the lineage of a finished proposal that is ordered after
+    /// `id`.
+    ///
+    /// Returns `None` if the result is unknown, because later proposals have displaced the relevant
+    /// entry.
     pub fn status(&self, id: ProposalId, previous: u64) -> Option<ProposalStatus> {
         let same_leader = self
             .0
@@ -104,7 +114,8 @@ impl Lineage {
             Some(newest) if *newest == id => Some(ProposalStatus::Finished),
             Some(newest) => (*newest < id).then_some(ProposalStatus::Aborted),
             None => {
-                // A lineage that reaches back to `previous` names every leader since.
+                // If the lineage reaches back to `previous`, it lists every leader that has had a
+                // proposal chosen since then.
                 let reaches_back = self.0.iter().any(|other| other.time <= previous);
                 reaches_back.then_some(ProposalStatus::Aborted)
             }
@@ -112,21 +123,22 @@ impl Lineage {
     }
 }
 
-/// What one replica has promised and accepted.
+/// The Paxos state of one replica of a shard: the ballot that it has promised, and the newest
+/// proposal that it has accepted.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Register {
-    /// No lower ballot is promised or accepted.
+    /// The highest ballot that the replica has promised. Requests with a lower ballot are rejected.
     pub promised: RegisterBallot,
-    /// The newest proposal that the replica knows.
+    /// The id of the newest proposal that the replica knows of.
     pub accepted: ProposalId,
-    /// That proposal; `None` once it is known to be *finished*: chosen, and stored at a majority of
-    /// the replicas.
+    /// The contents of the proposal `accepted`. `None` once that proposal is known to be
+    /// *finished*: chosen, and stored at a majority of the replicas.
     pub open: Option<Proposal>,
     pub lineage: Lineage,
 }
 
 impl Proposal {
-    /// Its approximate size.
+    /// Returns the approximate size in bytes of the proposal's item states and idempotency records.
     pub fn bytes(&self) -> usize {
         self.states
             .items
@@ -136,7 +148,8 @@ impl Proposal {
             + self.states.idempotency_records.bytes()
     }
 
-    /// Whether a full disk must refuse it: it adds a value, or records outcomes without deleting
+    /// Returns whether the proposal adds data, and must therefore be rejected if the disk is full.
+    /// That is the case if it writes a value, or if it stores idempotency records without deleting
     /// anything.
     pub fn grows(&self) -> bool {
         self.states.are_only_idempotency_records()
@@ -147,8 +160,9 @@ impl Proposal {
                 .any(|state| !state.item().is_tombstone())
     }
 
-    /// Whether it is within its bounds, and all its items belong to `shard`. An operation that
-    /// moves a job changes two items.
+    /// Returns whether the proposal is within the size limits, and all its items belong to `shard`.
+    /// The item limit is twice the operation limit, because an operation that moves a job changes
+    /// two items.
     pub fn is_of(&self, shard: ShardIndex) -> bool {
         let States {
             items,
@@ -162,7 +176,8 @@ impl Proposal {
 }
 
 impl Register {
-    /// Adds what another register records. This is commutative, associative and idempotent.
+    /// Merges `other` into this register, keeping the higher promise and the later proposal. The
+    /// operation is commutative, associative and idempotent.
     pub fn join(&mut self, other: &Register) {
         self.promised = self.promised.max(other.promised);
 
@@ -175,7 +190,8 @@ impl Register {
         }
     }
 
-    /// The id under which the open proposal was first proposed.
+    /// Returns the id under which the unfinished proposal was first proposed, or `None` if the
+    /// register has no unfinished proposal.
     pub fn origin(&self) -> Option<ProposalId> {
         Some(ProposalId {
             ballot: self.open.as_ref()?.origin,
@@ -183,24 +199,25 @@ impl Register {
         })
     }
 
-    /// A time up to which all chosen proposals are finished.
+    /// Returns a time up to which all chosen proposals are known to be stored at a majority.
     pub fn finished_time(&self) -> u64 {
         self.open
             .as_ref()
             .map_or(self.accepted.time, |open| open.previous)
     }
 
-    /// The size of its open proposal.
+    /// Returns the approximate size in bytes of the unfinished proposal, or 0 if there is none.
     pub fn bytes(&self) -> usize {
         self.open.as_ref().map_or(0, Proposal::bytes)
     }
 
-    /// Whether its open proposal, if it has one, belongs to `shard`.
+    /// Returns whether the register's unfinished proposal is valid for `shard`. Returns `true` if
+    /// there is no unfinished proposal.
     pub fn is_of(&self, shard: ShardIndex) -> bool {
         self.open.as_ref().is_none_or(|open| open.is_of(shard))
     }
 
-    /// The bytes that are stored.
+    /// Encodes the register for storage.
     pub fn encode(&self) -> Vec<u8> {
         let bytes = to_bytes(&(self.promised, self.accepted, &self.open));
         let ids = self
@@ -213,7 +230,7 @@ impl Register {
         })
     }
 
-    /// Reads what [`Register::encode`] wrote; `None` for any other bytes.
+    /// Decodes the output of [`Register::encode`]. Returns `None` if the bytes are invalid.
     pub fn decode(bytes: &[u8]) -> Option<Register> {
         let ((promised, accepted, open), mut rest) = postcard::take_from_bytes(bytes).ok()?;
         let mut lineage = Lineage::default();

@@ -23,24 +23,25 @@ use troupe_store::schedule::ScheduleKey;
 use troupe_store::totals::Growth;
 use troupe_transport::{Transport, wait_for_peers};
 
-/// A request to a shard, with the channel for its answer if it has one.
+/// A request to a shard's actor, including the channel for its response if it has one.
 pub(super) enum ShardRequest {
-    /// Write items, all in one transaction.
+    /// Write items atomically, with this replica as the coordinator.
     Write {
         writes: Arc<Vec<ItemWrite>>,
         plan: WritePlan,
         timing: Option<TimedWrite>,
         answer: ReplyTo,
     },
-    /// A dry run of a write.
+    /// Check whether a write would be accepted, without applying it.
     Check {
         writes: Arc<Vec<ItemWrite>>,
         plan: WritePlan,
         answer: oneshot::Sender<Result<Growth, WriteError>>,
     },
-    /// Merge what another replica sent, and answer once it is durable.
+    /// Merge the item states that another replica has sent, and respond once the result is durable.
     Merge { states: States, answer: ReplyTo },
-    /// Merge what this node has decided as a leader, and answer once a majority has it.
+    /// Store the item states that this node has decided as the Paxos leader, and respond once a
+    /// majority has stored them.
     Decided {
         states: Arc<States>,
         acceptors: Option<Acceptors>,
@@ -48,26 +49,29 @@ pub(super) enum ShardRequest {
         timing: Option<TimedWrite>,
         answer: ReplyTo,
     },
-    /// A leader's request to the register. `reply` is valid once `answer` reports success.
+    /// Process a leader's Paxos request. The value sent to `reply` is valid only once `answer`
+    /// reports success.
     Register {
         request: Box<RegisterRequest>,
         is_sole: bool,
         reply: oneshot::Sender<RegisterReply>,
         answer: ReplyTo,
     },
-    /// Remove rows, and answer once they are gone from the disk.
+    /// Remove rows, and respond once the removal is durable.
     Remove {
         why: Removal,
         rows: Vec<(Partition, SortKey)>,
         answer: ReplyTo,
     },
-    /// Delete the values that are due at `upto` in these items, and answer once that is durable.
+    /// Delete the values of these items that have expired by `upto`, and respond once the deletion
+    /// is durable.
     Expire {
         upto: WallMs,
         rows: Vec<ScheduleKey>,
         answer: ReplyTo,
     },
-    /// An event about the shard's replicas. It is answered once it is handled.
+    /// Pass an event about the state of the shard's replicas to the core, and respond once it is
+    /// handled.
     Replica {
         event: Box<Event>,
         answer: oneshot::Sender<()>,
@@ -91,7 +95,8 @@ pub(super) enum ShardRequest {
 }
 
 impl ShardRequest {
-    /// The account of a client's write.
+    /// Returns the tenant of a client's write, for fair queueing. Returns `None` for all other
+    /// requests.
     pub(super) fn tenant(&self) -> Option<Tenant> {
         if let ShardRequest::Write {
             timing: Some(timing),
@@ -105,20 +110,22 @@ impl ShardRequest {
     }
 }
 
-/// Only a client's write that asked for item versions has any.
+/// The result of a request that changes rows. On success, the list is empty unless the request is a
+/// client's write that asked for item versions.
 pub(super) type WriteResult = Result<Vec<WrittenVersion>, WriteError>;
 
-/// Where a shard sends the outcome of a request.
+/// The channel to which a shard sends the result of a request.
 #[derive(Debug)]
 pub(super) enum ReplyTo {
     /// The caller waits for this shard alone.
     One(oneshot::Sender<WriteResult>),
-    /// The caller waits for several shards.
+    /// The caller waits for several shards, and this slot receives the result of one shard.
     Part(TallySlot),
 }
 
 impl ReplyTo {
-    /// The caller may have hung up. What was stored stays stored.
+    /// Sends `result` to the caller. If the caller is no longer waiting, the result is dropped, but
+    /// the write is not undone.
     pub(super) fn send(self, result: WriteResult) {
         match self {
             ReplyTo::One(sender) => _ = sender.send(result),
@@ -133,8 +140,8 @@ impl From<oneshot::Sender<WriteResult>> for ReplyTo {
     }
 }
 
-/// Collects the answers of several shards, and wakes the caller only with the last one. Otherwise a
-/// batch over a hundred partitions would wake its request a hundred times.
+/// Collects the responses of several shards, and wakes the caller only when the last response
+/// arrives. Otherwise a batch over a hundred partitions would wake its task a hundred times.
 #[derive(Debug)]
 pub(super) struct Tally(Arc<TallyShared>);
 
@@ -150,7 +157,8 @@ struct TallyState {
     open: usize,
 }
 
-/// The slot for one shard's answer. If it is dropped unanswered, the shard has stopped.
+/// The slot for one shard's response in a `Tally`. Dropping it without a response means that the
+/// shard has stopped, and records an unknown outcome.
 #[derive(Debug)]
 pub(super) struct TallySlot {
     tally: Arc<TallyShared>,
@@ -159,7 +167,7 @@ pub(super) struct TallySlot {
 }
 
 impl Tally {
-    /// A tally with one reply channel for each of `parts`.
+    /// Creates a tally for `parts` responses, and returns it with one reply channel per response.
     pub(super) fn new(parts: usize) -> (Tally, impl Iterator<Item = ReplyTo>) {
         let state = TallyState {
             results: vec![None; parts],
@@ -180,8 +188,9 @@ impl Tally {
         (Tally(tally), (0..parts).map(part))
     }
 
-    /// The outcome of each part, in order. Waits for the write timeout, and for backlogs of
-    /// `peers`.
+    /// Waits for all responses, and returns them in order. A part that has not responded within the
+    /// write timeout gets `UnknownCause::Timeout`. The timeout is extended while the links of
+    /// `peers` have a backlog.
     pub(super) async fn results(mut self, peers: &dyn Transport) -> Vec<WriteResult> {
         // Only the parts that time out have an unknown outcome.
         wait_for_peers(peers, Duration::from_secs(WRITE_TIMEOUT_S), &mut self).await;
@@ -216,7 +225,7 @@ impl TallyShared {
         let mut parts = self.parts();
         parts.open -= 1;
         let is_last = parts.open == 0;
-        // The slots are gone if the caller has timed out.
+        // The results have already been taken if the caller has timed out.
         if let Some(slot) = parts.results.get_mut(at) {
             *slot = Some(result);
         }

@@ -1,4 +1,4 @@
-//! The receiving side of a merge.
+//! The server side of replication, which receives merges from other nodes.
 
 use super::message::{MergeAnswer, MergeRequest, MergedProposal};
 use super::short_clock;
@@ -11,17 +11,19 @@ use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_control::layout::LayoutLag;
 use troupe_transport::{PeerService, Refusal};
 
-/// Whether this node holds a replica of a shard in any layout version that is live or draining.
+/// A callback that returns whether this node is a replica of a shard in any layout version that is
+/// live or draining.
 pub type Holds = Arc<dyn Fn(ShardIndex) -> bool + Send + Sync>;
 
-/// Merges what coordinators send, and answers after the commit.
+/// The service that merges the item states sent by write coordinators into the local shards, and
+/// responds after the commit.
 pub struct MergeServer {
     shards: Shards,
     holds: Holds,
 }
 
 impl MergeServer {
-    /// Serves the shards that this node `holds`.
+    /// Creates the service. It accepts merges only for the shards for which `holds` returns `true`.
     pub fn new(shards: Shards, holds: Holds) -> MergeServer {
         MergeServer { shards, holds }
     }
@@ -38,11 +40,13 @@ impl PeerService for MergeServer {
                 .map(|merge| (merge.shard, merge.proposal))
                 .collect();
 
-            // The sender may be the first to know that this node has gained a shard.
+            // The sender may have learned before this node that this node has gained a shard, so
+            // wait briefly for the new layout.
             let holds_all = || merges.iter().all(|merge| holds(merge.shard));
             LayoutLag::default().until(holds_all).await;
 
-            // `refusals` has an entry for each merge: `None` if it goes to its shard.
+            // `refusals` has one entry per merge, which is `None` if the merge is passed to its
+            // shard.
             let mut taken = Vec::new();
             let mut refusals = Vec::new();
             for merge in merges {
@@ -60,7 +64,8 @@ impl PeerService for MergeServer {
                 }
             }
 
-            // The shards' outcomes fill those gaps, so the answers have the order of the merges.
+            // Replace the `None` entries with the shards' results, so that the responses are in the
+            // order of the merges.
             let idempotency_records = shards.merge_all(taken).await;
             let mut idempotency_records =
                 idempotency_records.into_iter().map(|result| match result {
@@ -94,7 +99,9 @@ impl PeerService for MergeServer {
     }
 }
 
-/// The states of a merge with all that the sender has left out, or the answer that asks for it.
+/// Returns the item states of `merge`, after restoring the proposal values and clock entries that
+/// the sender has omitted. If they cannot be restored, returns the response that asks the sender
+/// for the full merge.
 fn restored(shards: &Shards, merge: MergeRequest) -> Result<States, MergeAnswer> {
     let MergeRequest {
         shard,

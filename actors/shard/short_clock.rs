@@ -1,9 +1,10 @@
-//! A shard clock without the old entries that the receiver has as well.
+//! Shortens the shard clock in a merge message, by omitting old entries that the receiver also has.
 //!
-//! Each restart of a replica ends a writer id, which stays in every clock: closed, or open while a
-//! replica is away. A merge carries one digest in place of all of them. The receiver puts its own
-//! old entries back in and compares the digest. It either gets exactly the sender's clock or asks
-//! for the whole one. So this changes the size of a merge, never its meaning.
+//! Each restart of a replica ends a writer id, whose entry stays in every clock: closed, or open
+//! while a replica is unavailable. A merge carries one digest instead of all these entries. The
+//! receiver inserts its own old entries and compares the digest. It either reconstructs exactly the
+//! sender's clock, or asks for the full clock. Shortening therefore changes only the size of a
+//! merge, never its meaning.
 
 use serde::{Deserialize, Serialize};
 use siphasher::sip128::{Hasher128, SipHasher13};
@@ -14,10 +15,12 @@ use troupe_base::knob::Knob;
 use troupe_base::limits::NAMED_WRITERS_MAX;
 use troupe_causality::{CLOSED, Context};
 
-/// The entries that a clock leaves out.
+/// A summary of the entries omitted from a shard clock, which lets the receiver restore them from
+/// its own clock and verify the result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Omitted {
-    /// They are closed, or have a lower time than this.
+    /// The threshold for omission: every omitted entry is either closed or has a time below this
+    /// value.
     before: u64,
     digest: [u8; 16],
 }
@@ -39,13 +42,15 @@ fn is_old(time: u64, before: u64) -> bool {
     time == CLOSED || time < before
 }
 
-/// Leaves the old entries out of `clock`; `None` if there are none. The `unshared` writer ids are
-/// named in any case, with the time 0 where the clock lacks them.
+/// Removes the old entries from `clock`, and returns the remaining entries with a summary of the
+/// removed entries. Returns `None` if nothing can be omitted.
+///
+/// The writer ids in `unshared` are always included, with time 0 if `clock` has no entry for them.
 pub(super) fn shorten(
     clock: &Context,
     unshared: &BTreeSet<WriterId>,
 ) -> Option<(Context, Omitted)> {
-    // The newest `NAMED_WRITERS_MAX` open entries are named.
+    // Keep the newest `NAMED_WRITERS_MAX` open entries in the message.
     let mut open: Vec<u64> = clock
         .dots()
         .map(|dot| dot.time)
@@ -77,8 +82,9 @@ pub(super) fn shorten(
     ))
 }
 
-/// The clock that was shortened to `named`; `None` if `own`, the receiver's clock, has other old
-/// entries than were omitted.
+/// Reconstructs the sender's full clock from the entries that it sent (`named`) and the old entries
+/// of the receiver's clock (`own`). Returns `None` if those old entries do not match the digest in
+/// `omitted`.
 pub(super) fn restore(named: &Context, omitted: Omitted, own: &Context) -> Option<Context> {
     let is_named = |writer: &WriterId| {
         named
@@ -97,7 +103,7 @@ pub(super) fn restore(named: &Context, omitted: Omitted, own: &Context) -> Optio
     Context::from_ascending(pairs)
 }
 
-/// The writer ids whose entries differ.
+/// Returns the writer ids whose times differ between the two clocks.
 pub(super) fn unshared(ours: &Context, theirs: &Context) -> BTreeSet<WriterId> {
     let writers = ours.dots().chain(theirs.dots()).map(|dot| dot.writer);
     writers

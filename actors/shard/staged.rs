@@ -1,4 +1,5 @@
-//! What a shard reads in order to stage a request, and the result.
+//! The inputs and the result of staging, the step in which a shard computes the new item states of
+//! a request.
 
 use super::in_flight::InFlightBatch;
 use super::{BatchId, Register, States, WrittenVersion};
@@ -6,48 +7,54 @@ use troupe_base::ids::{ItemKey, Partition, SortKey};
 use troupe_causality::Item;
 use troupe_store::{SequenceNumber, StoreError, StoredItem, Write};
 
-/// Reads an item from a snapshot that was taken after the shard handled every earlier event. `None`
-/// if the item has no row.
+/// A callback that reads an item, and returns `None` if the item has no row. It must read from a
+/// snapshot that was taken after the shard handled every earlier event.
 pub type ReadItem<'r, 's> = &'r mut dyn FnMut(&ItemKey) -> Result<Option<Item<'s>>, StoreError>;
 
-/// Like [`ReadItem`], with the serial number of the item's last change at this replica.
+/// Like [`ReadItem`], but also returns the sequence number of the item's last change at this
+/// replica.
 pub type ReadRow<'r, 's> =
     &'r mut dyn FnMut(&ItemKey) -> Result<Option<StoredItem<'s>>, StoreError>;
 
 /// Why rows are removed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Removal {
-    /// Tombstone collection: [`super::may_collect`] holds for them, up to the serial number of the
-    /// last [`super::Event::AllowCollection`].
+    /// Tombstone collection. A row is removed only if [`super::may_collect`] is true for it, given
+    /// the collection horizon set by the last [`super::Event::AllowCollection`].
     Collected,
-    /// No live layout version gives the shard to this node. Valid only while the shard is
-    /// [`troupe_store::ShardState::Dropping`].
+    /// No live layout version assigns the shard to this node any more. Rows are removed only while
+    /// the shard is in the state [`troupe_store::ShardState::Dropping`].
     Dropped,
 }
 
-/// The new states that one request produces. Either [`super::Event::Submit`] carries it as the
-/// shard's very next event, or it is dropped.
+/// The changes computed for one request, before they are submitted. The value must either be passed
+/// in [`super::Event::Submit`] as the shard's very next event, or be dropped.
 #[derive(Clone, Debug)]
 pub struct Staged {
     pub(super) id: BatchId,
-    /// Whether it is a client's write that this replica coordinates, rather than a merge or a
-    /// removal.
+    /// Whether this replica coordinates the request, as for a client's write or a decided
+    /// transaction, rather than applying a merge or a removal locally.
     pub(super) is_write: bool,
-    /// One row for each item that changes.
+    /// The writes for the committer: one for each changed item, and one for any idempotency
+    /// records.
     pub(super) writes: Vec<Write>,
-    /// The same states for the other replicas, if they are to receive them. The clock is added when
-    /// they are sent.
+    /// The new item states to send to the other replicas. Empty if the request is not replicated.
+    /// The shard clock is added when the states are sent.
     pub(super) states: States,
-    /// The newest uncommitted batch that the answer must wait for if `writes` is empty.
+    /// The newest uncommitted batch that the response must wait for, if the request has nothing to
+    /// commit itself.
     pub(super) after: Option<BatchId>,
-    /// One for each write in the client's order, if the plan asks for them.
+    /// The item version produced by each write, in the client's order. Empty unless
+    /// `WritePlan::wants_item_versions` is set.
     pub(super) item_versions: Box<[WrittenVersion]>,
-    /// The collection horizon that a merge implies, because another replica has already collected
-    /// tombstones.
+    /// The sequence number to which the shard must raise its tombstone collection horizon, because
+    /// this merge removes items whose tombstones another replica has already collected.
     pub(super) collected_upto: SequenceNumber,
-    /// The register to store, and whether it grows the store.
+    /// The new Paxos register to store, if any, and whether it adds data and must therefore be
+    /// rejected on a full disk.
     pub(super) register: Option<Box<(Register, bool)>>,
-    /// Whether a sole replica accepts and stores a proposal in it.
+    /// Whether committing this batch chooses a Paxos proposal, because a sole replica both accepts
+    /// and stores the proposal in it.
     pub(super) chooses_proposal: bool,
     pub(super) batch: InFlightBatch,
 }
@@ -68,7 +75,7 @@ impl Staged {
         }
     }
 
-    /// The size of its rows, as [`Write::bytes`] counts it.
+    /// Returns the size in bytes of the staged rows, as counted by [`Write::bytes`].
     pub fn bytes(&self) -> usize {
         self.batch.bytes
     }
@@ -78,7 +85,8 @@ impl Staged {
         std::mem::take(&mut self.item_versions).into_vec()
     }
 
-    /// Whether it goes to the committer. A merge or a removal that changes nothing does not.
+    /// Returns whether the request has anything to commit. A merge or a removal that changes
+    /// nothing does not.
     pub fn needs_committer(&self) -> bool {
         self.is_write || !self.writes.is_empty() || self.register.is_some()
     }
@@ -96,7 +104,8 @@ impl Staged {
             !self.batch.quorum.has_peers() || self.states.items.len() >= self.item_count(),
             "peers receive every item that a write changes"
         );
-        // The commit finds its overlay entries and its pollers by the dots.
+        // After the commit, `dots` is used to find the overlay entries to remove and the pollers to
+        // wake.
         debug_assert!(
             self.batch.dots.len() >= self.item_count(),
             "every changed item has a serial number"
@@ -107,7 +116,7 @@ impl Staged {
         );
     }
 
-    /// How many items it stores or removes.
+    /// Returns the number of items that the request writes or removes.
     fn item_count(&self) -> usize {
         self.writes
             .iter()
@@ -116,7 +125,7 @@ impl Staged {
     }
 }
 
-/// What the row of `item` adds to [`Staged::bytes`].
+/// Returns the number of bytes that the row of `item` adds to [`Staged::bytes`].
 pub(super) fn row_bytes(partition: &Partition, sort_key: &SortKey, item: &Item<'_>) -> usize {
     partition.key.as_str().len() + sort_key.as_str().len() + item.encoded_bytes()
 }

@@ -1,4 +1,4 @@
-//! Item states of one shard as they travel between its replicas.
+//! Item states in the form in which the replicas of a shard send them to each other.
 
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -9,19 +9,21 @@ use troupe_causality::{Context, Item};
 use troupe_store::Write;
 use troupe_store::idempotency::IdempotencyRecords;
 
-/// The state of one item, stripped by the clock that travels with it.
+/// The key and encoded state of one item, as sent between replicas. The item's context omits the
+/// entries covered by the shard clock that is sent with it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ItemState {
-    /// The partition with its names, which the receiver may not know yet.
+    /// The item's partition, including the bucket id and partition key, because the receiver may
+    /// not have the partition yet.
     pub partition: Partition,
-    /// The item within the partition.
+    /// The sort key of the item within its partition.
     pub sort_key: SortKey,
     encoded: Bytes,
 }
 
 impl ItemState {
-    /// Takes the output of [`Item::encode`], and returns `None` for any other bytes. An empty item
-    /// stands for one that the sender does not hold.
+    /// Creates a state from the output of [`Item::encode`]. Returns `None` if `encoded` is not a
+    /// valid item. An empty item means that the sender has no row for this key.
     pub fn new(partition: Partition, sort_key: SortKey, encoded: Bytes) -> Option<ItemState> {
         Item::decode(&encoded).is_some().then_some(ItemState {
             partition,
@@ -30,8 +32,8 @@ impl ItemState {
         })
     }
 
-    /// The state of an item that the sender does not hold. The sender's clock alone says which
-    /// values it has discarded.
+    /// Creates the empty state of an item for which the sender has no row. The receiver then uses
+    /// only the sender's shard clock to determine which values were deleted.
     pub fn lacking(partition: Partition, sort_key: SortKey) -> ItemState {
         ItemState {
             partition,
@@ -40,7 +42,7 @@ impl ItemState {
         }
     }
 
-    /// Takes bytes that this node encoded itself, without checking them.
+    /// Creates a state from bytes that this node has encoded itself, without validating them.
     pub fn own(partition: Partition, sort_key: SortKey, encoded: Bytes) -> ItemState {
         ItemState {
             partition,
@@ -49,7 +51,8 @@ impl ItemState {
         }
     }
 
-    /// The state that `put` stores, if it stores an item. It shares its bytes with the row.
+    /// Returns the item state that `put` writes, or `None` if `put` is not a `Write::PutItem`. The
+    /// state shares its buffer with the row.
     pub(super) fn stored_by(put: &Write) -> Option<ItemState> {
         let Write::PutItem {
             partition,
@@ -82,25 +85,25 @@ impl ItemState {
         }
     }
 
-    /// Its approximate size.
+    /// Returns the approximate size in bytes of the keys and the encoded item.
     pub fn bytes(&self) -> usize {
         self.partition.key.as_str().len() + self.sort_key.as_str().len() + self.encoded.len()
     }
 }
 
-/// States of one shard, to be merged in one transaction.
+/// A set of item states of one shard, to be merged atomically.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct States {
-    /// The sender's shard clock. A value that it covers and the state lacks is dead. Without the
-    /// clock, overwritten values would come back.
+    /// The sender's shard clock. If the clock covers a value that the sender's item state lacks,
+    /// that value has been overwritten or deleted. Without the clock, such values would reappear.
     pub clock: Context,
     pub items: Vec<ItemState>,
-    /// Outcomes of requests that are stored with them.
+    /// The idempotency records to store in the same commit as the items.
     pub idempotency_records: IdempotencyRecords,
 }
 
 impl States {
-    /// States without outcomes.
+    /// Creates a set of item states without idempotency records.
     pub fn new(clock: Context, items: Vec<ItemState>) -> States {
         States {
             clock,
@@ -109,8 +112,8 @@ impl States {
         }
     }
 
-    /// The states with their decoded items, sorted by key. Several states of one item keep their
-    /// order.
+    /// Returns each state with its decoded item, sorted by key. Several states of the same item
+    /// keep their relative order.
     pub(super) fn decoded_by_item(&self) -> Vec<(&ItemState, Item<'_>)> {
         let mut decoded: Vec<_> = self
             .items
@@ -123,8 +126,11 @@ impl States {
         decoded
     }
 
-    /// The items, in which each value that `other` has under the same dot is replaced by a `part`
-    /// of that one.
+    /// Returns a copy of the items in which each value that also occurs in `other`, under the same
+    /// key and dot, is replaced by `part` applied to the value in `other`.
+    ///
+    /// The sender of a merge uses this to empty the values of a proposal, and the receiver uses it
+    /// to restore them.
     pub(super) fn replace_values_of(
         &self,
         other: &States,
@@ -158,8 +164,8 @@ impl States {
         self.items.iter().map(replace).collect()
     }
 
-    /// Whether there are outcomes and no items. A full store refuses those, and accepts the
-    /// outcomes of deletions.
+    /// Returns whether there are idempotency records but no items. A full store rejects such a
+    /// batch, whereas it accepts idempotency records that accompany deletions.
     pub fn are_only_idempotency_records(&self) -> bool {
         self.items.is_empty() && !self.idempotency_records.recorded.is_empty()
     }

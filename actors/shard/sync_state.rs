@@ -1,4 +1,4 @@
-//! Decides whether a replica is complete: whether it counts towards a read quorum.
+//! Tracks whether a replica is *in sync*, and therefore counts towards read quorums.
 //!
 //! ```text
 //!  Gained ──▶ Receiving ── CaughtUp ──▶ Live ── DataLost ──▶ Recovering ──┬── CaughtUp or LossAccepted ──▶ Live
@@ -6,55 +6,60 @@
 //!                 └── no row is left ── Dropping ◀── Dropped
 //! ```
 //!
-//! Other actors report what happened as a [`Transition`]. Only the shard changes the state. It
-//! stores the state in its row and publishes it as a [`ReplicaStatus`]. See
+//! Other actors report events as a [`Transition`], but only the shard changes the state. The shard
+//! stores the state in its metadata row, and publishes it as a [`ReplicaStatus`]. See
 //! `docs/design/replica-completeness.md`.
 
 use troupe_store::ShardState;
 
-/// How often a shard has lost data since it was opened. It is not stored, because no comparison
-/// outlives the process.
+/// The number of times that a shard has lost data since it was opened. It lets the shard ignore a
+/// sync that began before the latest loss. It is not persisted, because no sync survives a restart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LossCount(pub u64);
 
-/// What a shard publishes about its completeness.
+/// The sync status of a replica, as published by its shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReplicaStatus {
-    /// The state, which the shard's row has or is about to have.
+    /// The current state, which may not be stored in the shard's metadata row yet.
     pub state: ShardState,
-    /// Comparisons must start over when this changes.
+    /// The number of data losses since the shard was opened. A sync in progress must start over
+    /// when this number changes.
     pub losses: LossCount,
 }
 
-/// A report to a shard that may change its state.
+/// An event that may change the sync state of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Transition {
     /// The layout assigned the shard to this node, which has yet to fetch it.
     Gained,
-    /// No live layout version assigns the shard to this node.
+    /// No live layout version assigns the shard to this node any more, so its rows are to be
+    /// removed.
     Dropped,
-    /// The node lost data. No effect on a replica that is not live: it is being compared or removed
-    /// anyway.
+    /// The node has lost data. Ignored unless the replica is `Live`, because in any other state it
+    /// is already being synced or removed.
     DataLost,
-    /// Anti-entropy has finished the comparisons that it began after this many losses. Refused
-    /// after a further loss.
+    /// Anti-entropy has finished syncing the replica. The argument is the loss count from when the
+    /// sync began. The transition is ignored if the shard has lost data again since then.
     CaughtUp(LossCount),
-    /// An operator accepted the loss. No effect on a replica that is not recovering.
+    /// An operator has accepted the data loss, so a recovering replica becomes `Live`. Ignored if
+    /// the replica is not recovering.
     LossAccepted,
 }
 
 impl ReplicaStatus {
-    /// Whether the replica is complete.
+    /// Returns whether the replica is in sync (`Live`), and may therefore count towards quorums.
     pub fn may_vote(self) -> bool {
         self.state == ShardState::Live
     }
 
-    /// Whether it lost data and waits to be compared with the others.
+    /// Returns whether the replica has lost data, and is waiting to be repaired from the other
+    /// replicas.
     pub fn is_recovering(self) -> bool {
         matches!(self.state, ShardState::Recovering | ShardState::Clockless)
     }
 
-    /// Whether it also lost its clock, and with it the record of what its rows had overwritten.
+    /// Returns whether the replica has lost rows and reset its shard clock. It then no longer knows
+    /// which values its remaining rows have overwritten.
     pub fn is_clockless(self) -> bool {
         self.state == ShardState::Clockless
     }
@@ -68,7 +73,7 @@ pub struct SyncState {
 }
 
 impl SyncState {
-    /// A replica whose stored state is `state`.
+    /// Creates the state machine from the `state` in the shard's stored metadata row.
     pub fn new(state: ShardState) -> SyncState {
         SyncState {
             status: ReplicaStatus {
@@ -79,20 +84,21 @@ impl SyncState {
         }
     }
 
-    /// The state, with the count of losses.
+    /// Returns the current state and the number of data losses.
     pub fn status(&self) -> ReplicaStatus {
         self.status
     }
 
-    /// Whether its rows are being removed. Anything added now would be removed with them.
+    /// Returns whether the shard's rows are being removed from this node. Anything written now
+    /// would be removed too.
     pub(super) fn is_dropping(&self) -> bool {
         self.status.state == ShardState::Dropping
     }
 
-    /// Changes the state, unless the transition does not apply to it.
+    /// Applies `transition`, or ignores it if it is not valid in the current state.
     pub fn apply(&mut self, transition: Transition) {
         match transition {
-            // Only `removed` ends a removal.
+            // A shard leaves `Dropping` only through `removed`.
             _ if self.is_dropping() => {}
             Transition::Gained => self.set(ShardState::Receiving),
             Transition::Dropped => self.set(ShardState::Dropping),
@@ -107,14 +113,17 @@ impl SyncState {
         }
     }
 
-    /// Rows are missing or damaged, and the shard has cleared its clock.
+    /// Records that rows are missing or damaged, and that the shard has reset its clock. Sets the
+    /// state to `Clockless` and counts a loss, unless the shard is being removed.
     pub fn lose_clock(&mut self) {
         if !self.is_dropping() {
             self.lose(ShardState::Clockless);
         }
     }
 
-    /// No row is left. The state is stored, because a shard without a row would count as live.
+    /// Records that the last row of a dropped shard has been removed, and sets the state to
+    /// `Receiving`. This state is persisted, because a shard without a metadata row would be opened
+    /// as `Live`.
     pub fn removed(&mut self) {
         self.set(ShardState::Receiving);
     }

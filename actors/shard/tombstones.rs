@@ -1,23 +1,27 @@
-//! Tombstone collection at one replica, and the seen markers that it expires.
+//! The rules for collecting tombstones at one replica, and for expiring the seen markers that
+//! depend on them.
 //!
-//! A tombstone keeps an overwritten value dead while another replica may still send that value.
-//! Once this replica's clock covers the item's whole context, the clock does the same job. So each
-//! replica collects tombstones on its own, without agreement and without waiting for others.
+//! A tombstone prevents a deleted value from reappearing when another replica sends that value.
+//! Once this replica's shard clock covers the item's whole context, the clock has the same effect.
+//! Each replica therefore collects tombstones independently, without coordinating with other
+//! replicas.
 //!
-//! Tombstones are kept for a while for the sake of range polls, which cannot report a deletion
-//! whose tombstone is gone. So collection takes two steps. First the shard records the *horizon*,
-//! the serial number up to which tombstones may be removed. From then on a poll with an older
-//! marker has to start over. Only the next pass removes the rows, by which time earlier reads have
-//! finished.
+//! Tombstones are still kept for a while for range polls, which cannot report a deletion whose
+//! tombstone is gone. Collection therefore takes two steps. First the shard records the *collection
+//! horizon*, the sequence number up to which tombstones may be removed. From then on, a poll with
+//! an older marker must start over. The rows are removed only in the next pass, by which time
+//! earlier reads have finished.
 
 use super::changes::Changes;
 use troupe_base::clock::WallMs;
 use troupe_causality::{Context, Item, SeenMarker};
 use troupe_store::SequenceNumber;
 
-/// Whether an item's row may be collected: it holds only tombstones, it last changed at or before
-/// the horizon `upto`, and the replica's own clock covers its whole context. The time of a dot is
-/// not used, because another replica's wall clock may be wrong.
+/// Returns whether an item's row may be garbage collected. The row must contain only tombstones,
+/// its last change (`changed`) must be at or before the collection horizon `upto`, and this
+/// replica's shard `clock` must cover its whole context.
+///
+/// The age is not taken from the time of a dot, because another replica's wall clock may be wrong.
 pub fn may_collect(
     item: &Item<'_>,
     changed: SequenceNumber,
@@ -27,12 +31,12 @@ pub fn may_collect(
     changed <= upto && item.is_tombstone() && item.is_known_to(clock)
 }
 
-/// The serial number up to which tombstones may be collected.
+/// A shard's collection horizon: the sequence number up to which tombstones may be removed.
 #[derive(Clone, Debug)]
 pub(super) struct CollectionHorizon {
-    /// Tombstones up to this serial number may be gone.
+    /// The sequence number up to which tombstones may already have been removed.
     upto: SequenceNumber,
-    /// How long tombstones are kept.
+    /// The minimum time in milliseconds for which tombstones are kept.
     delay_ms: u64,
     is_dirty: bool,
 }
@@ -50,20 +54,25 @@ impl CollectionHorizon {
         self.upto
     }
 
-    /// Tombstones up to `upto` may be gone from now on.
+    /// Raises the horizon to `upto` if that is higher, which allows tombstones up to that sequence
+    /// number to be removed.
     pub(super) fn raise(&mut self, upto: SequenceNumber) {
         self.is_dirty |= upto > self.upto;
         self.upto = self.upto.max(upto);
     }
 
-    /// Whether the holder of `marker` may have missed a deletion whose tombstone is gone. `changes`
-    /// is this replica's answer to the marker.
+    /// Returns whether `marker` has expired, because its client may have missed a deletion whose
+    /// tombstone has been collected. `changes` is what this replica has computed for the marker.
     ///
-    /// If this replica knows no pair of the marker, other replicas issued it. It is then trusted
-    /// for half the delay, after which they may have collected something. (Half, because the nodes'
-    /// wall clocks differ. A marker that far in the future is not trusted either.) The same holds
-    /// if this replica's pair is behind but other replicas issued the marker too: a replica that
-    /// was away finds out only now about deletions that they reported long ago.
+    /// If the marker contains a sequence number of this replica, it normally expires when that
+    /// number is below the horizon. Otherwise other replicas issued the marker, and it is trusted
+    /// for half the tombstone delay, after which they may have collected tombstones. Only half the
+    /// delay is used because the nodes' wall clocks differ. A marker dated that far in the future
+    /// is not trusted either.
+    ///
+    /// A marker issued by several replicas is also trusted for half the delay, even if this
+    /// replica's number in it is below the horizon. A replica that was unavailable may only now
+    /// learn of deletions that the other replicas reported long ago.
     pub(super) fn expires(&self, now: WallMs, marker: &SeenMarker, changes: &Changes) -> bool {
         let newest = |marker: &SeenMarker| marker.sequence_numbers().map(|pair| pair.1).max();
         let is_old = |time: u64| time.abs_diff(now.0) > self.delay_ms / 2;
@@ -79,9 +88,9 @@ impl CollectionHorizon {
             (Some(unseen), _) => newest(&changes.marker)
                 .is_some_and(|reach| unseen.is_unseen(self.upto.min(SequenceNumber(reach)))),
             (None, None) => false,
-            // Nothing was stored when the marker was issued. The poll may have returned slightly
-            // newer items, and no time says how old they are. So anything collected here counts as
-            // later.
+            // The shard was empty when the marker was issued. The poll may have returned slightly
+            // newer items, whose age is unknown. Therefore treat any tombstone collected here as
+            // newer than the marker.
             (None, Some(0)) => self.upto > SequenceNumber(0),
             (None, Some(time)) => is_old(time),
         }

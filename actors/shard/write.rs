@@ -1,5 +1,5 @@
-//! A client's write as it travels from the gateway to its shard, and the rules that apply to a
-//! single item.
+//! The types that carry a client's write from the gateway to its shard, and the rules for applying
+//! a write to one item.
 
 use super::{Quota, ShardLimits, WriteError};
 use serde::{Deserialize, Serialize};
@@ -15,98 +15,105 @@ use troupe_store::totals::Growth;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ItemWrite {
     pub partition: Partition,
-    /// The item within the partition.
+    /// The sort key of the item within its partition.
     pub sort_key: SortKey,
-    /// The values that the writer has seen. The write overwrites those, and the values that have
-    /// expired.
+    /// The causal context of the write, which covers the values that the client has seen. The write
+    /// replaces these values, and any values that have expired.
     pub context: Context,
     pub value: Value<'static>,
 }
 
-/// What a conditional write expects of its item. The order of the variants is the wire format.
+/// The condition that an item must meet for a conditional write to be applied. The order of the
+/// variants is part of the wire format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Condition {
     /// The item has no value.
     Absent,
     /// The item has a value.
     Exists,
-    /// The item has this tag.
+    /// The item has this `ETag`.
     Matches(ETag),
 }
 
-/// An item for which a transaction was refused, as it was then.
+/// An item that caused a transaction to be rejected, with its state at that time.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FailedCondition {
-    /// The item within the request's partition.
+    /// The sort key of the item within the request's partition.
     pub sort_key: SortKey,
     pub etag: ETag,
-    /// The context of the item's causality token.
+    /// The item's causal context, from which its causality token is built.
     pub context: Context,
-    /// What is wrong with it.
+    /// The reason why the operation could not be applied to the item.
     pub reason: FailureReason,
-    /// When its last value expires.
+    /// The time at which the item's last value expires, if it expires.
     pub expiry: Option<Expiry>,
 }
 
-/// Why an operation cannot be applied to its item. The order of the variants is the wire format.
+/// The reason why an operation of a transaction cannot be applied to its item. The order of the
+/// variants is part of the wire format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum FailureReason {
-    /// Its condition does not hold, or the job that it moves is gone.
+    /// The operation's condition is not met, or the job that the operation moves no longer exists.
     Condition,
-    /// It adds to a value that is no decimal integer of 64 bits.
+    /// The operation adds to a value that is not a 64-bit decimal integer.
     NotInteger,
-    /// It adds to an item with several values.
+    /// The operation adds to an item that has several concurrent values.
     SeveralValues,
-    /// The sum needs more than 64 bits.
+    /// The result of the addition does not fit into 64 bits.
     Overflow,
-    /// The sum is below the operation's minimum.
+    /// The result of the addition is below the operation's minimum.
     BelowMin,
-    /// The sum is above its maximum.
+    /// The result of the addition is above the operation's maximum.
     AboveMax,
 }
 
-/// What a writer needs in order to write the same item again without reading it, and what its write
-/// has cost beyond the value that it brought.
+/// The result of one write: the context and `ETag` with which the client can write the item again
+/// without reading it first, and the number of existing bytes that the write had to rewrite.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct WrittenVersion {
-    /// The context of a causality token. It covers the new value, and no value that the writer has
-    /// not seen.
+    /// The context for the causality token that is returned to the client. It covers the new value,
+    /// but no value that the client has not seen.
     pub context: Context,
-    /// The tag that the item has if the write is its only sibling.
+    /// The `ETag` that the item has if the written value is its only value.
     pub etag: ETag,
-    /// The bytes of stored values that were written again, because a row and its replication always
-    /// have the whole item. Of a batch's writes to one item, only the first reports them.
+    /// The size in bytes of the item's existing values that were written again, because an item is
+    /// always stored and replicated as a whole. If a batch writes an item several times, only the
+    /// first write reports these bytes.
     pub rewritten_bytes: u64,
 }
 
-/// The writes of one request to one shard. They are stored in one transaction.
+/// The writes of one client batch that go to the same shard. They are stored atomically.
 #[derive(Clone, Debug)]
 pub struct BatchPart {
-    /// The shard of all writes.
+    /// The shard to which all the writes belong.
     pub shard: ShardIndex,
     /// The writes, in the client's order.
     pub writes: Arc<Vec<ItemWrite>>,
 }
 
-/// How a shard coordinates a write.
+/// The parameters with which a shard coordinates a write.
 #[derive(Clone, Debug)]
 pub struct WritePlan {
-    /// The write is acknowledged once a write quorum of *each* of [`Layout::write_sets`] is
-    /// durable.
+    /// The layout that determines the replicas. The write is acknowledged once it is durable on a
+    /// write quorum of *each* of the [`Layout::write_sets`].
     ///
-    /// The shard holds the layout until the write has ended, even if the client has hung up. A node
-    /// acknowledges a newer layout version only once nothing holds an older layout.
+    /// The shard holds this reference until the write has ended, even if the client has
+    /// disconnected. A node acknowledges a newer layout version only once no reference to an older
+    /// layout remains.
     pub layout: Layout,
-    /// The caller's quota, if it has one. [`super::Shards`] adds the bucket's.
+    /// The caller's quota, if any. [`super::Shards`] combines it with the bucket's quota.
     pub quota: Option<Quota>,
-    /// Whether the answer has a [`WrittenVersion`] for each write. Otherwise it has none.
+    /// Whether the response should contain a [`WrittenVersion`] for each write. If `false`, the
+    /// list in the response is empty.
     pub wants_item_versions: bool,
-    /// The cluster's time, by which writes judge expiring values. [`super::Shards`] fills it in.
+    /// The cluster time that determines which of an item's existing values have expired.
+    /// [`super::Shards`] sets this field.
     pub expiry_time: ClusterTime,
 }
 
 impl Condition {
-    /// Whether an item with the tag `etag` is as expected. Reads and writes both ask this.
+    /// Returns whether an item with the given `etag` meets the condition. Used for both conditional
+    /// reads and conditional writes.
     pub fn holds(self, etag: ETag) -> bool {
         match self {
             Condition::Absent => etag == ETag::ABSENT,
@@ -124,12 +131,12 @@ impl ItemWrite {
         }
     }
 
-    /// Applies the write to `item`, and returns its dot. `mint` receives the context that is
-    /// overwritten and the item before the write.
+    /// Applies the write to `item`, and returns the dot of the new value. `mint` creates that dot,
+    /// given the write's context and the item before the write.
     ///
     /// # Errors
-    /// The item would exceed a limit on concurrent values. It may have been changed, and must be
-    /// discarded.
+    /// Returns an error if the item would exceed a limit on concurrent values. `item` may then have
+    /// been modified, and must be discarded.
     pub fn apply<'i>(
         &'i self,
         item: &mut Item<'i>,
@@ -139,8 +146,9 @@ impl ItemWrite {
     ) -> Result<Dot, WriteError> {
         item.discard_expired(now);
         if self.check(item, limits).is_err() {
-            // A heartbeat may repeat its value more often within a time to live than an item holds
-            // values.
+            // Discard expiring duplicates of the new value and check again. A heartbeat may write
+            // the same value more often within one time to live than the limit on concurrent values
+            // allows.
             item.discard_repeated(&self.value);
             self.check(item, limits)?;
         }
@@ -162,13 +170,14 @@ impl ItemWrite {
         Ok(dot)
     }
 
-    /// The item version for this write, given its dot and the state that [`ItemWrite::apply`] left.
+    /// Returns the version to report to the client for this write, given its `dot` and the state of
+    /// `item` after [`ItemWrite::apply`].
     ///
-    /// Like the token of a read, it covers the earlier dots of the writer id too, unless one of
-    /// them is a value that survived the write. A surviving tombstone may be covered, because it
-    /// holds nothing that could be lost.
+    /// Like the token of a read, the version's context also covers the earlier dots of the same
+    /// writer id, unless one of them is a value that survived the write. Covering a surviving
+    /// tombstone is harmless, because it contains no data that could be lost.
     ///
-    /// The caller fills in `rewritten_bytes`, once it has applied all writes to the item.
+    /// The caller sets `rewritten_bytes` once it has applied all writes to the item.
     pub fn item_version(&self, dot: Dot, item: &Item<'_>) -> WrittenVersion {
         let covers_unseen_value = item.siblings().any(|(other, value)| {
             other.writer == dot.writer && other.time < dot.time && value.bytes().is_some()
@@ -195,8 +204,11 @@ impl ItemWrite {
         }
     }
 
-    /// Checks the write against the item's current state, before a dot is minted. A write that
-    /// leaves a single value always passes. Otherwise a low limit would make the store read-only.
+    /// Checks that the write would not exceed the limits on the number and total size of the item's
+    /// concurrent values. Called before a dot is minted.
+    ///
+    /// A write that leaves a single value always passes, because otherwise a low limit would make
+    /// the store read-only.
     fn check(&self, item: &Item<'_>, limits: &ShardLimits) -> Result<(), WriteError> {
         let ShardLimits {
             concurrent_values_max: max,
@@ -221,7 +233,7 @@ impl ItemWrite {
 }
 
 impl WritePlan {
-    /// A plan by `layout`, without a quota and without item versions.
+    /// Creates a plan that uses `layout`, has no quota, and does not request item versions.
     pub fn new(layout: Layout) -> WritePlan {
         WritePlan {
             layout,
@@ -232,9 +244,11 @@ impl WritePlan {
     }
 }
 
-/// How much of the quota the writes to one item need. Deleting a stored item needs none, even if a
-/// stale token leaves the tombstone beside a few other siblings. So a new item needs room for the
-/// tombstone that it may leave.
+/// Returns the quota usage to charge for the writes that change one item from `old` to `new`.
+///
+/// Deleting an existing item is free, even if a stale causality token leaves the tombstone next to
+/// a few other siblings. To compensate, creating an item also needs room for the tombstone that it
+/// may later leave.
 pub fn quota_charge(
     partition: &Partition,
     sort_key: &SortKey,
@@ -259,7 +273,8 @@ pub fn quota_charge(
     }
 }
 
-/// The writes with their places in the request. Writes to one item keep the client's order.
+/// Returns the writes sorted by item key, each with its index in the request. Writes to the same
+/// item keep the client's order.
 pub(super) fn sorted_by_item(writes: &[ItemWrite]) -> Vec<(usize, &ItemWrite)> {
     let mut sorted: Vec<(usize, &ItemWrite)> = writes.iter().enumerate().collect();
     sorted.sort_by(|(_, a), (_, b)| {

@@ -1,4 +1,4 @@
-//! Finds the items with values that are due, a page at a time.
+//! Scans the expiry schedule for items with expired values, one page at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -12,19 +12,21 @@ use troupe_causality::Expiry;
 use troupe_store::schedule::ScheduleKey;
 use troupe_store::{Snapshot, StoreError};
 
-/// The result of one step of an [`ExpiryPass`].
+/// One page of due rows from the expiry schedule, as returned by a step of an [`ExpiryPass`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DuePage {
-    /// The time of the page's first row.
+    /// The expiry time of the first row that the step has read, which is the earliest in the page.
     pub oldest: Expiry,
     pub rows: BTreeMap<ShardIndex, Vec<ScheduleKey>>,
-    /// Whether the step reached its limit, so that more rows may be due.
+    /// Whether the step stopped at its row or byte limit, in which case more rows may be due.
     pub is_full: bool,
 }
 
 impl DuePage {
-    /// Splits the rows into commits of [`EXPIRY_COMMIT_ROWS`], unless they have been due for
-    /// [`EXPIRY_LATE_MS`].
+    /// Splits the page into commits of at most [`EXPIRY_COMMIT_ROWS`] rows, each grouped by shard.
+    ///
+    /// If the oldest row has been due for [`EXPIRY_LATE_MS`] or longer, returns the whole page as a
+    /// single commit, so that the deletion catches up.
     pub(super) fn into_commits(self, now: WallMs) -> Vec<BTreeMap<ShardIndex, Vec<ScheduleKey>>> {
         if now.0.saturating_sub(self.oldest.unix_ms()) >= EXPIRY_LATE_MS {
             return vec![self.rows];
@@ -48,8 +50,10 @@ impl DuePage {
     }
 }
 
-/// A pass over the schedule of one store. A row that cannot be handled now is left to the next
-/// pass, and holds up no other.
+/// A cursor for one pass over a store's expiry schedule, in order of expiry time.
+///
+/// The cursor only moves forward. A row that cannot be processed is therefore left for the next
+/// pass, and does not block later rows.
 #[derive(Clone, Debug)]
 pub struct ExpiryPass {
     upto: WallMs,
@@ -57,31 +61,37 @@ pub struct ExpiryPass {
 }
 
 impl ExpiryPass {
-    /// A pass over the rows that are due at `upto`.
+    /// Creates a pass over the schedule rows whose expiry time is at or before `upto`.
     pub fn new(upto: WallMs) -> ExpiryPass {
         ExpiryPass { upto, after: None }
     }
 
-    /// Goes on to the rows that are due at `upto`.
+    /// Extends the pass to the rows that expire at or before `upto`. Has no effect if the pass
+    /// already reaches that time.
     pub fn extend_to(&mut self, upto: WallMs) {
         self.upto = self.upto.max(upto);
     }
 
-    /// The next [`EXPIRY_STEP_ROWS`] rows, or fewer if their values have [`EXPIRY_STEP_BYTES`].
-    /// `None` at the end.
+    /// Reads the next page of due rows, and advances the cursor. Returns `None` if no due row is
+    /// left.
+    ///
+    /// A page ends after [`EXPIRY_STEP_ROWS`] rows, or once the expiring values add up to
+    /// [`EXPIRY_STEP_BYTES`].
     pub fn next_page(&mut self, snapshot: &impl Snapshot) -> Result<Option<DuePage>, StoreError> {
         self.step(snapshot, |_| {})
     }
 
-    /// Like [`ExpiryPass::next_page`], but a full page loses the rows under the prefixes of
-    /// partition keys that fill it. The store knows no users, but the partitions of one user have a
-    /// common prefix.
+    /// Like [`ExpiryPass::next_page`], but omits from a full page the rows that belong to a
+    /// backlog, that is, to a large group whose partition keys share a prefix.
+    ///
+    /// This lets the values of other users be deleted ahead of one user's backlog. The store does
+    /// not know about users, but the partition keys of one user have a common prefix.
     pub fn next_out_of_order(
         &mut self,
         snapshot: &impl Snapshot,
     ) -> Result<Option<DuePage>, StoreError> {
-        // The name only decides which rows expire first. If it cannot be read, the shard fails on
-        // the same read when it expires the row.
+        // The name only affects which rows are processed first, so a read error can be ignored
+        // here. The shard repeats the read when it expires the row, and reports the error then.
         let name = |key: &ScheduleKey| {
             let partition = snapshot.partition(key.item.partition).ok()??.partition;
             Some([&partition.bucket.0, partition.key.as_str().as_bytes()].concat())
@@ -143,16 +153,19 @@ impl ExpiryPass {
     }
 }
 
-/// Keeps the rows that belong to no backlog. Each row joins the group of the longest prefix that it
-/// shares with many others, and a group of many is a backlog. Of the other groups the smallest are
-/// kept, up to a limit.
+/// Removes from `rows` the rows that belong to a backlog, and keeps at most
+/// `EXPIRY_OUT_OF_ORDER_ROWS_MAX` of the remaining rows.
+///
+/// Each row is grouped under the longest prefix of its `name` that is shared by many rows (at least
+/// one in `EXPIRY_BACKLOG_DIVISOR`). A group with that many rows is a backlog. Among the other
+/// groups, the smallest are kept first.
 fn keep_outliers<T>(rows: &mut Vec<T>, name: impl Fn(&T) -> Vec<u8>) {
     let many = rows.len().div_ceil(EXPIRY_BACKLOG_DIVISOR).max(2);
     let mut names: Vec<_> = rows.iter().map(name).zip(0_usize..).collect();
     names.sort_unstable();
 
-    // For each name, the length of the longest prefix that it has in common with a run of `many`.
-    // In a sorted run, that is the common prefix of the first and the last name.
+    // For each name, find the longest prefix that it shares with a window of `many` adjacent names.
+    // The names are sorted, so the common prefix of a window is that of its first and last name.
     let mut shared = vec![0; names.len()];
     for (first, run) in names.windows(many).enumerate() {
         let (lowest, _) = &run[0];

@@ -1,8 +1,11 @@
-//! Deletes expired values: turns the rows that the schedule names into tombstones, at a pace that
-//! leaves clients alone.
+//! Deletes expired values in the background, by replacing them with tombstones.
 //!
-//! Each replica does this for itself, and sends nothing. Reads do not depend on it, but polls are
-//! woken by it.
+//! The store's *expiry schedule* lists the items that have expiring values, ordered by expiry time.
+//! The deletion follows this schedule, and is throttled so that it does not slow down client
+//! requests.
+//!
+//! Each replica deletes independently, without sending messages. Reads hide expired values whether
+//! or not they are deleted, but the deletion is what wakes polls.
 
 mod core;
 
@@ -23,23 +26,27 @@ use troupe_base::limits::{
 use troupe_shard::Shards;
 use troupe_store::{Snapshot, Store, StoreError, StoreSnapshot};
 
-/// Counters of the deletion of expired values.
+/// Statistics of the background task that deletes expired values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ExpiryProgress {
-    /// Rows of the schedule that were handled since the start: one for each item and time of
-    /// expiry.
+    /// The number of expiry schedule rows processed since the node started. The schedule has one
+    /// row per item and expiry time.
     pub expired: u64,
-    /// Rows that a shard or the store refused since the start. The next pass tries them again.
+    /// The number of expiry schedule rows that could not be processed since the node started,
+    /// because a shard or the store returned an error. The next pass retries these rows.
     pub failures: u64,
-    /// How long the values that are being deleted have been due, in milliseconds; zero if none is
-    /// due.
+    /// How long ago the values that are currently being deleted expired, in milliseconds. Zero if
+    /// no value is waiting for deletion.
     pub lag_ms: u64,
-    /// Whether values are hidden that the clocks do not allow to delete yet.
+    /// Whether there are expired values that reads already hide, but that may not be deleted yet,
+    /// because the trusted time (`ClusterTime::deletes_upto`) lags behind the time that reads use.
     pub is_held_back: bool,
 }
 
-/// Starts the deletion and the ticks of the cluster's clock on `arbiter`, which it blocks with
-/// store reads.
+/// Spawns two background tasks on `arbiter`: the deletion of expired values, and a tick of the
+/// cluster clock once per second. Returns a handle to the deletion's statistics.
+///
+/// The deletion blocks the arbiter's thread while it reads the store.
 pub fn start(shards: Shards, arbiter: &ArbiterHandle) -> Progress<ExpiryProgress> {
     let time = shards.time().clone();
     time.tick();
@@ -70,7 +77,7 @@ async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
         let deleted = pass(&shards, upto, &progress).await;
         let announced = announce(&shards, &mut announcer).await;
         let failure = deleted.and(announced).err();
-        // A lasting failure is logged once.
+        // Log only the first of consecutive failures.
         if !is_failing && let Some(error) = &failure {
             log::warn!("expired values stay hidden but are not deleted yet: {error}");
         }
@@ -80,7 +87,7 @@ async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
         }
         progress.lock().lag_ms = 0;
 
-        // Pause for longer if no value becomes due meanwhile.
+        // Wait longer before the next pass if no value will expire in the meantime.
         let soon = WallMs(
             now.0
                 .saturating_add(EXPIRY_IDLE_INTERVAL_MS + EXPIRY_PASS_INTERVAL_MS),
@@ -107,7 +114,10 @@ fn is_any_due(store: &dyn Store, at: WallMs) -> Result<bool, String> {
     Ok(is_any)
 }
 
-/// One pass over the store. Returns the last error, if there was any.
+/// Runs one pass over the expiry schedule, and deletes the values that have expired by `upto`.
+///
+/// A failed read of the schedule ends the pass. After a failed deletion the pass continues, and
+/// returns the last error at the end.
 async fn pass(
     shards: &Shards,
     upto: WallMs,
@@ -127,12 +137,13 @@ async fn pass(
         let has_backlog = page.is_full;
         result = delete(shards, upto, page, progress).await.and(result);
 
-        // A second cursor runs ahead of a backlog, so that other users' values do not wait for it.
+        // If there is a backlog, a second cursor reads ahead, so that the values of other users do
+        // not wait behind the backlog.
         if has_backlog {
             let ahead = ahead.get_or_insert_with(|| pass.clone());
             ahead.extend_to(latest);
             while let Some(mut page) = read(store, |snapshot| ahead.next_out_of_order(snapshot))? {
-                // The time may have gone back since the cursor was extended.
+                // The cluster time may have moved backwards since the cursor was extended.
                 page.rows
                     .retain(|_, rows| rows.iter().all(|row| row.at.is_due(latest)));
                 result = delete(shards, latest, page, progress).await.and(result);
@@ -141,19 +152,24 @@ async fn pass(
     }
 }
 
-/// The search for the values that are hidden, but may not be deleted yet.
+/// The state of the scan for expired values that reads already hide, but that may not be deleted
+/// yet because a clock is untrusted. The scan wakes the subscribers of these values.
 struct Announcer {
-    /// [`ClusterTime::untrusted_ms`] when the search began.
+    /// The value of [`ClusterTime::untrusted_ms`] when the scan began.
     untrusted_ms: u64,
-    /// From the earliest to the latest time of that moment. The values that end in between are
-    /// older, and still shown.
+    /// The range between the earliest and the latest cluster time when the scan began. The scan
+    /// skips values that expire in this range, because they were written before the clocks diverged
+    /// and reads still show them.
     shown: Range<WallMs>,
     reached: WallMs,
     pass: ExpiryPass,
 }
 
-/// Wakes the subscribers of the values that have ended by an untrusted clock. Such a value is
-/// hidden but not deleted yet, and subscribers learn only of commits.
+/// Wakes the subscribers of values that have expired only according to an untrusted clock.
+///
+/// Reads hide such a value, but it may not be deleted yet. Subscribers are notified only of
+/// commits, so this function makes the shard store the item again unchanged. `announcer` keeps the
+/// scan's position between calls.
 async fn announce(shards: &Shards, announcer: &mut Option<Announcer>) -> Result<(), String> {
     let ClusterTime {
         deletes_upto,
@@ -163,17 +179,17 @@ async fn announce(shards: &Shards, announcer: &mut Option<Announcer>) -> Result<
         ..
     } = shards.time().now();
 
-    // A little later than the value is hidden, because each reading of the clocks differs.
+    // Notify slightly later than the value is hidden, because successive clock readings differ.
     let hidden = WallMs(earliest.0.saturating_sub(EXPIRY_PASS_INTERVAL_MS));
     let ended = WallMs(hidden.0 + untrusted_ms);
 
-    // A node that has heard no majority yet may have the only wrong clock.
+    // If this node has not heard from a majority yet, its own clock may be the only wrong clock.
     if agreed == WallMs(0) || ended.0 <= agreed.0 + CLOCK_JUMP_MS_MIN {
         *announcer = None;
         return Ok(());
     }
 
-    // The search starts over if a clock was set back, or has returned from that.
+    // Restart the scan if a clock has moved backwards, or has been corrected after such a step.
     announcer.take_if(|known| {
         known.untrusted_ms.abs_diff(untrusted_ms) > CLOCK_JUMP_MS_MIN
             || ended.0 + CLOCK_JUMP_MS_MIN < known.reached.0
@@ -196,7 +212,8 @@ async fn announce(shards: &Shards, announcer: &mut Option<Announcer>) -> Result<
     while let Some(page) = read(&**shards.store(), |snapshot| pass.next_page(snapshot))? {
         let began = monotonic_now();
         let batches = page.rows.into_iter().filter_map(|(shard, mut rows)| {
-            // The shard stores an item that is not due yet as it is, which wakes its subscribers.
+            // If an item is not due for deletion yet, the shard stores it unchanged, which wakes
+            // its subscribers.
             rows.retain(|row| !shown.contains(&row.at.moment()));
             (!rows.is_empty()).then(|| shards.expire(shard, deletes_upto, rows))
         });
@@ -207,7 +224,8 @@ async fn announce(shards: &Shards, announcer: &mut Option<Announcer>) -> Result<
     Ok(())
 }
 
-/// Deletes the values of one step, and pauses after each commit.
+/// Deletes the values in `page` that have expired by `upto`, and updates `progress`. Sleeps after
+/// each commit to throttle the deletion. Continues after a failure, and returns the last error.
 async fn delete(
     shards: &Shards,
     upto: WallMs,

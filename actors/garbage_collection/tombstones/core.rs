@@ -10,43 +10,48 @@ use troupe_shard::may_collect;
 use troupe_store::range::KeyRange;
 use troupe_store::{SequenceNumber, Snapshot, StoreError};
 
-/// The result of one step of a [`Sweep`].
+/// The result of scanning one page of rows in a [`Sweep`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct SweepPage {
-    /// The newest serial number of any tombstone.
+    /// The highest sequence number of any tombstone in this page.
     pub newest: SequenceNumber,
-    /// Rows to remove now.
+    /// The keys of the tombstone rows that can be removed now.
     pub rows: Vec<(Partition, SortKey)>,
-    /// The newest serial number among the tombstones that the next pass may collect; zero if there
-    /// are none.
+    /// The highest sequence number of the tombstones that can be removed in the next pass, once the
+    /// collection horizon is raised to this number. Zero if there are no such tombstones.
     pub next: SequenceNumber,
     /// The number of tombstone rows that may not be collected yet.
     pub kept: u64,
-    /// The newest time of a conditional write in the old tombstones among those; zero if this
-    /// replica is incomplete.
+    /// The highest dot time of a conditional write among the tombstones that are old enough but not
+    /// yet covered by the shard clock. Zero if there is no such tombstone, or if this replica is
+    /// not in sync.
     pub overdue: u64,
     /// Whether the sweep has finished.
     pub is_last: bool,
 }
 
-/// Tells which of a shard's tombstones are old without trusting their serial numbers, which stay
-/// ahead after a wrong clock.
+/// Measures the age of a shard's tombstones with the monotonic clock.
+///
+/// Sequence numbers normally show the age because they follow the wall clock, but they stay in the
+/// future after a clock has been ahead.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TombstoneAges {
     old_upto: SequenceNumber,
-    /// A serial number that the shard has reached, and the monotonic time at which it is old.
+    /// A sequence number that a sweep has seen, and the monotonic time at which tombstones up to
+    /// that number become old enough to collect.
     aging: Option<(SequenceNumber, Instant)>,
 }
 
 impl TombstoneAges {
-    /// A sweep has found tombstones up to `newest`, so these are old at `old_at`.
+    /// Records that tombstones with sequence numbers up to `newest` become old enough to collect at
+    /// `old_at`. Does nothing while an earlier record is still waiting for its time.
     pub(crate) fn note(&mut self, newest: SequenceNumber, old_at: Instant) {
         if newest > self.old_upto {
             self.aging.get_or_insert((newest, old_at));
         }
     }
 
-    /// The serial number up to which tombstones are old at `now`.
+    /// Returns the sequence number up to which tombstones are old enough to collect at `now`.
     pub(crate) fn old_upto(&mut self, now: Instant) -> SequenceNumber {
         if let Some((sequence_number, _)) = self.aging.take_if(|(_, old_at)| *old_at <= now) {
             debug_assert!(
@@ -59,29 +64,32 @@ impl TombstoneAges {
     }
 }
 
-/// A pass over one shard.
+/// A cursor that scans one shard for tombstones that can be collected.
 #[derive(Clone, Debug)]
 pub(crate) struct Sweep {
     shard: ShardIndex,
-    /// Rows that changed up to this serial number are collected now; those up to `upto` in the next
-    /// pass.
+    /// The highest sequence number of the tombstones that this pass may remove. Tombstones above it
+    /// and up to `upto` must wait for the next pass.
     collectable_upto: SequenceNumber,
     upto: SequenceNumber,
     /// The last partition that was visited.
     after: Option<PartitionHash>,
-    /// The current partition and its remaining range.
+    /// The partition that is being scanned, and the range of its sort keys that remains to be
+    /// scanned.
     current: Option<(Partition, KeyRange)>,
 }
 
 impl Sweep {
-    /// A pass over `shard` for tombstones that changed up to `upto`.
+    /// Creates a sweep of `shard` for tombstones whose sequence number is at most `upto`. Reads the
+    /// shard's stored collection horizon, which limits what this sweep may remove.
     pub(crate) fn new(
         shards: &impl StoredShards,
         shard: ShardIndex,
         upto: SequenceNumber,
     ) -> Result<Sweep, StoreError> {
         let meta = match shards.store().snapshot()?.shard_meta(shard) {
-            // The mark of a salvage stays until the shard stores its row again.
+            // A salvage marks the metadata row as corrupt, and the mark remains until the shard
+            // rewrites that row.
             Err(StoreError::Corrupt { .. }) if shards.status(shard).is_clockless() => None,
             meta => meta?,
         };
@@ -95,7 +103,8 @@ impl Sweep {
         })
     }
 
-    /// Scans the next [`TOMBSTONE_STEP_ROWS`] partition or item rows.
+    /// Scans up to [`TOMBSTONE_STEP_ROWS`] further partition and item rows, and returns the
+    /// tombstones found. Stops early once it has a full batch of rows to remove.
     pub(crate) fn next_page(
         &mut self,
         shards: &impl StoredShards,
@@ -163,7 +172,7 @@ impl Sweep {
             page.rows.len() <= ANTI_ENTROPY_REMOVED_ROWS,
             "a removal is bounded"
         );
-        // A higher horizon would expire markers that have missed nothing.
+        // A higher collection horizon would expire seen markers that have not missed any deletion.
         debug_assert!(
             page.next <= self.upto.min(page.newest),
             "the horizon rises only to an old tombstone"
@@ -185,7 +194,8 @@ impl Sweep {
         );
     }
 
-    /// Advances to the next partition that has rows without a value.
+    /// Advances to the next partition that contains tombstones, and stores it in `self.current`.
+    /// Decrements `rows_left` for each partition visited, and stops when it reaches zero.
     fn next_partition(
         &mut self,
         snapshot: &impl Snapshot,

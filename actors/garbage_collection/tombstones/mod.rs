@@ -1,8 +1,9 @@
 //! Garbage collection of tombstones.
 //!
-//! A pass scans the partitions of a shard that hold tombstones. Collection takes two passes. The
-//! first has the shard record durably up to which serial number tombstones may be collected, so
-//! that it refuses older seen markers. The next removes the rows.
+//! A pass scans the partitions that contain tombstones, shard by shard. Collecting a tombstone
+//! takes two passes. In the first pass, the shard durably raises its *collection horizon*, the
+//! sequence number up to which tombstones may be removed, and begins to reject older seen markers.
+//! The second pass removes the rows.
 
 mod core;
 
@@ -22,31 +23,32 @@ use troupe_control::layout::CurrentLayout;
 use troupe_shard::{Removal, Shards};
 use troupe_store::SequenceNumber;
 
-/// What the tombstone collector depends on.
+/// The dependencies and settings of the tombstone collector.
 pub struct CollectorParts {
     pub node: NodeId,
     pub shards: Shards,
-    /// The source of the current layout.
+    /// A function that returns the current cluster layout.
     pub layout: CurrentLayout,
-    /// The minimum age of a collected tombstone.
+    /// The minimum age that a tombstone must reach before it is collected.
     pub delay: Duration,
 }
 
 /// Counters of tombstone collection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CollectionProgress {
-    /// Tombstones collected since the start.
+    /// The number of tombstone rows removed since the node started.
     pub forgotten: u64,
-    /// Tombstones that the last pass kept: they are too young, or not known to have reached all
-    /// replicas.
+    /// The number of tombstones that the current or last pass could not collect, because they are
+    /// too young or the shard clock does not cover them yet.
     pub kept: u64,
-    /// Passes over all shards since the start.
+    /// The number of passes over all shards that have begun since the node started.
     pub passes: u64,
-    /// Shards finished in the current pass; `None` between passes.
+    /// The number of shards that the current pass has finished, or `None` between passes.
     pub shards: Option<usize>,
 }
 
-/// Starts the collector on `arbiter`, which it blocks with store reads.
+/// Spawns the periodic tombstone collection on `arbiter`, and returns a handle to its statistics.
+/// The task blocks the arbiter's thread while it reads the store.
 pub fn start(parts: CollectorParts, arbiter: &ArbiterHandle) -> Progress<CollectionProgress> {
     let progress = Progress::default();
     let reported = progress.clone();
@@ -61,7 +63,8 @@ pub fn start(parts: CollectorParts, arbiter: &ArbiterHandle) -> Progress<Collect
     progress
 }
 
-/// One pass over all shards that this node holds.
+/// Runs one pass of tombstone collection over all shards of which this node is a replica, and
+/// publishes the progress in `reported`. If a shard fails, logs a warning and continues.
 async fn pass(
     parts: &CollectorParts,
     ages: &mut [TombstoneAges],
@@ -83,7 +86,7 @@ async fn pass(
             continue;
         }
         let is_sole_replica = layout.is_sole_replica(parts.node, shard);
-        // A layout that is held during the sweep would delay a layout change.
+        // Holding the layout during the sweep would delay a layout change.
         drop(layout);
 
         let ages = &mut ages[shard.index()];
@@ -103,7 +106,8 @@ async fn sweep(
     ages: &mut TombstoneAges,
     progress: &mut CollectionProgress,
 ) -> Result<(), String> {
-    // A tombstone is old by its serial number, or because a sweep saw it a whole delay ago.
+    // A tombstone is old enough if its sequence number, which follows the wall clock, is at least
+    // `delay` in the past, or if a sweep saw the tombstone at least `delay` ago.
     let delay_ms = u64::try_from(parts.delay.as_millis()).unwrap_or(u64::MAX);
     let now = parts.shards.time().now().deletes_upto;
     let by_time = SequenceNumber(now.0.saturating_sub(delay_ms));
@@ -146,8 +150,8 @@ async fn sweep(
         ages.note(newest, old_at);
     }
 
-    // Announce what the next pass may remove. A sole replica has no rounds, so this is also when it
-    // closes its ended writer ids.
+    // Raise the collection horizon to cover what the next pass may remove. A sole replica runs no
+    // anti-entropy repairs, so it also uses this call to close its ended writer ids.
     if next > SequenceNumber(0) || is_sole_replica {
         // An error only means that the shard has stopped.
         let _ = parts

@@ -1,4 +1,5 @@
-//! Partition audit: recounts a partition's rows and compares the result with its stored state.
+//! Recounts a partition's rows, and compares the result with the partition's stored counters and
+//! digest.
 
 use std::ops::ControlFlow;
 use troupe_base::ids::PartitionHash;
@@ -12,20 +13,20 @@ const ITEM_BYTES_MIN: usize = 256;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RecountReport {
-    /// The partition and its stored state.
+    /// The partition with its stored counters and digest.
     pub stored: StoredPartition,
-    /// The state computed from the rows.
+    /// The counters and digest computed from the partition's rows.
     pub counted: PartitionState,
 }
 
-/// An audit in progress. Each step reads from a new snapshot, so that a slow audit does not pin old
-/// pages.
+/// A recount of one partition that is in progress. Each step reads from a new snapshot, so that a
+/// slow recount does not pin old pages.
 #[derive(Debug)]
 pub struct PartitionRecount {
     partition: PartitionHash,
-    /// The keys that remain to be read.
+    /// The range of sort keys that remains to be read.
     range: KeyRange,
-    /// `None` if the partition has no rows.
+    /// The totals counted so far. `None` before the first step, or if the partition has no rows.
     recount: Option<RecountReport>,
     /// Whether the partition changed between two steps.
     has_changed: bool,
@@ -33,9 +34,9 @@ pub struct PartitionRecount {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecountStep {
-    /// Bytes that were read.
+    /// The number of bytes that the step has read. Each item counts as at least `ITEM_BYTES_MIN`.
     pub bytes: usize,
-    /// Whether it was the last step.
+    /// Whether the recount has reached the end of the partition.
     pub is_done: bool,
 }
 
@@ -49,7 +50,8 @@ impl PartitionRecount {
         }
     }
 
-    /// Continues the audit for about `bytes_max` bytes.
+    /// Reads and counts the next items of the partition, until about `bytes_max` bytes have been
+    /// read.
     ///
     /// # Errors
     /// [`StoreError`] if a row cannot be read.
@@ -87,7 +89,7 @@ impl PartitionRecount {
             ControlFlow::Continue(())
         })?;
 
-        // The store refuses a correction that leaves counters without rows.
+        // The store rejects a correction that counts more entries than rows.
         debug_assert!(
             recount.counted.counters.entries <= recount.counted.rows,
             "each counted entry has a counted row"
@@ -106,31 +108,34 @@ impl PartitionRecount {
         })
     }
 
-    /// Whether the partition stayed unchanged during the audit. Only then is the result meaningful.
+    /// Returns whether the partition stayed unchanged during the recount. The result of the recount
+    /// is valid only in that case.
     pub fn is_consistent(&self) -> bool {
         !self.has_changed
     }
 
-    /// The result; `None` if the partition has no rows.
+    /// Returns the stored and the counted totals, or `None` if the partition has no rows.
     pub fn finish(self) -> Option<RecountReport> {
         self.recount
     }
 }
 
 impl RecountReport {
-    /// Whether the partition has fewer rows than its stored state counts.
+    /// Returns whether the partition has fewer rows than its stored counter says, which means that
+    /// rows were lost.
     pub fn lacks_rows(&self) -> bool {
         self.counted.rows < self.stored.state.rows
     }
 
-    /// The write that sets the stored state to the counted one.
+    /// Returns a write that adjusts the stored counters and digest to the counted values.
     fn recount(&self) -> Write {
         let partition = self.stored.partition.clone();
         let delta = self.stored.state.to(self.counted);
         Write::Recount { partition, delta }
     }
 
-    /// The write that corrects the stored state; `None` if the state is right.
+    /// Returns a write that corrects the stored counters and digest, or `None` if they are already
+    /// correct.
     pub fn correction(&self) -> Option<Write> {
         (self.stored.state != self.counted).then(|| self.recount())
     }

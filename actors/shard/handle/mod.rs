@@ -1,7 +1,7 @@
-//! The handle through which the rest of the node reaches its shards.
+//! The handle through which the rest of the node accesses its shards.
 //!
-//! This file has what the shards share, and the queues to their actors. Each module adds one kind
-//! of call to [`Shards`].
+//! This file contains the state that the shards share, and the request queues of their actors. Each
+//! submodule adds one group of methods to [`Shards`].
 
 mod polls;
 mod prefetch;
@@ -36,20 +36,20 @@ use troupe_store::committer::CommitterHandle;
 use troupe_store::readers::Readers;
 use troupe_transport::{Peers, wait_for_peers};
 
-/// The shards of this node. Cheap to clone, and usable from any thread.
+/// A handle to all shards of this node. Cheap to clone, and usable from any thread.
 #[derive(Clone)]
 pub struct Shards {
     inner: Arc<ShardsInner>,
 }
 
 struct ShardsInner {
-    /// By shard index.
+    /// The request queue of each shard, indexed by shard.
     queues: Vec<RequestSender>,
-    /// How many requests each shard has taken out of its queue to sort them.
+    /// For each shard, the number of requests that have moved from its channel into its fair queue.
     sorted: Vec<Arc<AtomicUsize>>,
-    /// By shard index.
+    /// The published state of each shard, indexed by shard.
     published: Vec<Arc<PublishedShard>>,
-    /// The threads of the shards.
+    /// The threads on which the shard actors run.
     arbiters: Vec<ArbiterHandle>,
     status_changed: ChangeSignal,
     store: Arc<dyn Store>,
@@ -65,39 +65,45 @@ struct ShardsInner {
     time: ClusterClock,
     limits: ShardLimits,
     proposal_accepted: Arc<Notify>,
-    /// Hashes `drawn` into random numbers.
+    /// A randomly keyed hash function, which generates random numbers by hashing the counter
+    /// `drawn`.
     random: SipHasher13,
     drawn: AtomicU64,
-    /// Boxed, so that it shares no cache line with the fields that every request reads.
+    /// The number of client requests that the shards have served. Boxed, so that it shares no cache
+    /// line with the fields that every request reads.
     client_requests: Box<AtomicU64>,
 }
 
-/// What the shards depend on.
+/// The dependencies and settings needed to start the shards.
 pub struct ShardParts {
     pub node: NodeId,
-    /// Reaches the other replicas.
+    /// The transport used to reach the other replicas.
     pub peers: Peers,
-    /// The cluster's time.
+    /// The source of the cluster time.
     pub clock: ClusterClock,
     pub limits: ShardLimits,
     pub store: Arc<dyn Store>,
-    /// The committer that commits to it.
+    /// The committer that writes to `store`.
     pub committer: CommitterHandle,
     /// The threads that the shards are spread over.
     pub threads: Vec<ArbiterHandle>,
-    /// Consulted by [`Shards::may_vote`], because the node knows of data losses that its shards do
-    /// not.
+    /// The node-level condition that [`Shards::may_vote`] checks in addition to the shard's own
+    /// status. It is needed because the node can know of data losses that its shards do not know
+    /// of.
     pub may_vote: Votes,
-    /// The same for [`Shards::may_read`].
+    /// The node-level condition that [`Shards::may_read`] checks in addition to the shard's own
+    /// status.
     pub may_read: Votes,
-    /// The quotas of the writes that this node coordinates. Merges are exempt.
+    /// Looks up the bucket quota for the writes that this node coordinates. Merges are exempt from
+    /// quotas.
     pub quotas: QuotaLookup,
 }
 
-/// Whether the node allows its replica of a shard to count towards read quorums.
+/// A callback that returns whether the node allows its replica of a shard to count towards read
+/// quorums.
 pub type Votes = Arc<dyn Fn(ShardIndex) -> bool + Send + Sync>;
 
-/// What the shards share.
+/// Accessors for the resources that all shards share.
 impl Shards {
     pub fn store(&self) -> &Arc<dyn Store> {
         &self.inner.store
@@ -108,7 +114,7 @@ impl Shards {
         &self.inner.committer
     }
 
-    /// The cluster's time, by which values expire.
+    /// Returns the source of the cluster time, which determines when values expire.
     pub fn time(&self) -> &ClusterClock {
         &self.inner.time
     }
@@ -124,17 +130,20 @@ impl Shards {
         self.inner.random.hash(&drawn.to_be_bytes())
     }
 
-    /// Runs `task` on the thread of a shard. It is dropped if that thread has stopped.
+    /// Spawns `task` on the thread that runs the actor of `shard`. The task is dropped if that
+    /// thread has stopped.
     pub fn spawn_beside(&self, shard: ShardIndex, task: impl Future<Output = ()> + Send + 'static) {
         self.inner.arbiters[thread_of(shard, self.inner.arbiters.len())].spawn(task);
     }
 
-    /// Records that a replica of this node works for a client, of this node or of another one.
+    /// Counts one client request that a replica on this node serves, whichever node the client is
+    /// connected to.
     pub fn count_client_request(&self) {
         self.inner.client_requests.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The number of such requests since the start. Anti-entropy yields while it grows.
+    /// Returns the number of client requests that this node's replicas have served since startup.
+    /// Anti-entropy slows down while this number is increasing.
     pub fn client_requests(&self) -> u64 {
         self.inner.client_requests.load(Ordering::Relaxed)
     }
@@ -144,9 +153,10 @@ impl Shards {
     }
 }
 
-/// The queues to the actors.
+/// Access to the request queues of the shard actors.
 impl Shards {
-    /// The number of queued requests: of all shards together, and of the shard with the most.
+    /// Returns the total number of queued requests across all shards, and the length of the longest
+    /// single queue.
     pub fn waiting(&self) -> (usize, usize) {
         let shards = self.inner.queues.iter().zip(&self.inner.sorted);
         let waiting = shards.map(|(queue, sorted)| {
@@ -157,7 +167,8 @@ impl Shards {
         })
     }
 
-    /// Sends a request that changes rows, and waits for its outcome.
+    /// Sends a request that changes rows to `shard`, and waits for its result. Fails immediately if
+    /// the shard's queue is full, and with an unknown outcome after the write timeout.
     async fn commit(
         &self,
         shard: ShardIndex,
@@ -186,8 +197,9 @@ impl Shards {
         }
     }
 
-    /// A request that changes rows does not wait for queue capacity: if the queue is full, it is
-    /// refused at once.
+    /// Reserves a slot in the shard's request queue without waiting. Returns
+    /// `WriteError::Overloaded` if the queue is full, and `WriteError::Stopping` if the shard has
+    /// stopped.
     fn reserve(
         &self,
         shard: ShardIndex,
@@ -200,7 +212,8 @@ impl Shards {
             })
     }
 
-    /// Waits for queue capacity, and then for the answer to a request that changes no rows.
+    /// Sends a request that changes no item to `shard`, and waits for the response. If the shard's
+    /// queue is full, waits for a free slot instead of failing.
     async fn ask<T>(
         &self,
         shard: ShardIndex,
@@ -219,7 +232,7 @@ impl Shards {
     }
 }
 
-/// Which of `threads` runs the shard.
+/// Returns the index of the thread that runs `shard`, given the number of `threads`.
 fn thread_of(shard: ShardIndex, threads: usize) -> usize {
     shard.index() % threads
 }

@@ -1,4 +1,4 @@
-//! What has changed in a shard, and subscriptions to its next changes.
+//! Methods that query a shard's past changes and subscribe to its future changes.
 
 use super::Shards;
 use crate::actor::RequestSender;
@@ -15,11 +15,12 @@ use troupe_causality::SeenMarker;
 use troupe_store::range::KeyRange;
 
 impl Shards {
-    /// The changes in a range since `marker`, and a new marker that any snapshot taken afterwards
-    /// covers.
+    /// Returns which items of a range have changed since `marker`, and a new marker. Any snapshot
+    /// taken afterwards contains every change that the new marker covers.
     ///
     /// # Errors
-    /// [`PollError::MarkerExpired`], [`PollError::Stopping`].
+    /// [`PollError::MarkerExpired`] if a tombstone that the reader has not seen may have been
+    /// collected, or [`PollError::Stopping`] if the node is stopping.
     pub async fn changes(
         &self,
         partition: PartitionHash,
@@ -35,7 +36,8 @@ impl Shards {
         .await?
     }
 
-    /// The keys of this node's commits, for the buckets that are watched.
+    /// Returns the change logs, which list the keys that this node has committed in watched
+    /// buckets.
     pub fn change_logs(&self) -> &Arc<ChangeLogs> {
         &self.inner.change_logs
     }
@@ -50,8 +52,8 @@ impl Shards {
         let shard = watched.shard();
         let poll = PollId(self.inner.next_poll.fetch_add(1, Ordering::Relaxed));
         let signal = Arc::new(Notify::new());
-        // Created before the request is sent, so that a poller that hangs up meanwhile is still
-        // unsubscribed.
+        // Create the subscription before sending the request, so that it unsubscribes even if this
+        // future is dropped while waiting.
         let subscription = Subscription {
             poll,
             queue: self.queue(shard).clone(),
@@ -76,8 +78,8 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// Waits for the next commit. Returns at once if there was one since the last return, or since
-    /// subscribing.
+    /// Waits for the next commit to the watched item or range. Returns immediately if there has
+    /// been such a commit since the previous call returned, or since subscribing.
     pub async fn changed(&self) {
         self.signal.notified().await;
     }
@@ -88,8 +90,8 @@ impl Drop for Subscription {
         let request = Box::new(ShardRequest::Unsubscribe(self.poll));
         if let Err(TrySendError::Full(request)) = self.queue.try_send(request) {
             let queue = self.queue.clone();
-            // Another node's subscription is dropped on a thread without actors. Without a runtime,
-            // the node has stopped.
+            // Use tokio directly, because the subscription of a remote node is dropped on a thread
+            // without an actix system. If there is no runtime, the node has stopped.
             if let Ok(runtime) = Handle::try_current() {
                 // A shard that has stopped has no pollers left.
                 runtime.spawn(async move { queue.send(request).await.ok() });

@@ -1,5 +1,5 @@
-//! Rows that are not in memory. They are fetched before a request reaches a thread that serves
-//! others.
+//! Prefetches rows from disk into memory before a request is sent to its shard, so that disk reads
+//! do not block a thread that other shards share.
 
 use super::Shards;
 use crate::{ItemState, ItemWrite, States, WriteError};
@@ -8,13 +8,14 @@ use troupe_store::readers::{Fetch, Readers};
 use troupe_store::{StoreSnapshot, prefetch_writes};
 
 impl Shards {
-    /// The threads that wait for the disk.
+    /// Returns the pool of threads that perform blocking disk reads.
     pub fn readers(&self) -> &Readers {
         &self.inner.readers
     }
 
-    /// Brings the rows of a shard's store that `prefetch` reads into memory ([`Readers::fetch`]).
-    /// `request` is called only if that may be needed.
+    /// Starts loading into memory the rows that `prefetch` reads (see [`Readers::fetch`]).
+    /// `request` builds the argument for `prefetch`, and is called only if a prefetch may be
+    /// needed.
     pub fn fetch<R: Send + 'static>(
         &self,
         request: impl FnOnce() -> R,
@@ -51,7 +52,8 @@ impl Shards {
     }
 }
 
-/// A write whose rows the disk does not deliver is not applied, so another replica may take it.
+/// Waits for a prefetch to finish. If it fails, returns `WriteError::Overloaded`, which tells the
+/// caller that the write was not applied and may be tried on another replica.
 pub(super) async fn in_memory(fetch: Fetch) -> Result<(), WriteError> {
     fetch.done().await.map_err(|error| {
         log::warn!("a write was refused: {error}");

@@ -1,4 +1,5 @@
-//! Events about a shard's replicas. Each call returns once the shard has handled its event.
+//! Methods that notify a shard of events concerning its replicas. Each method returns once the
+//! shard has handled the event.
 
 use super::Shards;
 use crate::request::ShardRequest;
@@ -8,11 +9,11 @@ use troupe_control::layout::ReplicaSet;
 use troupe_store::SequenceNumber;
 
 impl Shards {
-    /// Raises the shard's clock, because everything that a round of anti-entropy brought is stored
-    /// here.
+    /// Tells the shard that an anti-entropy repair has finished and that everything it fetched is
+    /// stored locally, so that the shard can advance its clock.
     ///
     /// # Errors
-    /// [`PollError::Stopping`].
+    /// [`PollError::Stopping`] if the node is stopping.
     pub async fn repair_is_stored(
         &self,
         shard: ShardIndex,
@@ -21,21 +22,22 @@ impl Shards {
         self.notify(shard, Event::RepairStored(end)).await
     }
 
-    /// Voids a peer's acknowledgements of the shard's unanswered writes, because the peer has lost
-    /// data. The round that ends the peer's recovery must begin after this returns.
+    /// Tells the shard that `peer` has lost data, which invalidates the peer's acknowledgements of
+    /// the writes that are still waiting for a quorum. The repair that completes the peer's
+    /// recovery must begin after this call returns.
     ///
     /// # Errors
-    /// [`PollError::Stopping`].
+    /// [`PollError::Stopping`] if the node is stopping.
     pub async fn peer_lost_data(&self, shard: ShardIndex, peer: NodeId) -> Result<(), PollError> {
         self.published(shard).count_peer_loss();
         self.notify(shard, Event::PeerLostData { peer }).await
     }
 
-    /// Reports an event that may change whether the replica is complete. The outcome is published
-    /// when this returns.
+    /// Applies `transition` to the sync state of the shard's replica. The resulting status is
+    /// published by the time this call returns.
     ///
     /// # Errors
-    /// [`PollError::Stopping`].
+    /// [`PollError::Stopping`] if the node is stopping.
     pub async fn transition(
         &self,
         shard: ShardIndex,
@@ -44,19 +46,21 @@ impl Shards {
         self.notify(shard, Event::Transition(transition)).await
     }
 
-    /// Has a shard compared with every other replica, because some of its rows are missing.
+    /// Tells the shard that some of its rows are missing. The shard resets its clock, and is out of
+    /// sync until it has been repaired from every other replica.
     ///
     /// # Errors
-    /// [`PollError::Stopping`].
+    /// [`PollError::Stopping`] if the node is stopping.
     pub async fn distrust(&self, shard: ShardIndex) -> Result<(), PollError> {
         self.notify(shard, Event::Distrusted).await
     }
 
-    /// Allows the collection of the tombstones that this replica stored up to `upto`, and so
-    /// expires older seen markers. A sole replica also closes the writer ids that have ended.
+    /// Raises the shard's collection horizon to `upto`, which allows tombstones up to that sequence
+    /// number to be removed and expires older seen markers. If `is_sole_replica`, the shard also
+    /// closes the writer ids that have ended.
     ///
     /// # Errors
-    /// [`PollError::Stopping`].
+    /// [`PollError::Stopping`] if the node is stopping.
     pub async fn allow_collection(
         &self,
         shard: ShardIndex,
@@ -73,10 +77,12 @@ impl Shards {
         .await
     }
 
-    /// Sends [`Event::TombstonesOverdue`].
+    /// Tells the shard that old tombstones cannot be collected until its clock covers the
+    /// conditional writes up to `time`. The shard then advances the clock as far as a majority of
+    /// `read_set` allows. See [`Event::TombstonesOverdue`].
     ///
     /// # Errors
-    /// [`PollError::Stopping`].
+    /// [`PollError::Stopping`] if the node is stopping.
     pub async fn report_overdue(
         &self,
         shard: ShardIndex,
@@ -87,10 +93,11 @@ impl Shards {
             .await
     }
 
-    /// Resets the clock of a shard that this node is dropping, once its last row has been removed.
+    /// Completes the removal of a shard from this node by resetting its clock and its Paxos
+    /// register. Must be called after the shard's last row has been removed.
     ///
     /// # Errors
-    /// [`PollError::Stopping`].
+    /// [`PollError::Stopping`] if the node is stopping.
     pub async fn finish_removal(&self, shard: ShardIndex) -> Result<(), PollError> {
         self.notify(shard, Event::Removed).await
     }

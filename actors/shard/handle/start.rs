@@ -18,10 +18,11 @@ use troupe_store::readers::Readers;
 use troupe_store::{ShardMeta, Snapshot, Store, StoreError};
 
 impl Shards {
-    /// Starts every shard of the ring. `rng` seeds the shards' writer ids.
+    /// Opens all shards from the store, and starts their actors on the threads in `parts`. `rng`
+    /// seeds the shards' writer ids.
     ///
     /// # Errors
-    /// [`StoreError`] if a shard's row cannot be read.
+    /// [`StoreError`] if a shard's metadata row or register cannot be read.
     pub fn start(parts: ShardParts, rng: &mut dyn Rng) -> Result<Shards, StoreError> {
         let mut inner = ShardsInner::new(&parts, rng);
         let services = inner.services();
@@ -65,7 +66,8 @@ impl Shards {
 }
 
 impl ShardsInner {
-    /// All that the shards share. The caller adds the queue and the published state of each.
+    /// Creates the state that all shards share. The caller must then add each shard's request queue
+    /// and published state.
     fn new(parts: &ShardParts, rng: &mut dyn Rng) -> ShardsInner {
         ShardsInner {
             queues: Vec::new(),
@@ -102,8 +104,8 @@ impl ShardsInner {
         }
     }
 
-    /// Opens a shard from its stored row and register. A shard that a salvage has marked as having
-    /// lost data is opened as `Clockless`.
+    /// Opens a shard from its stored metadata row and Paxos register. If a salvage has marked the
+    /// shard as having lost data, it is opened in the state `Clockless`.
     fn open_core(
         &self,
         shard: ShardIndex,
@@ -116,8 +118,8 @@ impl ShardsInner {
                 log::warn!(
                     "shard {shard} lost data: it is compared with its other replicas, if it has any"
                 );
-                // Above every serial number that the shard can have used. Serial numbers may run
-                // ahead of the wall clock.
+                // Choose a watermark above every sequence number that the shard can have used.
+                // Sequence numbers may run ahead of the wall clock.
                 let watermark = self.time.now().estimate.0 + WATERMARK_STEP_MS;
                 let meta = ShardMeta::new(store.epoch(), Vec::new(), watermark);
                 (Some(meta), true)
@@ -138,7 +140,7 @@ impl ShardsInner {
     }
 }
 
-/// Reads the stored register of a shard. A shard without one has an empty register.
+/// Reads the stored Paxos register of a shard. Returns an empty register if none is stored.
 fn stored_register(store: &dyn Store, shard: ShardIndex) -> Result<Register, StoreError> {
     let snapshot = store.snapshot()?;
     let Some(row) = snapshot.register(shard)? else {

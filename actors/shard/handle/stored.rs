@@ -1,4 +1,5 @@
-//! What background jobs read of the shards. It is a trait, so that their tests need no actors.
+//! Read-only access to the shards for background tasks. It is a trait, so that those tasks can be
+//! tested without actors.
 
 use super::Shards;
 use crate::clock::Moment;
@@ -9,32 +10,37 @@ use std::collections::BTreeSet;
 use troupe_base::ids::{ShardIndex, WriterId};
 use troupe_store::{Store, StoreError, StoreSnapshot};
 
-/// A node's shards and their stores.
+/// Read-only access to a node's store and to the published state of its shards.
 pub trait StoredShards {
     fn store(&self) -> &dyn Store;
 
-    /// A snapshot of a shard with the clock that belongs to it.
+    /// Returns a snapshot of a shard together with the matching shard clock.
     ///
     /// # Errors
     /// [`StoreError`] if no snapshot can be taken.
     fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError>;
 
-    /// The [`crate::RepairEnd::began`] of a round that begins now.
+    /// Returns the current logical time of the shard's clock. An anti-entropy repair that starts
+    /// now uses it as [`crate::RepairEnd::began`].
     fn moment(&self, shard: ShardIndex) -> Moment;
 
-    /// Whether the shard's answers count towards a read's quorum.
+    /// Returns whether this node's replica of the shard is in sync, and therefore counts towards
+    /// read quorums.
     fn may_vote(&self, shard: ShardIndex) -> bool;
 
-    /// The status that the shard has published.
+    /// Returns the sync status that the shard has last published.
     fn status(&self, shard: ShardIndex) -> ReplicaStatus;
 
-    /// The writer ids with values in flight to or from this replica.
+    /// Returns the writer ids that have values in flight to or from this replica. Anti-entropy
+    /// cannot see these values yet.
     fn in_progress(&self, shard: ShardIndex) -> BTreeSet<WriterId>;
 
-    /// The shard's register, with everything that it has promised or accepted.
+    /// Returns the shard's Paxos register, which includes every promise and acceptance that the
+    /// replica has reported to a leader.
     fn register(&self, shard: ShardIndex) -> Register;
 
-    /// A time up to which all conditional writes are known to be finished.
+    /// Returns a time up to which all conditional writes of the shard are known to be finished
+    /// (chosen and stored at a majority).
     fn finished(&self, shard: ShardIndex) -> u64;
 }
 

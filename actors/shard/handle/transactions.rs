@@ -1,4 +1,5 @@
-//! What the leader of a transaction asks of a replica: to promise, to accept and to store.
+//! The methods that a transaction's leader calls on a replica: to promise a ballot, to accept a
+//! proposal, and to store a chosen proposal.
 
 use super::prefetch::in_memory;
 use super::{Shards, StoredShards};
@@ -18,12 +19,13 @@ use troupe_control::layout::Layout;
 use troupe_store::{Snapshot, StoreError, idempotency};
 
 impl Shards {
-    /// Has the shard's register answer a leader. [`crate::ShardCore::stage_register`] explains
-    /// `is_sole`.
+    /// Passes a leader's Paxos request to the local replica of `shard`, and returns the reply once
+    /// the state that it reports is durable. `is_sole` means that this node is both the leader and
+    /// the only replica (see [`crate::ShardCore::stage_register`]).
     ///
     /// # Errors
-    /// [`WriteError`]. A node that may have lost data refuses, because its register may have
-    /// forgotten a promise.
+    /// [`WriteError`] if the request cannot be processed. A node that may have lost data returns an
+    /// error, because its register may have forgotten a promise.
     pub async fn ask_register(
         &self,
         shard: ShardIndex,
@@ -77,10 +79,12 @@ impl Shards {
             .map_err(|_| WriteError::Unknown(UnknownCause::Stopping))
     }
 
-    /// Answers a leader that only reads under the ballot which is promised already. That changes
-    /// nothing, so like any read it uses a snapshot and not the shard's actor. A write that the
-    /// snapshot lacks is not acknowledged here, and a promise that is still on its way rejects the
-    /// leader's proposal later.
+    /// The fast path for a `Prepare` that only reads, under a ballot that is already durably
+    /// promised. Returns `None` if the request must go to the shard's actor instead.
+    ///
+    /// Such a request changes nothing, so it is served from a snapshot like any read. This is safe
+    /// because this replica has not acknowledged any write that the snapshot lacks, and because a
+    /// higher promise that is still uncommitted will reject the leader's proposal later.
     fn standing_promise(
         &self,
         shard: ShardIndex,
@@ -98,7 +102,8 @@ impl Shards {
         else {
             return Ok(None);
         };
-        // Only the actor knows that the keys of the last take are about to be deleted.
+        // Range checks need the actor, because only the actor knows about the uncommitted deletions
+        // of the last take.
         if !heads.is_empty() {
             return Ok(None);
         }
@@ -130,8 +135,11 @@ impl Shards {
         Ok(Some(promise))
     }
 
-    /// Merges the states that this node has decided as a leader, and returns once they are durable
-    /// at a majority of each live version of `layout`.
+    /// Stores and replicates the item states that this node has decided as the Paxos leader.
+    /// Returns once they are durable at a majority in each live version of `layout`.
+    ///
+    /// The replicas in `acceptors` already have the proposal, so its values are not sent to them
+    /// again.
     pub async fn store_decided(
         &self,
         shard: ShardIndex,
@@ -151,24 +159,28 @@ impl Shards {
         self.commit(shard, request).await.map(drop)
     }
 
-    /// Returns once this node's replica has durably stored the states of a chosen proposal. Only
-    /// the last one is remembered, so it may never return: the caller needs another way to end.
+    /// Waits until this node's replica has durably stored the item states of the chosen proposal
+    /// `id`.
+    ///
+    /// Only the last stored proposal is remembered, so this may never return. The caller needs a
+    /// timeout or another way to stop waiting.
     pub async fn proposal_stored(&self, shard: ShardIndex, id: ProposalId) {
         self.published(shard).proposal_stored(id).await;
     }
 
-    /// The register of a shard, with everything that it has answered.
+    /// Returns the shard's Paxos register, which includes every promise and acceptance that the
+    /// replica has reported to a leader.
     pub fn register(&self, shard: ShardIndex) -> Register {
         self.published(shard).register()
     }
 
-    /// Notifies one task when any shard has accepted a proposal.
+    /// Returns a `Notify` that wakes one waiting task whenever any shard has accepted a proposal.
     pub fn proposal_accepted(&self) -> Arc<Notify> {
         Arc::clone(&self.inner.proposal_accepted)
     }
 
-    /// How often other replicas of the shard have reported a loss of data. It changes before
-    /// [`Shards::peer_lost_data`] returns.
+    /// Returns the number of times that other replicas of the shard have reported a data loss. The
+    /// number is incremented before [`Shards::peer_lost_data`] returns.
     pub fn peer_losses(&self, shard: ShardIndex) -> u64 {
         self.published(shard).peer_losses()
     }

@@ -14,8 +14,9 @@ use troupe_store::totals::Growth;
 use troupe_store::{Snapshot, StoreSnapshot, prefetch_writes};
 
 impl Shards {
-    /// Writes items of one shard in one transaction, and returns once the plan's quorum is durable.
-    /// A write that times out, or whose future is dropped, may still be stored.
+    /// Writes items of one shard atomically, with this node as the coordinator. Returns once the
+    /// write is durable on the quorums that `plan` requires. A write that times out, or whose
+    /// future is dropped, may still be stored.
     pub async fn write(
         &self,
         shard: ShardIndex,
@@ -46,8 +47,8 @@ impl Shards {
         result
     }
 
-    /// Like [`Shards::write`] for each part of one client's batch, but wakes the caller only once.
-    /// Returns the outcomes in the order of the parts.
+    /// Like calling [`Shards::write`] concurrently for each part of one client batch, but wakes the
+    /// caller only once. Returns the results in the order of `parts`.
     pub async fn write_all(
         &self,
         parts: &[BatchPart],
@@ -84,7 +85,8 @@ impl Shards {
                 answer,
             });
         }
-        // The plan holds a layout, which would delay a layout change for as long as this waits.
+        // Drop the plan before waiting, because its reference to the layout would delay a layout
+        // change.
         drop(plan);
 
         let results = tally.results(&*self.inner.peers).await;
@@ -94,8 +96,9 @@ impl Shards {
         results
     }
 
-    /// A dry run of [`Shards::write`], which a batch over several shards does at all of them first.
-    /// Returns how much of the bucket's quota the writes need.
+    /// Performs a dry run of [`Shards::write`], and returns how much of the bucket's quota the
+    /// writes need. A batch that spans several shards checks all its parts this way before it
+    /// writes any part.
     ///
     /// # Errors
     /// The error that [`Shards::write`] would return.
@@ -121,8 +124,9 @@ impl Shards {
         answered.await.unwrap_or(Err(WriteError::Stopping))
     }
 
-    /// For each part of one client's batch, whether a dry run could find no reason to refuse it:
-    /// its items have no rows, its shard's queue is not full, and its bucket has no quota.
+    /// Returns, for each part of one client batch, whether its dry run can be skipped because it
+    /// would certainly pass. That is the case if none of the part's items exists yet, the shard's
+    /// queue is not full, and the bucket has no quota.
     pub async fn can_skip_check(&self, parts: &[&BatchPart]) -> Vec<bool> {
         let fetches = parts
             .iter()
@@ -135,7 +139,7 @@ impl Shards {
         let has_quota = parts
             .first()
             .is_some_and(|part| self.quota_of(&part.writes, None).is_some());
-        // One snapshot, so that the batch is read as of one moment.
+        // Use one snapshot, so that all parts are checked against the same state.
         let snapshot = self.store().snapshot().ok();
         let is_new = |write: &ItemWrite| {
             let item = snapshot.as_ref()?.stored_item(&write.key()).ok()?;
@@ -154,7 +158,8 @@ impl Shards {
         parts.iter().map(can_skip).collect()
     }
 
-    /// The quota of the one bucket that a request writes to, together with that of its `caller`.
+    /// Returns the quota that applies to `writes`: the quota of their bucket combined with the
+    /// quota of the `caller`. All writes must belong to the same bucket.
     pub fn quota_of(&self, writes: &[ItemWrite], caller: Option<Quota>) -> Option<Quota> {
         self.quota(writes.first()?.partition.bucket)
             .into_iter()
@@ -167,11 +172,12 @@ impl Shards {
         (self.inner.quotas)(bucket)
     }
 
-    /// Merges another replica's states of one shard in one transaction, and returns once they are
-    /// durable.
+    /// Atomically merges another replica's item states into the local shard, and returns once the
+    /// result is durable.
     ///
     /// # Errors
-    /// [`WriteError`]. The caps on the values and bytes of an item never refuse a merge.
+    /// [`WriteError`] if the merge fails. The limits on an item's concurrent values and bytes do
+    /// not apply to merges.
     pub async fn merge(&self, shard: ShardIndex, states: States) -> Result<(), WriteError> {
         in_memory(self.fetch_states(&states)).await?;
         self.commit(shard, |answer| ShardRequest::Merge { states, answer })
@@ -180,7 +186,7 @@ impl Shards {
     }
 
     /// Like [`Shards::merge`] for several shards, but wakes the caller only once. Returns the
-    /// outcomes in the order of the merges.
+    /// results in the order of `merges`.
     pub(crate) async fn merge_all(
         &self,
         merges: Vec<(ShardIndex, States)>,
@@ -210,8 +216,9 @@ impl Shards {
             .collect()
     }
 
-    /// Removes those of the rows that [`Removal`] allows, and returns once they are gone from the
-    /// disk.
+    /// Removes `rows` from the local shard, and returns once the removal is durable. Skips rows
+    /// that the given [`Removal`] reason does not allow to be removed, or that have a write in
+    /// flight.
     pub async fn remove(
         &self,
         shard: ShardIndex,
@@ -231,8 +238,8 @@ impl Shards {
             .map(drop)
     }
 
-    /// Deletes the values that are due at `upto` in the items that `rows` name, and returns once
-    /// that is durable.
+    /// Deletes the values that have expired by `upto` from the items listed in the expiry schedule
+    /// `rows`. Returns once the deletion is durable.
     pub async fn expire(
         &self,
         shard: ShardIndex,
