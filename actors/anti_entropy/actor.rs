@@ -1,5 +1,5 @@
-//! The shell of [`AntiEntropyCore`]: requests over the bulk link, merges through the shards, and
-//! timers.
+//! The actor that performs the I/O for the [`AntiEntropyCore`] state machine: it sends requests
+//! over the bulk link, passes merges to the shards, and runs the timers.
 
 use super::core::AntiEntropyCore;
 use super::event::{AntiEntropyView, AskId, CompareNow, Effect, Event, IncomingId, MergeId};
@@ -37,28 +37,33 @@ use troupe_shard::{ReplicaStatus, Shards, States};
 use troupe_store::{Snapshot, StoreError};
 use troupe_transport::{Link, PeerService, Peers, Refusal, Subsystem};
 
-/// What the anti-entropy actor depends on.
+/// The dependencies of the anti-entropy actor, which are passed to [`AntiEntropy::start`].
 pub struct AntiEntropyParts {
     pub node: NodeId,
-    /// Distinguishes this run of the process from others.
+    /// A random id of this run of the process. It lets the node reject a repair result that refers
+    /// to a comparison from before a restart.
     pub boot: u64,
     pub shards: Shards,
     /// The transport to the other nodes.
     pub peers: Peers,
-    /// The source of the current layout.
+    /// Returns the cluster's current layout.
     pub layout: CurrentLayout,
-    /// Returns the peers that have voided the acknowledgements of this node's earlier incarnations.
+    /// Returns the peers that have invalidated the write acknowledgements that this node sent in
+    /// its earlier incarnations, that is, before it last lost data.
     pub invalidated_by: Arc<dyn Fn() -> BTreeSet<NodeId> + Send + Sync>,
-    /// Called once a second with the layout version that replicas catch up to, and the local shards
-    /// that have reached it.
+    /// Reports sync progress during a layout change. Receives the layout version that replicas are
+    /// syncing to, and the local shards that have synced to that version but are not yet recorded
+    /// as synced. Called about once per second while there are such shards.
     pub on_synced: Arc<dyn Fn(u64, ShardSet) + Send + Sync>,
 }
 
 impl AntiEntropy {
-    /// Starts the actor. It needs an arbiter of its own, because it blocks on store reads.
+    /// Starts the anti-entropy actor, and returns its handle and the service that handles peers'
+    /// requests. The actor blocks on store reads, so `arbiter` must be a thread for background
+    /// work.
     ///
     /// # Errors
-    /// [`StoreError`] if the rows of the shards cannot be read.
+    /// [`StoreError`] if the shards' metadata rows cannot be read.
     pub fn start(
         parts: AntiEntropyParts,
         arbiter: &ArbiterHandle,
@@ -109,12 +114,13 @@ impl AntiEntropy {
     }
 }
 
-/// The shards that have a row, with their statuses.
+/// Returns the shards that have a metadata row in the store, each with its current status.
 fn stored_statuses(shards: &Shards) -> Result<Vec<(ShardIndex, ReplicaStatus)>, StoreError> {
     let mut stored = Vec::new();
     for shard in used_shards() {
         let has_row = match shards.store().snapshot()?.shard_meta(shard) {
-            // A salvage has marked the shard, which is therefore recovering.
+            // The row is corrupt because a salvage of the store has marked the shard as damaged.
+            // The shard is therefore recovering.
             Err(StoreError::Corrupt { .. }) => true,
             meta => meta?.is_some(),
         };
@@ -126,11 +132,12 @@ fn stored_statuses(shards: &Shards) -> Result<Vec<(ShardIndex, ReplicaStatus)>, 
 }
 
 enum TaskResult {
-    /// A peer responded, a merge finished, a shard was removed, or an operator asks for something.
+    /// An event for the core: a peer responded, a merge finished, a shard was removed, or an
+    /// operator issued a command.
     Event(Box<Event>),
-    /// A shard has received its updates.
+    /// A batch of repair results and state transitions has been delivered to this shard.
     Delivered(ShardIndex),
-    /// See [`AntiEntropy::comparisons`].
+    /// A request from [`AntiEntropy::comparisons`], with the channel for the response.
     ComparisonsWanted(oneshot::Sender<Comparisons>),
 }
 
@@ -143,7 +150,8 @@ impl From<Event> for TaskResult {
 /// At least one shard has published a new status.
 struct StatusChanged;
 
-/// The shards' notifications. A short delay lets the thousand of one layout change arrive as a few.
+/// Converts the shards' status notifications into a stream. Each notification is delayed briefly,
+/// so that the thousand notifications of one layout change are coalesced into a few.
 fn status_changes(changes: ChangeListener) -> impl Stream<Item = StatusChanged> {
     unfold(changes, |mut changes| async move {
         changes.changed().await;
@@ -153,29 +161,33 @@ fn status_changes(changes: ChangeListener) -> impl Stream<Item = StatusChanged> 
     })
 }
 
-/// Runs an [`AntiEntropyCore`].
+/// The actor that feeds events to an [`AntiEntropyCore`] and executes the effects that the core
+/// returns.
 struct AntiEntropyActor {
     core: AntiEntropyCore,
     replica: StoredReplica<Shards>,
     parts: AntiEntropyParts,
     started: std::time::Instant,
     pace: Rc<Pace>,
-    /// A permit for each read that may run.
+    /// Limits the number of concurrent store reads that may block on the disk.
     reads: Rc<Semaphore>,
-    /// Peers' requests that wait for a response.
+    /// The response channels of the peers' requests that have not been answered yet.
     responders: BTreeMap<IncomingId, oneshot::Sender<AntiEntropyResponse>>,
     last_request: u64,
     notifier: ShardNotifier,
-    /// Background tasks send their results here.
+    /// The channel on which spawned tasks send their results back to the actor.
     results: mpsc::UnboundedSender<TaskResult>,
     /// The peers whose link is up.
     links: BTreeSet<NodeId>,
-    /// The layout that the core received last. A weak reference, because a strong one would keep
-    /// its version live.
+    /// The layout that was last passed to the core. This is a weak reference, because a strong
+    /// reference would keep the layout version in use and block a layout change.
     layout: Option<LayoutUse>,
-    /// When the core received its last [`Event::Tick`].
+    /// The time at which the core received its last [`Event::Tick`], in milliseconds since the
+    /// actor started.
     last_tick_ms: u64,
-    /// Whether more than the time has changed since `progress`.
+    /// Whether `progress` may be outdated, because an event other than a tick has occurred since it
+    /// was published or because work is in progress. If set, `progress` is published at the shorter
+    /// interval.
     has_news: bool,
     progress: Arc<ArcSwap<AntiEntropyProgress>>,
 }
@@ -221,15 +233,15 @@ impl StreamHandler<IncomingRequest> for AntiEntropyActor {
             IncomingRequest::Linked(peer) => {
                 self.links.insert(peer);
                 self.step(Event::Link { peer, is_up: true });
-                // A node that was paused must know that it lost its other links too, before it
-                // answers this peer.
+                // If this process was suspended, its other links have broken too. The core must
+                // learn that before it responds to this peer.
                 self.check_links();
             }
         }
     }
 
     fn finished(&mut self, _: &mut Context<Self>) {
-        // The handles keep the inbox open: it ends with the node.
+        // The service handles keep the channel open, so the stream ends only when the node stops.
     }
 }
 
@@ -270,7 +282,8 @@ impl AntiEntropyActor {
         }
     }
 
-    /// Handles a result, then ticks early so that a queued round can take a slot that became free.
+    /// Passes a spawned task's result to the core. Then ticks the core, unless it was ticked very
+    /// recently, so that a queued repair can use a slot that has become free.
     fn resume(&mut self, event: Event) {
         self.step(event);
         if self.now_ms() >= self.last_tick_ms + ANTI_ENTROPY_BUSY_TICK_MS {
@@ -296,7 +309,7 @@ impl AntiEntropyActor {
                 .core
                 .is_idle_until(self.last_tick_ms + ANTI_ENTROPY_IDLE_TICK_MS);
 
-        // The progress is published often while something happens, and seldom otherwise.
+        // Publish the progress often while there is activity, and rarely otherwise.
         self.has_news |= !is_idle || self.progress.load().is_handing_over();
         let interval_ms = if self.has_news {
             ANTI_ENTROPY_PROGRESS_MS
@@ -356,7 +369,8 @@ impl AntiEntropyActor {
                     is_up: up.contains(peer),
                 });
             }
-            // Only the others can now bring the last writes of a peer that has gone.
+            // A peer has disconnected. Its last writes can now be fetched only from the remaining
+            // replicas, so compare all shards.
             if !before.is_subset(&up) {
                 self.step(Event::CompareNow(CompareNow::All));
             }
@@ -369,7 +383,8 @@ impl AntiEntropyActor {
         }
     }
 
-    /// Reports the shards that have caught up to the version that the layout waits for.
+    /// During a layout change, calls `on_synced` with the local shards that have caught up to the
+    /// layout version that is being synced.
     fn report_synced(&self) {
         let layout = (self.parts.layout)();
         let Some(version) = layout.sync_version() else {
@@ -427,8 +442,9 @@ impl AntiEntropyActor {
         }
     }
 
-    /// Runs `work` as a task of its own. An actor polls all its futures whenever one is ready, so
-    /// thousands of them would take quadratic time.
+    /// Runs `work` as a separate task, and sends its result to the actor. The future does not run
+    /// in the actor's context, because an actor polls all its futures whenever any of them is
+    /// ready, which takes quadratic time with thousands of futures.
     fn spawn(&self, work: impl Future<Output = TaskResult> + 'static) {
         let results = self.results.clone();
         // Sending fails only if the actor has ended.
@@ -457,8 +473,9 @@ impl AntiEntropyActor {
         }
     }
 
-    /// Whether writes queue up for `peer`. It is sent no states then: they are probably the same,
-    /// and would slow those down.
+    /// Returns whether replicated writes are queuing up on the link to `peer`. Anti-entropy sends
+    /// no item states to such a peer, because the states would probably duplicate the queued writes
+    /// and would delay them.
     fn is_backlogged(&self, peer: NodeId) -> bool {
         self.parts
             .peers
@@ -469,7 +486,7 @@ impl AntiEntropyActor {
 
     fn ask(&self, ask: AskId, peer: NodeId, question: AntiEntropyRequest) {
         if matches!(question, AntiEntropyRequest::Push(..)) && self.is_backlogged(peer) {
-            // The core sees a failed request, and tries the round again later.
+            // Report the request as failed, so that the core retries the repair later.
             return self.spawn(async move {
                 Event::Answered {
                     ask,
@@ -491,8 +508,9 @@ impl AntiEntropyActor {
             deadline,
         );
 
-        // The core compares a listing with the same spans here. Reading them meanwhile keeps it
-        // from waiting for the disk.
+        // The core will compare the peer's listing with the same spans of the local store. Read
+        // these spans into the cache while the request is in flight, so that the core does not
+        // block on the disk.
         let own_rows =
             matches!(question, AntiEntropyRequest::List(..)).then(|| self.read(question));
 
@@ -511,14 +529,15 @@ impl AntiEntropyActor {
         });
     }
 
-    /// Answers a peer's request that only reads. Pages of states yield to clients.
+    /// Responds to a peer's read-only request. Reads that return item states are paced, so that
+    /// client requests take priority.
     fn answer(&mut self, request: IncomingId, question: AntiEntropyRequest) {
         let Some(mut responder) = self.responders.remove(&request) else {
             return;
         };
 
         let states = match &question {
-            // The digests are in memory.
+            // Segment digests are kept in memory, so respond immediately.
             AntiEntropyRequest::Segments(_) => {
                 let _ =
                     responder.send(respond(&self.replica, &question, ResponseLimits::default()));
@@ -546,7 +565,8 @@ impl AntiEntropyActor {
         });
     }
 
-    /// Reads the answer to `question`, on the pool of readers if it can wait for a disk.
+    /// Returns a future that builds the response to `question` from the local store. If the store
+    /// is on a disk, the read runs on the reader thread pool.
     fn read(
         &self,
         question: AntiEntropyRequest,
@@ -585,7 +605,8 @@ impl AntiEntropyActor {
     }
 }
 
-/// Delivers updates to a shard. Errors are ignored: they only mean that the shard has stopped.
+/// Delivers repair results and then state transitions to a shard, in order. Errors are ignored,
+/// because they only mean that the shard has stopped.
 async fn deliver(shards: &Shards, shard: ShardIndex, updates: PendingUpdates) {
     for end in updates.ends.into_values() {
         let _ = shards.repair_is_stored(shard, end).await;
@@ -595,7 +616,7 @@ async fn deliver(shards: &Shards, shard: ShardIndex, updates: PendingUpdates) {
     }
 }
 
-/// Messages from other threads.
+/// A message from the transport's threads to the anti-entropy actor.
 enum IncomingRequest {
     /// A peer's request, with the channel for its response.
     Asked {
@@ -603,7 +624,8 @@ enum IncomingRequest {
         question: Box<AntiEntropyRequest>,
         answer: oneshot::Sender<AntiEntropyResponse>,
     },
-    /// A link has come up, perhaps so soon after a break that no tick has seen it down.
+    /// The link to this peer has come up. The actor needs this message because a link can break and
+    /// reconnect between two ticks, which polling would not notice.
     Linked(NodeId),
 }
 
@@ -616,18 +638,20 @@ pub struct AntiEntropy {
 }
 
 impl AntiEntropy {
-    /// The counters, about a second after they change.
+    /// Returns the most recently published counters and queue lengths. They lag behind by about one
+    /// second.
     pub fn progress(&self) -> Arc<AntiEntropyProgress> {
         self.progress.load_full()
     }
 
-    /// Requests comparisons ahead of schedule. Like a new rate, it is lost only if the actor has
-    /// ended.
+    /// Requests digest comparisons ahead of schedule for the shards that `what` selects. The
+    /// request is dropped only if the actor has stopped.
     pub fn compare_now(&self, what: CompareNow) {
         let _ = self.events.send(Event::CompareNow(what).into());
     }
 
-    /// The comparisons that have finished so far; `None` if the actor has ended.
+    /// Returns, for each shard and peer, when the latest finished comparison began. Returns `None`
+    /// if the actor has stopped.
     pub async fn comparisons(&self) -> Option<Comparisons> {
         let (answer, answered) = oneshot::channel();
         self.events
@@ -640,14 +664,14 @@ impl AntiEntropy {
         **self.rate.load()
     }
 
-    /// Changes the rate limit.
+    /// Changes the limit on the network traffic of the repairs that this node initiates.
     pub fn set_rate(&self, rate: Rate) {
         self.rate.store(Arc::new(rate));
         let _ = self.events.send(Event::Rate(rate).into());
     }
 }
 
-/// The service that the transport delivers requests to.
+/// The transport service that receives peers' anti-entropy requests and passes them to the actor.
 #[derive(Clone)]
 pub struct AntiEntropyService {
     inputs: mpsc::Sender<IncomingRequest>,
@@ -678,7 +702,8 @@ impl PeerService for AntiEntropyService {
     }
 
     fn link(&self, peer: NodeId, is_up: bool) {
-        // The actor also reads the link table at each tick, so a full queue costs only time.
+        // If the queue is full, the actor only learns of the link later: it also polls the link
+        // table at each tick.
         if is_up {
             let _ = self.inputs.try_send(IncomingRequest::Linked(peer));
         }

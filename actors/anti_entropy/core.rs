@@ -1,5 +1,5 @@
-//! The state machine of anti-entropy: which shard is compared with which peer, what follows, and
-//! what peers are answered.
+//! The state machine of anti-entropy. It decides when each shard is compared with each peer, starts
+//! repairs for the differences, and responds to peers' requests.
 
 use super::event::{
     AntiEntropyView, AskId, CompareNow, Effect, Event, IncomingId, MergeId, MergeResult,
@@ -29,33 +29,39 @@ pub(crate) struct AntiEntropyCore {
     me: NodeId,
     boot: u64,
     limits: AntiEntropyLimits,
-    /// A logical clock that counts events. A comparison proves nothing about events after its
-    /// start.
+    /// This node's logical time: the number of events that the core has handled. It is used to
+    /// check whether a comparison began after an event, because a comparison proves nothing about
+    /// events after its start.
     moment: u64,
     shards: BTreeMap<ShardIndex, TrackedShard>,
     schedule: Schedule,
     repairs: Repairs,
     throttle: Throttle,
-    /// Peers' pushes that are being merged.
+    /// The `Push` requests from peers whose states are being merged, each with its request id and
+    /// shard.
     pushes: BTreeMap<MergeId, (IncomingId, ShardIndex)>,
     next_id: u64,
     progress: AntiEntropyProgress,
-    /// Nodes with a full disk (possibly this one), and when each is tried again.
+    /// The nodes whose disk was found to be full, possibly including this node. The value is the
+    /// time in milliseconds at which storing states on that node is tried again.
     full: BTreeMap<NodeId, u64>,
-    /// For each layout version, the moment since which all nodes write by it.
+    /// For each layout version, the logical time (`moment`) at which this node learned that all
+    /// nodes send their writes to that version's replicas.
     acked_at: BTreeMap<u64, u64>,
-    /// For each peer, the moment since which it has voided the acknowledgements from before this
-    /// node's last data loss.
+    /// For each peer, the logical time (`moment`) at which this node learned that the peer has
+    /// invalidated the acknowledgements from before this node's last data loss. Only later
+    /// comparisons with the peer count towards the recovery.
     invalidated_at: BTreeMap<NodeId, u64>,
-    /// For each shard that was incomplete since the node last had none: the most items that a peer
-    /// reported.
+    /// For progress reports: the highest item count that a peer has reported for each shard that
+    /// was out of sync locally. Cleared when all these shards have caught up and no repair is
+    /// queued.
     to_fill: BTreeMap<ShardIndex, u64>,
 }
 
-/// A shard that this node holds or has held.
+/// The anti-entropy state of a shard that this node stores, or has stored before.
 struct TrackedShard {
     view: ShardView,
-    /// Its other replicas in all live versions.
+    /// The shard's replicas in all live layout versions, excluding this node.
     peers: BTreeSet<NodeId>,
     catch_up: CatchUp,
     is_being_removed: bool,
@@ -77,8 +83,8 @@ impl TrackedShard {
 }
 
 impl AntiEntropyCore {
-    /// The core for node `me`. `boot` distinguishes this run of the process from others. `stored`
-    /// are the shards that have a row, with their status.
+    /// Creates the state machine for node `me`. `boot` is an id of this run of the process.
+    /// `stored` lists the shards that have a metadata row in the store, each with its status.
     pub(crate) fn new(
         me: NodeId,
         boot: u64,
@@ -108,7 +114,8 @@ impl AntiEntropyCore {
         }
     }
 
-    /// Handles one event. `now_ms` is the caller's monotonic clock.
+    /// Handles one event, and returns the effects that the caller must execute in order. `now_ms`
+    /// is the time on the caller's monotonic clock.
     pub(crate) fn step(
         &mut self,
         now_ms: u64,
@@ -153,7 +160,7 @@ impl AntiEntropyCore {
         effects
     }
 
-    /// A snapshot of the counters and queues.
+    /// Returns a snapshot of the counters and queue lengths.
     pub(crate) fn progress(&self, now_ms: u64, replica: &dyn LocalReplica) -> AntiEntropyProgress {
         let count =
             |is: fn(&TrackedShard) -> bool| self.shards.values().filter(|shard| is(shard)).count();
@@ -187,8 +194,8 @@ impl AntiEntropyCore {
         }
     }
 
-    /// Whether no [`Event::Tick`] up to `until_ms` would have an effect, unless another event comes
-    /// first.
+    /// Returns whether the core is idle: no [`Event::Tick`] up to `until_ms` would have an effect,
+    /// unless another event arrives first.
     pub(crate) fn is_idle_until(&self, until_ms: u64) -> bool {
         let Repairs { running, asks, .. } = &self.repairs;
         running.is_empty()
@@ -201,7 +208,8 @@ impl AntiEntropyCore {
         self.schedule.comparisons(self.moment)
     }
 
-    /// What anti-entropy is doing for the shard.
+    /// Returns what anti-entropy is currently doing for `shard`, or `NotHeld` if the shard is not
+    /// tracked.
     pub(crate) fn task(&self, shard: ShardIndex) -> ShardTask {
         self.shards
             .get(&shard)
@@ -221,13 +229,14 @@ impl AntiEntropyCore {
     }
 }
 
-/// The layout, data loss and operators.
+/// Handling of layout changes, data loss and operators' commands.
 impl AntiEntropyCore {
     fn layout_changed(&mut self, mut view: AntiEntropyView, effects: &mut Vec<Effect>) {
         let is_acked_anew = !self.acked_at.contains_key(&view.acked);
         self.acked_at.entry(view.acked).or_insert(self.moment);
 
-        // The moments of older versions are kept while a shard still catches up to one of them.
+        // Keep the entries of older versions as long as a shard is still catching up to such a
+        // version.
         let waits_for = self
             .shards
             .values()
@@ -259,7 +268,8 @@ impl AntiEntropyCore {
 
         self.schedule_served_shards();
         if is_acked_anew {
-            // Comparisons now count for gained shards.
+            // All nodes now write to the new version's replicas, so comparisons begin to count for
+            // the shards that are catching up.
             self.schedule.compare_now(|pair| {
                 self.shards
                     .get(&pair.shard)
@@ -284,7 +294,7 @@ impl AntiEntropyCore {
 
     fn compare_now(&mut self, what: CompareNow) {
         if what == CompareNow::Restart {
-            // The next tick aborts them as timed out.
+            // The next tick aborts these repairs as timed out.
             self.repairs
                 .running
                 .values_mut()
@@ -324,7 +334,9 @@ impl AntiEntropyCore {
         self.schedule_served_shards();
     }
 
-    /// Adapts the progress of each shard to the status that the shard publishes.
+    /// Updates each shard's catch-up state from the status that the shard publishes. Restarts the
+    /// catch-up after a new data loss, and ends a recovery if an operator has accepted the loss. If
+    /// a recovery starts, all comparisons become due.
     fn follow_shards(&mut self, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
         let mut has_new_loss = false;
         for (index, shard) in &mut self.shards {
@@ -349,8 +361,9 @@ impl AntiEntropyCore {
         }
     }
 
-    /// This replica's side at the start of a comparison; `None` if the shard is not served to
-    /// `peer`, or cannot be read.
+    /// Builds the local replica's summary of `shard` for a comparison with `peer`. Returns `None`
+    /// if this node does not serve the shard, if `peer` is not a replica of the shard, or if the
+    /// shard cannot be read.
     fn side_for(
         &self,
         peer: NodeId,
@@ -358,7 +371,8 @@ impl AntiEntropyCore {
         replica: &dyn LocalReplica,
     ) -> Option<ComparisonSide> {
         let held = self.shards.get(&shard).filter(|held| held.serves(peer))?;
-        // Its clock covers rows that are gone, so the peer would take them for deleted.
+        // During a removal, the shard clock covers rows that are already gone, so the peer would
+        // treat these items as deleted.
         debug_assert!(
             !held.is_being_removed,
             "a shard is not compared during its removal"
@@ -380,14 +394,18 @@ impl AntiEntropyCore {
             in_progress: summary.in_progress,
             finished: summary.finished,
             items: replica.items(shard),
-            // A replica with a full disk starts no rounds, so its peers must not wait for that.
+            // A replica with a full disk starts no repairs, so its peers must not leave a repair to
+            // it.
             is_returning: !is_in_step && !self.full.contains_key(&self.me),
             ..ComparisonSide::default()
         })
     }
 
-    /// Records a comparison whose differences are all merged and durable here. Returns whether this
-    /// replica still needs a comparison with the same peer, which may count soon.
+    /// Records a comparison whose differences are all merged and durable locally. Tells the shard
+    /// to raise its clock, and counts the comparison towards the shard's catch-up if it qualifies.
+    ///
+    /// Returns `true` if the comparison should be retried soon, because the local replica still
+    /// needs a qualifying comparison with the same peer in order to catch up.
     fn compared(
         &mut self,
         result: &FinishedComparison,
@@ -407,13 +425,15 @@ impl AntiEntropyCore {
             "a comparison is dated by its request, not by its end"
         );
 
-        // An idle node does not wake its shards.
+        // If the result is the same as last time, do not notify the shard, so that an idle node
+        // does not wake its shards.
         if urgency(self.shards.get(&index)) == Urgency::Routine && self.schedule.is_repeated(result)
         {
             self.schedule.caught_up(result);
             return Ok(false);
         }
-        // A replica that has changed its writer id meanwhile may have lost what was compared.
+        // If the local writer id has changed since the comparison began, the replica may have lost
+        // the data that was compared.
         if replica.summary(index)?.writer != own.writer {
             return Ok(self.awaits(pair));
         }
@@ -422,7 +442,8 @@ impl AntiEntropyCore {
             return Ok(false);
         };
 
-        // The moment from which comparisons count towards catching up, if it has come.
+        // The logical time from which comparisons count towards catching up, or `None` if they do
+        // not count yet.
         let acked_at = |version: u64| self.acked_at.range(version..).map(|(_, at)| *at).min();
         let since = match shard.catch_up.task() {
             ShardTask::Receive | ShardTask::Maintain(_) => {
@@ -441,9 +462,9 @@ impl AntiEntropyCore {
             end: repair_end(result, &shard.peers, register),
         });
 
-        // An incomplete replica also needs the peer's clock: only the clock covers collected
-        // tombstones. A replica that catches up needs the peer's register: a proposal may be chosen
-        // and not be in any row yet.
+        // An out-of-sync replica also needs the peer's clock, because only the clock records
+        // deletions whose tombstones have been collected. A replica that is catching up needs the
+        // peer's Paxos register, because a proposal may be chosen but not yet stored in any row.
         let has_all = (own.is_in_sync || theirs.clock.is_some()) && register.is_some();
         let counts_since = since.filter(|_| is_answer && has_all);
         let with = Counterpart {
@@ -470,10 +491,12 @@ impl AntiEntropyCore {
     }
 }
 
-/// Comparisons of many shards at once.
+/// Digest comparisons, which cover many shards in one request.
 impl AntiEntropyCore {
-    /// Sends each available peer the sides of the shards that are due, and one hash for those that
-    /// have not changed.
+    /// Sends a `Compare` request to each connected peer that has comparisons due and no such
+    /// request in flight. The request contains the local summaries of the due shards, except that a
+    /// single hash replaces the summaries of all shards that are unchanged since their last
+    /// comparison.
     fn compare_due(&mut self, now_ms: u64, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
         let by_peer = self
             .schedule
@@ -518,7 +541,9 @@ impl AntiEntropyCore {
         }
     }
 
-    /// This node's side of a comparison that it initiates.
+    /// Builds the local summary for a comparison that this node initiates. In addition to the
+    /// result of `side_for`, the summary requests the peer's clock and Paxos register if they are
+    /// needed.
     fn asking_side(&self, pair: ReplicaPair, replica: &dyn LocalReplica) -> Option<ComparisonSide> {
         let mut side = self.side_for(pair.peer, pair.shard, replica)?;
         let held = self.shards.get(&pair.shard);
@@ -550,7 +575,8 @@ impl AntiEntropyCore {
         if let Some(AntiEntropyResponse::Compared(_, theirs)) = &mut answer
             && theirs.len() == sides.len()
         {
-            // The hash was right, so the peer has left these sides out.
+            // The hash matched, so the peer has omitted the summaries of the unchanged shards. Add
+            // the expected summaries instead.
             theirs.extend(expected.values().map(|(_, theirs)| Some(theirs.side())));
         }
         sides.extend(expected.into_iter().map(|(shard, (own, _))| (shard, own)));
@@ -558,7 +584,8 @@ impl AntiEntropyCore {
             Some(AntiEntropyResponse::Compared(moment, theirs)) if theirs.len() == sides.len() => {
                 (moment, theirs)
             }
-            // Without an answer that fits the request, the comparison of every shard has failed.
+            // If the request failed or the response does not match it, the comparison has failed
+            // for every shard.
             Some(_) | None => (RepairStart::default(), vec![None; sides.len()]),
         };
 
@@ -573,8 +600,9 @@ impl AntiEntropyCore {
                 *items = theirs.items.max(*items);
             }
 
-            // Outcomes are copied only from a peer that is awaited. Without the register, a
-            // comparison does not count.
+            // Idempotency records are copied only from a peer that the catch-up still needs. If
+            // they are skipped, also drop the register, so that the comparison does not count
+            // towards the catch-up.
             if !self.awaits(pair) && theirs.idempotency_records_upto_ms.take().is_some() {
                 theirs.register = None;
             }
@@ -588,7 +616,8 @@ impl AntiEntropyCore {
                 their_moment,
             };
             if start.theirs.idempotency_records_upto_ms.is_some() {
-                // No digest covers outcomes, so they need a round even between equal replicas.
+                // Digests do not cover idempotency records, so copying the records needs a repair
+                // even if the digests are equal.
                 self.schedule.needs_repair(pair);
                 self.repairs.wait(urgency(self.shards.get(&shard)), start);
             } else if is_equal {
@@ -599,14 +628,18 @@ impl AntiEntropyCore {
         }
     }
 
-    /// Whether this replica needs a comparison with the peer to catch up.
+    /// Returns whether the local replica of `pair.shard` still needs a comparison with `pair.peer`
+    /// in order to catch up after a layout change or data loss.
     fn awaits(&self, pair: ReplicaPair) -> bool {
         self.shards
             .get(&pair.shard)
             .is_some_and(|held| held.catch_up.waits_for(pair.peer, self.me, &held.view))
     }
 
-    /// Leaves a difference to the peer if that will fetch, or queues a round once it has lasted.
+    /// Handles a comparison that found different digests. If the peer is expected to start the
+    /// repair and the local catch-up does not need this peer, postpones the next comparison.
+    /// Otherwise queues a repair if the previous comparison also found a difference, or else
+    /// schedules a recheck.
     fn differs(&mut self, now_ms: u64, start: ComparisonStart) {
         let peer = start.pair.peer;
         let is_awaited = self.awaits(start.pair);
@@ -634,7 +667,8 @@ impl AntiEntropyCore {
             self.schedule.found_equal(result, now_ms);
         }
 
-        // After a read error, or a comparison that did not count, the next one is due soon.
+        // After a read error, or if the catch-up still needs a comparison with this peer, retry
+        // soon.
         if is_awaited.unwrap_or(true) {
             self.schedule.failed(result.pair, now_ms);
         }
@@ -654,14 +688,16 @@ impl AntiEntropyCore {
         let mut sides = Vec::with_capacity(theirs.len());
         let mut proposal_bytes = 0;
         for (shard, theirs) in theirs {
-            // The clock is read before the digest, so it covers nothing that the digest lacks.
+            // Read the clock before the digest, so that the clock covers no write that the digest
+            // lacks.
             let clock = clock_for(&theirs, shard, replica);
             let Some(own) = self.side_for(from, shard, replica) else {
                 sides.push(None);
                 continue;
             };
 
-            // The peer asks again for the registers whose proposals do not fit.
+            // Omit a register whose open proposal does not fit in the response. The peer requests
+            // it again later.
             let fits = |register: &Register| {
                 register.open.is_none() || proposal_bytes < self.limits.answers.states_bytes
             };
@@ -671,7 +707,8 @@ impl AntiEntropyCore {
                 .filter(fits);
             proposal_bytes += register.as_ref().map_or(0, Register::bytes);
 
-            // A register is sent only together with the time up to which outcomes are to be copied.
+            // A register is sent only together with the time of the newest idempotency record, up
+            // to which the peer must copy the records.
             let with_idempotency_records = |register| {
                 Some((
                     Box::new(register),
@@ -689,7 +726,8 @@ impl AntiEntropyCore {
 
             let pair = ReplicaPair { shard, peer: from };
             if own.digest == theirs.digest {
-                // Both hold the same live dots, so each has every dot that the other has committed.
+                // Both replicas have the same live dots, so each replica has every dot that the
+                // other has committed.
                 let result = FinishedComparison {
                     pair,
                     own,
@@ -715,7 +753,9 @@ impl AntiEntropyCore {
         AntiEntropyResponse::Compared(began, sides)
     }
 
-    /// This node's sides of the expected shards; none if they are as `from` expects them.
+    /// Checks the hash in `expected` against the local summaries of the shards that it covers.
+    /// Returns an empty list if the hash matches. Otherwise returns the local summary of each of
+    /// these shards, with `None` for a shard that is unreadable or not served to `from`.
     fn unless_expected(
         &self,
         expected: &ExpectedSides,
@@ -736,9 +776,10 @@ impl AntiEntropyCore {
     }
 }
 
-/// Rounds that this node initiates.
+/// Repairs that this node initiates.
 impl AntiEntropyCore {
-    /// Starts the comparisons that are due and advances the rounds.
+    /// Handles a timer tick: aborts stale repairs, starts the comparisons that are due, resumes
+    /// waiting repairs, and starts queued repairs.
     fn tick(&mut self, now_ms: u64, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
         self.abort_stale_repairs(now_ms);
         let is_filled = |shard: &ShardIndex| urgency(self.shards.get(shard)) == Urgency::Routine;
@@ -746,8 +787,8 @@ impl AntiEntropyCore {
             self.to_fill.clear();
         }
 
-        // A replica with a full disk could not store what it fetches. Its peers still fetch from
-        // it.
+        // A node with a full disk starts no comparisons, because it could not store what it
+        // fetches. Its peers can still fetch from it.
         if self.has_disk_space(now_ms, self.me) {
             self.compare_due(now_ms, replica, effects);
         }
@@ -756,8 +797,8 @@ impl AntiEntropyCore {
         self.begin_repairs(now_ms, replica, effects);
     }
 
-    /// Aborts rounds that timed out, and those of shards that this node or the peer no longer
-    /// holds.
+    /// Aborts the running repairs that have timed out, and the running or queued repairs of shards
+    /// that this node or the peer no longer stores.
     fn abort_stale_repairs(&mut self, now_ms: u64) {
         let is_held = |pair: &ReplicaPair| {
             self.shards
@@ -795,21 +836,24 @@ impl AntiEntropyCore {
         self.schedule.failed(pair, now_ms);
     }
 
-    /// False while `node` is backed off because its disk was full.
+    /// Returns whether storing states on `node` may be tried. Returns `false` during the backoff
+    /// that follows a disk-full error on that node.
     fn has_disk_space(&self, now_ms: u64, node: NodeId) -> bool {
         self.full
             .get(&node)
             .is_none_or(|retry_ms| *retry_ms <= now_ms)
     }
 
-    /// `node` refused states because its disk is full: backs off from it.
+    /// Records that `node` rejected item states because its disk is full, and starts a backoff of
+    /// `full_backoff_ms` for that node.
     fn disk_is_full(&mut self, now_ms: u64, node: NodeId) {
         self.full
             .insert(node, now_ms.saturating_add(self.limits.full_backoff_ms));
     }
 
-    /// `node` stored states. If its disk was full before, the shards that it missed are compared
-    /// now.
+    /// Records that `node` has stored item states successfully. If its disk was full before, ends
+    /// the backoff and makes all comparisons that involve `node` due, so that it receives the
+    /// writes that it missed.
     fn disk_has_space(&mut self, node: NodeId) {
         if self.full.remove(&node).is_some() {
             self.schedule
@@ -835,7 +879,8 @@ impl AntiEntropyCore {
                 "two rounds of a shard would fetch the same items"
             );
 
-            // A round with another peer may have filled the shard since the comparison.
+            // A repair with another peer may have filled the shard since the comparison, so read
+            // the item count again.
             let own = ComparisonSide {
                 items: replica.items(pair.shard),
                 ..start.own.clone()
@@ -845,8 +890,8 @@ impl AntiEntropyCore {
                 repair.stop_pushing();
             }
 
-            // A single round probes whether a disk has space again, so the pause begins anew for
-            // the others.
+            // Only this repair probes whether the disk has space again. Restart the backoff for all
+            // other repairs.
             for node in [pair.peer, self.me] {
                 if self.full.contains_key(&node) && self.has_disk_space(now_ms, node) {
                     self.disk_is_full(now_ms, node);
@@ -858,7 +903,7 @@ impl AntiEntropyCore {
             let running = RunningRepair {
                 start,
                 repair,
-                // `run_output` replaces this.
+                // A placeholder, which `run_output` replaces.
                 waiting: RepairWait::Pause { until_ms: u64::MAX },
                 pages: BTreeSet::new(),
                 deadline_ms: self.deadline_ms(now_ms),
@@ -875,15 +920,17 @@ impl AntiEntropyCore {
             && self.has_disk_space(now_ms, self.me)
     }
 
-    /// Whether another round may become active. Paused rounds do not count: a small shard's round
-    /// is mostly its pause.
+    /// Returns whether fewer than `repairs_max` repairs are active. Repairs that are paused before
+    /// a recheck do not count, because the repair of a small shard spends most of its time in that
+    /// pause.
     fn has_free_slot(&self) -> bool {
         let is_active =
             |running: &&RunningRepair| !matches!(running.waiting, RepairWait::Pause { .. });
         self.repairs.running.values().filter(is_active).count() < self.limits.repairs_max
     }
 
-    /// Resumes rounds whose pause is over or that are no longer throttled.
+    /// Resumes the repairs whose recheck pause has ended, if a slot is free, and sends the requests
+    /// that the rate limit no longer delays.
     fn resume(&mut self, now_ms: u64, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
         let pairs: Vec<ReplicaPair> = self.repairs.running.keys().copied().collect();
         for pair in pairs {
@@ -909,7 +956,8 @@ impl AntiEntropyCore {
         }
     }
 
-    /// Handles a response, or the failure of a request.
+    /// Handles the response to a request that this node sent. `answer` is `None` if the request
+    /// failed, and `bytes` is the combined size of request and response.
     fn answered(
         &mut self,
         now_ms: u64,
@@ -930,7 +978,7 @@ impl AntiEntropyCore {
                     |running| matches!(running.waiting, RepairWait::Response(awaited) if awaited == ask),
                 );
 
-                // A late answer still tells the state of the peer's disk.
+                // Even a response that no repair waits for shows whether the peer's disk is full.
                 match &answer {
                     Some(AntiEntropyResponse::DiskFull(_)) => self.disk_is_full(now_ms, pair.peer),
                     Some(AntiEntropyResponse::Pushed(_)) => self.disk_has_space(pair.peer),
@@ -943,7 +991,7 @@ impl AntiEntropyCore {
                         self.step_repair(now_ms, pair, input, replica, effects);
                     }
                     None if is_awaited => self.abort(now_ms, pair),
-                    // The round has ended, or a newer one has replaced it.
+                    // The repair has ended, or a newer repair has replaced it.
                     Some(_) | None => {}
                 }
             }
@@ -966,7 +1014,7 @@ impl AntiEntropyCore {
             return;
         };
 
-        // The merge may belong to an earlier round of the same pair.
+        // The merge may belong to an earlier repair of the same shard and peer.
         let is_page = running.pages.remove(&merge);
         let is_awaited = matches!(running.waiting, RepairWait::Merge(awaited) if awaited == merge);
         if !is_page && !is_awaited {
@@ -978,7 +1026,7 @@ impl AntiEntropyCore {
             MergeResult::Stored => {
                 self.step_repair(now_ms, pair, RepairInput::Merged, replica, effects);
             }
-            // The round ends, but is not counted as a failure.
+            // The repair ends, but is not counted as a failure.
             MergeResult::DiskFull => {
                 self.repairs.running.remove(&pair);
                 self.schedule.failed(pair, now_ms);
@@ -1043,7 +1091,8 @@ impl AntiEntropyCore {
                 }
                 self.ask_after_pages(now_ms, pair, effects);
             }
-            // `Equal` never comes here: `step_repair` has finished the round.
+            // `Equal` never reaches this point, because `step_repair` handles it by finishing the
+            // repair.
             RepairOutput::Equal | RepairOutput::Abort => self.abort(now_ms, pair),
         }
     }
@@ -1064,7 +1113,9 @@ impl AntiEntropyCore {
         });
     }
 
-    /// Sends the request that waits for copied pages, if few enough of them are still being merged.
+    /// Sends a repair's next request if it was waiting for copied pages to be merged. A request for
+    /// another page is sent if fewer than `ANTI_ENTROPY_COPY_PAGES` pages are being merged. Any
+    /// other request is sent only when all pages are durable.
     fn ask_after_pages(&mut self, now_ms: u64, pair: ReplicaPair, effects: &mut Vec<Effect>) {
         let Some(RunningRepair {
             waiting: RepairWait::Pages(next),
@@ -1104,7 +1155,9 @@ impl AntiEntropyCore {
         }
     }
 
-    /// Ends a round whose differences are all merged and durable.
+    /// Completes a repair whose differences are all merged and durable: updates the counters,
+    /// records the result, and sends `Finish` to the peer. `Finish` is not sent if the repair only
+    /// fetched because the peer's disk is full.
     fn finish(
         &mut self,
         now_ms: u64,
@@ -1131,13 +1184,14 @@ impl AntiEntropyCore {
         self.progress.items += repair.items();
 
         if repair.is_one_sided() {
-            // This replica has everything that the peer has. The reverse is not true, so the peer
-            // gets no `Finish`.
+            // The local replica has everything that the peer has. The peer may still lack items, so
+            // it must not receive `Finish`.
             return match self.compared(&start.result(), replica, effects) {
                 Ok(false) => self
                     .schedule
                     .postpone(pair, now_ms.saturating_add(self.limits.full_backoff_ms)),
-                // Retry soon: this replica still needs a comparison that counts.
+                // Retry soon, because the catch-up still needs a comparison with this peer or the
+                // store could not be read.
                 Ok(true) | Err(_) => self.schedule.failed(pair, now_ms),
             };
         }
@@ -1160,7 +1214,9 @@ impl AntiEntropyCore {
 
 /// Requests from peers.
 impl AntiEntropyCore {
-    /// Handles a peer's request.
+    /// Handles a peer's request. `Compare` and `Finish` are answered immediately, `Push` starts a
+    /// merge, and all other requests become an [`Effect::Read`]. A request is declined if this node
+    /// does not serve the shard to `from`.
     fn asked(
         &mut self,
         now_ms: u64,
@@ -1178,7 +1234,7 @@ impl AntiEntropyCore {
                 if !self.serves(shard, from) || self.pushes.len() >= ANTI_ENTROPY_PUSHES_MAX {
                     AntiEntropyResponse::Declined
                 } else {
-                    // `merged` replies, once the states are durable.
+                    // `merged` sends the response once the states are durable.
                     let merge = MergeId(self.next_id());
                     self.pushes.insert(merge, (request, shard));
                     effects.push(Effect::Merge {
@@ -1222,7 +1278,9 @@ impl AntiEntropyCore {
         effects.push(Effect::Reply { request, answer });
     }
 
-    /// Handles the outcome of a merge, either of a peer's push or of a local round.
+    /// Handles the result of a merge, and records whether the local disk is full. Then responds to
+    /// the peer if the merge was for a `Push` request, or else continues the local repair that
+    /// started the merge.
     fn merged(
         &mut self,
         now_ms: u64,
@@ -1248,8 +1306,10 @@ impl AntiEntropyCore {
         effects.push(Effect::Reply { request, answer });
     }
 
-    /// The initiator reports that its round has finished. The round counts only if this replica's
-    /// boot and writer id are unchanged.
+    /// Handles a `Finish` request, with which a peer reports that its repair has made both replicas
+    /// equal, and records the result. Returns `Declined` if this process has restarted or the local
+    /// writer id has changed since the repair began, or if the shard is no longer served to the
+    /// peer.
     fn finished(
         &mut self,
         now_ms: u64,
@@ -1269,7 +1329,8 @@ impl AntiEntropyCore {
         AntiEntropyResponse::Finished
     }
 
-    /// Whether this node serves `shard` and `from` is one of its replicas.
+    /// Returns whether this node serves anti-entropy requests for `shard` and `from` is one of the
+    /// shard's other replicas.
     fn serves(&self, shard: ShardIndex, from: NodeId) -> bool {
         self.shards
             .get(&shard)
@@ -1277,8 +1338,9 @@ impl AntiEntropyCore {
     }
 }
 
-/// What a comparison proves to the shard, whose other replicas are `others`. `register` is the
-/// peer's, if it has sent a valid one.
+/// Converts a finished comparison into the `RepairEnd` with which the local shard raises its clock.
+/// `others` are the shard's other replicas. `register` is the peer's Paxos register, if the peer
+/// has sent a valid register.
 fn repair_end(
     result: &FinishedComparison,
     others: &BTreeSet<NodeId>,
@@ -1306,7 +1368,9 @@ fn repair_end(
     }
 }
 
-/// This replica's clock, if the initiator of a comparison needs it.
+/// Returns the local shard clock if the initiator of a comparison (`asker`) needs it: either the
+/// initiator is out of sync, or it sent a clock digest that differs from the local clock's digest.
+/// Returns `None` otherwise, or if the clock cannot be read.
 fn clock_for(
     asker: &ComparisonSide,
     shard: ShardIndex,
@@ -1322,7 +1386,8 @@ fn clock_for(
     }
 }
 
-/// The priority of a shard's comparisons.
+/// Returns the priority of a shard's comparisons and repairs, which depends on whether the shard is
+/// catching up to a layout version, recovering from data loss, or neither.
 fn urgency(shard: Option<&TrackedShard>) -> Urgency {
     let Some(catch_up) = shard.map(|shard| &shard.catch_up) else {
         return Urgency::Routine;

@@ -8,21 +8,21 @@ use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_control::layout::Layout;
 use troupe_shard::{RepairEnd, States, Transition, WriteError};
 
-/// Identifies an outgoing request within one run of a node.
+/// The id of a request that this node sends to a peer. It is unique within one run of the process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct AskId(pub u64);
 
-/// Identifies an incoming request. The shell chooses it.
+/// The id of a request that a peer has sent to this node. The actor assigns it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct IncomingId(pub u64);
 
-/// Identifies a merge within one run of a node.
+/// The id of a merge of item states into a local shard. It is unique within one run of the process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct MergeId(pub u64);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum MergeResult {
-    /// The states are durable.
+    /// The item states were merged and are durable.
     Stored,
     /// Nothing was merged, because the disk is full.
     DiskFull,
@@ -44,40 +44,41 @@ impl From<Result<(), WriteError>> for MergeResult {
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "it lives for one step")]
 pub(crate) enum Event {
-    /// Sent every [`troupe_base::limits::ANTI_ENTROPY_TICK_MS`], or more rarely while the core is
-    /// idle.
+    /// A timer tick. Sent every [`troupe_base::limits::ANTI_ENTROPY_TICK_MS`], or less often while
+    /// the core is idle.
     Tick,
     /// The live layout versions changed.
     Layout(AntiEntropyView),
-    /// A link went up or down.
+    /// The link to a peer went up or down.
     Link {
         peer: NodeId,
-        /// The link's new state.
+        /// Whether the link is now up.
         is_up: bool,
     },
-    /// The result of [`Effect::Ask`].
+    /// The request that an [`Effect::Ask`] sent has received a response or has failed.
     Answered {
         ask: AskId,
         /// The response; `None` if the request failed.
         answer: Option<AntiEntropyResponse>,
-        /// Bytes of request and response together.
+        /// The combined size of the request and the response, in bytes.
         bytes: u64,
     },
     /// A peer sent a request.
     Asked {
-        /// Returned in [`Effect::Reply`].
+        /// The request's id, which the core returns in [`Effect::Reply`] or [`Effect::Read`].
         request: IncomingId,
         from: NodeId,
         question: AntiEntropyRequest,
     },
-    /// The result of [`Effect::Merge`].
+    /// The merge that an [`Effect::Merge`] started has finished or failed.
     Merged { merge: MergeId, result: MergeResult },
-    /// The result of [`Effect::Remove`]: the shard's rows and clock are gone.
+    /// The removal that an [`Effect::Remove`] started has finished: the shard's rows and clock are
+    /// deleted.
     Removed(ShardIndex),
     /// At least one shard has published a new [`troupe_shard::ReplicaStatus`].
     StatusChanged,
-    /// A peer has voided the acknowledgements from before this node's data loss. Comparisons with
-    /// it count from now on.
+    /// A peer has invalidated the write acknowledgements that this node sent before it lost data.
+    /// Comparisons with this peer that begin from now on count towards the recovery.
     Invalidated { peer: NodeId },
     /// An operator changed the rate limit.
     Rate(Rate),
@@ -85,84 +86,90 @@ pub(crate) enum Event {
     CompareNow(CompareNow),
 }
 
-/// What the shell must do, in this order.
+/// An action that the anti-entropy core asks its actor to perform. The actor must execute effects
+/// in the order in which the core returns them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Effect {
     /// Send a request to a peer over the bulk link.
     Ask {
-        /// Must be returned in [`Event::Answered`] within [`crate::AntiEntropyLimits::ask_ms`],
-        /// even on failure.
+        /// The request's id. The actor must return it in [`Event::Answered`] within
+        /// [`crate::AntiEntropyLimits::ask_ms`], even if the request fails.
         ask: AskId,
         peer: NodeId,
         question: AntiEntropyRequest,
     },
     /// Respond to a peer.
     Reply {
-        /// The id from [`Event::Asked`].
+        /// The id of the request to respond to, from [`Event::Asked`].
         request: IncomingId,
         answer: AntiEntropyResponse,
     },
-    /// Respond to a peer with the result of [`crate::respond`], at any later time. It waits for the
-    /// disk, so it runs off the core's thread.
+    /// Respond to a peer's read-only request with the result of [`crate::respond`], at any later
+    /// time. The read may block on the disk, so it should not run on the core's thread.
     Read {
-        /// The id from [`Event::Asked`].
+        /// The id of the request to respond to, from [`Event::Asked`].
         request: IncomingId,
         question: AntiEntropyRequest,
     },
-    /// Merge states through the shard, in one transaction or several, then report
+    /// Merge item states into the local shard, in one or more commits, and then report
     /// [`Event::Merged`].
     Merge {
-        /// Returned in [`Event::Merged`].
+        /// The merge's id, which the actor returns in [`Event::Merged`].
         merge: MergeId,
         shard: ShardIndex,
         /// The peer that sent the states.
         from: NodeId,
         states: States,
     },
-    /// Notify the shard that all differences from a peer are stored here. The shard raises its
-    /// clock to what the peer had committed when the comparison began, and may close writer ids
-    /// that have ended.
+    /// Notify the local shard that it has durably stored everything that it lacked compared with a
+    /// peer. The shard then raises its clock to what the peer had committed when the comparison
+    /// began, and may close writer ids that are no longer in use (mark them as fully received).
     RepairStored {
         shard: ShardIndex,
-        /// What the comparison proves.
+        /// The result of the comparison, including what the peer had committed when the comparison
+        /// began.
         end: RepairEnd,
     },
-    /// Request a transition from the shard, after all earlier [`Effect::RepairStored`] and
-    /// transitions for it.
+    /// Ask the local shard to change its sync state. The request must be delivered after all
+    /// earlier [`Effect::RepairStored`] notifications and transitions for the same shard.
     Transition {
         shard: ShardIndex,
-        /// The request, which the shard may refuse.
+        /// The requested state change. The shard may reject it, for example after a further data
+        /// loss.
         transition: Transition,
     },
-    /// Remove every row of the shard in bounded batches, its clock last, then report
-    /// [`Event::Removed`]. Only emitted once no live layout version assigns the shard to this node.
-    /// It waits until the retired versions have drained.
+    /// Delete all rows of the shard in bounded batches, its clock last, and then report
+    /// [`Event::Removed`]. The core emits this effect only when no live layout version assigns the
+    /// shard to this node. The actor delays the removal until no request uses a retired layout
+    /// version that includes the replica.
     Remove { shard: ShardIndex },
 }
 
-/// Which shards to compare ahead of schedule.
+/// Selects the shards that `AntiEntropy::compare_now` compares with their peers ahead of schedule.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CompareNow {
-    /// Every shard.
+    /// Compare every shard.
     All,
-    /// Shards that are being received or are recovering.
+    /// Compare only the shards that are out of sync: newly gained in a layout change, or recovering
+    /// from data loss.
     Incomplete,
-    /// Every shard, after aborting the running rounds.
+    /// Abort the running repairs, and compare every shard.
     Restart,
 }
 
 /// The part of the layout that anti-entropy needs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct AntiEntropyView {
-    /// The shards that any live version assigns to this node, with their replicas.
+    /// The shards that any live layout version assigns to this node, each with its replicas.
     pub shards: BTreeMap<ShardIndex, ShardView>,
-    /// The newest version that all nodes acknowledged: none of their writes uses only older
-    /// versions.
+    /// The newest layout version that all nodes have acknowledged. Every write that is in flight,
+    /// or that starts later, is also sent to the replicas of this version or of a newer version.
     pub acked: u64,
 }
 
 impl AntiEntropyView {
-    /// The view of `layout` for those of `shards` that `node` holds.
+    /// Extracts the view of `node` from `layout`. The view includes only the members of `shards` of
+    /// which `node` is a replica.
     pub(crate) fn of(
         layout: &Layout,
         node: NodeId,

@@ -1,33 +1,35 @@
-//! Anti-entropy: makes replicas equal again after they missed writes.
+//! Anti-entropy: brings the replicas of a shard back into agreement after they have missed writes.
 //!
 //! ```text
 //! schedule ──▶ compare the digests of many shards ──▶ equal: raise the shard clock
 //!                          │ different twice in a row
 //!                          ▼
-//!   round:     segments ─▶ spans ─▶ items ─▶ states, merged on both sides ─▶ durable: raise the shard clock
-//!               ▲   │ (almost) empty here
+//!   repair:    segments ─▶ spans ─▶ items ─▶ states, merged on both sides ─▶ durable: raise the shard clock
+//!               ▲   │ (almost) empty locally
 //!               └ copy
 //! ```
 //!
-//! A *digest* is a hash of the versions (*dots*) of the values in some range of items. If two
-//! replicas' digests of a shard differ, a *round* narrows the difference down: to some of the
-//! shard's 256 segments, then to shorter spans of keys, and then to single items, which both sides
-//! merge. A segment that one side lacks almost wholly is copied instead.
+//! A *dot* is the version of a value: a writer id and a counter, which is called the dot's time. A
+//! *digest* is a hash of the dots of the values in a range of items. If two replicas have different
+//! digests for a shard, one of them starts a *repair*. The repair narrows the difference down to
+//! some of the shard's 256 segments, then to shorter key ranges (*spans*), and then to single
+//! items, whose states both replicas merge. A segment that is almost entirely missing on the
+//! initiating replica is copied instead.
 //!
-//! A round also advances the *shard clock*, which says up to which number a replica has all dots of
-//! each writer. Say that replica A reports at the start of a round that it has committed its own
-//! dots up to 70. Once the round's merges are durable, replica B has all of those, and raises its
-//! clock's entry for A to 70. Digests leave the clocks out, so two replicas with the same values
-//! are equal whatever their clocks say.
+//! A repair also advances the *shard clock*, a version vector that records, for each writer id, the
+//! time up to which the replica has all dots. Suppose that replica A reports at the start of a
+//! repair that it has committed its own dots up to time 70. Once the repair's merges are durable,
+//! replica B has all of these dots, and raises its clock's entry for A to 70. Digests do not
+//! include the clocks, so two replicas with the same values are equal even if their clocks differ.
 //!
-//! | module | part |
+//! | module | purpose |
 //! |---|---|
-//! | `actor` | the actix actor, and the handle through which the rest of the node reaches it |
-//! | `core`, `schedule` | schedules and compares digests, and starts a round for each lasting difference |
+//! | `actor` | the actix actor, and the handle that the rest of the node uses |
+//! | `core`, `schedule` | schedules digest comparisons, and starts a repair for each difference that persists |
 //! | `repair` | repairs one shard with one peer |
 //! | `catch_up` | tracks the comparisons that a replica needs after a layout change or data loss |
-//! | `pace` | lets reads and merges yield to clients |
-//! | `message` | what replicas send to each other |
+//! | `pace` | slows reads and merges down while the node serves clients |
+//! | `message` | the requests and responses that replicas exchange |
 
 mod actor;
 mod catch_up;

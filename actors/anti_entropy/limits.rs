@@ -7,26 +7,32 @@ use troupe_base::limits::{
     ANTI_ENTROPY_RETRY_MS, LINK_TIMEOUT_MS,
 };
 
-/// The limits of anti-entropy. Tests lower them so that every run reaches them.
+/// The timing, concurrency and size limits of anti-entropy. Tests lower the limits so that every
+/// test run reaches them.
 #[derive(Clone, Copy, Debug)]
 pub struct AntiEntropyLimits {
-    /// How often two replicas compare a shard.
+    /// The interval between two routine comparisons of a shard with the same peer, in milliseconds.
     pub interval_ms: u64,
-    /// How soon a failed comparison is retried.
+    /// The delay before a failed comparison or repair is retried, in milliseconds.
     pub retry_ms: u64,
-    /// How long a difference must persist before it is repaired.
+    /// How long a difference must persist before it is repaired, in milliseconds. The delay filters
+    /// out writes that are still in flight to a replica.
     pub recheck_ms: u64,
-    /// How long a replica with a full disk is sent nothing.
+    /// The backoff after a replica's disk was found to be full, in milliseconds. During the
+    /// backoff, repairs do not try to store item states on that replica.
     pub full_backoff_ms: u64,
-    /// The longest time that the transport takes to end a request, transit included.
+    /// The longest time after which the transport reports a response or a failure for a request,
+    /// including network transit, in milliseconds.
     pub ask_ms: u64,
-    /// Rounds that are active at the same time.
+    /// The maximum number of repairs that are active at the same time, not counting repairs that
+    /// are paused before a recheck.
     pub repairs_max: usize,
-    /// Rounds that are active or paused for a recheck.
+    /// The maximum number of repairs in progress, including repairs that are paused before a
+    /// recheck.
     pub running_max: usize,
-    /// Size limits of one message.
+    /// The size limits of one message.
     pub answers: ResponseLimits,
-    /// The initial rate limit.
+    /// The initial limit on repair traffic. An operator can change the limit at run time.
     pub rate: Rate,
 }
 
@@ -46,25 +52,28 @@ impl Default for AntiEntropyLimits {
     }
 }
 
-/// A limit on the traffic that a node's rounds cause, for a network that is metered or shared.
+/// A limit on the network traffic of the repairs that a node initiates, for a network that is
+/// metered or shared.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Rate {
-    /// Message bytes per second. Zero counts as one.
+    /// The maximum bytes per second, counting both requests and responses. Zero is treated as one.
     pub bytes_per_s: u64,
 }
 
 impl Rate {
-    /// The default.
+    /// No limit on repair traffic. This is the default.
     pub const UNLIMITED: Rate = Rate {
         bytes_per_s: u64::MAX,
     };
 }
 
-/// Decides when the next request may be sent.
+/// The rate limiter for repair traffic. Each request and response adds to a debt that is paid off
+/// at the configured rate, and further requests wait until the debt is zero.
 #[derive(Debug)]
 pub(super) struct Throttle {
     rate: Rate,
-    /// When the debt is paid off, in microseconds of the caller's clock.
+    /// The time at which the traffic so far is paid off and the next request may be sent, in
+    /// microseconds on the caller's monotonic clock.
     paid_us: u64,
 }
 
@@ -73,7 +82,8 @@ impl Throttle {
         Throttle { rate, paid_us: 0 }
     }
 
-    /// Records traffic.
+    /// Records `bytes` of traffic, which delays the next request by the time that these bytes take
+    /// at the configured rate.
     pub(super) fn spend(&mut self, now_ms: u64, bytes: u64) {
         let cost = bytes.saturating_mul(1_000_000) / self.rate.bytes_per_s.max(1);
         self.paid_us = self
@@ -82,19 +92,20 @@ impl Throttle {
             .saturating_add(cost);
     }
 
-    /// Changes the rate and cancels the debt, which may be hours at the old rate.
+    /// Changes the rate, and cancels the delay that earlier traffic has accumulated, because that
+    /// delay may be hours at the old rate.
     pub(super) fn set_rate(&mut self, rate: Rate) {
         *self = Throttle::new(rate);
     }
 
-    /// Milliseconds until the debt is paid off.
+    /// Returns the number of milliseconds until the rate limit allows the next request.
     pub(super) fn owed_ms(&self, now_ms: u64) -> u64 {
         self.paid_us
             .saturating_sub(now_ms.saturating_mul(1000))
             .div_ceil(1000)
     }
 
-    /// Whether the debt is paid off.
+    /// Returns whether the rate limit allows a request at `now_ms`.
     pub(super) fn is_free(&self, now_ms: u64) -> bool {
         self.paid_us <= now_ms.saturating_mul(1000)
     }

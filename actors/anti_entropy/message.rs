@@ -8,8 +8,11 @@
 //! state  (bucket[32], len ‖ partition key, len ‖ sort key, len ‖ Item::encode), stripped by the message's clock
 //! ```
 //!
-//! The order of the variants is the wire format: only append. Decoding checks all bounds, so later
-//! code need not.
+//! A state is *stripped* by omitting the entries of its causal context that the message's clock
+//! already covers.
+//!
+//! The order of the enum variants is part of the wire format, so new variants must be appended.
+//! Decoding checks all size limits, so that later code does not have to.
 
 use super::replica::Span;
 use serde::de::DeserializeOwned;
@@ -26,50 +29,71 @@ use troupe_control::layout::ShardSet;
 use troupe_shard::{ItemState, Moment, Register, States};
 use troupe_store::idempotency::IdempotencySpan;
 
-/// One replica's summary of a shard at the start of a comparison.
+/// One replica's summary of a shard at the start of a digest comparison. The initiator and the
+/// responder each send such a summary, which is called their *side*.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ComparisonSide {
-    /// Its current writer id. If the id changes, the replica may have lost data.
+    /// The replica's current writer id in the shard. If the id changes, the replica may have lost
+    /// data.
     pub writer: WriterId,
-    /// The newest time of `writer` that was committed when the round began.
+    /// The time (dot counter) up to which the replica had committed its own writes under `writer`
+    /// when the comparison began.
     pub committed: u64,
-    /// Whether the replica is complete: it is neither being received nor recovering.
+    /// Whether the replica is in sync: it is neither receiving a newly gained shard nor recovering
+    /// from data loss.
     pub is_in_sync: bool,
     /// The shard's digest, read after `committed`.
     pub digest: u64,
-    /// The logical time of the replica's shard clock. Returned in [`AntiEntropyRequest::Finish`].
+    /// The logical time of the replica's shard clock, which advances whenever the shard learns
+    /// something new. The initiator returns the responder's value in
+    /// [`AntiEntropyRequest::Finish`].
     pub learned: Moment,
-    /// Writer ids with values in flight, here or elsewhere, that `digest` does not include.
+    /// The writer ids that have values in flight to or from this replica. `digest` does not include
+    /// these values.
     pub in_progress: BTreeSet<WriterId>,
-    /// Asks for the peer's clock, if that has another digest. It may cover more of an unreachable
-    /// replica's dots.
+    /// A digest of the initiator's shard clock, which asks the responder to send its own clock if
+    /// the digests differ. The responder's clock may cover more of the writes of an unreachable
+    /// replica.
     pub clock_digest: Option<ClockDigest>,
-    /// Its clock, read before `digest`, if the peer has asked for it or is incomplete.
+    /// The responder's shard clock, read before `digest`. Sent only if the initiator is out of
+    /// sync, or has sent a `clock_digest` that does not match.
     pub clock: Option<Context>,
-    /// The conditional writes up to this time were finished before `digest` was read.
+    /// The time in the shard's Paxos register up to which all transactions were known to be
+    /// finished (chosen and stored at a majority) before `digest` was read.
     pub finished: u64,
-    /// Whether it wants the peer's register, because it is catching up.
+    /// Whether the initiator requests the responder's Paxos register, because the initiator is
+    /// catching up after a layout change or data loss.
     pub wants_register: bool,
-    /// Its register, if the peer requested it and the response has room for it.
+    /// The responder's Paxos register for the shard, if the initiator requested it and the response
+    /// has room for it.
     pub register: Option<Box<Register>>,
-    /// The items that it stores. This chooses between copying and narrowing, and shows progress. It
-    /// proves nothing.
+    /// The number of items that the replica stores in the shard. It is only a hint, which is used
+    /// to choose between copying whole segments and searching for differing items, and to report
+    /// progress.
     pub items: u64,
-    /// Beside `register`, and read after it: the time of its newest request id, if it knows any.
+    /// The time of the responder's newest idempotency key, up to which the initiator must copy
+    /// idempotency records. Sent only together with `register`, and read after it. `None` if the
+    /// shard knows no idempotency key.
     pub idempotency_records_upto_ms: Option<u64>,
-    /// Whether it has been equal to no other replica since their links came up. This chooses who
-    /// starts the round, and proves nothing.
+    /// Whether the replica is probably returning from an outage: no comparison has found it equal
+    /// to any other replica since the link to that replica came up. Never set while the replica's
+    /// disk is full. It is only a hint, which decides which replica starts the repair.
     pub is_returning: bool,
 }
 
 impl ComparisonSide {
-    /// Whether `other` leaves the round to this replica, which probably lacks more. If all its
-    /// peers pushed, it would receive each item several times.
+    /// Returns whether this replica, rather than `other`, should start the repair, because this
+    /// replica probably lacks more data. That is the case if `other` is in sync, and this replica
+    /// either is out of sync or is the only one of the two that returns from an outage.
+    ///
+    /// If all peers started repairs instead, this replica would receive each missing item several
+    /// times.
     pub(crate) fn fetches_from(&self, other: &ComparisonSide) -> bool {
         other.is_in_sync && (!self.is_in_sync || (self.is_returning && !other.is_returning))
     }
 
-    /// `None` unless the replica is complete, has no values in flight, and is not catching up.
+    /// Returns the reduced form of this summary if the replica is *quiet*: it is in sync, has no
+    /// values in flight, and is not catching up. Returns `None` otherwise.
     pub(crate) fn quiet(&self) -> Option<QuietSide> {
         let ComparisonSide {
             writer,
@@ -88,11 +112,13 @@ impl ComparisonSide {
     }
 }
 
-/// A digest of the entries of a shard clock that a replica cannot raise by itself.
+/// A digest of the shard clock entries that a replica cannot raise through its own comparisons,
+/// because their writers are unreachable. Two replicas use it to find out cheaply whether one of
+/// them should send its clock.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClockDigest {
-    /// The writer ids of the replicas that it reaches, its own included. They are left out, as the
-    /// register's is.
+    /// The writer ids of the sender and of the replicas that the sender can reach. `hash` excludes
+    /// their clock entries, and also the entry of the Paxos register.
     pub reached: BTreeSet<WriterId>,
     pub hash: [u8; 8],
 }
@@ -109,13 +135,15 @@ impl ClockDigest {
     }
 }
 
-/// The first bytes of SHA-256 over the words, big-endian.
+/// Returns the first `BYTES` bytes of the SHA-256 hash of `words`, each encoded as big-endian.
 fn hash_of<const BYTES: usize>(words: impl Iterator<Item = u64>) -> [u8; BYTES] {
     let hash = Sha256::digest(words.flat_map(u64::to_be_bytes).collect::<Vec<u8>>());
     std::array::from_fn(|at| hash[at])
 }
 
-/// All that a comparison of equal replicas learns from the side of a quiet one.
+/// The reduced summary of a *quiet* replica, which is in sync, has no values in flight and is not
+/// catching up. It has the only fields of a [`ComparisonSide`] that matter when the digests are
+/// equal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct QuietSide {
     writer: WriterId,
@@ -125,7 +153,8 @@ pub(crate) struct QuietSide {
 }
 
 impl QuietSide {
-    /// The side that it stands for. No round can begin with it.
+    /// Expands this reduced summary into a full [`ComparisonSide`]. The omitted fields get default
+    /// values, so the result must not be used to start a repair.
     pub(crate) fn side(self) -> ComparisonSide {
         let QuietSide {
             writer,
@@ -144,18 +173,21 @@ impl QuietSide {
     }
 }
 
-/// Shards of which the initiator expects the responder's sides to be those of their last
-/// comparison.
+/// The compact part of a `Compare` request: a set of shards that are unchanged on the initiator,
+/// and one hash of the summaries that the responder reported for them in the last comparison. If
+/// the hash still matches, the responder omits these summaries.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ExpectedSides {
-    /// The shards.
+    /// The shards that `hash` covers.
     pub shards: ShardSet,
-    /// A hash of the sides, ascending by shard: writer id, committed, digest and finished.
+    /// A hash of the responder's expected summaries, in ascending shard order. For each shard it
+    /// covers the fields `writer`, `committed`, `digest` and `finished`.
     pub hash: [u8; 16],
 }
 
 impl ExpectedSides {
-    /// `sides` ascend by shard.
+    /// Builds the shard set and the hash from the summaries in `sides`, which must be in ascending
+    /// shard order.
     pub(crate) fn of(sides: impl IntoIterator<Item = (ShardIndex, QuietSide)>) -> ExpectedSides {
         let mut shards = ShardSet::default();
         let hash = hash_of(sides.into_iter().flat_map(|(shard, side)| {
@@ -166,110 +198,133 @@ impl ExpectedSides {
     }
 }
 
-/// The start of a round in the responder's logical time. Returned in
-/// [`AntiEntropyRequest::Finish`].
+/// The point in the responder's logical time at which a comparison began. If the comparison leads
+/// to a repair, the initiator returns this value in [`AntiEntropyRequest::Finish`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct RepairStart {
-    /// The run of the responder's process.
+    /// The id of the responder's process run, with which the responder detects that it has
+    /// restarted since the comparison.
     pub boot: u64,
-    /// The number of events that the responder had handled.
+    /// The responder's logical time: the number of anti-entropy events that it had handled when the
+    /// comparison began.
     pub moment: u64,
 }
 
-/// A request from the initiator of a comparison or round.
+/// A request that the initiator of a digest comparison or repair sends to another replica.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[expect(
     clippy::large_enum_variant,
     reason = "a round has one request under way"
 )]
 pub enum AntiEntropyRequest {
-    /// Exchanges shard summaries. Both replicas learn which of the listed shards are equal, and the
-    /// initiator also learns it of the expected ones.
+    /// Sends the initiator's summaries of the listed shards, and requests the responder's
+    /// summaries. Both replicas learn which of the listed shards are equal. For the unchanged
+    /// shards in [`ExpectedSides`], only the initiator learns the result.
     Compare(
         Vec<(ShardIndex, ComparisonSide)>,
         Option<Box<ExpectedSides>>,
     ),
-    /// The digests of a shard's segments.
+    /// Requests the digests of all segments of a shard.
     Segments(ShardIndex),
-    /// Lists these spans: item by item if they are small, otherwise as digests of runs.
+    /// Requests a listing of these key ranges. A small range is listed item by item, and a large
+    /// range as one digest for each run of consecutive items.
     List(ShardIndex, Vec<Span>),
-    /// The current digests of these items.
+    /// Requests the current digests of these items, to recheck whether they still differ.
     Digests(ShardIndex, Vec<ItemKey>),
-    /// The states of these items.
+    /// Requests the full states of these items.
     Fetch(ShardIndex, Vec<ItemKey>),
-    /// Merges these states. The response follows once they are durable.
+    /// Asks the responder to merge these item states. The response is sent once the states are
+    /// durable.
     Push(ShardIndex, States),
-    /// All differences are merged and durable on both sides.
+    /// Reports that a repair has finished: all differences are merged and durable on both replicas,
+    /// so the responder may raise its shard clock.
     Finish {
         shard: ShardIndex,
         began: RepairStart,
-        /// The initiator's side at the start of the round.
+        /// The initiator's summary of the shard from the comparison that started the repair.
         asker: ComparisonSide,
-        /// The responder's side at the start of the round.
+        /// The responder's summary of the shard from the comparison that started the repair.
         asked: ComparisonSide,
     },
-    /// The states of all items in these spans, which ascend by segment.
+    /// Requests the first page of the states of all items in these key ranges. The ranges must be
+    /// in ascending segment order.
     Copy(ShardIndex, Vec<Span>),
     IdempotencyRecords(ShardIndex, IdempotencySpan),
 }
 
-/// The response to a [`AntiEntropyRequest`].
+/// The response to an [`AntiEntropyRequest`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AntiEntropyResponse {
-    /// To [`AntiEntropyRequest::Compare`]: the listed shards, and then the expected ones unless the
-    /// hash is right. `None` for one that this node does not hold.
+    /// The response to [`AntiEntropyRequest::Compare`]: the responder's summaries of the listed
+    /// shards, followed by its summaries of the shards in [`ExpectedSides`] if that hash does not
+    /// match. A summary is `None` if the responder cannot read the shard or does not serve it to
+    /// the initiator.
     Compared(RepairStart, Vec<Option<ComparisonSide>>),
-    /// To [`AntiEntropyRequest::Segments`].
+    /// The response to [`AntiEntropyRequest::Segments`]: the responder's writer id, and the digest
+    /// of each segment.
     Segments(WriterId, Vec<u64>),
-    /// To [`AntiEntropyRequest::List`]: as many spans as fit, in order, and at least a part of the
-    /// first.
+    /// The response to [`AntiEntropyRequest::List`]: the responder's writer id, and the listings of
+    /// as many requested key ranges as fit, in order. At least a part of the first range is listed.
     Listed(WriterId, Vec<SpanListing>),
-    /// To [`AntiEntropyRequest::Digests`]; `None` for an item that holds neither a value nor a
-    /// tombstone.
+    /// The response to [`AntiEntropyRequest::Digests`]: the responder's writer id, and the digest
+    /// of each requested item. A digest is `None` if the item has neither a value nor a tombstone.
     Digests(WriterId, Vec<Option<u64>>),
-    /// To [`AntiEntropyRequest::Fetch`]: as many states as fit, in order, and at least one.
+    /// The response to [`AntiEntropyRequest::Fetch`]: the states of as many requested items as fit,
+    /// in order, and of at least one item.
     Fetched {
         /// The responder's writer id.
         writer: WriterId,
-        /// The responder's clock, not newer than the states.
+        /// The responder's shard clock. It covers no write that is newer than the snapshot from
+        /// which `states` were read.
         clock: Context,
-        /// The states, stripped by `clock`; `None` for an item without a row.
+        /// The item states, without the causal context entries that `clock` covers. A state is
+        /// `None` if the responder has no row for the item.
         states: Vec<Option<ItemState>>,
     },
-    /// To [`AntiEntropyRequest::Push`].
+    /// The response to [`AntiEntropyRequest::Push`] when the states are durable. Contains the
+    /// responder's writer id.
     Pushed(WriterId),
-    /// To [`AntiEntropyRequest::Finish`].
+    /// The response to [`AntiEntropyRequest::Finish`] when the responder has accepted the result of
+    /// the repair.
     Finished,
-    /// The shard is not held here or could not be read, or a merge failed. The round ends.
+    /// The responder rejected the request, for example because it does not store the shard, could
+    /// not read it, failed to merge, or is overloaded. The initiator aborts the repair.
     Declined,
-    /// To [`AntiEntropyRequest::Push`]: nothing was stored, because the disk is full.
+    /// The response to [`AntiEntropyRequest::Push`] when the responder could not store the states
+    /// because its disk is full. Contains the responder's writer id.
     DiskFull(WriterId),
-    /// To [`AntiEntropyRequest::Copy`] and [`AntiEntropyRequest::IdempotencyRecords`].
+    /// The response to [`AntiEntropyRequest::Copy`] and [`AntiEntropyRequest::IdempotencyRecords`]:
+    /// the responder's writer id, and one page of the requested data.
     Copied(WriterId, CopiedPage),
 }
 
-/// The first states or outcomes of some spans.
+/// One page of a bulk copy: the first item states or idempotency records of the requested ranges.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct CopiedPage {
-    /// As many states as fit, in key order, with the clock of their snapshot.
+    /// As many item states or idempotency records as fit in the page, in key order. Item states
+    /// come with the shard clock of the snapshot from which they were read.
     pub states: States,
-    /// Whether the spans have more items after the last of them.
+    /// Whether the page was truncated, so that the requested ranges have more entries after the
+    /// last entry of this page.
     pub is_cut: bool,
 }
 
-/// The contents of a span, or of a prefix of it.
+/// A responder's listing of the digests in one requested key range ([`Span`]), or in a prefix of
+/// that range.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SpanListing {
     pub rows: ListedRows,
-    /// The last key covered; `None` if the whole span is.
+    /// The last key that the listing covers if it was truncated. `None` if the listing covers the
+    /// whole requested range.
     pub through: Option<ItemKey>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ListedRows {
-    /// Each item with its digest, ascending.
+    /// The key and digest of each item, in ascending key order.
     Items(Vec<(ItemKey, u64)>),
-    /// Runs of items: the last key of each and the XOR of its digests, ascending.
+    /// One entry for each run of consecutive items, in ascending key order: the run's last key, and
+    /// the XOR of its items' digests.
     Runs(Vec<(ItemKey, u64)>),
 }
 
@@ -281,7 +336,7 @@ impl ListedRows {
     }
 }
 
-/// A message that cannot be decoded or exceeds its bounds.
+/// The error for an anti-entropy message that cannot be decoded or exceeds the protocol's limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the message is malformed or exceeds its bounds")]
 pub struct MalformedAntiEntropyMessage;
@@ -301,12 +356,14 @@ impl AntiEntropyRequest {
         postcard::to_allocvec(self).expect("sequences know their lengths, and a vector grows")
     }
 
-    /// Reads what [`AntiEntropyRequest::encode`] wrote.
+    /// Decodes a request that [`AntiEntropyRequest::encode`] produced, and checks it against the
+    /// protocol's limits.
     pub fn decode(body: &[u8]) -> Result<AntiEntropyRequest, MalformedAntiEntropyMessage> {
         decode(body, Self::is_within_bounds)
     }
 
-    /// The shard that the request is about; `None` if it covers several.
+    /// Returns the shard that the request concerns, or `None` for a `Compare` request, which covers
+    /// several shards.
     pub fn shard(&self) -> Option<ShardIndex> {
         match self {
             AntiEntropyRequest::Compare(..) => None,
@@ -367,12 +424,14 @@ impl AntiEntropyResponse {
         postcard::to_allocvec(self).expect("sequences know their lengths, and a vector grows")
     }
 
-    /// Reads what [`AntiEntropyResponse::encode`] wrote.
+    /// Decodes a response that [`AntiEntropyResponse::encode`] produced, and checks it against the
+    /// protocol's limits.
     pub fn decode(body: &[u8]) -> Result<AntiEntropyResponse, MalformedAntiEntropyMessage> {
         decode(body, Self::is_within_bounds)
     }
 
-    /// The responder's writer id in the shard, if the response includes it.
+    /// Returns the responder's writer id in the shard, or `None` if this kind of response does not
+    /// include it.
     pub fn writer(&self) -> Option<WriterId> {
         match self {
             AntiEntropyResponse::Segments(writer, _)

@@ -1,27 +1,30 @@
-//! Delivers anti-entropy's results to each shard in order, one batch at a time.
+//! Delivers repair results and state transitions to each shard in order, one batch at a time.
 //!
-//! Concurrent deliveries could overtake each other. A shard that received `CaughtUp` before
-//! `Gained` would never vote again. One that received `CaughtUp` before the round that completed it
-//! would vote with a clock that lacks collected tombstones.
+//! Concurrent deliveries could be reordered. A shard that received `CaughtUp` before `Gained` would
+//! never count towards read quorums again. A shard that received `CaughtUp` before the result of
+//! its last repair would serve reads with a clock that does not cover deletions whose tombstones
+//! have been collected.
 //!
-//! Updates that arrive during a delivery wait here and replace those that they make obsolete, so a
-//! busy shard needs no more memory than an idle one.
+//! Updates that arrive during a delivery are queued here and replace the queued updates that they
+//! make obsolete, so a busy shard needs no more memory than an idle shard.
 
 use std::collections::BTreeMap;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_shard::{RepairEnd, Transition};
 
-/// One batch of updates. The shard receives the rounds first.
+/// One batch of updates for a shard. The repair results (`ends`) are delivered before the state
+/// transitions.
 #[derive(Debug, Default)]
 pub(super) struct PendingUpdates {
-    /// The last round with each peer.
+    /// For each peer, the combined result of the comparisons and repairs that have finished since
+    /// the previous batch.
     pub(super) ends: BTreeMap<NodeId, RepairEnd>,
-    /// The last transition. An earlier `Gained` is kept before it, because it makes the shard
-    /// change its writer id.
+    /// The latest state transition, preceded by `Gained` if that was queued earlier. `Gained` is
+    /// never dropped, because it makes the shard change its writer id.
     pub(super) transitions: Vec<Transition>,
 }
 
-/// What the shell must do next for a shard.
+/// The next action that the anti-entropy actor must perform for a shard.
 #[derive(Debug)]
 pub(super) enum NotifierAction {
     /// Deliver these updates, then call [`ShardNotifier::delivered`].
@@ -30,23 +33,26 @@ pub(super) enum NotifierAction {
     Remove,
 }
 
-/// The shards with a delivery in flight.
+/// Serializes the delivery of repair results and state transitions to each shard. It has an entry
+/// for each shard with a delivery in flight.
 #[derive(Debug, Default)]
 pub(super) struct ShardNotifier {
     shards: BTreeMap<ShardIndex, InFlightUpdate>,
 }
 
-/// A delivery in flight, and what follows it.
+/// The work that is queued for a shard while a delivery to that shard is in flight.
 #[derive(Debug, Default)]
 struct InFlightUpdate {
-    /// The next batch.
+    /// The updates to deliver when the current delivery has finished.
     next: PendingUpdates,
-    /// Whether the shard is to be removed after the last batch.
+    /// Whether the shard's rows must be removed once all queued updates have been delivered.
     is_leaving: bool,
 }
 
 impl ShardNotifier {
-    /// Queues the result of a round whose merges are durable.
+    /// Queues the result of a comparison or repair whose merges are durable, combining it with any
+    /// queued result for the same peer. Returns the delivery to start, or `None` if a delivery to
+    /// the shard is already in flight.
     pub(super) fn repair_ended(
         &mut self,
         shard: ShardIndex,
@@ -74,7 +80,8 @@ impl ShardNotifier {
         })
     }
 
-    /// Queues the removal of the shard.
+    /// Requests the removal of the shard's rows. Returns `Remove` if the removal can start now, or
+    /// `None` if it has been queued behind a delivery in flight.
     pub(super) fn removed(&mut self, shard: ShardIndex) -> Option<NotifierAction> {
         match self.shards.get_mut(&shard) {
             Some(in_flight) => {
@@ -85,7 +92,8 @@ impl ShardNotifier {
         }
     }
 
-    /// The shard has received the batch in flight.
+    /// Records that the delivery in flight to `shard` has finished. Returns the next action for the
+    /// shard, if any: the next batch of updates, or else a queued removal.
     pub(super) fn delivered(&mut self, shard: ShardIndex) -> Option<NotifierAction> {
         let in_flight = self.shards.get_mut(&shard)?;
         if in_flight.next.ends.is_empty() && in_flight.next.transitions.is_empty() {
@@ -116,8 +124,10 @@ impl InFlightUpdate {
     }
 }
 
-/// Combines two rounds with the same peer. The clocks and the registers are joined. A round that
-/// this node initiated is preferred, because only it can close writer ids.
+/// Combines two undelivered results of comparisons with the same peer. The clocks and the Paxos
+/// registers are joined, and `others` is taken from `later`. The remaining fields also come from
+/// `later`, unless this node initiated only the `earlier` comparison: only a comparison that this
+/// node initiated lets the shard close writer ids.
 fn merged(later: RepairEnd, earlier: RepairEnd) -> RepairEnd {
     let mut clock = later.clock.clone();
     clock.join(&earlier.clock);

@@ -1,10 +1,10 @@
-//! Gives anti-entropy the capacity that clients leave.
+//! Paces anti-entropy so that it uses only the capacity that client requests leave free.
 //!
-//! On a node without clients, its reads and merges run at once. On a node with clients they run in
-//! small steps, and rest after each step in proportion to the time that it took and to the requests
-//! that met it. So a node that is busier or slower repairs more slowly, without a setting and
-//! without a baseline of latency. No page yields for longer than
-//! [`ANTI_ENTROPY_PAGE_YIELD_MS_MAX`].
+//! On a node that serves no clients, reads and merges run without delay. On a node that serves
+//! clients, they run in small steps. Each step is followed by a delay that is proportional to the
+//! step's duration and to the number of client requests that arrived during the step. A busier or
+//! slower node therefore repairs more slowly, without needing a setting or a latency baseline. No
+//! page of states is delayed for longer than [`ANTI_ENTROPY_PAGE_YIELD_MS_MAX`].
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -17,17 +17,20 @@ use troupe_base::limits::{
 };
 use troupe_shard::{ItemState, States, WriteError};
 
-/// Returns the number of clients' requests that this node's replicas have served.
+/// A callback that returns the total number of client requests that this node's replicas have
+/// served.
 type ClientRequests = Box<dyn Fn() -> u64>;
 
-/// Paces the reads and merges of one node.
+/// Slows down the anti-entropy reads and merges of one node while the node serves client requests.
 pub(super) struct Pace {
     requests: ClientRequests,
-    /// The last count of requests.
+    /// The total number of client requests at the last sample.
     seen: Cell<u64>,
-    /// Until when that count makes anti-entropy yield.
+    /// The time until which anti-entropy slows down for clients. It is extended whenever a sample
+    /// shows new client requests.
     yields_until: Cell<Instant>,
-    /// A permit for each item of a chunk, so that small steps run side by side.
+    /// Limits the work in progress while the node serves clients. There are as many permits as a
+    /// full chunk has items, so that several small steps can run concurrently.
     permits: Arc<Semaphore>,
 }
 
@@ -41,7 +44,8 @@ impl Pace {
         }
     }
 
-    /// Call this at each tick, so that old requests are not taken for recent ones.
+    /// Samples the client request count, and extends the slowdown period if the count has changed.
+    /// Call this at each tick, so that old requests are not mistaken for recent requests.
     pub(super) fn record_requests(&self) {
         let requests = (self.requests)();
         if requests != self.seen.get() {
@@ -51,20 +55,23 @@ impl Pace {
         }
     }
 
-    /// Whether clients were served recently.
+    /// Samples the client request count, and returns whether it has changed within the last
+    /// `ANTI_ENTROPY_YIELD_MS`.
     fn has_clients(&self) -> bool {
         self.record_requests();
         Instant::now() < self.yields_until.get()
     }
 
-    /// Reads a page of about `items` states. It takes at most half of the permits, because it may
-    /// wait for the disk.
+    /// Runs `read`, which reads about `items` item states, as one paced step. A read takes at most
+    /// half of the permits, because it may spend its time waiting for the disk.
     pub(super) async fn read<T>(&self, items: usize, read: impl Future<Output = T>) -> T {
         self.step(items.min(ANTI_ENTROPY_CHUNK_ITEMS / 2), time_limit(), read)
             .await
     }
 
-    /// Merges a page: whole, or chunk by chunk while there are clients.
+    /// Passes a page of `states` to `merge`. While the node serves clients, the items are merged in
+    /// small paced chunks. Otherwise, or once the page's time limit has passed, the remaining items
+    /// are merged in one call. Stops at the first error.
     pub(super) async fn merge(
         &self,
         states: States,
@@ -77,7 +84,7 @@ impl Pace {
             idempotency_records,
         } = states;
         if !idempotency_records.is_empty() {
-            // They are appended, and read nothing.
+            // Idempotency records are only appended and cause no reads, so they are not paced.
             merge(States {
                 idempotency_records,
                 ..States::default()
@@ -98,8 +105,11 @@ impl Pace {
         Ok(())
     }
 
-    /// Runs `work` once it has `permits`, or at `until`. The rest delays the next step and not the
-    /// result of this one.
+    /// Runs `work` as one paced step. If the node has served no clients recently, `work` runs
+    /// immediately. Otherwise the step first waits for `permits` permits, but not beyond `until`.
+    ///
+    /// If client requests arrive during `work`, the permits are released only after a delay. This
+    /// slows down later steps without delaying the result of this step.
     async fn step<T>(&self, permits: usize, until: Instant, work: impl Future<Output = T>) -> T {
         if !self.has_clients() {
             return work.await;
@@ -112,7 +122,8 @@ impl Pace {
         let before = (self.requests)();
         let result = work.await;
 
-        // If clients' requests ran beside the work, the permits stay taken for a while.
+        // If client requests arrived during the work, keep the permits for a time that is
+        // proportional to their number.
         let met = u32::try_from((self.requests)().wrapping_sub(before)).unwrap_or(u32::MAX);
         if met > 0 {
             let rested = time_limit()
@@ -126,12 +137,15 @@ impl Pace {
     }
 }
 
-/// Until when a page that arrives now yields.
+/// Returns the deadline after which a page of states that arrives now is no longer delayed in
+/// favour of clients.
 fn time_limit() -> Instant {
     Instant::now() + Duration::from_millis(ANTI_ENTROPY_PAGE_YIELD_MS_MAX)
 }
 
-/// How many of the first states make a chunk, and the permits that they take.
+/// Returns the number of leading `items` that fit in one merge chunk, and the number of permits
+/// that the chunk needs. Each item needs at least one permit, and large items need more in
+/// proportion to their size.
 fn chunk_of(items: &[ItemState]) -> (usize, usize) {
     let mut length = 0;
     let mut permits = 0;

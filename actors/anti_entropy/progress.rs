@@ -7,69 +7,81 @@ use troupe_base::limits::ANTI_ENTROPY_RATE_WINDOW_MS;
 /// A snapshot of anti-entropy's counters and queues.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AntiEntropyProgress {
-    /// The time of the snapshot, by a monotonic clock of this run.
+    /// The time at which this snapshot was taken, in milliseconds on a monotonic clock that starts
+    /// with the anti-entropy actor.
     pub now_ms: u64,
-    /// Comparisons that ended with equal replicas, since the start.
+    /// The number of comparisons since startup that ended with equal replicas, either immediately
+    /// or after a repair.
     pub comparisons: u64,
-    /// Rounds that finished, since the start.
+    /// The number of repairs that this node has initiated and finished since startup.
     pub repairs: u64,
-    /// Rounds that were aborted, since the start.
+    /// The number of repairs that this node has initiated and then aborted since startup.
     pub failures: u64,
-    /// Rounds that were aborted since the last one that finished.
+    /// The number of repairs that were aborted since the last successful repair.
     pub consecutive_failures: u64,
-    /// The last aborted round.
+    /// The most recently aborted repair, if any.
     pub last_failure: Option<RepairFailure>,
-    /// Items that rounds of this node repaired, since the start.
+    /// The number of items that this node's finished repairs have copied or merged since startup.
     pub items: u64,
-    /// Bytes of requests and responses, since the start.
+    /// The total size of the requests that this node has sent since startup and of their responses,
+    /// in bytes.
     pub bytes: u64,
-    /// Shards that differ from a replica and wait for their round.
+    /// The number of queued repairs. A shard counts once for each peer with which a repair is
+    /// queued.
     pub waiting: usize,
     pub running: usize,
-    /// Milliseconds until the rate limit allows the next request.
+    /// The number of milliseconds until the rate limit allows the next repair request.
     pub throttled_ms: u64,
-    /// Shards that this node holds, or is removing.
+    /// The number of shards that this node stores, including shards that it is removing.
     pub held: usize,
-    /// Shards that this node gained and that are not complete.
+    /// The number of shards that are catching up to a new layout version, usually because this node
+    /// has gained them.
     pub receiving: usize,
-    /// Shards that are recovering from data loss.
+    /// The number of shards that are recovering from data loss.
     pub recovering: usize,
-    /// Shards that are being removed.
+    /// The number of shards whose rows are being removed, because the layout no longer assigns them
+    /// to this node.
     pub dropping: usize,
-    /// The items of the shards that are being received or are recovering.
+    /// The progress in fetching the items of the shards that are newly gained or recovering from
+    /// data loss.
     pub fill: FillProgress,
-    /// Pairs of a shard and a replica that were not compared since the start.
+    /// The number of (shard, peer) pairs that have not been found equal or repaired since startup.
     pub never_compared: usize,
-    /// Milliseconds since the oldest comparison among the other pairs.
+    /// The age of the least recent successful comparison of any (shard, peer) pair, in
+    /// milliseconds. The pairs in `never_compared` are ignored.
     pub oldest_ms: u64,
-    /// The comparisons with each node that shares shards with this one.
+    /// The comparison status for each peer that shares at least one shard with this node.
     pub peers: BTreeMap<NodeId, PeerProgress>,
 }
 
-/// How far the incomplete shards are filled. All zero while there are none.
+/// The progress in fetching the items of this node's out-of-sync shards, which are newly gained or
+/// recovering from data loss. All fields are zero while there are no such shards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct FillProgress {
-    /// The items that their other replicas reported.
+    /// The total number of items in the out-of-sync shards, as reported by their other replicas.
     pub items: u64,
-    /// How many of them this node stores.
+    /// The part of `items` that this node already stores.
     pub stored: u64,
-    /// The recent growth of `stored`, per second.
+    /// The recent growth of `stored`, in items per second.
     pub items_per_s: u64,
-    /// The time that `items_per_s` is the average of, in milliseconds.
+    /// The length of the period over which `items_per_s` is averaged, in milliseconds.
     pub measured_ms: u64,
 }
 
 impl FillProgress {
-    /// The seconds that the missing items take at the recent rate; `None` if none are missing, or
-    /// none arrive.
+    /// Estimates the seconds until all missing items have arrived, at the recent rate. Returns
+    /// `None` if no items are missing or the rate is zero.
     pub fn seconds_left(&self) -> Option<u64> {
         let missing = self.items.saturating_sub(self.stored);
         (missing > 0 && self.items_per_s > 0).then(|| missing.div_ceil(self.items_per_s))
     }
 
-    /// Adds the rate, as a moving average that continues the one of `before`.
+    /// Returns `self` with `items_per_s` and `measured_ms` filled in. The rate is a moving average
+    /// that continues from `before`, the snapshot that was taken `elapsed_ms` earlier. Returns
+    /// `self` unchanged if either snapshot has no items to fetch.
     pub(super) fn with_rate(self, before: &FillProgress, elapsed_ms: u64) -> FillProgress {
-        // A new total comes with the items that its shards had already.
+        // In the first snapshot of a fill, `stored` includes items that the shards already had.
+        // These must not count as arrivals.
         let is_same_fill = before.items > 0 && self.items > 0;
         let arrived = self.stored.saturating_sub(before.stored);
         let earlier_ms = before.measured_ms.min(ANTI_ENTROPY_RATE_WINDOW_MS);
@@ -89,35 +101,40 @@ impl FillProgress {
     }
 }
 
-/// An aborted round.
+/// The shard, peer and time of a repair that was aborted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RepairFailure {
     pub shard: ShardIndex,
-    /// The other replica.
+    /// The peer with which the shard was being repaired.
     pub peer: NodeId,
-    /// When, by the clock of [`AntiEntropyProgress::now_ms`].
+    /// The time at which the repair was aborted, on the same clock as
+    /// [`AntiEntropyProgress::now_ms`].
     pub at_ms: u64,
 }
 
-/// The comparisons with one other node.
+/// The status of the digest comparisons between this node and one peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PeerProgress {
     pub is_up: bool,
-    /// Shards that both hold.
+    /// The number of shards that both this node and the peer store.
     pub shards: usize,
-    /// Shards that were equal at the last comparison and are not due again yet.
+    /// The number of shared shards that were equal at their last comparison and are not yet due for
+    /// the next comparison.
     pub equal: usize,
-    /// Shards that differed at the last comparison.
+    /// The number of shared shards that differed at their last comparison, or that have a repair
+    /// queued or running.
     pub differing: usize,
 }
 
 impl AntiEntropyProgress {
-    /// Whether any shard is being received, recovered or removed.
+    /// Returns whether any local shard is catching up to a layout version, recovering from data
+    /// loss, or being removed.
     pub fn is_handing_over(&self) -> bool {
         self.receiving + self.recovering + self.dropping > 0
     }
 
-    /// Log lines for the activities that began or ended since `before`.
+    /// Returns a log line for each kind of activity (receiving, recovering or removing shards) that
+    /// has started or ended since the snapshot `before`.
     pub(super) fn lines_since(&self, before: &AntiEntropyProgress) -> Vec<String> {
         let kinds = [
             (before.receiving, self.receiving, "being received"),

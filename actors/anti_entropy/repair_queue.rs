@@ -1,4 +1,5 @@
-//! The queued and running rounds of this node, and what each waits for.
+//! The queued and running repairs that this node initiates, and what each running repair is waiting
+//! for.
 
 use super::event::{AskId, MergeId};
 use super::schedule::{FinishedComparison, ReplicaPair, Urgency};
@@ -7,22 +8,26 @@ use crate::repair::Repair;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, ShardIndex};
 
-/// The place in the queue that comes before the logical time of every comparison.
+/// The queue position that puts a repair ahead of all other repairs of the same urgency. Normal
+/// positions are the logical times of comparisons, which are greater than zero.
 const FRONT: u64 = 0;
 
-/// The two sides at the start of a comparison.
+/// The summaries that the local replica and the peer reported for one shard at the start of a
+/// comparison. They are kept until the resulting repair has finished.
 #[derive(Clone, Debug)]
 pub(super) struct ComparisonStart {
     pub(super) pair: ReplicaPair,
     pub(super) own: ComparisonSide,
     pub(super) theirs: ComparisonSide,
-    /// When the comparison began, in the logical time of each side.
+    /// The logical time at which the comparison began on this node. `their_moment` is the same for
+    /// the peer.
     pub(super) own_moment: u64,
     pub(super) their_moment: RepairStart,
 }
 
 impl ComparisonStart {
-    /// What this side records when the round has finished.
+    /// Returns the result that this node, as the initiator, records once the replicas have been
+    /// found equal or the repair has finished.
     pub(super) fn result(&self) -> FinishedComparison {
         let ComparisonStart {
             pair,
@@ -40,7 +45,7 @@ impl ComparisonStart {
         }
     }
 
-    /// The request that reports the end of the round to the peer.
+    /// Builds the `Finish` request, which tells the peer that the repair has finished.
     pub(super) fn finish(&self) -> AntiEntropyRequest {
         let ComparisonStart {
             pair,
@@ -66,15 +71,16 @@ impl ComparisonStart {
 #[derive(Debug)]
 pub(super) enum RepairWait {
     Response(AskId),
-    /// The rate limit, before it sends this request.
+    /// The repair is waiting until the rate limit allows it to send this request.
     Throttled(Box<AntiEntropyRequest>),
-    /// The end of a pause.
+    /// The repair is paused before it rechecks differing items, so that writes in flight can
+    /// arrive.
     Pause {
-        /// When it ends.
+        /// The time at which the pause ends, in milliseconds on the core's monotonic clock.
         until_ms: u64,
     },
     Merge(MergeId),
-    /// The merges of copied pages, before it sends this request.
+    /// The repair is waiting for copied pages to be merged, and then sends this request.
     Pages(Box<AntiEntropyRequest>),
 }
 
@@ -82,13 +88,14 @@ pub(super) struct RunningRepair {
     pub(super) start: ComparisonStart,
     pub(super) repair: Repair,
     pub(super) waiting: RepairWait,
-    /// The copied pages that are being merged.
+    /// The ids of the unfinished merges of the pages that this repair has copied from the peer.
     pub(super) pages: BTreeSet<MergeId>,
-    /// When the round is aborted unless it has advanced.
+    /// The time at which the repair is aborted as timed out. The deadline is extended whenever the
+    /// repair makes progress.
     pub(super) deadline_ms: u64,
 }
 
-/// The queued and running rounds, with their outstanding requests and merges.
+/// The queued and running repairs of this node, with the requests and merges that are in flight.
 #[derive(Default)]
 pub(super) struct Repairs {
     queue: BTreeSet<(Urgency, u64, ReplicaPair)>,
@@ -98,13 +105,13 @@ pub(super) struct Repairs {
     pub(super) merges: BTreeMap<MergeId, ReplicaPair>,
 }
 
-/// A [`AntiEntropyRequest::Compare`] in flight.
+/// The state that the initiator keeps for an [`AntiEntropyRequest::Compare`] that is in flight.
 #[derive(Debug)]
 pub(super) struct SentComparison {
     pub(super) peer: NodeId,
     pub(super) sides: Vec<(ShardIndex, ComparisonSide)>,
-    /// The shards that only a hash was sent for, each with this node's side and the one that is
-    /// expected of the peer.
+    /// The unchanged shards, for which the request contained only a combined hash. Each entry has
+    /// the local summary and the summary that the peer is expected to have.
     pub(super) expected: BTreeMap<ShardIndex, (ComparisonSide, QuietSide)>,
     pub(super) moment: u64,
 }
@@ -113,7 +120,7 @@ pub(super) struct SentComparison {
 pub(super) enum RequestPurpose {
     Compare(SentComparison),
     Repair(ReplicaPair),
-    /// The last message of a round. Its response is ignored.
+    /// The `Finish` request that ends a repair. Its response is ignored.
     Finish,
 }
 
@@ -139,12 +146,14 @@ impl Repairs {
         self.queue.len()
     }
 
-    /// Takes the most urgent queued round of a shard that has no running round.
+    /// Dequeues the most urgent repair of a shard that has no running repair.
     ///
-    /// An incomplete or returning replica is filled by its first round, so that one goes to the
-    /// complete peer that serves the fewest rounds. Its rounds with the other peers move to the
-    /// front: they find little, and make the replica complete. They all run before a source is
-    /// chosen again, or the preferred peers could keep another one waiting forever.
+    /// If the local replica is out of sync or is returning from an outage, its first repair
+    /// transfers most of the missing data. That repair is therefore run with the peer that has the
+    /// fewest running repairs, preferring in-sync peers. The shard's repairs with the remaining
+    /// peers move to the front of the queue, because they find few differences and are needed to
+    /// bring the replica in sync. They all run before a source is chosen for the shard again.
+    /// Otherwise the preferred peers could starve another peer forever.
     pub(super) fn next(&mut self) -> Option<ComparisonStart> {
         let is_free = |pair: &ReplicaPair| {
             !self
@@ -163,7 +172,7 @@ impl Repairs {
             return self.dequeue(first).map(|(_, start)| start);
         }
 
-        // Choose the source among all queued rounds of this shard.
+        // Choose the source peer among all queued repairs of this shard.
         let lowest = ReplicaPair {
             peer: NodeId([0; 32]),
             ..first
@@ -191,7 +200,8 @@ impl Repairs {
         Some(source)
     }
 
-    /// Removes and returns the queued pairs for which `keep` is false.
+    /// Removes the queued repairs whose (shard, peer) pair does not satisfy `keep`, and returns
+    /// these pairs.
     pub(super) fn drop_waiting(&mut self, keep: impl Fn(&ReplicaPair) -> bool) -> Vec<ReplicaPair> {
         let dropped: Vec<ReplicaPair> = self
             .start

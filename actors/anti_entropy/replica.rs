@@ -1,4 +1,5 @@
-//! The local replica as anti-entropy reads it. Each call sees one snapshot.
+//! The interface through which anti-entropy reads the local replicas. Each call reads from a single
+//! store snapshot.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -10,47 +11,56 @@ use troupe_store::StoreError;
 use troupe_store::idempotency::{IdempotencyRecords, IdempotencySpan};
 use troupe_store::segments::Segment;
 
-/// A shard's commit position and digest.
+/// A summary of the local replica of a shard, including its commit position and digest, from which
+/// a comparison is started.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardSummary {
     pub writer: WriterId,
-    /// Every dot of `writer` up to this time is in the snapshot or was overwritten: what was
-    /// committed before the snapshot was taken, not what was minted.
+    /// The time (dot counter) up to which the writes of `writer` were committed before the snapshot
+    /// was taken. Every such write is in the snapshot or has been overwritten. Dots that are
+    /// assigned but not yet committed are not included.
     pub committed: u64,
-    /// The logical time of the shard clock. A round that begins now proves nothing about later
-    /// events.
+    /// The logical time of the shard clock, which advances whenever the shard learns something new.
+    /// A comparison that begins with this summary proves nothing about later events.
     pub learned: Moment,
     /// Whether the replica counts towards read quorums.
     pub may_vote: bool,
-    /// XOR of the digests of all items that hold a value or a tombstone.
+    /// The XOR of the digests of all items in the shard that have a value or a tombstone.
     pub digest: u64,
-    /// Writer ids with values in flight, here or elsewhere, that the digest does not include.
+    /// The writer ids that have values in flight to or from this replica. `digest` does not include
+    /// these values.
     pub in_progress: BTreeSet<WriterId>,
-    /// The conditional writes up to this time were finished before the digest was read.
+    /// The time in the shard's Paxos register up to which all transactions were known to be
+    /// finished (chosen and stored at a majority) before `digest` was read.
     pub finished: u64,
 }
 
-/// Requested states, with the clock that fills them.
+/// Item states that were read from a replica, together with its shard clock. The receiver needs the
+/// clock to restore each state's full causal context.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct FetchedStates {
-    /// The shard's clock: the one that belongs to the snapshot.
+    /// The shard clock that corresponds to the snapshot from which `states` were read.
     pub clock: Context,
-    /// The states of as many requested keys as fit, in order; `None` where there is no row.
+    /// The states of as many requested items as fit in the size limit, in request order. A state is
+    /// `None` if the item has no row.
     pub states: Vec<Option<ItemState>>,
 }
 
 /// Read access to this node's shards.
 pub trait LocalReplica {
-    /// The status that a shard has published.
+    /// Returns the sync status that `shard` has most recently published.
     fn status(&self, shard: ShardIndex) -> ReplicaStatus;
 
-    /// A shard's register, with everything that it has promised or accepted.
+    /// Returns the Paxos register of `shard`, with everything that the local replica has promised
+    /// or accepted.
     fn register(&self, shard: ShardIndex) -> Register;
 
-    /// See [`troupe_store::idempotency::newest_ms`].
+    /// Returns the time of the newest idempotency key that `shard` has recorded or forgotten, or
+    /// `None` if there is none. See [`troupe_store::idempotency::newest_ms`].
     fn newest_idempotency_record_ms(&self, shard: ShardIndex) -> Result<Option<u64>, StoreError>;
 
-    /// See [`troupe_store::idempotency::page`].
+    /// Returns the first page of the idempotency records of `shard` in `span`, and whether the span
+    /// has more records. See [`troupe_store::idempotency::page`].
     fn idempotency_records(
         &self,
         shard: ShardIndex,
@@ -59,17 +69,20 @@ pub trait LocalReplica {
         bytes_max: usize,
     ) -> Result<(IdempotencyRecords, bool), StoreError>;
 
-    /// A shard's summary. The commit position is read before the digest.
+    /// Returns the summary of `shard` for a comparison. The commit position is read before the
+    /// digest, so that the digest includes every write up to that position.
     fn summary(&self, shard: ShardIndex) -> Result<ShardSummary, StoreError>;
 
-    /// The number of items that a shard stores, including deleted ones. Reads no rows.
+    /// Returns the number of items that `shard` stores, including deleted items. Does not read any
+    /// rows.
     fn items(&self, shard: ShardIndex) -> u64;
 
-    /// The digests of a shard's segments, [`troupe_base::limits::SHARD_SEGMENTS`] of them.
+    /// Returns the digest of each of the [`troupe_base::limits::SHARD_SEGMENTS`] segments of
+    /// `shard`.
     fn segments(&self, shard: ShardIndex) -> Result<Vec<u64>, StoreError>;
 
-    /// Visits the key and digest of each item in the span that holds a value or a tombstone,
-    /// ascending, until `visit` breaks.
+    /// Calls `visit` with the key and digest of each item in `span` that has a value or a
+    /// tombstone, in ascending key order, until `visit` returns `Break`.
     fn scan(
         &self,
         shard: ShardIndex,
@@ -77,10 +90,12 @@ pub trait LocalReplica {
         visit: &mut dyn FnMut(ItemKey, u64) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
-    /// The digest of each item; `None` for one that holds neither a value nor a tombstone.
+    /// Returns the digest of each item in `keys`, or `None` for an item that has neither a value
+    /// nor a tombstone.
     fn digests(&self, shard: ShardIndex, keys: &[ItemKey]) -> Result<Vec<Option<u64>>, StoreError>;
 
-    /// The states of the first of these items: as many as fit into `bytes_max`, at least one.
+    /// Returns the shard clock and the states of a prefix of `keys`: as many states as fit in
+    /// `bytes_max`, but at least one if `keys` is not empty.
     fn states(
         &self,
         shard: ShardIndex,
@@ -88,11 +103,12 @@ pub trait LocalReplica {
         bytes_max: usize,
     ) -> Result<FetchedStates, StoreError>;
 
-    /// Visits the state of each item in the spans that holds a value or a tombstone, in order,
-    /// until `visit` breaks. Returns the clock that fills them.
+    /// Calls `visit` with the state of each item in `spans` that has a value or a tombstone, in key
+    /// order, until `visit` returns `Break`. Returns the shard clock of the same snapshot, which is
+    /// needed to restore the states' full causal contexts.
     ///
     /// # Errors
-    /// [`StoreError`].
+    /// [`StoreError`] if the store cannot be read.
     fn scan_states(
         &self,
         shard: ShardIndex,
@@ -103,8 +119,9 @@ pub trait LocalReplica {
 
 /// Like [`LocalReplica::scan`], but fails at the first key that is out of order or outside `span`.
 ///
-/// Otherwise a round could skip items and still end as if the replicas were equal. The peer's shard
-/// clock would then cover items that the peer lacks, which is how it records a deletion.
+/// Without this check, a repair could skip items of a damaged store and still conclude that the
+/// replicas are equal. The peer's shard clock would then cover items that the peer lacks, which
+/// means that the peer would treat them as deleted.
 pub(crate) fn scan_in_order(
     replica: &dyn LocalReplica,
     shard: ShardIndex,
@@ -124,18 +141,19 @@ pub(crate) fn scan_in_order(
     result
 }
 
-/// Items of one segment, ascending by partition hash and sort key.
+/// A range of items within one segment of a shard. Items are ordered by partition hash and then by
+/// sort key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Span {
     pub segment: u8,
-    /// The exclusive lower bound.
+    /// The exclusive lower bound of the range, or `None` for the start of the segment.
     pub after: Option<ItemKey>,
-    /// The inclusive upper bound; `None` for the end of the segment.
+    /// The inclusive upper bound of the range, or `None` for the end of the segment.
     pub last: Option<ItemKey>,
 }
 
 impl Span {
-    /// A whole segment.
+    /// Returns the span that covers all of `segment`.
     pub fn segment(segment: u8) -> Span {
         Span {
             segment,
@@ -144,14 +162,15 @@ impl Span {
         }
     }
 
-    /// Whether the item lies in the span of `shard`.
+    /// Returns whether `key` belongs to this span's segment of `shard` and lies within the span's
+    /// bounds.
     pub fn contains(&self, shard: ShardIndex, key: &ItemKey) -> bool {
         self.is_within(shard, key)
             && self.after.as_ref().is_none_or(|after| key > after)
             && self.last.as_ref().is_none_or(|last| key <= last)
     }
 
-    /// The rest of the span after `key`.
+    /// Returns the part of this span that follows `key`.
     pub fn after_key(&self, key: ItemKey) -> Span {
         Span {
             segment: self.segment,
@@ -160,7 +179,8 @@ impl Span {
         }
     }
 
-    /// Whether its bounds lie in the segment of `shard`, in order.
+    /// Returns whether the span's bounds both lie in its segment of `shard`, and the lower bound
+    /// does not exceed the upper bound.
     pub fn is_well_formed(&self, shard: ShardIndex) -> bool {
         let bounds = [&self.after, &self.last];
         bounds

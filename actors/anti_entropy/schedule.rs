@@ -8,37 +8,44 @@ use troupe_base::ids::{NodeId, ShardIndex, WriterId};
 use troupe_control::layout::ShardSet;
 use troupe_shard::Moment;
 
-/// How urgent a comparison is, the most urgent first.
+/// The priority of a shard's comparisons and repairs. The variants are ordered from most to least
+/// urgent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Urgency {
-    /// This node gained the shard.
+    /// The shard is catching up to a new layout version, usually because this node has gained it.
     Receiving,
     /// The shard is recovering from data loss.
     Recovering,
-    /// A periodic comparison. The shard that was compared longest ago comes first.
+    /// The shard needs only periodic comparisons. Among such shards, the least recently compared
+    /// shard comes first.
     Routine,
 }
 
-/// A shard and another replica of it.
+/// A local shard and one peer that also stores it. Comparisons and repairs are scheduled separately
+/// for each such pair.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct ReplicaPair {
     pub(super) shard: ShardIndex,
     pub(super) peer: NodeId,
 }
 
-/// A finished comparison: all its merges are durable on the side that records it.
+/// The result of a comparison that found two replicas equal, or whose repair has finished. All
+/// merges of the repair are durable on the node that records the result.
 pub(super) struct FinishedComparison {
     pub(super) pair: ReplicaPair,
     pub(super) own: ComparisonSide,
     pub(super) theirs: ComparisonSide,
-    /// When it began, in this node's logical time.
+    /// The logical time on this node at which the comparison began.
     pub(super) began: u64,
-    /// Whether this node initiated it.
+    /// Whether this node initiated the comparison, so that `theirs` came in a response to this
+    /// node's request.
     pub(super) is_answer: bool,
 }
 
 impl FinishedComparison {
-    /// This node's side and the peer's, if both were quiet and equal from the start.
+    /// Returns the reduced summaries of the local replica and of the peer if, when the comparison
+    /// began, their digests were equal and both were quiet (in sync, not catching up, and without
+    /// values in flight).
     pub(super) fn quiet_sides(&self) -> Option<(QuietSide, QuietSide)> {
         self.own
             .quiet()
@@ -49,44 +56,58 @@ impl FinishedComparison {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct PairState {
-    /// When the next comparison is due.
+    /// The time at which the next comparison is due, in milliseconds on the core's monotonic clock.
     due_ms: u64,
-    /// When the two were found equal or made equal.
+    /// The time at which the two replicas were last found equal or repaired, or `None` if that has
+    /// not happened yet.
     compared_ms: Option<u64>,
-    /// Whether they differed at the last comparison.
+    /// Whether a comparison has found different digests since the two replicas were last equal. If
+    /// the next comparison also finds a difference, a repair is queued.
     is_suspect: bool,
-    /// Whether a round is queued or running.
+    /// Whether a repair is queued or running for this shard and peer.
     is_in_repair: bool,
-    /// Whether they have been equal since the link last changed.
+    /// Whether the two replicas have been found equal at least once since the link to the peer last
+    /// went up or down.
     is_in_step: bool,
-    /// This node's side and the peer's at the last comparison, if that found them quiet and equal.
+    /// The reduced summaries of the local replica and of the peer at the last comparison, if both
+    /// replicas were idle and had equal digests. While the local summary is unchanged, the next
+    /// comparison sends only a hash.
     quiet_sides: Option<(QuietSide, QuietSide)>,
-    /// The moment of the shard clock when the last comparison began, if this node initiated it.
+    /// The logical time of the local shard clock at the start of the last successful comparison, if
+    /// this node initiated that comparison. Used to detect that a new result tells the shard
+    /// nothing new.
     asked_at: Option<Moment>,
     peer_writer: Option<WriterId>,
-    /// What this replica had committed when it last compared clocks with the peer.
+    /// The local replica's commit position when it last compared shard clocks with the peer. The
+    /// clocks are compared again only after the position or the link's state has changed.
     clocks_compared_at: Option<u64>,
-    /// This replica has all that the peer had at this moment of the node's logical time.
+    /// The logical time on this node at which the last successful comparison began, counting only
+    /// comparisons that this node initiated between in-sync replicas. The local replica has
+    /// everything that the peer had at that time.
     caught_up_to: u64,
 }
 
 #[derive(Debug, Default)]
 struct PeerAvailability {
     is_up: bool,
-    /// Whether a digest request is outstanding.
+    /// Whether a `Compare` request to the peer is in flight.
     is_asked: bool,
 }
 
-/// How recently this node has caught up with the other replicas of its shards.
+/// A snapshot of how recently each local shard has been compared successfully with each of its
+/// other replicas. It includes only comparisons that this node initiated between in-sync replicas.
 #[derive(Debug)]
 pub struct Comparisons {
-    /// The present, in this node's logical time.
+    /// The logical time on this node at which the snapshot was taken. Pass it to
+    /// [`Comparisons::begun_after`] of a later snapshot to find the comparisons that have begun
+    /// since.
     pub moment: u64,
     caught_up_to: Vec<(ReplicaPair, u64)>,
 }
 
 impl Comparisons {
-    /// The shards in which a comparison with `peer` has begun after `moment`, and has finished.
+    /// Returns the shards for which a comparison with `peer` began after the logical time `moment`
+    /// and has finished successfully.
     pub fn begun_after(&self, moment: u64, peer: NodeId) -> ShardSet {
         self.caught_up_to
             .iter()
@@ -96,14 +117,15 @@ impl Comparisons {
     }
 }
 
-/// When each pair is due, and which peers are available.
+/// The schedule of digest comparisons: when each (shard, peer) pair is due, and which peers can be
+/// sent a request.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     limits: AntiEntropyLimits,
     peers: BTreeMap<NodeId, PeerAvailability>,
     comparisons: BTreeMap<ReplicaPair, PairState>,
-    /// No comparison is due before this time, so that an idle node does not search them at every
-    /// tick.
+    /// A time before which no comparison is due. It is cached so that an idle node does not scan
+    /// all pairs at every tick.
     quiet_until_ms: u64,
 }
 
@@ -115,7 +137,8 @@ impl Schedule {
         }
     }
 
-    /// Records a link change. When a link comes up, the comparisons with the peer become due.
+    /// Records that the link to `peer` went up or down. If the link came up, all comparisons with
+    /// the peer become due.
     pub(super) fn link(&mut self, peer: NodeId, is_up: bool) {
         self.peers.entry(peer).or_default().is_up = is_up;
         for (_, comparison) in self
@@ -129,15 +152,17 @@ impl Schedule {
         self.compare_now(|pair| is_up && pair.peer == peer);
     }
 
-    /// Whether the pair has been equal since its link last changed.
+    /// Returns whether the two replicas of `pair` have been found equal at least once since the
+    /// link to the peer last went up or down.
     pub(super) fn is_in_step(&self, pair: ReplicaPair) -> bool {
         self.comparisons
             .get(&pair)
             .is_some_and(|comparison| comparison.is_in_step)
     }
 
-    /// The side that the peer had at the last comparison, if the two were equal then, this node's
-    /// side is still `own`, and it asks for nothing.
+    /// Returns the summary that the peer is expected to have, if the shard can be compared by hash
+    /// alone. This requires that the last comparison found both replicas idle and equal, that the
+    /// local summary `own` has not changed since, and that `own` does not request the peer's clock.
     pub(super) fn expected(&self, pair: ReplicaPair, own: &ComparisonSide) -> Option<QuietSide> {
         let comparison = self.comparisons.get(&pair)?;
         let (before, theirs) = comparison.quiet_sides?;
@@ -148,7 +173,8 @@ impl Schedule {
         (own.quiet() == Some(before) && own.clock_digest.is_none()).then_some(theirs)
     }
 
-    /// Whether `result` tells the shard nothing that the last comparison of the pair has not.
+    /// Returns whether `result` only repeats the previous comparison of the same shard and peer, so
+    /// that the local shard need not be notified.
     pub(super) fn is_repeated(&self, result: &FinishedComparison) -> bool {
         self.comparisons.get(&result.pair).is_some_and(|last| {
             let has_same_sides =
@@ -159,9 +185,13 @@ impl Schedule {
         })
     }
 
-    /// The writer ids of `own` and of the reachable `peers`, if the pair has to compare clocks: one
-    /// of the peers is unreachable, and this replica has committed something since the last time.
-    /// Only a commit can store a context that the clock does not cover.
+    /// Decides whether the next comparison of `pair` must also compare shard clocks. This is needed
+    /// if one of the shard's `peers` is unreachable and the local replica has committed a write
+    /// since the clocks were last compared. Only a commit can store a causal context that the clock
+    /// does not cover.
+    ///
+    /// If so, returns the writer ids to exclude from the clock digest: the local id and the known
+    /// ids of the reachable peers. Otherwise returns `None`.
     pub(super) fn reached_writers(
         &self,
         pair: ReplicaPair,
@@ -186,13 +216,15 @@ impl Schedule {
         self.peers.get(&peer).is_some_and(|peer| peer.is_up)
     }
 
-    /// Makes the selected comparisons due.
+    /// Makes the comparison of every (shard, peer) pair for which `of` returns `true` due
+    /// immediately.
     pub(super) fn compare_now(&mut self, of: impl Fn(&ReplicaPair) -> bool) {
         let due = self.changing().iter_mut().filter(|(pair, _)| of(pair));
         due.for_each(|(_, comparison)| comparison.due_ms = 0);
     }
 
-    /// Adds and removes pairs to match the layout.
+    /// Replaces the set of scheduled (shard, peer) pairs with `pairs`. New pairs are due
+    /// immediately, and existing pairs keep their due time.
     pub(super) fn set_pairs(&mut self, pairs: BTreeSet<ReplicaPair>) {
         self.changing().retain(|pair, _| pairs.contains(pair));
         for pair in pairs {
@@ -200,9 +232,13 @@ impl Schedule {
         }
     }
 
-    /// The available peers, each with its due shards, the most urgent first. Quiet shards that are
-    /// due within half an interval go along with them. Otherwise shards that were once repaired at
-    /// different times would never share a hash again.
+    /// Returns the shards that are due for a comparison, grouped by peer, with the most urgent
+    /// shard first. Skips peers that are down or have a `Compare` request in flight, and pairs that
+    /// are being repaired.
+    ///
+    /// If a peer has due shards, its idle shards that are due within half an interval are included
+    /// too. Otherwise shards that were once repaired at different times would never again be
+    /// covered by the same hash.
     pub(super) fn due(
         &mut self,
         now_ms: u64,
@@ -212,7 +248,7 @@ impl Schedule {
             return Vec::new();
         }
 
-        // Collect the pairs that are due, and note when the earliest of all is.
+        // Collect the pairs that are due, and record the earliest due time of any pair.
         let mut due: BTreeMap<NodeId, Vec<(Urgency, Option<u64>, ShardIndex)>> = BTreeMap::new();
         self.quiet_until_ms = u64::MAX;
         for (pair, comparison) in &self.comparisons {
@@ -247,12 +283,12 @@ impl Schedule {
         due.into_iter().map(ordered).collect()
     }
 
-    /// No comparison is due before this time.
+    /// Returns a time before which no comparison is due.
     pub(super) fn quiet_until_ms(&self) -> u64 {
         self.quiet_until_ms
     }
 
-    /// Records whether a digest request to `peer` is outstanding.
+    /// Records whether a `Compare` request to `peer` is in flight.
     pub(super) fn asked(&mut self, peer: NodeId, is_asked: bool) {
         let peer = self.peers.entry(peer).or_default();
         debug_assert_ne!(
@@ -262,7 +298,9 @@ impl Schedule {
         peer.is_asked = is_asked;
     }
 
-    /// Records when a comparison between complete replicas began. Only its initiator knows that.
+    /// Records the logical time at which the finished comparison `result` began, if both replicas
+    /// were in sync and this node initiated the comparison. Only the initiator knows when a
+    /// comparison began.
     pub(super) fn caught_up(&mut self, result: &FinishedComparison) {
         let are_in_sync = result.own.is_in_sync && result.theirs.is_in_sync;
         if result.is_answer
@@ -281,7 +319,8 @@ impl Schedule {
         }
     }
 
-    /// Records that the pair is equal.
+    /// Records that the two replicas of `result` are equal, and schedules their next comparison
+    /// after `interval_ms`.
     pub(super) fn found_equal(&mut self, result: &FinishedComparison, now_ms: u64) {
         let FinishedComparison {
             pair,
@@ -307,8 +346,9 @@ impl Schedule {
         }
     }
 
-    /// Records that the pair differs. Returns `true` if it also differed last time, so that a round
-    /// must begin.
+    /// Records that the digests of `pair` differ, and schedules a recheck after `recheck_ms`.
+    /// Returns `true` if they also differed at the previous comparison. In that case the pair is
+    /// marked as being repaired, and the caller must queue the repair.
     pub(super) fn found_different(&mut self, pair: ReplicaPair, now_ms: u64) -> bool {
         let due_ms = now_ms.saturating_add(self.limits.recheck_ms);
         let Some(comparison) = self.changing().get_mut(&pair) else {
@@ -322,7 +362,8 @@ impl Schedule {
         differed_before
     }
 
-    /// Records that a round is queued for the pair, whatever its digests are.
+    /// Marks `pair` as being repaired even though its digests may be equal. The pair is not
+    /// compared again until the repair has ended.
     pub(super) fn needs_repair(&mut self, pair: ReplicaPair) {
         if let Some(comparison) = self.changing().get_mut(&pair) {
             comparison.is_in_repair = true;
@@ -334,7 +375,8 @@ impl Schedule {
         self.postpone(pair, now_ms.saturating_add(self.limits.retry_ms));
     }
 
-    /// Postpones a pair that the peer is going to repair.
+    /// Postpones the next comparison of `pair` by `interval_ms`, because the peer is expected to
+    /// start the repair. Does nothing if a local repair of the pair is already queued or running.
     pub(super) fn left_to_peer(&mut self, pair: ReplicaPair, now_ms: u64) {
         if self
             .comparisons
@@ -345,14 +387,16 @@ impl Schedule {
         }
     }
 
-    /// Makes a pair due that the peer leaves to this node.
+    /// Makes the comparison of `pair` due immediately, because the peer expects this node to start
+    /// the repair.
     pub(super) fn left_to_this_node(&mut self, pair: ReplicaPair) {
         if let Some(comparison) = self.changing().get_mut(&pair) {
             comparison.due_ms = 0;
         }
     }
 
-    /// The comparisons, for a change that may make one due earlier.
+    /// Returns the states of all pairs for modification. Resets the cached `quiet_until_ms`,
+    /// because the caller may make a comparison due earlier.
     fn changing(&mut self) -> &mut BTreeMap<ReplicaPair, PairState> {
         self.quiet_until_ms = 0;
         &mut self.comparisons
@@ -366,7 +410,8 @@ impl Schedule {
         }
     }
 
-    /// The progress with each peer.
+    /// Returns, for each peer, its link state and the numbers of shared, equal and differing
+    /// shards.
     pub(super) fn by_peer(&self, now_ms: u64) -> BTreeMap<NodeId, PeerProgress> {
         let mut peers: BTreeMap<NodeId, PeerProgress> = BTreeMap::new();
         for (pair, comparison) in &self.comparisons {
@@ -383,8 +428,8 @@ impl Schedule {
         peers
     }
 
-    /// The number of pairs that were never compared, and the time of the oldest comparison among
-    /// the others.
+    /// Returns the number of (shard, peer) pairs that have never been compared successfully, and
+    /// the time of the least recent successful comparison among the remaining pairs.
     pub(super) fn ages(&self) -> (usize, Option<u64>) {
         let times = self
             .comparisons

@@ -1,4 +1,4 @@
-//! The shards of a running node, as anti-entropy reads them.
+//! The implementation of [`LocalReplica`] that reads the shards of a running node.
 
 use super::replica::{FetchedStates, LocalReplica, ShardSummary, Span};
 use std::ops::ControlFlow;
@@ -11,15 +11,18 @@ use troupe_store::partition::item_digest;
 use troupe_store::segments::Segment;
 use troupe_store::{Snapshot, StoreError, StoredItem, idempotency};
 
-/// The [`LocalReplica`] of a node with real stores.
+/// The [`LocalReplica`] implementation that reads from a node's shards and store.
 pub(crate) struct StoredReplica<S> {
     pub shards: S,
 }
 
 impl<S: StoredShards> StoredReplica<S> {
-    /// A digest (of one item, or the XOR of many) as it is reported to peers. A shard that lost its
-    /// clock reports different digests for equal rows. That forces a merge: a peer may know that
-    /// the rows overwrote an older value, which a third replica still holds.
+    /// Returns the digest to report to peers in place of `digest`, which covers one item or is the
+    /// XOR of many.
+    ///
+    /// If the shard has lost its clock, the digest is altered so that equal rows appear to differ.
+    /// This forces a merge, which is needed because a peer may know that the rows overwrote an
+    /// older value that a third replica still stores.
     fn reported_digest(&self, shard: ShardIndex, digest: u64) -> u64 {
         let differs = self.shards.status(shard).is_clockless();
         digest.rotate_left(u32::from(differs))
@@ -59,14 +62,16 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
         let learned = self.shards.moment(shard);
         let finished = self.shards.finished(shard);
 
-        // Read before and after the view. A value that is no longer in flight is in the view, and
-        // the second read finds the values of a writer id that ended meanwhile.
+        // Read the writer ids with values in flight both before and after taking the view. A value
+        // that was no longer in flight at the first read is in the view. The second read finds the
+        // values of a writer id that ended in between.
         let mut in_progress = self.shards.in_progress(shard);
         let View {
             writer, committed, ..
         } = self.shards.view(shard)?;
 
-        // Read last: a commit updates the digests before the shard learns of it.
+        // Read the digest last. A commit updates the digests before the shard learns of the commit,
+        // so the digest includes everything up to `committed`.
         let digest = self.reported_digest(shard, self.shards.store().digests().shard(shard));
         let may_vote = self.shards.may_vote(shard);
         in_progress.append(&mut self.shards.in_progress(shard));
@@ -184,7 +189,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
         } = self.shards.view(shard)?;
         let mut named = None;
 
-        // Spans that continue each other are read in one scan.
+        // Adjacent spans are read in one scan.
         let adjoin = |a: &Span, b: &Span| {
             a.segment.checked_add(1) == Some(b.segment) && a.last.is_none() && b.after.is_none()
         };
@@ -195,7 +200,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
             let segment = |index| Segment { shard, index };
             let segments = segment(first.segment)..=segment(last.segment);
 
-            // Carries an error, or the end that `visit` asks for, out of the scan.
+            // Carries an error, or a `Break` from `visit`, out of the scan.
             let mut flow = Ok(ControlFlow::Continue(()));
             snapshot.scan_segments(
                 segments,
@@ -225,8 +230,8 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
     }
 }
 
-/// The state of a scanned row; `None` if it holds neither a value nor a tombstone.
-/// `named` keeps the partition from one row to the next.
+/// Converts a scanned row into an item state. Returns `None` if the item has neither a value nor a
+/// tombstone. `named` caches the previous row's partition, to avoid a lookup for each row.
 fn state_of(
     snapshot: &impl Snapshot,
     named: &mut Option<Partition>,
@@ -239,7 +244,8 @@ fn state_of(
         .then(|| ItemState::own(partition, key.sort_key, item.encode().into())))
 }
 
-/// The partition of a stored item. It is looked up unless it is `named`, that of the previous row.
+/// Returns the partition (bucket and partition key) that has the given `hash`. `named` caches the
+/// previous result, so the store is read only when the hash changes.
 fn partition_of(
     snapshot: &impl Snapshot,
     named: &mut Option<Partition>,

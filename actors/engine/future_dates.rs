@@ -1,10 +1,13 @@
-//! Undoes the dates that a clock which was ahead has given to revocations, values and jobs.
+//! Corrects the future timestamps that a clock that was ahead has given to revocations, values and
+//! queue jobs.
 //!
-//! A time to live, a delay or a lease that exists cannot start in the future. If its dates say
-//! that it does, it starts now. It has really started earlier, so it is never cut short.
+//! An existing time to live, delay or lease cannot have started in the future. If its timestamps
+//! say so, it is restarted at the current time. Its real start was earlier, so restarting never
+//! shortens it.
 //!
-//! That holds only if the clock is right now. So durations are restarted on an operator's command
-//! alone, whereas a correction, which rewrites nothing, may be recorded on a node's own evidence.
+//! This reasoning holds only if the clock is correct now, so durations are restarted only on an
+//! operator's command. Recording a clock correction in the control plane rewrites no data, so a
+//! node may do that on its own evidence.
 
 use super::Engine;
 use std::collections::BTreeMap;
@@ -29,27 +32,34 @@ use troupe_store::range::KeyRange;
 use troupe_store::schedule::{ScheduleKey, still_scheduled};
 use troupe_store::{Snapshot, StoreError, StoreSnapshot};
 
-/// How many pauses of [`DECREE_STAGGER_MS`] a node leaves each one before it to record a
-/// correction. A decree takes three commits, which may last a second each on slow disks.
+/// The time that a node allows each voter with a lower node id to record a clock correction before
+/// the node tries itself, in units of [`DECREE_STAGGER_MS`]. The Paxos decree takes three commits,
+/// and each commit may take a second on a slow disk.
 const PAUSES_PER_TURN: usize = 3;
 
-/// After so many pauses a node proposes the correction itself.
+/// The longest time that a node waits before it proposes a clock correction itself, in units of
+/// [`DECREE_STAGGER_MS`].
 const PAUSES_MAX: usize = 10;
 
-/// Partitions or jobs that are read from one snapshot.
+/// The maximum number of partitions or jobs that are read from one store snapshot.
 const PAGE_ROWS: usize = 512;
 
-/// The pause after a pass that has failed. A peer's corrected clock is believed within it.
+/// The backoff after a failed pass over the store. It is long enough for this node to accept a
+/// peer's corrected clock.
 const RETRY_BACKOFF: Duration = Duration::from_secs(5);
 
-/// Further passes after a failure. They leave an operator five minutes to confirm the other nodes.
+/// The maximum number of retries after a failed pass over the store. The retries give an operator
+/// five minutes to confirm the clocks of the other nodes.
 const RETRIES_MAX: usize = 60;
 
 impl Engine {
-    /// Has the cluster record that its clocks were set right, and show `now`.
+    /// Records in the control plane that the cluster's clocks have been corrected and that the time
+    /// is `now`. Waits first for voters with lower node ids to record the same correction, and
+    /// proposes it only if none of them does.
     ///
     /// # Errors
-    /// Neither this node nor another one is known to have recorded it.
+    /// [`ControlError`] if the proposal fails and no other node is known to have recorded the
+    /// correction.
     pub async fn record_clock_correction(&self, now: WallMs) -> Result<(), ControlError> {
         let known = self.control.snapshot().clock_corrections.count();
         let is_recorded = || {
@@ -57,8 +67,9 @@ impl Engine {
             snapshot.clock_corrections.has_recorded(known, now.0)
         };
 
-        // All nodes come here at once, and their ballots would preempt each other. So they take
-        // turns, and most find the work done.
+        // All nodes call this at about the same time, and their Paxos ballots would preempt each
+        // other. They therefore take turns in node id order, and most find that the correction is
+        // already recorded.
         let rank = self.control.snapshot().voters.range(..self.node).count();
         for _ in 0..PAUSES_MAX.min(rank * PAUSES_PER_TURN) {
             sleep(Duration::from_millis(DECREE_STAGGER_MS)).await;
@@ -77,10 +88,11 @@ impl Engine {
         }
     }
 
-    /// Restarts the times to live, delays and leases in this node's store that start in the future.
-    /// That runs in the background, and logs its result.
+    /// Starts a background task that finds the times to live, job delays and leases in this node's
+    /// store that start in the future, and restarts them at the current time. The task logs its
+    /// result.
     ///
-    /// Call it only when an operator has just confirmed this node's clock.
+    /// Call this only when an operator has just confirmed that this node's clock is correct.
     pub fn restart_future_durations(&self) {
         let search = FutureDateSearch {
             engine: self.clone(),
@@ -93,10 +105,12 @@ impl Engine {
     }
 }
 
-/// The search of one node's store.
+/// The background task that scans this node's store for times to live, job delays and leases that
+/// start in the future, and restarts them.
 struct FutureDateSearch {
     engine: Engine,
-    /// The time that the operator has confirmed, at the moment `began`.
+    /// The wall-clock time that the operator confirmed as correct. It was read at the monotonic
+    /// instant `began`.
     confirmed: WallMs,
     began: Instant,
     restarted: usize,
@@ -135,9 +149,12 @@ impl FutureDateSearch {
         }
     }
 
-    /// Returns the first error. A shard or a queue that fails holds up no other.
+    /// Makes one pass over the store, and restarts first the jobs and then the times to live that
+    /// start in the future. A failure in one shard or queue does not stop the pass, and the first
+    /// such error is returned at the end. A failure to read the expiry schedule ends the pass
+    /// immediately.
     async fn pass(&mut self) -> Result<(), FutureDateError> {
-        // Jobs come first, because a job that moves takes its time to live along.
+        // Handle jobs first, because a job that moves to a new key keeps its time to live.
         let mut result = Ok(());
         for shard in ShardIndex::all() {
             result = result.and(self.restart_queues(shard).await);
@@ -156,7 +173,9 @@ impl FutureDateSearch {
         }
     }
 
-    /// Changes only this replica. Anti-entropy takes the earlier ends to the others.
+    /// Restarts the times to live that start in the future among the items in the expiry schedule
+    /// rows `rows`. Changes only the local replica of `shard`: anti-entropy carries the earlier
+    /// expiry times to the other replicas.
     async fn restart_ttls(
         &mut self,
         shard: ShardIndex,
@@ -169,7 +188,8 @@ impl FutureDateSearch {
             return Ok(());
         }
 
-        // Unlike a write, a merge cannot bring back a value that a client has deleted meanwhile.
+        // Use a merge, because a write could bring back a value that a client has deleted in the
+        // meantime.
         let states = States::new(Context::empty(), items);
         self.engine.shards.merge(shard, states).await?;
         self.restarted += count;
@@ -195,7 +215,8 @@ impl FutureDateSearch {
         }
     }
 
-    /// Moves one job at a time, so that they keep their order also if several nodes do this.
+    /// Restarts the delays and leases of the jobs in `queue` that start in the future. Moves one
+    /// job at a time, so that the jobs keep their order even if several nodes do this concurrently.
     async fn restart_jobs(&mut self, queue: &Partition) -> Result<(), FutureDateError> {
         let hash = queue.hash;
         let mut range = JobKey::pending_range(self.now()?);
@@ -240,7 +261,7 @@ impl FutureDateSearch {
             outcome => outcome?,
         };
 
-        // The leader dates the new key, and may not have learnt the right time yet.
+        // The leader timestamps the job's new key, and its clock may not have been corrected yet.
         let now = self.now()?;
         let mut new_keys = results.iter().filter_map(|result| result.sort_key.as_ref());
         if new_keys.any(|key| requeue_if_ahead(key, now).is_some()) {
@@ -250,7 +271,12 @@ impl FutureDateSearch {
         Ok(())
     }
 
-    /// The latest time that it can be. Fails if the confirmed clock is outvoted, or has jumped.
+    /// Returns an upper bound on the current time: the later of the cluster time's upper bound and
+    /// the confirmed time plus the time elapsed since.
+    ///
+    /// Fails with `OtherTime` if the cluster time is unknown or the two differ by more than
+    /// `CLOCK_OFF_MS`, which happens if the other nodes' clocks outvote the confirmed clock or if
+    /// the clock has jumped.
     fn now(&self) -> Result<WallMs, FutureDateError> {
         let elapsed = monotonic_now().saturating_duration_since(self.began);
         let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
@@ -263,24 +289,26 @@ impl FutureDateSearch {
         }
     }
 
-    /// Runs `step` with a snapshot and the time.
+    /// Takes a store snapshot, and calls `step` with the snapshot and the current time.
     fn read<T>(
         &self,
         step: impl FnOnce(&StoreSnapshot<'_>, WallMs) -> Result<T, StoreError>,
     ) -> Result<T, FutureDateError> {
-        // The time is read second, so that nothing in the snapshot has started after it.
+        // Read the time after taking the snapshot, so that no correctly dated duration in the
+        // snapshot starts after that time.
         let snapshot = self.engine.shards.store().snapshot()?;
         Ok(step(&snapshot, self.now()?)?)
     }
 }
 
-/// The new states of those items of `rows` that have a time to live from the future.
+/// Returns the new states of the items in the expiry schedule rows `rows` that have a time to live
+/// that starts in the future. In these states, the time to live restarts at `now`.
 fn restarted_items(
     snapshot: &impl Snapshot,
     rows: Vec<ScheduleKey>,
     now: WallMs,
 ) -> Result<Vec<ItemState>, StoreError> {
-    // An item has a row for each moment at which values of it expire.
+    // An item has one schedule row for each expiry time of its values, so deduplicate by key.
     let mut states = BTreeMap::new();
     for (partition, row) in still_scheduled(snapshot, rows)? {
         if let Some(mut item) = snapshot.item(&row.item)?
@@ -293,7 +321,9 @@ fn restarted_items(
     Ok(states.into_values().collect())
 }
 
-/// The queues with pending jobs among a page of partitions, and where the next page begins.
+/// Scans one page of the partitions of `shard` that follow `after`. Returns the partitions that are
+/// queues with delayed or leased jobs, and the value of `after` for the next page, which is `None`
+/// if this page was not full.
 fn next_queues(
     snapshot: &impl Snapshot,
     shard: ShardIndex,
@@ -317,7 +347,7 @@ fn next_queues(
     Ok((queues, last))
 }
 
-/// The first page of the keys in `range` that are not deleted.
+/// Returns the first `PAGE_ROWS` sort keys in `range` of `partition`, skipping deleted items.
 fn live_keys(
     snapshot: &impl Snapshot,
     partition: PartitionHash,
@@ -341,7 +371,8 @@ fn until_full<T>(page: &[T]) -> ControlFlow<()> {
     }
 }
 
-/// The action that restarts a job's delay or lease, if that starts in the future.
+/// Returns the action that restarts the delay or lease of the job with sort key `key`. Returns
+/// `None` if `key` is not a job key, or if the delay or lease does not start in the future.
 fn requeue_if_ahead(key: &SortKey, now: WallMs) -> Option<ItemAction> {
     let job = JobKey::parse(key.as_str()).filter(|job| job.starts_ahead_of(now))?;
     let reason = if job.is_leased {

@@ -1,5 +1,6 @@
-//! The file `last-time` in `metadata_dir`. With it, a node notices that it starts with a wrong
-//! clock, and remembers that its clock is untrusted.
+//! Reads and writes the file `last-time` in `metadata_dir`, which records when the node last ran.
+//! The file lets a node notice that it has started with a wrong clock, and remember across restarts
+//! that its clock is untrusted.
 //!
 //! ```text
 //! 1798761600000 0 1798761600000     the fields of `SavedTime` in their order, in milliseconds
@@ -20,10 +21,12 @@ use troupe_base::whole_file::WholeFile;
 
 pub const FILE: &str = "last-time";
 
-/// How often the saver looks for a jump of the clock.
+/// The interval at which [`TimeSaver`] checks whether the clock has jumped, in milliseconds.
 const CHECK_INTERVAL_MS: u64 = 1000;
 
-/// The node's clock, which knows when the node last ran.
+/// Starts and returns the node's cluster clock. Restores the clock's state from the `last-time`
+/// file in `metadata_dir` if that file is readable. Also makes the clock the process-wide source of
+/// cluster time, unless the process already has one.
 pub fn resumed_clock(metadata_dir: &Path) -> ClusterClock {
     let clock = ClusterClock::start();
     if let Some(saved) = read(metadata_dir) {
@@ -33,7 +36,8 @@ pub fn resumed_clock(metadata_dir: &Path) -> ClusterClock {
     clock
 }
 
-/// Saves the time now, every [`CLOCK_SAVE_INTERVAL_MS`], after a jump, and when it is stopped.
+/// A background task that saves the clock's state to the `last-time` file: when the task starts,
+/// every [`CLOCK_SAVE_INTERVAL_MS`], after a clock jump, and when the task is stopped.
 pub struct TimeSaver {
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
@@ -54,7 +58,8 @@ impl TimeSaver {
                 let time = clock.to_save();
                 waited_ms += CHECK_INTERVAL_MS;
 
-                // After a step back, revocations need the highest time, also after a crash.
+                // After the clock has moved backwards, revocations need the highest time that the
+                // node has used. Save that time immediately, so that it survives a crash.
                 let is_moved_back = clock.now().estimate.0 + CLOCK_JUMP_MS_MIN < time.highest.0;
                 let is_urgent = time.has_jumped_since(&saved)
                     || (is_moved_back && saved.highest < time.highest);
@@ -71,12 +76,13 @@ impl TimeSaver {
 
     pub async fn stop(self) {
         drop(self.stop);
-        // An error means a panic, which was reported.
+        // An error means that the task panicked, and the panic has already been reported.
         let _ = self.task.await;
     }
 }
 
-/// A failure leaves an older time in the file, until the next attempt.
+/// Writes the clock's state to the `last-time` file. A failure is only logged, and leaves the older
+/// state in the file until the next attempt.
 async fn save(
     file: &WholeFile,
     SavedTime {

@@ -1,16 +1,17 @@
-//! The engine of one node: all actors, started in order and connected to each other.
+//! The engine of one node: starts all actors in order, and connects them to each other.
 //!
 //! ```text
 //! start:  control ─▶ shards ─▶ membership ─▶ data loss detection ─▶ replication ─▶ anti-entropy, expiry ─▶ quotas
 //! leave:  replication (drained) ─▶ membership ─▶ data loss detection
 //! ```
 //!
-//! Before a node stops, it *leaves*: it finishes the requests that are under way, and tells its
-//! peers, so that they do not take it for failed.
+//! Before a node stops, it *leaves*: it finishes the requests that are in flight and notifies its
+//! peers, so that they do not consider it failed.
 //!
-//! The caller provides what lies underneath: stores, a transport, a clock and threads. The server
-//! passes files and sockets, and tests pass memory. The checks for lost data and for quotas cannot
-//! be left out, and are in place before the first request of a peer is served.
+//! The caller provides the underlying resources: stores, a transport, a clock and threads. The
+//! server uses files and sockets, and tests use in-memory implementations. Data loss detection and
+//! quota checks cannot be disabled, and are in place before the node serves the first request from
+//! a peer.
 
 mod future_dates;
 pub mod last_time;
@@ -46,90 +47,97 @@ use troupe_store::{Snapshot, Store, StoreError};
 use troupe_transactions::idempotency::keep_purging;
 use troupe_transport::{Peers, Services, Subsystem};
 
-/// A node's running actors. Cheap to clone.
+/// The handles to a node's running actors. Cheap to clone.
 #[derive(Clone)]
 pub struct Engine {
-    /// Buckets, keys, permissions and the layout.
+    /// The control plane, which manages buckets, access keys, permissions and the layout.
     pub control: Control,
-    /// This node's replicas.
+    /// The shard replicas that this node stores.
     pub shards: Shards,
-    /// Reads and writes at a quorum.
+    /// The data plane, which reads and writes items at a quorum of replicas.
     pub replicas: Replicas,
-    /// Which nodes are up.
+    /// The membership service, which tracks which nodes are up.
     pub membership: Membership,
-    /// Whether this node has lost data.
+    /// The status of data loss detection, which reports whether this node has lost data.
     pub data_loss: DataLossStatus,
     pub entropy: AntiEntropy,
     pub tombstone_collector: Progress<CollectionProgress>,
-    /// The deletion of expired values.
+    /// The progress of the background task that deletes expired values.
     pub expirer: Progress<ExpiryProgress>,
-    /// The task that keeps data loss detection up to date.
+    /// The handle that aborts the task that keeps data loss detection up to date. Used when the
+    /// node leaves.
     data_loss_task: AbortHandle,
     node: NodeId,
     background_thread: ArbiterHandle,
 }
 
-/// What a node has on its disk.
+/// The node's persistent state, which the caller opens and passes to [`Engine::start`].
 pub struct EngineStores {
     pub store: Arc<dyn Store>,
-    /// The committer that commits to it.
+    /// The handle to the committer, which commits all writes to `store`.
     pub committer: CommitterHandle,
-    /// The recent commits of the store, as the transport reports them to peers.
+    /// The positions of the store's recent commits. The transport reports them to peers, so that
+    /// the peers can detect a rollback of this node's disk.
     pub positions: CommitPositions,
-    /// The record of the node's earlier runs.
+    /// The persistent record of the node's earlier runs, which data loss detection uses.
     pub incarnation: OpenedIncarnation,
 }
 
-/// A transport that has no link yet.
+/// The transport that the caller passes to [`Engine::start`]. It must not have connected to any
+/// peer yet.
 pub struct EngineTransport {
-    /// Sends to other nodes.
+    /// The handle for sending messages to other nodes.
     pub peers: Peers,
-    /// This node, the number of this run, and the address at which peers reach it.
+    /// This node's identity: its node id, the number of this run of the process, and the address at
+    /// which peers reach it.
     pub own: MemberId,
-    /// Makes the transport refuse nodes of other clusters.
+    /// The callback that tells the transport the cluster's id and format version, so that the
+    /// transport can reject nodes of other clusters.
     pub on_cluster: OnCluster,
 }
 
-/// What a node is configured with.
+/// The configuration that the caller passes to [`Engine::start`].
 pub struct EngineSettings {
-    /// The secret key to the node's id.
+    /// The node's secret key. The node id is the corresponding public key.
     pub node_key: [u8; 32],
-    /// The source of all random numbers, including a new cluster's token key. It must be secret,
-    /// and new at each start.
+    /// The seed for all random numbers of the engine, including the token key of a new cluster. It
+    /// must be secret, and different at each start.
     pub seed: [u8; 32],
-    /// What the node tells its peers about itself.
+    /// The description of this node that the membership service sends to peers.
     pub about: About,
-    /// Whether a new node must ask peers before it may assume that there is no cluster yet.
+    /// Whether a cluster may already exist, for example because bootstrap peers are configured. If
+    /// so, a new node must ask its peers before it may assume that there is no cluster yet.
     pub has_peers: bool,
-    /// The parameters of a first layout version that this node creates.
+    /// The parameters to use if this node creates the cluster's first layout version.
     pub first_parameters: LayoutParameters,
-    /// The limits of items, and the delay of tombstone collection.
+    /// The limits on items, and the delay before tombstones are collected.
     pub limits: ShardLimits,
-    /// The threads of the shards; at least one.
+    /// The threads on which the shard actors run. There must be at least one thread.
     pub shard_threads: Vec<ArbiterHandle>,
-    /// The thread of anti-entropy, tombstone collection, expiry and purges, which block it with
-    /// store reads.
+    /// The thread for anti-entropy, tombstone collection, expiry and purges. These tasks block the
+    /// thread while they read the store.
     pub background_thread: ArbiterHandle,
 }
 
-/// A callback that receives the id and the active format version of the cluster, before each
-/// snapshot of the control plane that has them.
+/// A callback that receives the cluster's id and active format version. It is called before the
+/// control plane publishes a snapshot, provided that the snapshot has a cluster id.
 pub type OnCluster = Box<dyn Fn(ClusterId, FormatVersion) + Send>;
 
-/// The engine cannot start.
+/// An error that prevents the engine from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
     /// The store cannot be read.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The control plane does not start.
+    /// The control plane failed to start.
     #[error(transparent)]
     Control(#[from] StartError),
 }
 
 impl Engine {
-    /// Starts the actors, on the current arbiter unless `settings` names a thread for them. Start
-    /// the transport afterwards, with the services that this returns.
+    /// Starts all actors of the node. They run on the current arbiter, unless `settings` specifies
+    /// a thread for them. Returns the engine, and the services that handle peers' requests. The
+    /// caller must then start the transport with these services.
     pub async fn start(
         stores: EngineStores,
         transport: EngineTransport,
@@ -144,7 +152,8 @@ impl Engine {
         let node = own.node;
         let mut rng = StdRng::from_seed(settings.seed);
 
-        // No timeline is resumed: after a rollback its positions would be used twice.
+        // Always begin a new timeline (a new branch of the store's commit history). If an old
+        // timeline were resumed after a rollback, its positions would be used twice.
         stores
             .store
             .timelines()
@@ -235,7 +244,7 @@ impl Engine {
         ));
         actix_rt::spawn(quotas.keep_refreshing(replicas.clone()));
 
-        // What the node serves to its peers.
+        // The services that handle peers' requests.
         let roles = control.clone();
         let committer = shards.committer().clone();
         let replica_nodes = control.clone();
@@ -268,8 +277,13 @@ impl Engine {
         Ok((engine, services))
     }
 
-    /// Call it at the first start on a copy of the store, before the node serves. The copy is
-    /// recorded in `dir` last, so a node that stops before that begins again.
+    /// Starts a background check for revocations that may be missing because the store was copied
+    /// or restored. Call this at the first start on such a store, before the node serves requests.
+    ///
+    /// The node rejects temporary credentials until the check ends. The check revokes all earlier
+    /// temporary credentials, unless peers confirm that no revocation is missing. The store's new
+    /// identity is saved in `dir` only afterwards, so a node that stops earlier repeats the check
+    /// at its next start.
     pub fn review_copy(&self, dir: PathBuf) {
         let data_loss = self.data_loss.clone();
         let router = Arc::clone(self.replicas.router());
@@ -283,8 +297,9 @@ impl Engine {
         actix_rt::spawn(self.replicas.clone().distrust_revocations_during(review));
     }
 
-    /// Finishes the writes that this node serves for others, and tells the peers that it stops.
-    /// Close the transport afterwards. The actors end with their threads.
+    /// Prepares a graceful shutdown: finishes the writes that this node is serving for other nodes,
+    /// and tells the peers that the node is stopping. Close the transport afterwards. The actors
+    /// keep running until their threads end.
     pub async fn leave(&self) {
         self.replicas.drain().await;
         self.membership.leave().await;
@@ -292,11 +307,13 @@ impl Engine {
     }
 }
 
-/// Tells the clock and the transport what they need to know of each snapshot.
+/// Returns the callback for new control-plane snapshots. The callback tells `clock` which peers are
+/// storage nodes, and passes the cluster's id and format version to `on_cluster`.
 fn follow_snapshots(node: NodeId, clock: ClusterClock, on_cluster: OnCluster) -> OnSnapshot {
     Box::new(move |snapshot| {
-        // A node with a new disk serves as soon as it has the layout. If the other storage nodes'
-        // clocks counted only later, it would date values by its own until then.
+        // A node with a new disk serves requests as soon as it has the layout. The cluster time
+        // must include the other storage nodes' clocks by then, or the node would timestamp values
+        // using only its own clock.
         let storage_nodes = snapshot.layout.version().storage_nodes();
         clock.set_peers(storage_nodes.into_iter().filter(|peer| *peer != node));
 
@@ -349,7 +366,8 @@ fn start_entropy(
     let node = replicas.router().node();
     let shards = replicas.router().shards().clone();
 
-    // The call is repeated until the shards are reported, so one that fails or overlaps is dropped.
+    // Anti-entropy repeats the call until the shards are recorded as synced, so a call that fails
+    // or overlaps with another call can be dropped.
     let reporting = Arc::new(tokio::sync::Mutex::new(()));
     let on_synced = Arc::new(move |version, synced| {
         let Ok(guard) = Arc::clone(&reporting).try_lock_owned() else {

@@ -1,11 +1,13 @@
 //! Estimates the cluster-wide usage of buckets that have a quota.
 //!
-//! Every second, one replica of each shard is asked for its totals. In between, a bucket is assumed
-//! to grow as this node's replicas of it do. If no replica of a shard responds, its usage is
-//! extrapolated from the other shards.
+//! Every second (less often in a large cluster), the node asks one replica of each shard for its
+//! totals. Between refreshes, each bucket is assumed to grow on all shards at the same rate as on
+//! this node's shards. If no replica of a shard responds, the shard's usage is extrapolated from
+//! the other shards.
 //!
-//! No write waits for this estimate. The limits of keys and users must withstand a burst, so
-//! [`troupe_data_plane::quota`] counts those before a write when room is short.
+//! Writes never wait for a refresh. The quotas of access keys and users must also hold during a
+//! burst of writes, so [`troupe_data_plane::quota`] counts their usage before a write when little
+//! of the quota is left.
 
 use arc_swap::ArcSwap;
 use std::collections::BTreeMap;
@@ -20,14 +22,16 @@ use troupe_shard::{IdempotencyLimits, Quota, QuotaLookup, QuotaOwner};
 use troupe_store::Store;
 use troupe_store::totals::Growth;
 
-/// The interval between refreshes. For this long, a node may not know of writes that other nodes
-/// accepted.
+/// The minimum interval between two refreshes of the usage estimate. Until the next refresh, a node
+/// may not know about writes that other nodes have accepted.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The interval per node, which applies in a large cluster.
+/// The refresh interval for each node in the cluster. The actual interval is this value times the
+/// number of nodes, but at least [`INTERVAL`].
 const INTERVAL_PER_NODE: Duration = Duration::from_millis(50);
 
-/// The totals of this node and of the others.
+/// Estimates the cluster-wide usage of each bucket that has a quota, from the periodically
+/// collected totals of all shards and from the local growth since then.
 #[derive(Clone)]
 pub(super) struct QuotaTracker {
     node: NodeId,
@@ -38,11 +42,11 @@ pub(super) struct QuotaTracker {
 
 #[derive(Debug, Default)]
 struct LastRefresh {
-    /// The cluster-wide usage of each bucket.
+    /// The cluster-wide usage of each bucket at the last refresh.
     held: BTreeMap<BucketId, Growth>,
-    /// This node's part of that usage at the time.
+    /// The usage of each bucket in this node's replicas at the last refresh.
     own: BTreeMap<BucketId, Growth>,
-    /// The number of shards that this node holds.
+    /// The number of shards of which this node was a replica at the last refresh.
     own_copies: usize,
 }
 
@@ -60,7 +64,8 @@ impl QuotaTracker {
         }
     }
 
-    /// What the shards consult before a write.
+    /// Returns the callback that shards call before a write to get a bucket's quota and estimated
+    /// usage.
     pub(super) fn lookup(&self) -> QuotaLookup {
         let tracker = self.clone();
         Arc::new(move |bucket| tracker.room(bucket))
@@ -98,18 +103,19 @@ impl QuotaTracker {
         })
     }
 
-    /// Runs forever.
+    /// Periodically collects the cluster-wide usage of all buckets that have a quota, and updates
+    /// the estimate. Never returns.
     pub(super) async fn keep_refreshing(self, replicas: Replicas) {
         job::repeat(async move || {
             let snapshot = self.control.snapshot();
             let nodes = snapshot.layout.nodes().len();
             let buckets: Vec<BucketId> = with_quota(&snapshot).collect();
-            // A snapshot that is held while peers are awaited would block a layout change.
+            // Holding a control-plane snapshot while waiting for peers would block a layout change.
             drop(snapshot);
 
             if !buckets.is_empty() {
-                // `held` and `local` come from one reading. A commit between two readings would
-                // count twice or not at all, until the next refresh.
+                // `held` and `local` come from the same reading. With two readings, a commit
+                // between them would be counted twice or not at all until the next refresh.
                 let BucketCount {
                     held,
                     shards,
@@ -139,7 +145,9 @@ impl QuotaTracker {
 }
 
 impl LastRefresh {
-    /// Estimates a bucket's usage, given that this node now stores `own` of it.
+    /// Estimates the current cluster-wide usage of `bucket`, given its current local usage `own`.
+    /// Adds the local growth since the last refresh, extrapolated to all shards, to the total of
+    /// that refresh.
     fn estimate(&self, bucket: BucketId, own: Growth) -> Growth {
         let held = self.held.get(&bucket).copied().unwrap_or_default();
         let before = self.own.get(&bucket).copied().unwrap_or_default();
@@ -150,8 +158,8 @@ impl LastRefresh {
     }
 }
 
-/// Extrapolates a bucket's usage from its usage in `copies` shards. With no shards, the value is
-/// taken as the total.
+/// Extrapolates a bucket's `usage` in `copies` shards to all shards. Returns `usage` unchanged if
+/// `copies` is zero.
 fn extrapolate(usage: Growth, copies: usize) -> Growth {
     if copies == 0 {
         usage
@@ -167,7 +175,7 @@ fn with_quota(snapshot: &ControlSnapshot) -> impl Iterator<Item = BucketId> {
         .map(|bucket| bucket.id)
 }
 
-/// How many shards this node holds.
+/// Returns the number of shards of which `node` is a replica in the current layout.
 fn copies(node: NodeId, control: &Control) -> usize {
     let layout = &control.snapshot().layout;
     ShardIndex::all()

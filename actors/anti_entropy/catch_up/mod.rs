@@ -1,7 +1,7 @@
 //! Tracks which comparisons a replica still needs after a layout change or data loss.
 //!
-//! This is progress only. The shard decides whether its replica is complete
-//! ([`troupe_shard::ReplicaStatus`]).
+//! This module only tracks progress. The shard itself decides whether its replica is in sync, that
+//! is, whether it counts towards read quorums ([`troupe_shard::ReplicaStatus`]).
 //!
 //! ```text
 //!  NotHeld ─▶ Receive ── compared with the older versions' replicas ──▶ Maintain ◀── compared with all others ──┐
@@ -9,14 +9,14 @@
 //!     └── rows are gone ── Remove ◀── no live version includes the node ─┘
 //! ```
 //!
-//! A replica catches up *to* a layout version. Suppose version 1 includes a node, version 2 does
-//! not, and version 3 does again. The node keeps its vote for version 1 while it catches up to
-//! version 3. So each replica waits only for replicas that have caught up to an older version, and
-//! no two wait for each other.
+//! A replica catches up *to* a specific layout version. Suppose that version 1 includes a node,
+//! version 2 does not, and version 3 includes it again. The node still counts towards the read
+//! quorums of version 1 while it catches up to version 3. Each replica therefore waits only for
+//! replicas that have caught up to an older version, and no two replicas wait for each other.
 //!
-//! A complete replica may lack acknowledged writes, as long as every read quorum includes another
-//! that has them. If a version shrinks the read quorum, the existing replicas must therefore catch
-//! up to it, too.
+//! An in-sync replica may lack acknowledged writes, as long as every read quorum includes another
+//! replica that has them. If a new version's quorums could miss such writes, for example because
+//! its read quorum is smaller, the existing replicas must also catch up to that version.
 
 #[cfg(test)]
 mod tests;
@@ -27,55 +27,66 @@ use troupe_control::layout::Skipped;
 use troupe_shard::{LossCount, ReplicaStatus, Transition};
 use troupe_store::ShardState;
 
-/// What anti-entropy is doing for a shard. It is not stored: after a restart it follows from the
-/// shard and the layout.
+/// What anti-entropy is currently doing for a local shard. The task is not stored: after a restart,
+/// it is derived from the shard's status and the layout.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ShardTask {
-    /// Nothing: the shard was never held here, or was removed.
+    /// No work is needed, because this node has never stored the shard or has finished removing it.
     NotHeld,
-    /// Fetching a gained shard, which has not caught up to any live layout version.
+    /// The node has gained the shard and is fetching its data. The replica has not yet caught up to
+    /// any live layout version.
     Receive,
-    /// Comparing periodically. The replica has caught up to this layout version.
+    /// The replica has caught up to the given layout version, and is compared with its peers
+    /// periodically.
     Maintain(u64),
-    /// Fetching what the replica lost after it had caught up to this layout version.
+    /// The replica lost data after it had caught up to the given layout version, and is fetching
+    /// that data from its peers.
     Recover(u64),
-    /// Removing the rows. Peers are not served, because the clock covers rows that are gone.
+    /// The shard's rows are being removed. Peers' requests are declined, because the shard clock
+    /// covers rows that are already gone and the peers would treat these items as deleted.
     Remove,
 }
 
-/// The peer of a finished comparison.
+/// The facts about a finished comparison and its peer that determine whether the comparison counts
+/// towards a catch-up.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Counterpart {
     pub(crate) peer: NodeId,
-    /// Whether it was complete when the comparison began.
+    /// Whether the peer's replica was in sync when the comparison began.
     pub(crate) is_in_sync: bool,
     /// When the comparison began, in this node's logical time.
     pub(crate) began: u64,
 }
 
-/// The progress of one shard. Methods that return a [`Transition`] need it delivered to the shard,
-/// in order.
+/// The progress of one local shard in catching up after a layout change or data loss. The caller
+/// must deliver each [`Transition`] that a method returns to the shard, in order.
 #[derive(Clone, Debug)]
 pub(crate) struct CatchUp {
     task: ShardTask,
     /// The layout version that the replica is catching up to.
     target: Option<u64>,
-    /// The peers that it was compared with for the current task and target.
+    /// The peers with which a qualifying comparison has finished for the current `task` and
+    /// `target`.
     compared: BTreeSet<NodeId>,
-    /// The losses that these comparisons make up for.
+    /// The shard's count of data losses when the current catch-up began. It is sent with
+    /// `CaughtUp`, which the shard rejects if it has lost data again since.
     losses: LossCount,
-    /// Comparisons that began before this moment do not count.
+    /// The logical time at which the shard's latest data loss was noticed. Comparisons that began
+    /// earlier do not count towards the catch-up.
     since: u64,
-    /// Whether the shard may have a row. A shard without one is live.
+    /// Whether the shard may have a metadata row in the store. A shard without such a row is
+    /// implicitly `Live`, so it needs no `CaughtUp` transition when the layout first assigns it.
     has_row: bool,
-    /// Whether the shard is known to lack rows. If there is no replica to fetch them from, only an
-    /// operator can end the task.
+    /// Whether the shard is known to have lost rows, and has therefore cleared its clock. If there
+    /// is no other replica to fetch the rows from, the catch-up ends only when an operator accepts
+    /// the loss.
     is_clockless: bool,
 }
 
 impl CatchUp {
-    /// Resumes from the shard's status; `None` if the shard has no row. The version that it had
-    /// caught up to is not stored, so the oldest live one is assumed.
+    /// Creates the catch-up state from the shard's stored `status`, which is `None` if the shard
+    /// has no metadata row. The layout version that the replica had caught up to is not stored, so
+    /// the oldest live version is assumed.
     pub(crate) fn new(status: Option<ReplicaStatus>) -> CatchUp {
         let task = status.map_or(ShardTask::NotHeld, |status| match status.state {
             ShardState::Live => ShardTask::Maintain(0),
@@ -99,7 +110,9 @@ impl CatchUp {
         self.task
     }
 
-    /// Whether the shard is compared and peers' requests are served.
+    /// Returns whether the shard takes part in anti-entropy: it is compared with its peers, and
+    /// their requests are served. This is false if the shard is not stored here or is being
+    /// removed.
     pub(crate) fn is_served(&self) -> bool {
         match self.task {
             ShardTask::Receive | ShardTask::Maintain(_) | ShardTask::Recover(_) => true,
@@ -107,12 +120,13 @@ impl CatchUp {
         }
     }
 
-    /// The layout version that the replica is catching up to, if any.
+    /// Returns the layout version that the replica is catching up to, if any.
     pub(crate) fn target(&self) -> Option<u64> {
         self.target
     }
 
-    /// Whether the replica still needs a comparison with `peer`.
+    /// Returns whether the replica still needs a comparison with `peer` in order to finish its
+    /// catch-up.
     pub(crate) fn waits_for(&self, peer: NodeId, me: NodeId, view: &ShardView) -> bool {
         self.awaited(me, view)
             .is_some_and(|(nodes, _)| nodes.contains(&peer) && !self.compared.contains(&peer))
@@ -125,13 +139,13 @@ impl CatchUp {
         let caught_up = |version| view.caught_up_to(me, version);
         self.task = match before {
             ShardTask::NotHeld if is_out => ShardTask::NotHeld,
-            // The removal must finish before the shard may come back.
+            // The removal must finish before this node can gain the shard again.
             ShardTask::Remove => ShardTask::Remove,
             ShardTask::Receive | ShardTask::Maintain(_) | ShardTask::Recover(_) if is_out => {
                 ShardTask::Remove
             }
-            // If the oldest version includes this node, it has held the shard since before the
-            // first write.
+            // If the oldest live version includes this node, the node has been a replica since
+            // before the first write, so there is nothing to fetch.
             ShardTask::NotHeld => caught_up(0).map_or(ShardTask::Receive, ShardTask::Maintain),
             ShardTask::Receive => ShardTask::Receive,
             ShardTask::Maintain(version) => {
@@ -142,17 +156,18 @@ impl CatchUp {
             }
         };
 
-        // Only another kind of task concerns the shard, not another version within the same kind.
+        // Notify the shard only if the kind of task has changed, not if only the task's layout
+        // version has.
         let mut transition = None;
         if std::mem::discriminant(&self.task) != std::mem::discriminant(&before) {
             self.compared.clear();
             transition = match self.task {
-                // The shard must stay `Clockless`. As `Receiving`, it would become complete without
-                // any comparison if the older versions retired.
+                // The shard must stay `Clockless`. In the state `Receiving`, it would be considered
+                // in sync without any comparison once the older versions retired.
                 ShardTask::Receive if self.is_clockless && view.witnesses(me).is_empty() => None,
                 ShardTask::Receive => Some(Transition::Gained),
                 ShardTask::Maintain(_) => self.has_row.then_some(Transition::CaughtUp(self.losses)),
-                // The removal tells the shard itself, when it begins.
+                // The removal itself notifies the shard when it begins.
                 ShardTask::NotHeld | ShardTask::Recover(_) | ShardTask::Remove => None,
             };
             self.has_row |= transition.is_some() || self.task == ShardTask::Remove;
@@ -167,8 +182,9 @@ impl CatchUp {
         self.finish_if_done(me, view).or(transition)
     }
 
-    /// Starts over if the shard has lost data since the comparisons began. Returns whether that
-    /// starts a recovery.
+    /// Restarts the catch-up if `status` shows a new data loss, so that only comparisons from the
+    /// logical time `moment` on count. Returns `true` if this starts or restarts a recovery, and
+    /// `false` if there is no new loss or the shard is still being received.
     pub(crate) fn restart_after_loss(&mut self, status: ReplicaStatus, moment: u64) -> bool {
         if status.losses == self.losses || !self.is_served() {
             return false;
@@ -187,8 +203,9 @@ impl CatchUp {
         true
     }
 
-    /// Ends the recovery if the shard is live again, which means that an operator has accepted the
-    /// loss.
+    /// Checks whether an operator has accepted the shard's data loss, which `status` shows by no
+    /// longer being `Recovering` or `Clockless`. If so, ends the recovery, or resumes receiving a
+    /// gained shard, and returns the transition to deliver to the shard.
     pub(crate) fn end_if_accepted(
         &mut self,
         status: ReplicaStatus,
@@ -199,12 +216,12 @@ impl CatchUp {
         self.is_clockless &= status.is_clockless();
 
         match self.task {
-            // A gained shard still has to be fetched from the replicas that are left.
+            // A gained shard must still be fetched from the remaining replicas.
             ShardTask::Receive if was_clockless && !self.is_clockless => {
                 self.finish_if_done(me, view).or(Some(Transition::Gained))
             }
-            // The shard may have refused an earlier `CaughtUp` because of this loss, so it gets a
-            // new one.
+            // The shard may have rejected an earlier `CaughtUp` because of this loss, so send
+            // `CaughtUp` again.
             ShardTask::Recover(version) if status.state == ShardState::Live => {
                 Some(self.finish(version, me, view))
             }
@@ -216,16 +233,22 @@ impl CatchUp {
         }
     }
 
-    /// The shard's rows are gone, so its earlier losses need no recovery.
+    /// Records that the shard's rows have been removed, and resets the task to `NotHeld`. Earlier
+    /// data losses of the shard no longer need a recovery.
     pub(crate) fn removed(&mut self, status: ReplicaStatus) {
         self.task = ShardTask::NotHeld;
         self.is_clockless = false;
         self.losses = status.losses;
     }
 
-    /// Records a comparison whose merges are durable. It counts if it began at `since` or later:
-    /// when all nodes wrote by the target version, or when the peer had voided the acknowledgements
-    /// from before the loss.
+    /// Records a comparison whose merges are durable, and returns `CaughtUp` if that completes the
+    /// catch-up.
+    ///
+    /// The comparison counts only if it began at the logical time `since` or later, and normally
+    /// only if the peer was in sync. For a layout change, `since` is when all nodes were known to
+    /// write to the target version. For a recovery, it is when the peer was known to have
+    /// invalidated the acknowledgements from before the loss. `since` is `None` if that has not
+    /// happened yet.
     pub(crate) fn compared(
         &mut self,
         with: Counterpart,
@@ -239,8 +262,9 @@ impl CatchUp {
             began,
         } = with;
         let is_recent = since.is_some_and(|since| began >= since.max(self.since));
-        // If no older version is left, an operator has decided that the layout does not wait for
-        // this replica.
+        // If no version older than the target is still live, an operator has decided that the
+        // layout does not wait for this replica. A comparison with an out-of-sync peer then counts
+        // too.
         let is_oldest = |target| {
             view.sets
                 .first()
@@ -271,7 +295,7 @@ impl CatchUp {
             self.is_served() || self.compared.is_empty(),
             "no comparison outlasts the removal of a shard"
         );
-        // A shard without a row is live, so it would vote.
+        // A shard without a metadata row is `Live`, so it would count towards read quorums.
         debug_assert!(
             self.has_row || !matches!(self.task, ShardTask::Receive | ShardTask::Remove),
             "a shard that is being received or removed has a row"
@@ -293,7 +317,9 @@ impl CatchUp {
         }
     }
 
-    /// The peers to compare with, and the version that the replica has then caught up to.
+    /// Returns all peers that the current catch-up must compare with, including peers that are
+    /// already done, and the layout version that the replica will then have caught up to. Returns
+    /// `None` if no catch-up is in progress.
     fn awaited(&self, me: NodeId, view: &ShardView) -> Option<(BTreeSet<NodeId>, u64)> {
         match self.task {
             ShardTask::Recover(version) => Some((view.witnesses(me), version)),
@@ -331,20 +357,23 @@ impl CatchUp {
 /// The replicas of one shard in the live layout versions.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ShardView {
-    /// Each version's number and replicas, the oldest first.
+    /// The number of each live layout version and the shard's replicas in that version, oldest
+    /// version first.
     pub sets: Vec<(u64, BTreeSet<NodeId>)>,
-    /// The versions to which existing replicas must catch up, too:
-    /// [`troupe_control::layout::Layout::comparing_all`].
+    /// The layout versions for which existing replicas must sync too, not only new replicas,
+    /// because the quorums have changed. See [`troupe_control::layout::Layout::comparing_all`].
     pub comparing_all: BTreeSet<u64>,
-    /// The versions that are never the only holders of an acknowledged write:
+    /// The live layout versions to which no node has switched its reads yet. Every acknowledged
+    /// write in such a version is also in an older version. See
     /// [`troupe_control::layout::Layout::never_read`].
     pub never_read: BTreeSet<u64>,
-    /// The dead nodes that an operator has skipped.
+    /// The dead nodes that an operator has told layout changes not to wait for, each with the
+    /// versions to which that decision applies.
     pub skipped: BTreeMap<NodeId, Skipped>,
 }
 
 impl ShardView {
-    /// Every other replica in any live version.
+    /// Returns the shard's replicas in all live layout versions, excluding `me`.
     pub fn peers(&self, me: NodeId) -> BTreeSet<NodeId> {
         self.sets
             .iter()
@@ -358,14 +387,16 @@ impl ShardView {
         self.sets.last().map_or(0, |(version, _)| *version)
     }
 
-    /// The oldest live version that includes the node.
+    /// Returns the number and the replicas of the oldest live layout version in which `me` is a
+    /// replica of the shard.
     fn first_with(&self, me: NodeId) -> Option<&(u64, BTreeSet<NodeId>)> {
         self.sets.iter().find(|(_, nodes)| nodes.contains(&me))
     }
 
-    /// The first version of the unbroken run that includes the node and ends at the newest version.
-    /// A version in `comparing_all` starts a new run. `None` if the newest version excludes the
-    /// node.
+    /// Returns the layout version since which `me` has been a replica of the shard without
+    /// interruption, up to the newest version. The search backwards stops at a version in
+    /// `comparing_all`, because that version needs its own catch-up. Returns `None` if `me` is not
+    /// a replica in the newest version.
     fn last_run(&self, me: NodeId) -> Option<u64> {
         let named = self
             .sets
@@ -382,9 +413,11 @@ impl ShardView {
         run
     }
 
-    /// The newest version that a replica has caught up to, given that it had caught up to `since`.
-    /// This carries over to each next version that includes the node and is not in `comparing_all`.
-    /// `None` if `since` has retired and the oldest live version excludes the node.
+    /// Returns the newest layout version that replica `me` has caught up to, given that it had
+    /// caught up to version `since`. Being caught up carries over to each consecutive later version
+    /// that includes `me` and is not in `comparing_all`.
+    ///
+    /// Returns `None` if `since` has retired and the oldest live version does not include `me`.
     fn caught_up_to(&self, me: NodeId, since: u64) -> Option<u64> {
         let (oldest, nodes) = self.sets.first()?;
         if since < *oldest && !nodes.contains(&me) {
@@ -403,10 +436,13 @@ impl ShardView {
         Some(last.map_or(since, |(version, _)| *version))
     }
 
-    /// The replicas to compare with for `version`: those of the older versions, or all peers if
-    /// there are none. A skipped node is left out if the others hold every acknowledged write, or
-    /// if the operator accepted data loss. This node counts as a holder in the versions up to
-    /// `caught_up_to`.
+    /// Returns the peers that `me` must compare with in order to catch up to layout version
+    /// `version`. These are the replicas in the older live versions, or all peers if the older
+    /// versions have no other replica.
+    ///
+    /// A dead node that an operator has skipped is omitted if the remaining replicas have every
+    /// acknowledged write, or if the operator has accepted data loss. `me` counts as one of the
+    /// remaining replicas in the versions up to `caught_up_to`.
     fn sources(&self, me: NodeId, version: u64, caught_up_to: Option<u64>) -> BTreeSet<NodeId> {
         let mut sources = BTreeSet::new();
         let mut has_older = false;
@@ -420,7 +456,7 @@ impl ShardView {
             has_older |= !(dead.is_empty() && alive.is_empty());
 
             let is_mine = nodes.contains(&me) && caught_up_to.is_some_and(|since| *older <= since);
-            // This many replicas intersect every write quorum.
+            // At least half of the replicas intersect every write quorum.
             let are_enough = alive.len() + usize::from(is_mine) >= nodes.len().div_ceil(2);
             let are_needed = !are_enough && !self.never_read.contains(older);
             let may_miss = |node: &NodeId| {
@@ -438,8 +474,9 @@ impl ShardView {
         if has_older { sources } else { self.peers(me) }
     }
 
-    /// The replicas to compare with after data loss: this node and any one of them may have
-    /// acknowledged a write.
+    /// Returns the peers that `me` must compare with after it has lost data: the other replicas in
+    /// the oldest live layout version that includes `me`. All of them are needed, because any one
+    /// of them may have formed a write quorum together with `me`.
     fn witnesses(&self, me: NodeId) -> BTreeSet<NodeId> {
         let others = self.first_with(me).into_iter().flat_map(|(_, nodes)| nodes);
         others.copied().filter(|node| *node != me).collect()

@@ -1,28 +1,32 @@
-//! The shortcut at the start of a round: segments that are (almost) empty here are copied instead
-//! of narrowed down.
+//! The bulk copy at the start of a repair: segments that are empty or almost empty on the local
+//! replica are copied from the peer instead of being compared item by item.
 //!
-//! A copy only merges states, which is safe at any time, and proves nothing. The round compares the
-//! segments again afterwards, and repairs what still differs: writes that arrived meanwhile, and
-//! items that this replica knows to be dead.
+//! A copy only merges item states, which is safe at any time, and does not advance the shard clock.
+//! Afterwards the repair compares the segment digests again and handles the remaining differences:
+//! writes that arrived in the meantime, and items that the local replica knows to be deleted.
 
 use crate::message::{ComparisonSide, CopiedPage};
 use crate::replica::Span;
 use troupe_base::ids::ShardIndex;
 use troupe_store::segments::Segment;
 
-/// Which of the differing segments a round copies.
+/// Selects which of the differing segments a repair copies in bulk from the peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Copying {
     Nothing,
-    /// Those that are empty here.
+    /// Copy only the segments that are empty on the local replica.
     Empty,
     All,
 }
 
 impl Copying {
-    /// A replica that is being filled receives clients' writes too, so few of its segments stay
-    /// empty until their turn. While it lacks more than half of the shard's items, most of what a
-    /// copy sends is new to it.
+    /// Chooses the segments to copy from the two replicas' summaries. Returns `All` if the local
+    /// replica is out of sync and has fewer than half as many items as the peer, and `Empty`
+    /// otherwise.
+    ///
+    /// `Empty` is not enough for a replica that is being filled: it also receives client writes, so
+    /// few of its segments stay empty until they are repaired. While the replica lacks more than
+    /// half of the items, most of the copied data is new to it.
     pub(super) fn between(own: &ComparisonSide, theirs: &ComparisonSide) -> Copying {
         if !own.is_in_sync && own.items.saturating_mul(2) < theirs.items {
             Copying::All
@@ -31,8 +35,8 @@ impl Copying {
         }
     }
 
-    /// Whether a segment with these two different digests is copied. An empty segment has the
-    /// digest zero.
+    /// Returns whether a segment is copied in bulk, given its local digest `own` and the peer's
+    /// digest `theirs`, which must differ. The digest of an empty segment is zero.
     pub(super) fn includes(self, own: u64, theirs: u64) -> bool {
         debug_assert_ne!(own, theirs, "an equal segment is never copied");
         match self {
@@ -43,8 +47,9 @@ impl Copying {
     }
 }
 
-/// What is left of `asked` after `page`. Returns `None` if the page is not an ascending part of
-/// these spans, or does not advance.
+/// Returns the parts of the requested spans (`asked`) that remain to be copied after `page`.
+/// Returns `None` if the page is invalid: its items are out of order or outside these spans, or it
+/// is truncated but empty.
 pub(super) fn rest(
     shard: ShardIndex,
     mut asked: Vec<Span>,

@@ -9,17 +9,21 @@ use troupe_base::ids::{ItemKey, Partition, ShardIndex};
 use troupe_shard::{ItemState, States};
 use troupe_store::StoreError;
 
-/// The differences found in one listing.
+/// The differences that were found by comparing one `List` response from the peer with the local
+/// items.
 #[derive(Debug, Default)]
 pub(super) struct Differences {
-    /// Items that differ.
+    /// The items whose digests differ between the two replicas, including items that only one
+    /// replica has.
     pub(super) suspects: Vec<Suspect>,
-    /// Spans to list next: runs that differ, and the remainder that was not reached.
+    /// The key ranges to list next: runs of items whose digests differ, and ranges that have not
+    /// been compared yet.
     pub(super) spans: Vec<Span>,
 }
 
-/// Compares the peer's listings with the local items. Returns `None` if a listing lies outside its
-/// requested span.
+/// Compares the peer's listings (`parts`) of the requested spans (`asked`) with the local items,
+/// and returns the differences. Returns `None` if the response is invalid, because it has more
+/// listings than spans or a listing lies outside its span.
 pub(super) fn differing(
     replica: &dyn LocalReplica,
     shard: ShardIndex,
@@ -56,12 +60,17 @@ pub(super) fn differing(
         }
     }
 
-    // The spans that the peer did not reach are asked for again.
+    // Request the spans that did not fit in the peer's response again.
     found.spans.extend(asked);
     Ok(Some(found))
 }
 
-/// Compares more local items than a listing has, because the peer may lack items.
+/// Compares the peer's item-by-item listing of `span` with the local items, and adds the differing
+/// items to `found`.
+///
+/// The local replica may have many more items in the span than the peer has listed. The scan
+/// therefore stops after `limits.response_rows` local items, and adds the rest of the span to
+/// `found` to be listed again.
 fn compare_items(
     replica: &dyn LocalReplica,
     shard: ShardIndex,
@@ -79,7 +88,7 @@ fn compare_items(
         }
         own_rows += 1;
 
-        // The peer's items before this key are missing here.
+        // The peer's items that sort before this key are missing locally.
         while let Some((lacking, digest)) = theirs.next_if(|(their_key, _)| *their_key < key) {
             found
                 .suspects
@@ -99,8 +108,8 @@ fn compare_items(
         ControlFlow::Continue(())
     })?;
 
-    // After a scan that was cut short, the rest is listed again. After a whole one, the peer's
-    // remaining items are missing here.
+    // If the local scan stopped early, list the rest of the span again. Otherwise the peer's
+    // remaining items are missing locally.
     match reached {
         Some(key) => found.spans.push(span.after_key(key)),
         None => {
@@ -133,7 +142,7 @@ fn compare_runs(
         };
         after = last;
 
-        // That gap is empty if the last run ends where the span does.
+        // The range after the last run is empty if that run ends where the span ends.
         if run.after.is_some() && run.after == run.last {
             continue;
         }
@@ -144,7 +153,8 @@ fn compare_runs(
     Ok(())
 }
 
-/// The digest of the local items in the span; `None` if there are too many to equal any run.
+/// Returns the XOR of the digests of the local items in `span`. Returns `None` if the span has more
+/// than `limits.scan_rows` items, which is too many to match any run that the peer has listed.
 fn own_digest(
     replica: &dyn LocalReplica,
     shard: ShardIndex,
@@ -165,18 +175,22 @@ fn own_digest(
     Ok((rows <= limits.scan_rows).then_some(sum))
 }
 
-/// An item that differs.
+/// An item whose digest differs between the local replica and the peer, and that may need to be
+/// repaired.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Suspect {
     pub(super) key: ItemKey,
-    /// The peer's most recent digest of it.
+    /// The digest that the peer most recently reported for the item, or `None` if the peer has
+    /// neither a value nor a tombstone for it.
     pub(super) theirs: Option<u64>,
-    /// The partition's names, if the peer has sent them.
+    /// The item's partition (bucket and partition key), once the peer has sent the item's state.
+    /// `key` contains only the partition's hash.
     pub(super) partition: Option<Partition>,
 }
 
 impl Suspect {
-    /// An item whose digest at the peer is `theirs`.
+    /// Creates the entry for a differing item. `theirs` is the peer's digest of the item, or `None`
+    /// if the peer lacks the item.
     pub(super) fn new(key: ItemKey, theirs: Option<u64>) -> Suspect {
         Suspect {
             key,
@@ -186,9 +200,11 @@ impl Suspect {
     }
 }
 
-/// Builds the local merge from the peer's states. An item that the peer lacks is merged as an empty
-/// state, which the peer's clock fills. Returns `None` if a state does not belong to the requested
-/// key.
+/// Builds the states to merge into the local shard from the peer's `Fetch` response, and records
+/// each fetched item's partition in `suspects`.
+///
+/// An item that the peer lacks is merged as an empty state, which deletes the local values that the
+/// peer's clock covers. Returns `None` if a state does not belong to the requested key.
 pub(super) fn local_merge(
     replica: &dyn LocalReplica,
     shard: ShardIndex,
@@ -212,8 +228,8 @@ pub(super) fn local_merge(
 
     let mut lacking = lacking.as_slice();
     while !lacking.is_empty() {
-        // The peer cannot name the items that it lacks, so the names come from here. An item that
-        // both lack is equal.
+        // The peer cannot supply the partition of an item that it lacks, so read the partition
+        // locally. An item that both replicas lack is already equal.
         let own = replica.states(shard, lacking, bytes_max)?.states;
         lacking = lacking.get(own.len().max(1)..).unwrap_or_default();
         let empty = own
@@ -225,8 +241,9 @@ pub(super) fn local_merge(
     Ok(Some(States::new(clock, to_merge)))
 }
 
-/// Builds a push from the front of `merged`: at most `page` items, and no more than fit in one
-/// message. Returns `None` if the peer needs none of the items taken.
+/// Builds the states for the next `Push` request. Takes items from the front of `merged`: at most
+/// `page` items, and no more than fit in one message. Returns `None` if the peer needs none of the
+/// items that were taken.
 pub(super) fn next_push(
     replica: &dyn LocalReplica,
     shard: ShardIndex,
@@ -238,7 +255,8 @@ pub(super) fn next_push(
     let keys: Vec<ItemKey> = page.iter().map(|suspect| suspect.key.clone()).collect();
     let own = replica.digests(shard, &keys)?;
 
-    // Skip items that are equal now: the peer was ahead.
+    // Skip the items whose local digest equals the peer's after the merge. For these items, only
+    // the local replica was behind.
     let behind = page
         .into_iter()
         .zip(own)
@@ -250,13 +268,14 @@ pub(super) fn next_push(
 
     let keys: Vec<ItemKey> = behind.iter().map(|suspect| suspect.key.clone()).collect();
     let FetchedStates { clock, states: own } = replica.states(shard, &keys, limits.states_bytes)?;
-    // The items that did not fit go back, for the next push.
+    // Return the items that did not fit to the queue, for the next push.
     let left_over = behind.split_off(own.len().clamp(1, keys.len()));
     for suspect in left_over.into_iter().rev() {
         merged.push_front(suspect);
     }
 
-    // An item without a row here is pushed as an empty state, which this replica's clock fills.
+    // An item without a local row is pushed as an empty state, which deletes the peer's values that
+    // the local clock covers.
     let state = |(suspect, own): (Suspect, Option<ItemState>)| {
         own.or_else(|| Some(ItemState::lacking(suspect.partition?, suspect.key.sort_key)))
     };

@@ -1,8 +1,8 @@
-//! A round: finds the items in which two replicas of one shard differ, and merges them on both
-//! sides.
+//! A repair finds the items in which two replicas of one shard differ, and merges these items on
+//! both replicas.
 //!
-//! [`Repair`] is the initiator's state machine, and `responder` the other side. The anti-entropy
-//! actor is the shell of both.
+//! [`Repair`] is the initiator's state machine, and `responder` answers its read requests on the
+//! peer. The anti-entropy actor performs the I/O for both.
 //!
 //! ```text
 //! Segments ─▶ List (again into runs of items that differ) ─▶ a pause ─▶ Digests ─▶ Fetch ─▶ merge here
@@ -11,11 +11,12 @@
 //!  Copy, page by page
 //! ```
 //!
-//! A replica that is catching up first copies the peer's outcomes of requests, which no digest
-//! covers.
+//! A replica that is catching up first copies the peer's idempotency records, because no digest
+//! covers them.
 //!
-//! The initiator keeps all state; the responder keeps none. If the responder's writer id changes,
-//! it may have lost data that it reported earlier, so the round is aborted.
+//! The initiator keeps all state of the repair, and the responder keeps none. If the responder's
+//! writer id changes, the responder may have lost data that it reported earlier, so the repair is
+//! aborted.
 
 mod copy;
 mod diff;
@@ -36,31 +37,34 @@ use troupe_store::idempotency::IdempotencySpan;
 
 #[derive(Debug)]
 pub(crate) enum RepairInput {
-    /// The peer responded.
+    /// The peer has responded to the repair's last request.
     Answered(AntiEntropyResponse),
     Paused,
-    /// The states of [`RepairOutput::Merge`] are durable.
+    /// The item states of the last [`RepairOutput::Merge`] are merged and durable.
     Merged,
 }
 
-/// The next step of a round. There is always exactly one.
+/// The action that a repair needs next. Each step of a repair produces exactly one action.
 #[derive(Debug)]
 pub(crate) enum RepairOutput {
     /// Send a request to the peer.
     Ask(AntiEntropyRequest),
-    /// Pause, so that writes in flight can arrive.
+    /// Wait before the differing items are rechecked, so that writes in flight can arrive. Then
+    /// report [`RepairInput::Paused`].
     Pause,
-    /// Merge into the local shard, then report [`RepairInput::Merged`].
+    /// Merge these item states into the local shard, and then report [`RepairInput::Merged`].
     Merge(States),
-    /// Merge a page of a copy into the local shard, and send `next`. A request for another page
-    /// need not wait for this merge. Any other request waits until all pages are durable.
+    /// Merge a page that was copied from the peer into the local shard, and send the request
+    /// `next`. If `next` requests another page, it need not wait for this merge. Any other request
+    /// must wait until all copied pages are durable.
     Store {
         page: States,
         next: AntiEntropyRequest,
     },
-    /// No differences are left.
+    /// The repair has finished, because no differences are left to repair.
     Equal,
-    /// Abort: the peer's writer id changed, or it broke the protocol.
+    /// Abort the repair, because the peer declined a request, changed its writer id, or violated
+    /// the protocol.
     Abort,
 }
 
@@ -78,33 +82,38 @@ enum RepairPhase {
 
 pub(crate) struct Repair {
     shard: ShardIndex,
-    /// The peer's writer id when the round began.
+    /// The peer's writer id when the repair began. The repair is aborted if a response has a
+    /// different id.
     theirs: WriterId,
     limits: ResponseLimits,
-    /// Whether differences are rechecked after a pause, to skip writes in flight.
+    /// Whether differing items are rechecked after a pause, to avoid repairing writes that are
+    /// merely in flight. Set only if both replicas are in sync.
     rechecks: bool,
-    /// What the next comparison of segments copies.
+    /// Which differing segments are copied in bulk after the next comparison of segment digests.
     copying: Copying,
-    /// The segments that were copied, ascending.
+    /// The indexes of the segments that this repair has chosen to copy in bulk, in ascending order.
     copied: Vec<u8>,
     phase: RepairPhase,
     spans: VecDeque<Span>,
-    /// Items that differed in a listing.
+    /// The items whose digests differed in a listing from the peer, and that have not been
+    /// rechecked yet.
     suspects: Vec<Suspect>,
-    /// Items that still differed at the recheck.
+    /// The items that are waiting to be fetched from the peer, because they still differed at the
+    /// recheck or needed no recheck.
     differing: VecDeque<Suspect>,
-    /// Items that were merged here and that the peer may lack.
+    /// The items that have been merged locally and may still have to be pushed to the peer.
     to_push: VecDeque<Suspect>,
-    /// The peer's disk is full: the round fetches and does not push.
+    /// Whether the repair only fetches and does not push, because the peer's disk is full.
     is_one_sided: bool,
-    /// The most items per fetch or push.
+    /// The maximum number of items in one `Fetch` or `Push` request.
     page: usize,
-    /// Items repaired so far.
+    /// The number of items that this repair has copied or merged so far.
     items: u64,
 }
 
 impl Repair {
-    /// A round for `shard` with a peer whose side was `theirs` when the comparison began.
+    /// Creates a repair of `shard`. `own` and `theirs` are the summaries of the local replica and
+    /// of the peer from the comparison that triggered the repair.
     pub(crate) fn new(
         shard: ShardIndex,
         own: &ComparisonSide,
@@ -123,8 +132,8 @@ impl Repair {
             shard,
             theirs: theirs.writer,
             limits,
-            // An incomplete replica lacks more than writes in flight, so a recheck would only waste
-            // time.
+            // An out-of-sync replica lacks more than just writes in flight, so a recheck would only
+            // waste time.
             rechecks: own.is_in_sync && theirs.is_in_sync,
             copying: Copying::between(own, theirs),
             copied: Vec::new(),
@@ -139,29 +148,34 @@ impl Repair {
         }
     }
 
-    /// Stops pushing for the rest of the round.
+    /// Stops pushing item states to the peer for the rest of the repair, because the peer's disk is
+    /// full. Fetching continues.
     pub(crate) fn stop_pushing(&mut self) {
         self.is_one_sided = true;
     }
 
-    /// Starts with a single item, because one of the two disks was full recently.
+    /// Limits fetches and pushes to a single item until one succeeds, and disables the bulk copy.
+    /// Used to probe for free space after the local disk or the peer's disk was full.
     pub(crate) fn begin_with_one(&mut self) {
         self.page = 1;
         self.copying = Copying::Nothing;
     }
 
-    /// Whether the peer may still lack items when the round ends. This replica has all of the
-    /// peer's.
+    /// Returns whether the repair has stopped pushing because the peer's disk is full. When such a
+    /// repair ends, the local replica has all of the peer's items, but the peer may still lack
+    /// some.
     pub(crate) fn is_one_sided(&self) -> bool {
         self.is_one_sided
     }
 
-    /// The number of items repaired so far.
+    /// Returns the number of items that this repair has copied or merged so far.
     pub(crate) fn items(&self) -> u64 {
         self.items
     }
 
-    /// The first request.
+    /// Returns the request that starts the repair or continues its first phase: a request for
+    /// idempotency records while there are records to copy, and otherwise a request for the segment
+    /// digests.
     pub(crate) fn opening_request(&self) -> AntiEntropyRequest {
         if let RepairPhase::IdempotencyRecords(span) = self.phase {
             AntiEntropyRequest::IdempotencyRecords(self.shard, span)
@@ -175,7 +189,8 @@ impl Repair {
         input: RepairInput,
         replica: &dyn LocalReplica,
     ) -> Result<RepairOutput, StoreError> {
-        // `Push` only fills the gap: each step after which the round goes on sets its own phase.
+        // `Push` is only a placeholder. Every step after which the repair continues sets the real
+        // phase.
         let phase = std::mem::replace(&mut self.phase, RepairPhase::Push);
         match (input, phase) {
             (RepairInput::Answered(answer), phase) => {
@@ -245,15 +260,16 @@ impl Repair {
             (AntiEntropyResponse::DiskFull(_), RepairPhase::Push) => {
                 self.stop_pushing();
             }
-            // The response is not one to the request of this phase.
+            // The response does not match the request of this phase.
             _ => return Ok(RepairOutput::Abort),
         }
 
         self.next(replica)
     }
 
-    /// Returns the first request of a copy, if there is anything to copy. Otherwise queues the
-    /// segments that differ.
+    /// Compares the local segment digests with the peer's. If some differing segments should be
+    /// copied in bulk, returns the first `Copy` request. Otherwise queues all differing segments
+    /// for listing, and returns `None`.
     fn compare_segments(&mut self, own: &[u64], theirs: &[u64]) -> Option<AntiEntropyRequest> {
         debug_assert!(
             self.spans.is_empty() && self.suspects.is_empty() && self.differing.is_empty(),
@@ -265,7 +281,8 @@ impl Repair {
             .zip(pairs)
             .filter(|(_, (own, theirs))| own != theirs);
 
-        // A round copies only once. What differs afterwards is narrowed down.
+        // A repair makes at most one bulk copy. Differences that remain afterwards are found by
+        // listing.
         let copying = std::mem::replace(&mut self.copying, Copying::Nothing);
         let to_copy = differing
             .clone()
@@ -318,7 +335,8 @@ impl Repair {
             .iter()
             .map(|(id, _)| *id);
         let after = ids.clone().next_back();
-        // The next page begins after the last id, so a misplaced id could skip others.
+        // The next page begins after the last id of this page, so an id that is out of order could
+        // cause records to be skipped.
         let is_in_order = asked
             .after
             .into_iter()
@@ -345,7 +363,8 @@ impl Repair {
         }
     }
 
-    /// Keeps the items that still differ.
+    /// Compares the peer's current digests of `suspects` (`theirs`) with the local digests, and
+    /// queues the items that still differ for fetching.
     fn rechecked(
         &mut self,
         suspects: Vec<Suspect>,
@@ -368,7 +387,7 @@ impl Repair {
         mut suspects: Vec<Suspect>,
         replica: &dyn LocalReplica,
     ) -> Result<RepairOutput, StoreError> {
-        // The items that did not fit into the answer are fetched next.
+        // The items that did not fit in the response are fetched next.
         for suspect in suspects.split_off(theirs.states.len()).into_iter().rev() {
             self.differing.push_front(suspect);
         }
@@ -396,7 +415,9 @@ impl Repair {
         RepairOutput::Ask(AntiEntropyRequest::Digests(self.shard, keys))
     }
 
-    /// Chooses the next step. Later stages come first, so that little is held in memory.
+    /// Chooses the repair's next action. Later stages take priority (push, then fetch, then
+    /// recheck, then list), so that few items are kept in memory. Returns `Equal` if no work is
+    /// left.
     fn next(&mut self, replica: &dyn LocalReplica) -> Result<RepairOutput, StoreError> {
         debug_assert_eq!(
             self.copying,
@@ -432,8 +453,8 @@ impl Repair {
             )));
         }
 
-        // Suspects are gathered until they fill a page or nothing is left to list, and share one
-        // pause.
+        // Collect differing items until they fill a page or nothing is left to list, so that one
+        // recheck pause serves all of them.
         let is_full = self.suspects.len() >= self.limits.response_rows;
         if !self.suspects.is_empty() && (is_full || self.spans.is_empty()) {
             if !self.rechecks {

@@ -1,4 +1,5 @@
-//! Responses that only read the local store.
+//! The responder's side of a repair: builds the responses to requests that only read the local
+//! store.
 
 use crate::message::{
     AntiEntropyRequest, AntiEntropyResponse, CopiedPage, ListedRows, SpanListing,
@@ -14,17 +15,20 @@ use troupe_base::limits::{
 use troupe_shard::States;
 use troupe_store::{ShardState, StoreError};
 
-/// Size limits of one response. Tests lower them so that every run reaches them.
+/// The size limits of one anti-entropy response. Tests lower the limits so that every test run
+/// reaches them.
 #[derive(Clone, Copy, Debug)]
 pub struct ResponseLimits {
-    /// The most items that are listed individually. A larger span is summarised in runs of this
-    /// length.
+    /// The maximum number of items in a key range that is listed item by item. A larger range is
+    /// listed as one digest for each run of this many items.
     pub list_rows: usize,
-    /// Items that are scanned for one listing response.
+    /// The number of scanned items at which a response to a `List` request is cut off.
     pub scan_rows: usize,
-    /// Keys that are returned in one listing response, and states in one page of a copy.
+    /// The number of keys at which a response to a `List` request is cut off. Also the maximum
+    /// number of entries in one page of a bulk copy.
     pub response_rows: usize,
-    /// Bytes of states in one message, unless a single one is larger.
+    /// The maximum total size of the item states in one message, in bytes. A single larger state is
+    /// sent alone.
     pub states_bytes: usize,
 }
 
@@ -39,13 +43,15 @@ impl Default for ResponseLimits {
     }
 }
 
-/// Answers a request that only reads. It may wait for the disk, and runs on any thread.
+/// Builds the response to a peer's read-only request from the local replica. Returns `Declined` if
+/// the store cannot be read, if the shard is being removed, or if the request is not read-only. May
+/// block on the disk, and can be called from any thread.
 pub fn respond(
     replica: &dyn LocalReplica,
     question: &AntiEntropyRequest,
     limits: ResponseLimits,
 ) -> AntiEntropyResponse {
-    // A read error must not look like equal data.
+    // Decline after a read error, so that the peer cannot mistake the response for equal data.
     read(replica, question, limits).unwrap_or(AntiEntropyResponse::Declined)
 }
 
@@ -99,9 +105,9 @@ fn read(
         | AntiEntropyRequest::Finish { .. } => AntiEntropyResponse::Declined,
     };
 
-    // The layout may have taken the shard away meanwhile, and the clock covers the rows that its
-    // removal has deleted. A shard is `Dropping` before the first row goes, and has another writer
-    // id after the last.
+    // A layout change may have started to remove the shard during the read, and the clock still
+    // covers the removed rows. Both checks together detect this: a shard is `Dropping` before its
+    // first row is removed, and has a new writer id after its last row is removed.
     let is_intact = replica.status(shard).state != ShardState::Dropping
         && replica.summary(shard)?.writer == writer;
     Ok(if is_intact {
@@ -111,7 +117,8 @@ fn read(
     })
 }
 
-/// As many states of the spans as the limits allow, and at least one if there is any.
+/// Reads one page of a bulk copy: as many item states from `spans` as `limits` allow, and at least
+/// one state unless the spans are empty.
 fn page(
     replica: &dyn LocalReplica,
     shard: ShardIndex,
@@ -138,7 +145,8 @@ fn page(
     })
 }
 
-/// Lists as many of the spans as the limits allow, in order, and at least a part of the first.
+/// Builds the response to a `List` request: the listings of as many `spans` as `limits` allow, in
+/// order. At least a part of the first span is listed.
 fn list(
     replica: &dyn LocalReplica,
     shard: ShardIndex,
@@ -207,7 +215,8 @@ fn list_span(
     })
 }
 
-/// Drains `rows` into a run: the last key and the XOR of the digests.
+/// Empties `rows`, and returns their summary as one run: the last key and the XOR of the digests.
+/// Returns `None` if `rows` was empty.
 fn run_of(rows: &mut Vec<(ItemKey, u64)>) -> Option<(ItemKey, u64)> {
     let digest = rows.iter().fold(0, |digest, (_, item)| digest ^ item);
     rows.drain(..).next_back().map(|(last, _)| (last, digest))
