@@ -1,6 +1,7 @@
-# Starts nodes, and runs the examples of pages against them.
+# Helpers that start nodes and run the examples of documentation pages against them.
 
-# Starts a node in a new folder, on free ports, and waits until it has printed its variables into $node_output.
+# Starts a node in a new directory, on free ports, and waits until the node has printed its environment variables to the
+# file $node_output.
 start_node() { # FOLDER COMMAND...
     local folder=$1 name
     shift
@@ -34,8 +35,8 @@ free_port() {
     python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])'
 }
 
-# Runs the examples of a page: the blocks of one language behind a line `<!-- tried by .ci/run -->`, one after the other in one
-# binary. A comment in them shows what is printed; `…` stands for what differs each time.
+# Runs the examples of a page: all code blocks of one language that follow a line `<!-- tried by .ci/run -->`,
+# concatenated into one file. Each comment line in an example is expected output, in which `…` matches any text.
 try_examples() { # PAGE [LANGUAGE COMMAND...]
     local page=$1 language=${2:-sh} examples printed=$scratch/printed expected
     local command=("${@:3}")
@@ -50,20 +51,20 @@ try_examples() { # PAGE [LANGUAGE COMMAND...]
     done
 }
 
-# The marked blocks of a page in one language.
+# Prints a page's code blocks in one language that follow a line `<!-- tried by .ci/run -->`.
 blocks() { # PAGE LANGUAGE
     awk -v fence="\`\`\`$2" '/^<!-- tried by \.ci\/run -->$/ { marked = 1; next }
          /^```/ { shown = marked && ($0 == fence || index($0, fence ",") == 1); marked = 0; next }
          shown' "$root/$1"
 }
 
-# Runs a Rust example as a binary with the dependencies that its page names.
+# Builds and runs a Rust example, with the dependencies that its page lists.
 run_rust() { # PAGE FILE
     rust_package "$1" "$2" src/main.rs
     cargo run --quiet --manifest-path "$package/Cargo.toml"
 }
 
-# Sets $package to a package with the dependencies that a page names, and with this file.
+# Creates a Cargo package from FILE and the dependencies that PAGE lists, and sets $package to its directory.
 rust_package() { # PAGE FILE PATH-IN-PACKAGE
     package=$scratch/rust-example
     install -D --mode 644 "$2" "$package/$3"

@@ -1,6 +1,7 @@
-# Installs the tools that parts need.
+# Installs the tools that the parts of CI need.
 
-# Installs what the gate's later parts need, beside the builds. A part that still lacks something reports that itself.
+# Installs the tools for the later parts of CI. It runs in the background during the builds, and ignores failures,
+# because each part reports its own missing tools.
 packages() {
     local name
     provide_conda garage || true
@@ -18,7 +19,7 @@ packages() {
     provide_conda deno || true
 }
 
-# Runs a command while no other process runs one under the same name.
+# Runs a command while holding the exclusive lock NAME.
 locked() { # NAME COMMAND...
     {
         flock 9
@@ -27,14 +28,14 @@ locked() { # NAME COMMAND...
     } 9>"$shared/$1.lock"
 }
 
-# Runs a command unless it has succeeded in this run already.
+# Runs a command, unless a command with the same NAME has already succeeded in this CI run.
 once() { # NAME COMMAND...
     [ -e "$shared/$1.done" ] || { "${@:2}" && touch "$shared/$1.done"; }
 }
 
-# Installs those of these Debian packages that are missing. Fails if one is still missing afterwards.
+# Installs the given Debian packages if they are missing. Fails if a package is still missing afterwards.
 provide() { # PACKAGE...
-    # A package that `packages` is installing may look complete before it is.
+    # Take the lock before checking, because a package that `packages` is still installing may already look installed.
     locked apt install_missing "$@"
 }
 
@@ -46,12 +47,12 @@ install_missing() { # PACKAGE...
     [ ${#missing[@]} -gt 0 ] || return 0
     echo "installing ${missing[*]}"
     [ -e "$shared/apt-updated" ] || { apt-get update -qq && touch "$shared/apt-updated"; } || return
-    # In a session of its own, so that the end of the run does not interrupt dpkg.
+    # apt runs in its own session, so that dpkg is not interrupted when the CI run ends.
     DEBIAN_FRONTEND=noninteractive setsid --wait apt-get install -qq -y --no-install-recommends "${missing[@]}" \
         >/dev/null || return
     for name in "${missing[@]}"; do
         case $name in nginx | caddy | haproxy | prometheus | redis-server)
-            # Debian starts the services that it installs.
+            # Stop the service, which Debian starts on installation.
             { systemctl disable --now "$name" || invoke-rc.d "$name" stop; } >/dev/null 2>&1 || true ;;
         esac
     done
@@ -83,13 +84,13 @@ is_installed() { # PACKAGE
     esac >/dev/null 2>&1
 }
 
-# Installs what a virtual machine needs, and sets $TROUPE_TEST_KERNEL.
+# Installs QEMU, BusyBox and a kernel for the tests in a virtual machine, and sets $TROUPE_TEST_KERNEL.
 provide_machine() {
     [ "$(uname -m)" = x86_64 ] && provide qemu-system-x86 busybox-static && locked apt unpack_kernel \
         && export TROUPE_TEST_KERNEL=$shared/kernel
 }
 
-# The package is only unpacked: installing it would change what this machine boots.
+# Unpacks Debian's cloud kernel into $shared/kernel. Installing the package would change what this machine boots.
 unpack_kernel() (
     [ ! -e "$shared/kernel/complete" ] || return 0
     [ -e "$shared/apt-updated" ] || { apt-get update -qq && touch "$shared/apt-updated"; } || return
@@ -114,7 +115,7 @@ install_python() { # NAME FOLDER
     }
 }
 
-# Puts a binary on the path, from conda-forge if it is missing.
+# Makes a binary available on the path, and installs it from conda-forge if it is missing.
 provide_conda() { # BINARY [PACKAGE]
     PATH=$PATH:$shared/conda-$1/bin
     locked conda install_conda "$1" "${2:-$1}"
@@ -127,17 +128,18 @@ install_conda() { # BINARY PACKAGE
     }
 }
 
-# Installs conda-forge's Caddy as $shared/conda-caddy/bin/caddy. The one on the path stays Debian's, which is years older.
+# Installs conda-forge's Caddy as $shared/conda-caddy/bin/caddy. The `caddy` on the path remains Debian's version, which
+# is years older.
 provide_current_caddy() {
     locked conda once caddy micromamba create --quiet --yes --prefix "$shared/conda-caddy" --channel conda-forge caddy
 }
 
-# Without conda-forge it is built from its source, which takes minutes.
+# Installs cargo-deny from conda-forge, or else builds it from source, which takes minutes.
 provide_cargo_deny() {
     provide_conda cargo-deny || cargo install --quiet --locked --debug --target-dir "$scratch" cargo-deny
 }
 
-# Makes `docker compose` work, if need be with the oldest version that docs/how-to/compose.md names.
+# Installs `docker compose` if it is missing, in the oldest version that docs/how-to/compose.md supports.
 provide_compose() {
     ! docker compose version >/dev/null 2>&1 || return 0
     export DOCKER_CONFIG=$shared/compose

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""Measures the figures of the pages on performance and scale, and writes them there and into the README's plot.
+"""Measures the figures for the pages on performance and scale, and writes them into those pages and the README's plot.
 
-A section replaces the lines between `<!-- NAME -->` and `<!-- /NAME -->`. One that fails or cannot run leaves them as they
-are, and the others go on. A new section is appended to its page. The benchmarks' whole output is kept in target/report.
+Each section replaces the lines between `<!-- NAME -->` and `<!-- /NAME -->`. A section that fails or cannot run leaves
+those lines unchanged, and the remaining sections still run. A new section is appended to its page. The full output of
+the benchmarks is kept in target/report.
 """
 
 import argparse

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Builds the clients of a release: troupe_k2v-VERSION-py3-none-any.whl, troupe-k2v-VERSION.tgz and troupe-k2v-VERSION.crate.
+# Builds the client packages of a release: troupe_k2v-VERSION-py3-none-any.whl, troupe-k2v-VERSION.tgz and
+# troupe-k2v-VERSION.crate.
 #
-#   client/package.sh FOLDER [python] [javascript] [rust]    all unless one is named; they need pip, npm and cargo
+#   client/package.sh FOLDER [python] [javascript] [rust]    by default all three; they need pip, npm and cargo
 set -euo pipefail
 mkdir -p "$1"
 out=$(realpath "$1")
@@ -11,7 +12,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")"
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 
-# pip and npm take the licence only from the package's own folder.
+# Build from copies, because pip and npm include a licence only from the package's own directory.
 cp -r python javascript "$scratch"
 cp rust/LICENSE "$scratch/python"
 cp rust/LICENSE "$scratch/javascript"

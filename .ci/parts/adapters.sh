@@ -1,6 +1,7 @@
-# The Python client's adapters, in the suites of their libraries.
+# Tests the adapters of the Python client with the test suites of the libraries that they adapt to.
 
-# Against three nodes: tests/clients/adapters, and examples/everyday beside Redis. pytest lists what it skips, and why.
+# Runs tests/clients/adapters against three nodes, and examples/everyday against these nodes and Redis. pytest lists the
+# tests that it skips, with the reasons.
 adapters() {
     local source=$root/client/python suites
     cp -r tests/clients/adapters "$scratch"
@@ -16,7 +17,7 @@ adapters() {
     eval "$(grep '^export ' "$node_output")"
     try_examples docs/how-to/adapters.md py "$python"
     stop_node
-    # The suites of Django and `limits` look at the clock, so they run apart from the heavy tests.
+    # The suites of Django and `limits` depend on timing, so they do not run at the same time as the heavy tests.
     "$python" "$root/tests/clients/python_js/cluster.py" "$binaries/troupe" \
         "PYTHONPATH=django-suite $python -m pytest test_django.py" \
         "PYTHONPATH=limits-suite $python -m pytest test_limits.py"
@@ -29,7 +30,7 @@ adapters() {
     "$python" "$root/tests/clients/python_js/cluster.py" "$binaries/troupe" "${suites[@]}"
 }
 
-# Part of `adapters`: unpacks the tests, and nothing else, of the source distributions.
+# Part of `adapters`: downloads the source distributions of Django and `limits`, and unpacks only their tests.
 fetch_suites() (
     cd "$scratch/adapters" && mkdir django-suite limits-suite \
         && "$python" -m pip download --quiet --no-deps --no-build-isolation --no-binary :all: --requirement suites.txt \

@@ -1,6 +1,6 @@
-# `.ci/run changed`: the parts of the gate that a change can affect.
+# `.ci/run changed`: runs the parts of CI that a change can affect.
 
-# Sets $changed_files: the files that differ from where this work has left TROUPE_BASE, committed or not.
+# Sets $changed_files to the files, committed or not, that differ from the merge base of HEAD and TROUPE_BASE.
 find_changed_files() {
     local base=${TROUPE_BASE:-}
     [ -n "$base" ] || base=$(git rev-parse --verify --quiet origin/main || echo main)
@@ -9,8 +9,9 @@ find_changed_files() {
     [ ${#changed_files[@]} -gt 0 ] || fail "nothing differs from $base: set TROUPE_BASE to an earlier commit"
 }
 
-# Prints the parts that test a file most directly. A file may match several lines.
-# The engine has no line: `changed_tests` has the simulator's quick seeds, and `simulator_sample` would compile the engine a second time.
+# Prints the parts that test a file most directly. A file may match several patterns. The engine has no pattern, because
+# `changed_tests` already runs the simulator's quick seeds, and `simulator_sample` would compile the engine a second
+# time.
 parts_for() { # FILE
     case $1 in
         *.rs | *Cargo.toml | Cargo.lock) echo lints docs ;;&
@@ -22,7 +23,7 @@ parts_for() { # FILE
         src/gateway/http/* | docs/k2v-openapi.json | tests/clients/openapi/*) echo openapi ;;&
         client/rust/* | client/cli/* | client/copy/* | tests/rust_client/* | tests/vectors/*) echo rust_client ;;&
         client/python/* | client/javascript/* | examples/notes/* | tests/clients/python_js/* | tests/clients/groups/* | tests/vectors/*) echo clients ;;&
-        # What several suites share. `changed_tests` has the quick tests among its users.
+        # Code that several suites share. `changed_tests` runs the quick tests that use this code.
         tests/support/harness/* | tests/support/hostile_peer/*) echo cluster rust_client slow_tests ;;&
         tests/support/fakes/* | tests/support/in_memory_cluster/*) echo simulator_sample slow_tests ;;&
         tests/support/features/*) echo one_build ;;&
@@ -38,7 +39,8 @@ parts_for() { # FILE
     esac
 }
 
-# Prints the package of the workspace that a file belongs to, if any. The top manifest and the lock file belong to all.
+# Prints the workspace package that a file belongs to, if any. The root manifest and the lock file belong to all
+# packages.
 packages_of() { # FILE
     local folder
     if [[ $1 == Cargo.@(toml|lock) ]]; then
@@ -50,12 +52,12 @@ packages_of() { # FILE
     until [ -e "$folder/Cargo.toml" ]; do
         folder=$(dirname "$folder")
     done
-    # These have workspaces of their own, and the top package has only some of the files below it.
+    # fuzz and tests/clients/* are separate workspaces, and only some files below the root belong to the root package.
     [[ $folder != @(fuzz|tests/clients/*) && ($folder != . || $1 == @(*.rs|src/*|tests/golden/*)) ]] || return 0
     sed -n '/^\[package\]/,/^name/s/^name = "\(.*\)"/\1/p' "$folder/Cargo.toml"
 }
 
-# The repository's own rules, and the quick tests of the changed packages and of all that use them.
+# Runs tests/tidy, and the quick tests of the changed packages and of all packages that depend on them.
 changed_tests() {
     local file package packages=()
     find_changed_files
@@ -68,7 +70,7 @@ changed_tests() {
     [ ${#packages[@]} -eq 0 ] || cargo test --no-fail-fast "${packages[@]}"
 }
 
-# Runs the quick tests beside the chosen parts, and names the parts of the gate that it leaves out.
+# Runs the quick tests in parallel with the selected parts, and reports the other parts of CI as skipped.
 run_changed() {
     local file part chosen parts= left_out=
     find_changed_files

@@ -1,14 +1,14 @@
-# The clients for Python and JavaScript, the console, and generated clients.
+# Tests the Python and JavaScript clients, the console, and generated clients.
 
-# The clients for Python and JavaScript, installed from the files of a release: their types, the examples of their pages,
-# examples/notes, and the behaviours of tests/vectors/behaviours.md against a cluster.
+# Installs the Python and JavaScript clients from their release packages. Then checks their types, the examples in their
+# documentation and examples/notes, and runs the behaviours of tests/vectors/behaviours.md against a cluster.
 clients() {
     local suites=() version
     version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)
     binaries
     PATH=$binaries:$PATH
     export PYTHONDONTWRITEBYTECODE=1
-    # In a copy, so that the tests can import only what is installed.
+    # Run the tests from a copy, so that they can import only the installed packages.
     cp -r --parents client/{python,javascript}/tests tests/{clients/python_js,vectors} docs/how-to/{tls,own-application}.md "$scratch"
     cd "$scratch"
     start_node "$scratch/dev" troupe dev
@@ -20,7 +20,7 @@ clients() {
     [ ${#suites[@]} -eq 0 ] || python3 tests/clients/python_js/cluster.py "$binaries/troupe" "${suites[@]}"
 }
 
-# Part of `clients`: adds to its $suites.
+# Part of `clients`: checks and installs the Python client, runs its examples, and adds its tests to $suites.
 python_client() {
     local page source=$root/client/python
     if ! provide_python clients/python_js; then
@@ -29,9 +29,9 @@ python_client() {
     fi
     "$python" -m ruff check --no-cache --quiet "$source"
     "$python" -m ruff format --no-cache --quiet --diff "$source/src" "$source/tests"
-    # The part `adapters` has the libraries that the adapters' types need.
+    # The part `adapters` checks the types of the adapters, because it installs the libraries that they import.
     "$python" -m mypy --config-file "$source/pyproject.toml" --exclude /adapters/ "$source/src" "$source/tests"
-    # For pip, 0 switches the isolation off: hatchling is installed already.
+    # For pip, the value 0 disables build isolation, which is not needed because hatchling is already installed.
     PYTHON=$python PIP_NO_BUILD_ISOLATION=0 "$root/client/package.sh" release python
     "$python" -m pip install --quiet --no-index "release/troupe_k2v-$version-py3-none-any.whl"
     for page in README.md docs/tutorial.md docs/how-to/{clients,writes,patterns,offline}.md client/python/README.md; do
@@ -50,7 +50,7 @@ add_python_suites() { # INTERPRETER
     )
 }
 
-# Part of `clients`: adds to its $suites.
+# Part of `clients`: installs and checks the JavaScript client, runs its examples, and adds its tests to $suites.
 javascript_client() {
     local page simulation tarball=$scratch/release/troupe-k2v-$version.tgz tests=client/javascript/tests
     if ! provide nodejs || ! node -e 'process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)' || ! provide npm; then
@@ -104,7 +104,7 @@ javascript_client() {
         skip "the JavaScript client in Deno, and its formatting" "micromamba is missing or cannot install it"
     fi
     if provide chromium && provide_python console; then
-        # The simulation only computes, and the other two mostly wait.
+        # The simulation is CPU-bound and the next two checks mostly wait, so they run in parallel.
         simulate_local_copies node_modules/troupe-k2v scenarios 1:60 2:60 3:60 6:60 >simulation.log 2>&1 &
         simulation=$!
         running+=("$simulation")
@@ -120,7 +120,7 @@ javascript_client() {
     fi
 }
 
-# Sets $follow_guide to a command that follows the guide "Delete an account", with nodes of its own.
+# Sets $follow_guide to a command that starts its own nodes and follows the guide "Delete an account".
 prepare_account_guide() { # JAVASCRIPT-PACKAGE
     local language folder=$scratch/delete-account script=$root/tests/clients/python_js/delete_account.py
     mkdir "$folder"
@@ -130,7 +130,7 @@ prepare_account_guide() { # JAVASCRIPT-PACKAGE
     follow_guide=(env "PYTHONPATH=$root/client/python/src" "$python" -B "$script" "$binaries/troupe" "$1" "$folder")
 }
 
-# In the long tier: that guide once more, and a hundred accounts that are deleted beside their writers.
+# Long CI: follows the guide "Delete an account", and then deletes 100 accounts while clients write to them.
 deleted_accounts() {
     if ! provide chromium || ! provide_python console; then
         skip "accounts that are deleted beside their writers" "Chromium or Playwright cannot be installed here"
@@ -141,13 +141,14 @@ deleted_accounts() {
     "${follow_guide[@]}" 100
 }
 
-# Part of `clients`, which has installed both: the blocks of the guide for groups, and what a hostile member tries with them.
+# Part of `clients`, after both clients are installed: runs the code blocks of docs/how-to/groups.md, and checks that a
+# hostile group member's attacks on that code fail.
 group_guide() {
     if [ ! -d node_modules/troupe-k2v ] || ! provide_python clients/python_js; then
         skip "the guide for groups" "it needs both clients"
         return
     fi
-    # Nothing here signs in, so no provider is asked. The part `sign_in` has one.
+    # Dummy values suffice, because nothing here signs in. The part `sign_in` uses a real OpenID Connect provider.
     local -x SITE=http://localhost SESSION_SECRET=secret OIDC_ISSUER=http://localhost OIDC_CLIENT_ID=id OIDC_CLIENT_SECRET=secret
     mkdir groups
     cp "release/troupe-k2v-$version.tgz" groups
@@ -161,7 +162,7 @@ group_guide() {
     )
 }
 
-# In the long tier: the backend of the guide for groups, with Canaille as its provider of OpenID Connect.
+# Long CI: tests the backend of docs/how-to/groups.md, with Canaille as its OpenID Connect provider.
 sign_in() {
     if ! provide_python clients/groups; then
         skip "signing in with OpenID Connect" "pip cannot install Canaille here"
@@ -175,7 +176,8 @@ sign_in() {
     stop_node
 }
 
-# Part of `clients`. The copy of the example finds the client in the folder above it, and Yjs through $NODE_PATH.
+# Part of `clients`: tests a copy of examples/notes without containers. The copy finds the client in its parent
+# directory, and Yjs through $NODE_PATH.
 notes_in_processes() {
     if ! provide caddy esbuild node-yjs; then
         skip "examples/notes" "apt cannot install Caddy, esbuild and Yjs"
@@ -187,7 +189,7 @@ notes_in_processes() {
     PYTHONPATH=tests/clients/python_js "$python" -m notes processes example
 }
 
-# Part of `containers`, which has loaded the image.
+# Part of `containers`, after the image is loaded: tests examples/notes with its compose file.
 notes_in_containers() {
     if ! provide chromium caddy nodejs npm esbuild node-yjs iproute2 || ! provide_python console; then
         skip "the compose file of examples/notes" "Chromium, Playwright, Caddy, Node.js or Yjs cannot be installed here"
@@ -196,8 +198,8 @@ notes_in_containers() {
     PYTHONPATH=$root/tests/clients/python_js "$python" -B -m notes compose "$root/examples/notes"
 }
 
-# In the long tier: the scenarios of tests/clients/python_js/local_copy, and its random run from five new seeds, on one node and again on three.
-# The simulation plays it from a hundred.
+# Long CI: runs the scenarios of tests/clients/python_js/local_copy and random runs from five new seeds, first on one
+# node and then on three. The simulation makes random runs from 100 seeds.
 local_copies() {
     if ! provide chromium nodejs || ! provide_python console; then
         skip "LocalCopy under random faults" "Chromium, Node.js or Playwright cannot be installed here"
@@ -210,7 +212,8 @@ local_copies() {
     try_local_copies client/javascript 3 scenarios $(seq $((TROUPE_TEST_SEED + 5)) $((TROUPE_TEST_SEED + 9)))
 }
 
-# The order of Python's sets must not vary either.
+# Runs the simulation of `LocalCopy`. PYTHONHASHSEED fixes the iteration order of Python's sets, so that runs are
+# reproducible.
 simulate_local_copies() { # JAVASCRIPT-PACKAGE TRIAL...
     PYTHONHASHSEED=0 PYTHONPATH=$root/tests/clients/python_js:$root/client/python/src "$python" -B -m local_copy.simulation "$@"
 }
@@ -219,7 +222,7 @@ try_local_copies() { # JAVASCRIPT-PACKAGE NODES TRIAL...
     PYTHONPATH=$root/tests/clients/python_js:$root/client/python/src "$python" -B -m local_copy "$binaries/troupe" "$@"
 }
 
-# The web console, over plain HTTP and in Chromium.
+# Tests the web console over HTTP and in Chromium.
 console() {
     binaries
     export TROUPE_TEST_BINARY=$binaries/troupe PYTHONDONTWRITEBYTECODE=1
@@ -228,12 +231,12 @@ console() {
         skip "the console in a browser" "Chromium or Playwright cannot be installed here"
         return
     fi
-    # The commands that the console offers to copy are run, too.
+    # The tests also run the commands that the console shows for copying, which need these paths.
     PATH=$binaries:$(dirname "$python"):$PATH PYTHONPATH=$root/client/python/src \
         "$python" -m unittest discover --start-directory tests/console --pattern test_browser.py
 }
 
-# The description of the K2V API that a node serves, tried with a generated client and with generated requests.
+# Tests the OpenAPI description of the K2V API that a node serves, with a generated client and with generated requests.
 openapi() {
     local folder=$scratch/openapi admin
     if ! provide_python clients/openapi; then
@@ -246,7 +249,7 @@ openapi() {
     admin=$(sed -nE 's,^# Admin API: http://([^ ]+).*,\1,p' "$node_output")
     cd "$folder"
     curl --silent --show-error --fail --output k2v.json "http://$admin/k2v-openapi.json"
-    # Without hooks, because they only format the code.
+    # Disable the generator's hooks, which only format the code.
     echo 'post_hooks: []' >generator.yml
     echo 'content_type_overrides: {application/x-ndjson: text/plain}' >>generator.yml
     "$python" -m openapi_python_client generate --path k2v.json --config generator.yml --meta none \

@@ -1,10 +1,10 @@
-# The files under deploy/, and the recipes for proxies.
+# Checks the files under deploy/, and the example configurations for proxies.
 
-# The systemd unit and the Helm chart.
+# Validates the systemd unit and the Helm chart, without starting them.
 deployment() {
     local unit=$scratch/troupe.service
     if provide systemd; then
-        # The binary is not installed here.
+        # Replace the command, because `troupe` is not installed on this machine.
         sed 's|^ExecStart=[^ ]*|ExecStart=/bin/true|' deploy/troupe.service >"$unit"
         systemd-analyze verify "$unit" >"$scratch/output" 2>&1 || fail "deploy/troupe.service: $(cat "$scratch/output")"
         ! grep "$unit" "$scratch/output" || fail "deploy/troupe.service holds something that systemd does not know"
@@ -18,7 +18,7 @@ deployment() {
     fi
 }
 
-# The metrics of a running node, the alerts and the dashboard, checked with the tools of Prometheus and Grafana.
+# Checks the metrics of a running node, the alerts and the dashboard, with the tools of Prometheus and Grafana.
 metrics() {
     local folder=$scratch/metrics
     if provide_python deploy/grafana; then
@@ -39,13 +39,15 @@ metrics() {
     try_dashboard "$folder"
     stop_node
     promtool check metrics <"$scratch/scraped" >"$scratch/output" 2>&1 || true
-    # Garage's metric names are fixed. Our own must follow Prometheus' conventions.
+    # Ignore complaints about Garage's metric names, which cannot change. Troupe's own names must follow Prometheus'
+    # conventions.
     if grep -vE '^(api_k2v|cluster|rpc)_[a-z_]+ ' "$scratch/output"; then
         fail "promtool refuses metrics of ours"
     fi
 }
 
-# Checks that every panel has data once a node has served and refused some requests. Prometheus uses the token of the guide.
+# Checks that every dashboard panel has data once a node has served some requests and rejected others. Prometheus
+# authenticates with the token that docs/how-to/monitor.md creates.
 try_dashboard() { # FOLDER
     local admin port prometheus
     admin=$(sed -nE 's,^# Admin API: http://([^ ]+).*,\1,p' "$node_output")
@@ -80,7 +82,7 @@ EOF
     kill "${running[-1]}" "$prometheus"
 }
 
-# The recipes for reverse proxies in docs/how-to/proxy.md.
+# Tests the reverse proxy configurations in docs/how-to/proxy.md.
 proxies() {
     local name proxies=()
     if ! provide strace; then

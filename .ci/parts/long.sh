@@ -1,7 +1,7 @@
-# The long tier: the random and the slow parts.
+# Long CI: the randomized and the slow parts.
 
-# The black-box and cluster tests once more, with the times that the book promises, and with the one test that waits for a
-# minute. They need a calm machine.
+# Runs the black-box and cluster tests with the time limits that the documentation guarantees, including the test that
+# waits for a minute. The machine must be otherwise idle.
 timed() {
     binaries
     select_ignored
@@ -9,7 +9,7 @@ timed() {
         -- --include-ignored --test-threads 12 "${skips[@]}"
 }
 
-# The store for tower-sessions against three nodes, with the tests that come in that crate.
+# Tests the session store for tower-sessions against three nodes, including the tests that ship with that crate.
 tower_sessions() {
     local crate
     binaries
@@ -23,25 +23,28 @@ tower_sessions() {
     python3 -B "$root/tests/clients/python_js/cluster.py" "$binaries/troupe" "cargo test"
 }
 
-# All of what `cargo test` tries a sample of: every fixed seed, every interleaving, crashes, and damaged bytes.
+# Runs in full the tests that `cargo test` only samples: every fixed seed, every interleaving, crashes, and damaged
+# bytes.
 simulator() {
     export TROUPE_TEST_WHOLE=1 PROPTEST_CASES=256
     "${searches[@]}" --test simulator --test exhaustive --test replicas --test crash --test faults -- --include-ignored --skip fresh_seeds
     cargo test --profile checked --package troupe-control --package troupe-membership --lib
 }
 
-# The searches must find the deliberate bugs of a patch.
+# Applies tests/mutations/bugs.patch to a copy of the source, and checks that the randomized and exhaustive tests find
+# its deliberate bugs.
 mutations() {
     provide git python3
     mkdir "$scratch/source"
     git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - | tar -x --touch -C "$scratch/source"
     cd "$scratch/source"
     git apply tests/mutations/bugs.patch
-    # In the usual folder, cargo would later take the patched libraries for the real ones.
+    # Use a separate target directory, because cargo would otherwise reuse the patched libraries in later builds.
     CARGO_TARGET_DIR=$built/mutations tests/mutations/run.py
 }
 
-# The simulator, the property tests and the model of the protocol on new seeds. Each prints how to replay a failure.
+# Runs the simulator, the property tests and the model test of the protocol with new seeds. Each prints how to replay a
+# failure.
 simulator_random() {
     draw_seed TROUPE_TEST_SEED
     export TROUPE_TEST_WHOLE=1 PROPTEST_CASES=256 PROPTEST_RNG_SEED=$TROUPE_TEST_SEED
@@ -52,7 +55,7 @@ simulator_random() {
     PROPTEST_CASES=64 cargo test --workspace --test transport --test client
     binaries
     cargo test --workspace --test blackbox -- --include-ignored model:: pipeline::random
-    # The behaviours of the Rust client again, with even a lone call in a pipeline.
+    # Run the behaviours of the Rust client again, with every call sent in a pipeline, even a single call.
     TROUPE_TEST_PIPELINED=1 rust_behaviours
 }
 
@@ -60,7 +63,8 @@ searches=(cargo test --profile checked --package troupe-engine --package troupe-
 
 conditions=(distant triangle thin-uplink slow-flush wrong-clock)
 
-# A cluster in network namespaces, under faults from a new seed, and then also under each standing condition.
+# Runs a cluster in network namespaces under random faults from a new seed. Then repeats the run under each of the
+# permanent conditions in $conditions.
 torture() {
     provide iproute2 e2fsprogs libfaketime || skip "clock jumps" "apt cannot install libfaketime"
     draw_seed TROUPE_TORTURE_SEED
@@ -77,7 +81,7 @@ torture() {
     done
 }
 
-# How soon another node leads, under each standing condition. This needs a calm machine.
+# Checks how soon another node takes over as leader, under each of $conditions. The machine must be otherwise idle.
 takeovers() {
     local condition
     provide iproute2 e2fsprogs libfaketime || true # The torture suite names what it lacks.
@@ -88,7 +92,7 @@ takeovers() {
     done
 }
 
-# The suite fails on a machine that cannot run it. This reports that as a skip.
+# Runs the torture suite. If the suite fails because this machine cannot run it, reports a skip instead of a failure.
 run_torture() { # WHAT [FILTER]
     local why
     [ -n "${TROUPE_TEST_BINARY:-}" ] || binaries
@@ -97,7 +101,8 @@ run_torture() { # WHAT [FILTER]
     [ -n "$why" ] && skip "$1" "$why"
 }
 
-# Rare faults, and faults that last for minutes. The surge and the new users take all processors, so each runs alone.
+# Tests rare faults, and faults that last for minutes. The tests `surge` and `new_users` use all CPUs, so each runs
+# alone.
 rare_faults() {
     local ignored=(--include-ignored)
     binaries
@@ -111,7 +116,7 @@ rare_faults() {
 
 fuzzing() {
     local file target
-    # Nothing is measured with the fuzz targets.
+    # Build without optimisation, because the speed of the fuzz targets does not matter here.
     CARGO_PROFILE_RELEASE_OPT_LEVEL=0 fuzz/build
     draw_seed TROUPE_FUZZ_SEED
     for file in fuzz/fuzz_targets/*.rs; do
@@ -125,7 +130,8 @@ fuzzing() {
     done
 }
 
-# Each documented benchmark once, at its smallest. The numbers mean nothing: this checks that the commands work.
+# Runs each documented benchmark once, at its smallest size. This only checks that the commands work, and the results
+# are meaningless.
 benchmarks() {
     local why
     local gateway=(cargo test --workspace --bench gateway -- --seconds 0.05 --rounds 1 --rest 0.1 --partitions 10 --no-disk-probe)
@@ -135,14 +141,15 @@ benchmarks() {
     # The benchmark installs etcd, NATS, Redis and PostgreSQL itself, with apt.
     provide iproute2 || true
     provide_conda garage || true
-    # These clients stand for older ones. Without them, the benchmark cannot package its own either, and skips them.
+    # The current clients stand in for older clients. If they cannot be packaged here, the benchmark cannot package its
+    # own clients either, and skips them.
     { provide nodejs npm && client/package.sh "$scratch/older" python javascript; } || true
     benches/report.py --smallest --binary "$binaries/troupe" --benchmarks "$built/debug/deps" \
         --application "$built/debug/bench-application" --against-clients "$scratch/older" | tee "$scratch/report"
     while IFS= read -r why; do
         skip "the benchmark of ${why%%: *}" "${why#*: }"
     done < <(sed -n 's/^skipped: //p' "$scratch/report" | sort -u)
-    # What the report leaves out.
+    # Run the benchmarks that the report does not include.
     "${gateway[@]}" --threads --items 1000 --deleted 1000 --claimed 100
     "${gateway[@]}" --cluster 3 --deleted 1000 --only replace,scatter,deletions
     "${gateway[@]}" --only cold,refill --span 0.1 --partition-items 1 --cold-items 2000 --refill-items 2000
@@ -155,7 +162,7 @@ benchmarks() {
     cargo test --workspace --bench neighbours -- --writes 20
 }
 
-# Exports a new seed, unless the variable is set, and adds it to the command that repeats the part.
+# Exports a new random seed unless VARIABLE is already set, and adds the seed to the command that reruns a failed part.
 draw_seed() { # VARIABLE
     export "$1=${!1:-$((RANDOM << 15 | RANDOM | 1))}"
     printf '%s ' "$1=${!1}" >>"$scratch/seeds"

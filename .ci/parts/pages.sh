@@ -1,6 +1,7 @@
-# The README and the book, and their examples against a node.
+# Checks the README and the book, and runs their examples against a node.
 
-# The book: its plot, its table of contents, and the links and anchors of the pages that mdBook makes.
+# Checks the book: that its plot is up to date, that its table of contents is complete, and that the links and anchors
+# in mdBook's output work.
 book() {
     local page
     python3 -B docs/images/throughput.py | cmp - docs/images/throughput.svg \
@@ -16,12 +17,13 @@ book() {
     lychee --offline --include-fragments --no-progress --root-dir "$scratch/book" "$scratch/book/**/*.html"
 }
 
-# The README's first command as a newcomer runs it, in an empty folder; then what the README says to do with it.
+# Runs the README's first command in an empty directory, as a new user would. Then runs the examples of the README and
+# of other pages against that node.
 doc_examples() {
     local command="cargo run -- dev" folder=$scratch/folder
     grep -qxF "$command" README.md || fail "README.md does not hold the line \`$command\`"
     cargo build
-    # `cargo run` becomes the node it runs, so that the id is the node's.
+    # `cargo run` replaces itself with the node, so the process id is that of the node.
     start_node "$folder" ${command/ -- / --quiet --manifest-path "$root/Cargo.toml" -- }
     cat "$node_output"
     (
@@ -30,7 +32,7 @@ doc_examples() {
         use_endpoint_list
         cd "$folder"
         PATH=$built/debug:$PATH
-        # Profiles are kept there.
+        # `k2v-cli` stores its profiles in this directory.
         export XDG_CONFIG_HOME=$folder/config
         try_examples client/cli/README.md
         try_examples client/rust/README.md rust run_rust client/rust/README.md
@@ -45,7 +47,7 @@ doc_examples() {
     stop_node
 }
 
-# Stock signers of other languages, and the page that shows how to use them.
+# Tests third-party SigV4 signers in other languages, and the examples of docs/how-to/clients.md that use them.
 signers() {
     local folder=$scratch/signers scripts=$root/tests/clients/signers
     binaries
@@ -71,7 +73,7 @@ signers() {
     stop_node
 }
 
-# The fixtures of the guide for testing an application, each under its own test runner, with tests that pass and tests that crash.
+# Runs each fixture of docs/how-to/test-application.md under its test runner, with tests that pass and tests that crash.
 fixtures() {
     local crash page=docs/how-to/test-application.md
     binaries
@@ -133,7 +135,7 @@ try_crash() { # COMMAND...
     local status=0 id folder=$scratch/crash
     rm -rf "$folder"
     mkdir "$folder"
-    # This `troupe` records the process id of the node.
+    # This wrapper for `troupe` records the process id of the node.
     cat >"$folder/troupe" <<END
 #!/bin/sh
 [ "\$1" != dev ] || echo \$\$ >"$folder/id"
@@ -152,7 +154,8 @@ END
     fail "a node is left running after a crash: $*"
 }
 
-# Runs the image's command with its configuration and the service's variables, and writes with the job's URL.
+# Imitates the service container of the guide: runs the image's command and configuration with the service's environment
+# variables, and writes an item with the job's K2V_URL.
 try_service_container() { # PAGE
     local port variables command url node_output=$scratch/service
     port=$(free_port)

@@ -1,29 +1,31 @@
-# Other machines than Linux on amd64, as far as such a machine can check them. docs/how-to/install.md has the table.
-# The tools and builds stay in target/cross, so only the first run compiles everything.
+# Checks platforms other than Linux on amd64, as far as that is possible from Linux on amd64. docs/how-to/install.md
+# lists the platforms. The tools and builds are kept in target/cross, so only the first run compiles everything.
 cross_folder=$(realpath -m "$built/cross")
 
-# The black-box tests of each call of K2V.
+# The modules of tests/blackbox that test the individual K2V calls.
 calls=(
     items:: poll_item:: insert_batch:: conditions:: transact:: idempotency_keys:: pipeline:: read_batch:: delete_batch:: take::
     poll_range:: index:: watch:: expiry:: signatures:: temporary_credentials:: revoke:: cors::
 )
 
-# The binaries for arm64 under QEMU: alone, in a cluster with this machine's, and on the same data folder.
+# Tests the arm64 binaries under QEMU: as a single node, in a cluster with amd64 nodes, and on a data directory that an
+# amd64 node has used.
 arm64() {
     local name arm64_binaries
     provide_cross_toolchain "the binaries for arm64" || return 0
     provide_cross qemu "qemu-execve-aarch64 10.*" "sysroot_linux-aarch64 $glibc.*"
-    # QEMU looks for libraries in one folder, and the compiler keeps this one elsewhere.
+    # QEMU looks for libraries only in its sysroot, but the compiler installs libgcc_s elsewhere.
     cp "$cross"/lib/gcc/aarch64-conda-linux-gnu/*/libgcc_s.so.1 "$cross_folder/qemu/aarch64-conda-linux-gnu/sysroot/lib64"
     build_for_arm64
 
-    # The processor is that of a Raspberry Pi 4, which lacks the instructions of later ones.
+    # Emulate the CPU of a Raspberry Pi 4, which lacks the instructions of newer CPUs.
     for name in troupe k2v-cli; do
         printf '#!/bin/sh\nexec "%s" -cpu cortex-a72 -L "%s" "%s" "$@"\n' "$cross_folder/qemu/bin/qemu-execve-aarch64" \
             "$cross_folder/qemu/aarch64-conda-linux-gnu/sysroot" "$arm64_binaries/$name" >"$scratch/$name"
         chmod +x "$scratch/$name"
     done
-    # QEMU has this machine's pages, so a jemalloc that would abort on larger ones shows only in its own report.
+    # jemalloc aborts if the system's pages are larger than it was built for. QEMU uses the host's page size and would
+    # not trigger that, so check jemalloc's own report.
     _RJEM_MALLOC_CONF=stats_print:true "$scratch/troupe" --version 2>"$scratch/jemalloc"
     grep -x 'Page size: 65536' "$scratch/jemalloc" || fail "jemalloc lacks the page size that .cargo/config.toml sets"
 
@@ -33,7 +35,7 @@ arm64() {
     TROUPE_TEST_OTHER_ARCHITECTURE=$scratch/troupe cargo test --workspace --test rare_faults -- --ignored architectures::
 }
 
-# Part of `arm64`. Sets $arm64_binaries to the folder of both binaries.
+# Part of `arm64`: builds both binaries unless staged binaries exist, and sets $arm64_binaries to their directory.
 build_for_arm64() {
     local target=aarch64-unknown-linux-gnu gcc=$cross/bin/aarch64-conda-linux-gnu
     arm64_binaries=$built/staging/arm64
@@ -45,11 +47,12 @@ build_for_arm64() {
     check_portable "$gcc-objdump" "$arm64_binaries"/{troupe,k2v-cli}
 }
 
-# That the workspace compiles for macOS, without warnings. Nothing is linked, because that needs Apple's SDK.
+# Checks that the workspace compiles for macOS without warnings. Nothing is linked, because linking needs Apple's SDK.
 macos() {
     local target=aarch64-apple-darwin
     provide_cross_toolchain "the check for macOS" || return 0
-    # The C code needs that SDK too. So the build scripts of ring and zstd are replaced, and LMDB is compiled for this machine.
+    # The C code needs Apple's SDK too, so the build scripts of ring and zstd are overridden, and LMDB is compiled for
+    # the host.
     with_cross_toolchain env CRATE_CC_NO_DEFAULTS=1 "CC_${target//-/_}=cc" "AR_${target//-/_}=ar" \
         cargo check -Zbuild-std --locked --workspace --keep-going --target "$target" \
         --config "target.$target.ring_core_0_17_14_.rustc-cfg=[]" --config "target.$target.zstd.rustc-cfg=[]" \
@@ -57,21 +60,21 @@ macos() {
     ! grep -q '^warning: .* generated [0-9]* warning' "$scratch/output" || fail "the build for macOS has the warnings above"
 }
 
-# The black-box tests on the code that macOS runs in place of Linux's own calls.
+# Runs the black-box tests on Linux with the portable code that macOS uses instead of Linux-specific system calls.
 portable() {
     local folder=$scratch/portable/debug
-    # It shares the tests' dependencies, and leaves their binary in its place.
+    # This build reuses the dependencies of the tests, but does not overwrite the binary that the tests use.
     CARGO_BUILD_BUILD_DIR=$built cargo build --features portable --target-dir "$scratch/portable"
     tests/platforms/first-steps.sh "$folder" | tee "$scratch/output"
     grep -q 'runs the portable code' "$scratch/output" || fail "the feature \`portable\` did not select the portable code"
-    # Only Linux can refuse a new client and still accept a handshake in progress, and only it tells what a process has read from
-    # the disk. docs/how-to/install.md states both limits.
+    # Two tests are skipped: only Linux can reject new connections while it completes a handshake in progress, and only
+    # Linux reports how much a process has read from disk. docs/how-to/install.md documents both limitations.
     TROUPE_TEST_BINARY=$folder/troupe cargo test --workspace --test blackbox -- \
         --skip who_connects_while_a_node_stops_is_served_or_refused --skip every_metric_that_the_dashboard_and_the_alerts_name_exists
 }
 
-# Sets $cross to the folder of conda-forge's Rust, with the source of its standard library, that library for Windows, and a C
-# compiler for arm64. Returns 1 if this machine cannot use them.
+# Installs conda-forge's Rust, the source of its standard library, the compiled standard library for Windows, and a C
+# compiler for arm64. Sets $cross to their directory. Returns 1 if this machine cannot use them.
 provide_cross_toolchain() { # WHAT-IS-SKIPPED
     local version compiler
     if [ "$(uname -m)" != x86_64 ] || ! command -v micromamba >/dev/null; then
@@ -87,12 +90,13 @@ provide_cross_toolchain() { # WHAT-IS-SKIPPED
     locked conda once cross-specs remove_library_path "$cross" || fail "the C compiler in $cross cannot be set up"
 }
 
-# Runs a command with that Rust. conda-forge lacks its standard library for most targets, so -Zbuild-std is allowed.
+# Runs a command with the Rust toolchain in $cross. It enables -Zbuild-std, because conda-forge has no compiled standard
+# library for most targets.
 with_cross_toolchain() { # COMMAND...
     PATH=$cross/bin:$PATH RUSTC_BOOTSTRAP=1 CARGO_TARGET_DIR=$cross_folder/build "$@"
 }
 
-# Installs packages of conda-forge into target/cross/NAME, unless an earlier run has installed the same.
+# Installs conda-forge packages into target/cross/NAME, unless an earlier run has installed the same packages there.
 provide_cross() { # NAME PACKAGE...
     locked conda install_cross "$cross_folder/$1" "${@:2}" || fail "micromamba cannot install ${*:2}"
 }

@@ -1,6 +1,6 @@
 # Power cuts: see docs/design/power-cuts.md.
 
-# Random cuts under load, and a sample of the flushes of each scenario.
+# Cuts the power at random times under load, and then at a sample of the disk flushes of each scenario.
 power_cuts() {
     provide iproute2 e2fsprogs || true # The torture suite names what it lacks.
     draw_seed TROUPE_TORTURE_SEED

@@ -1,5 +1,6 @@
-# The files that deploy/release.sh makes, tried as a user would. They hold the binaries of the part `binaries`, and stay in
-# target/trial/artefacts. With TROUPE_TEST_STAGED=1 they are those of a release, in target/artefacts.
+# Installs and uses the files that deploy/release.sh makes, as a user would. By default they contain the binaries of the
+# part `binaries`, and are kept in target/trial/artefacts. With TROUPE_TEST_STAGED=1, they are the real release files in
+# target/artefacts.
 
 release() {
     provide_release "the files of a release" || return 0
@@ -9,7 +10,7 @@ release() {
     tests/deploy/containers/archive.sh "$artefacts" "$release_folder/staging/tools"
 }
 
-# Part of `release`: the notices, the SBOM and the book.
+# Part of `release`: checks the licence notices, the SBOM and the book.
 check_documents() {
     local name
     for name in "OpenLDAP Public License" jemalloc/COPYING zstd/LICENSE addr2line; do
@@ -33,7 +34,7 @@ check_documents() {
     ! grep -E '/(proptest|windows-sys)@' "$scratch/crates" || fail "the SBOM names crates that are not in the binaries"
 }
 
-# Part of `release`: the package, the chart and the workflows.
+# Part of `release`: lints the Debian package, the Helm chart and the workflows.
 check_lints() {
     if ! provide lintian || ! provide_conda actionlint; then
         skip "lintian and actionlint" "they cannot be installed here"
@@ -45,7 +46,8 @@ check_lints() {
     actionlint .{github,forgejo}/workflows/*.yml
 }
 
-# The release's image, alone and with its compose files, and its package's unit under a real systemd.
+# Tests the release's container image, alone and with its compose files, and the Debian package's unit under a real
+# systemd.
 containers() {
     provide_release "the compose files and the unit" || return 0
     tests/deploy/containers/systemd.sh "$artefacts"
@@ -62,7 +64,7 @@ containers() {
     notes_in_containers
 }
 
-# The Helm chart on a real API server.
+# Tests the Helm chart against a real Kubernetes API server.
 chart() {
     provide_release "the Helm chart" || return 0
     if ! provide_conda kube-apiserver kubernetes-server || ! provide_conda kubectl kubernetes-client \
@@ -78,7 +80,7 @@ load_image() {
     tests/deploy/containers/documented.sh image | (cd "$artefacts" && bash -e)
 }
 
-# Sets $artefacts to the folder of the release's files. Returns 1 if this machine cannot make them.
+# Builds the release files, and sets $artefacts to their directory. Returns 1 if this machine cannot build them.
 provide_release() { # WHAT-IS-SKIPPED
     if ! docker info >/dev/null 2>&1 || ! command -v micromamba >/dev/null || ! provide buildah mmdebstrap; then
         skip "$1" "this needs a container engine, micromamba, buildah and mmdebstrap"

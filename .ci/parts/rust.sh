@@ -16,7 +16,7 @@ licences() {
     cargo deny --workspace --locked check licenses bans sources
 }
 
-# Known vulnerabilities of dependencies, where RustSec's database can be fetched.
+# Checks the dependencies for known vulnerabilities. Skipped if RustSec's database cannot be fetched.
 advisories() {
     if ! GIT_TERMINAL_PROMPT=0 timeout 5 git ls-remote https://github.com/RustSec/advisory-db HEAD >/dev/null 2>&1; then
         skip "advisories" "git cannot reach RustSec's database from here"
@@ -26,7 +26,8 @@ advisories() {
     cargo deny --workspace --locked check advisories
 }
 
-# The profile keeps these two parts out of the folder of the tests' build, which cargo locks.
+# `lints` and `docs` use the profile `checked`, so that they do not compete for cargo's lock on the tests' build
+# directory.
 lints() {
     cargo clippy --profile checked --workspace --lib --bins --tests --test '*' --bench '*' --all-features -- -Dwarnings
 }
@@ -35,13 +36,13 @@ docs() {
     RUSTDOCFLAGS="-D warnings" cargo doc --profile checked --workspace --no-deps --all-features
 }
 
-# What the README's two commands build, and the test binaries that run only by name.
+# Builds everything that the README's two commands need, and also the test binaries that run only when selected by name.
 build() {
     once build cargo test --workspace --lib --bins --test '*' --no-run
 }
 
-# Sets $binaries to the folder of both binaries, optimised and with assertions, and has the tests of processes start them.
-# With TROUPE_TEST_STAGED=1, these are the binaries that `deploy/release.sh binaries` has made.
+# Builds both binaries, optimised and with assertions. Sets $binaries to their directory, and TROUPE_TEST_BINARY so that
+# the tests start them. With TROUPE_TEST_STAGED=1, uses the output of `deploy/release.sh binaries` instead.
 binaries() {
     if [ -n "${TROUPE_TEST_STAGED:-}" ]; then
         binaries=$built/staging/$(dpkg --print-architecture)
@@ -52,7 +53,7 @@ binaries() {
     export TROUPE_TEST_BINARY=$binaries/troupe
 }
 
-# The README's second command, as a stranger runs it.
+# Runs the README's second command, `cargo test --workspace`, as a new user would.
 tests() {
     local command="cargo test --workspace"
     grep -qxF "$command" README.md || fail "README.md does not hold the line \`$command\`"
@@ -67,21 +68,23 @@ tests() {
     build
     unshare --mount .ci/as-new-user "$scratch" $command --no-fail-fast 2>&1 | tee "$scratch/output"
     rm -rf "$scratch/target"
-    # Most crates depend on these two. The binaries name their commit, so git alone can make them stale.
+    # Check that the build was reused. Only two crates are checked, on which most others depend: the binaries embed
+    # their commit hash, so a change in git alone can cause them to be rebuilt.
     ! grep -E '^ *Compiling (libc|troupe-base) ' "$scratch/output" \
         || fail "the stranger has built the above a second time"
 }
 
-# The tests that this command ignores, because they are slow or need something.
+# Runs the tests that `cargo test` ignores because they are slow or have extra requirements.
 slow_tests() {
     binaries
     select_ignored "a minute"
-    # A fifth of the rounds, because `simulator_sample` has polls and crashes too. `timed` runs all of them.
+    # Run a fifth of the default iterations, because `simulator_sample` also covers polls and crashes. `timed` runs all
+    # iterations.
     export TROUPE_TEST_POLL_ROUNDS=4000 TROUPE_TEST_FOLLOWED_WRITES=2000 TROUPE_TEST_KILLS=10
     cargo test --workspace --tests --no-fail-fast -- --ignored "${skips[@]}"
 }
 
-# A fixed sample of the simulator's seeds. It links the optimised libraries that `binaries` has built.
+# Runs a fixed sample of the simulator's seeds. It reuses the optimised libraries that `binaries` has built.
 simulator_sample() {
     cargo test --profile checked --package troupe-engine --test simulator -- --ignored sample::
 }
@@ -95,7 +98,7 @@ mutations_apply() {
 cluster() {
     binaries
     select_ignored "a minute"
-    # A cluster also needs a permit, which keeps the machine from being overloaded.
+    # The many threads do not overload the machine, because each cluster also waits for a `ClusterPermit`.
     cargo test --workspace --test cluster -- --include-ignored --test-threads 16 "${skips[@]}"
 }
 
@@ -103,7 +106,7 @@ rust_client() {
     local behaviours
     binaries
     select_ignored
-    # They mostly wait.
+    # The behaviours mostly wait, so they run in the background.
     rust_behaviours >"$scratch/behaviours.log" 2>&1 &
     behaviours=$!
     running+=("$behaviours")
@@ -111,13 +114,14 @@ rust_client() {
     wait "$behaviours" || { cat "$scratch/behaviours.log"; false; }
 }
 
-# Part of `rust_client`: the scenarios of tests/clients/python_js/behaviours, for the Rust library.
+# Part of `rust_client`: runs the scenarios of tests/clients/python_js/behaviours with the Rust library.
 rust_behaviours() {
     python3 -B tests/clients/python_js/cluster.py "$binaries/troupe" \
         "cargo test --workspace --test client -- --ignored behaviours::"
 }
 
-# Checks that `cargo run` and `cargo test -p PACKAGE` need no dependency with other features than `cargo test --workspace`.
+# Checks that `cargo run` and `cargo test -p PACKAGE` build every dependency with the same features as
+# `cargo test --workspace`, so that nothing is compiled twice.
 one_build() {
     local package
     features_of --workspace >"$scratch/workspace"
@@ -136,8 +140,9 @@ features_of() { # CARGO-TREE-ARGUMENT...
     cargo tree --locked --prefix none --format '{p} {f}' "$@" | sed 's/ (\*)$//'
 }
 
-# Provides what the tests with `#[ignore = "needs NEED"]` need, and sets $skips to the arguments that leave out
-# those whose need is not met, the long searches, and the test that `rust_behaviours` starts.
+# Installs the requirements of the tests with `#[ignore = "needs NEED"]`. Sets $skips to `--skip` arguments for the
+# tests whose requirement cannot be met or is named by the argument, for the `long` tests, and for the test that
+# `rust_behaviours` starts.
 select_ignored() { # [NEED-THAT-IS-LEFT-TO-THE-LONG-TIER]
     local need needs name names
     skips=()
@@ -156,7 +161,8 @@ select_ignored() { # [NEED-THAT-IS-LEFT-TO-THE-LONG-TIER]
     done
 }
 
-# The tests of any other need are run, and fail if it is not met.
+# Installs or checks one requirement of ignored tests. It succeeds for an unknown requirement, so those tests run, and
+# fail if the requirement is not met.
 provide_need() { # NEED
     case $1 in
         garage) provide_conda garage ;;

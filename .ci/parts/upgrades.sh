@@ -1,4 +1,5 @@
-# Rolling upgrades under load: from this source to a next format version, and from the last release to this source.
+# Tests rolling upgrades under load: from this source to a patched build with the next format version, and from the last
+# release to this source.
 
 upgrades() {
     local release next=$built/next-version/debug/troupe
@@ -10,7 +11,7 @@ upgrades() {
     if [ -n "$release" ]; then
         git cat-file -e "$release^{commit}" 2>/dev/null || git fetch origin "$release"
         mkdir "$scratch/source"
-        # With the commit's times on the files, cargo would reuse its build of an earlier release.
+        # Touch the files, because with the commit's timestamps cargo would reuse its build of an earlier release.
         git archive "$release" | tar -x --touch -C "$scratch/source"
         (cd "$scratch/source" && cargo build --locked --bin troupe --target-dir "$built/last-release")
     fi
@@ -24,7 +25,8 @@ upgrades() {
     fi
 }
 
-# Builds a patched copy of the source. In the usual folder, cargo would later take the patched libraries for the real ones.
+# Builds a copy of the source with next_version.patch applied. It uses a separate target directory, because cargo would
+# otherwise reuse the patched libraries in later builds.
 build_next_version() (
     mkdir "$scratch/next"
     git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - | tar -x --touch -C "$scratch/next"
@@ -32,7 +34,7 @@ build_next_version() (
     git apply tests/torture/upgrade/next_version.patch
     export CARGO_TARGET_DIR=$built/next-version
     cargo build --locked --bin troupe
-    # The old values must have kept their bytes and their hashes.
+    # Check that the patch changes neither the encoding nor the hashes of existing values.
     cargo test --locked --package troupe-causality --lib never_change
 )
 

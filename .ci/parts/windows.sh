@@ -1,12 +1,13 @@
-# The clients on Windows, as far as Linux can check them. The node does not run there.
+# Checks the clients for Windows, as far as that is possible on Linux. The server does not run on Windows.
 
-# That k2v-cli compiles for Windows without warnings, and the tests of the Python client with Windows' Python under Wine.
+# Checks that k2v-cli compiles for Windows without warnings, and runs the Python client's tests with Python for Windows
+# under Wine.
 windows() {
     check_for_windows
     python_under_wine
 }
 
-# Part of `windows`. Nothing is linked, because that needs Microsoft's libraries.
+# Part of `windows`: runs `cargo check` on k2v-cli. Nothing is linked, because linking needs Microsoft's libraries.
 check_for_windows() {
     local target=x86_64-pc-windows-msvc
     provide_cross_toolchain "the check of k2v-cli for Windows" || return 0
@@ -16,7 +17,8 @@ check_for_windows() {
     ! grep -q '^warning: .* generated [0-9]* warning' "$scratch/output" || fail "the build for Windows has the warnings above"
 }
 
-# Part of `windows`. Like Windows, Wine deletes no file that is open, and has neither fork nor signals between processes.
+# Part of `windows`: runs the Python client's tests under Wine. Like Windows, Wine cannot delete an open file, and has
+# neither fork nor signals between processes.
 python_under_wine() (
     local home=$scratch/python python=$scratch/windows-python suites=()
     if [ "$(uname -m)" != x86_64 ] || ! command -v micromamba >/dev/null || ! provide wine python3-venv; then
@@ -32,7 +34,8 @@ python_under_wine() (
         --target "$home/Lib/site-packages" "$(grep '^httptools' tests/clients/python_js/requirements.txt)"
     cp tests/clients/python_js/dump_stacks.py "$home/Lib/site-packages/sitecustomize.py"
 
-    # Under Wine, Python does not start if its output is a file. So it gets a pipe. This `openssl` comes without a configuration.
+    # Under Wine, Python does not start if its output is a file, so the output goes through a pipe. OPENSSL_CONF is set
+    # because this `openssl` has no configuration file.
     cat >"$python" <<END
 #!/usr/bin/env bash
 set -o pipefail
@@ -48,14 +51,15 @@ END
     python3 -B tests/clients/python_js/cluster.py "$binaries/troupe" "${suites[@]}"
 )
 
-# Starts a Windows 10 in $scratch. Its processes end with the calling shell.
+# Starts Wine as Windows 10, with its files in $scratch. Wine's processes are killed when the calling shell exits.
 start_wine() {
     export WINEPREFIX=$scratch/wine WINEDEBUG=-all TMPDIR=$scratch
     # Wine would otherwise offer to download .NET and a browser, and add entries to the user's menus.
     export WINEDLLOVERRIDES='mscoree,mshtml,winemenubuilder.exe='
     mkdir "$WINEPREFIX"
 
-    # A plain signal would leave Wine's services running. If the part is killed, the server ends after ten idle minutes.
+    # Use `wineserver --kill`, because an ordinary signal would leave Wine's services running. If the part is killed,
+    # the server exits after ten idle minutes.
     wineserver --persistent=600
     trap 'wineserver --kill' EXIT
     wine reg add 'HKCU\Software\Wine' /v Version /d win10 /f

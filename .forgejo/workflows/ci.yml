@@ -1,8 +1,9 @@
-# The gate for each change. For a tag, by hand, and once a week, also the binaries of a release, and the long tier with them.
-# The advisories each day, because they appear without any change here.
+# Runs CI for each change. For a tag, for a manual run and once a week, it also builds the release binaries and runs
+# long CI with them. It checks the advisories daily, because new advisories appear without any change to this
+# repository.
 #
 # The runner is a disposable Debian machine that runs jobs as root, with git, Node.js, rustup, micromamba and docker.
-# No pull request starts this workflow, because jobs have the whole machine.
+# Pull requests do not start this workflow, because a job has full control of the machine.
 name: CI
 on:
   push:
@@ -21,13 +22,13 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The long tier builds the last release too.
+          # Fetch the whole history, because long CI also builds the last release.
           fetch-depth: 0
           persist-credentials: false
       - run: |
           rustup default "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)"
           rustup target add aarch64-unknown-linux-gnu
-      # A release is built from nothing but its source.
+      # Tags do not use the cache, so that a release is built only from its source.
       - id: cache
         if: ${{ !startsWith(github.ref, 'refs/tags/') }}
         uses: actions/cache/restore@v4
@@ -38,7 +39,7 @@ jobs:
             target/checked
           key: gate-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.cargo/config.toml') }}
       - run: .ci/run
-      # The cache holds only dependencies. Cargo goes by the times of files, so a new checkout rebuilds the rest anyway.
+      # Cache only the dependencies. Cargo compares modification times, so a new checkout rebuilds the workspace anyway.
       - id: trim
         if: github.ref == 'refs/heads/main' && github.event_name == 'push' && steps.cache.outputs.cache-hit != 'true'
         run: |
@@ -70,7 +71,7 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup default "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)"
-      # The part skips itself without RustSec's database, and this job would then have checked nothing.
+      # Fail if the part is skipped because RustSec's database is unreachable, since the job would then check nothing.
       - shell: bash
         run: |
           .ci/run advisories | tee advisories.log

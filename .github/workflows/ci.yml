@@ -1,6 +1,6 @@
-# The gate for each change. For a tag, by hand, and once a week, also the binaries of a release, and the long tier with them.
-# On macOS, the README's first command, and a newcomer's first steps with it.
-# The advisories each day, because they appear without any change here.
+# Runs CI for each change. For a tag, for a manual run and once a week, it also builds the release binaries and runs
+# long CI with them. On macOS, it builds the binaries and runs a new user's first steps. It checks the advisories daily,
+# because new advisories appear without any change to this repository.
 name: CI
 on:
   pull_request:
@@ -24,7 +24,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The long tier builds the last release too.
+          # Fetch the whole history, because long CI also builds the last release.
           fetch-depth: 0
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
@@ -33,7 +33,7 @@ jobs:
           rustup target add aarch64-unknown-linux-gnu
           sudo apt-get update
           sudo apt-get install --yes debian-archive-keyring
-      # A release is built from nothing but its source.
+      # Tags do not use the cache, so that a release is built only from its source.
       - id: cache
         if: ${{ !startsWith(github.ref, 'refs/tags/') }}
         uses: actions/cache/restore@v4
@@ -44,7 +44,7 @@ jobs:
             target/checked
           key: gate-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.cargo/config.toml') }}
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run
-      # The cache holds only dependencies. Cargo goes by the times of files, so a new checkout rebuilds the rest anyway.
+      # Cache only the dependencies. Cargo compares modification times, so a new checkout rebuilds the workspace anyway.
       - id: trim
         if: github.ref == 'refs/heads/main' && github.event_name == 'push' && steps.cache.outputs.cache-hit != 'true'
         run: |
@@ -89,7 +89,7 @@ jobs:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup default "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)"
-      # The part skips itself without RustSec's database, and this job would then have checked nothing.
+      # Fail if the part is skipped because RustSec's database is unreachable, since the job would then check nothing.
       - shell: bash
         run: |
           .ci/run advisories | tee advisories.log

@@ -1,5 +1,5 @@
-//! The passes over a store that find tombstones, due values and the rows of a shard, a page at a
-//! time.
+//! Tests of the paged scans over a store that find tombstones, expired values and the rows of a
+//! shard.
 
 use crate::expiries::{DuePage, ExpiryPass};
 use crate::removal::rows_of;
@@ -66,7 +66,8 @@ impl StoredShards for Shelf {
 }
 
 impl Shelf {
-    /// The shard has announced that it collects tombstones up to serial number 10.
+    /// Creates a store whose shard has announced that it collects tombstones up to sequence
+    /// number 10.
     fn new() -> Shelf {
         let store = memory_store(Epoch(1));
         let meta = ShardMeta {
@@ -111,8 +112,8 @@ impl Shelf {
             .unwrap();
     }
 
-    /// For each page of a sweep up to serial number 20: how many rows it removes and keeps, and the
-    /// next horizon.
+    /// Runs a sweep up to sequence number 20. Returns, for each page, the number of rows to remove,
+    /// the number of rows kept, and the next horizon.
     fn sweep(&self) -> Vec<(usize, u64, u64)> {
         let mut sweep = Sweep::new(self, shard(), SequenceNumber(20)).unwrap();
         let mut pages = Vec::new();

@@ -1,5 +1,5 @@
-//! The least store that the unit tests need. The test kit has a fuller one, but it links another
-//! copy of this crate, whose private items these tests cannot reach.
+//! A minimal store for the unit tests. `troupe_test_fakes` has a more complete store, but it links
+//! a second copy of this crate, whose private items these tests cannot access.
 
 use crate::journal::{JournalFile, JournalHeader};
 use crate::journalled::{Durability, JournalledStore};

@@ -1,8 +1,8 @@
-//! The application in Rust. Its first argument is its number of threads, and
-//! `benches/gateway/clients/mod.rs` describes the rest.
+//! The Rust application for the client benchmark. Its first argument is its number of threads, and
+//! `benches/gateway/clients/mod.rs` describes the other arguments.
 //!
-//! It is a package of its own so that it is compiled as an application is: with cargo's usual
-//! settings for a release, and without the features that the server asks of shared libraries.
+//! It is a separate package so that it is compiled like a user's application: with cargo's default
+//! release settings, and without the features that the server enables in shared dependencies.
 
 use k2v_client::Bucket;
 use redis::aio::MultiplexedConnection;

@@ -1,4 +1,4 @@
-//! What a device downloads when it returns after its cursor has expired.
+//! Measures how much a device downloads when it reconnects after its cursor has expired.
 
 use crate::{Options, node};
 use troupe_harness::Cluster;

@@ -1,5 +1,5 @@
-//! Three nodes: full and incremental backups, a restore, and what a continuous backup costs
-//! writers.
+//! Measures full and incremental backups, a restore, and the cost of a continuous backup to
+//! writers, on three nodes.
 
 use crate::files::MIB;
 use crate::load::{Load, Measured, median, send_all};

@@ -1,4 +1,4 @@
-//! The yardstick: an actix-web server that does nothing but answer.
+//! The baseline: an actix-web server that only sends responses and does no other work.
 
 use crate::server::{Server, TIME_LIMIT};
 use actix_web::web::{Bytes, Payload};

@@ -1,7 +1,7 @@
-//! Control groups that limit the memory or the processor time of a server.
+//! Control groups that limit the memory or the CPU time of a server.
 //!
-//! A group is removed when its limit is dropped, which must be after the end of its processes. An
-//! error says why there can be no group.
+//! A group is removed when its limit is dropped, which must happen after its processes have exited.
+//! If a group cannot be created, the error gives the reason.
 
 use crate::cleanup::Cleanup;
 use std::fs;

@@ -1,5 +1,5 @@
-//! Removes what would outlive the benchmark, also after Ctrl-C or a kill: folders, control groups
-//! and mounts.
+//! Removes the directories, control groups and mounts that would outlive the benchmark, also after
+//! Ctrl-C or a kill.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;

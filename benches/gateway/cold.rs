@@ -1,5 +1,5 @@
-//! A single node whose store is larger than its memory, beside the same node with its store in
-//! memory.
+//! Compares a single node whose store is larger than its memory with the same node when its store
+//! is in memory.
 
 use crate::cgroup::MemoryLimit;
 use crate::load::{Load, Measured, Order, send_all};
@@ -25,8 +25,8 @@ const HOT_ITEMS: usize = 100;
 const SPARED_ITEMS: usize = 2000;
 const SPARED_READS: usize = 4;
 const SCRUB_TIMEOUT: Duration = Duration::from_secs(3600);
-/// At a short delay the processor may limit the reads in flight. A long one shows the node's own
-/// limit.
+/// The simulated disk latencies. With a short delay, the CPU may limit the number of reads in
+/// flight. A long delay shows the node's own limit.
 const DISK_DELAYS_MS: [u64; 3] = [1, 10, 50];
 /// More than the reads that a node should have in flight.
 const SLOW_DISK_CONNECTIONS: usize = 128;

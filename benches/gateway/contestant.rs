@@ -1,4 +1,4 @@
-//! A server that takes part in the rounds, and one measurement of it.
+//! A server that is measured in each round of the benchmark, and the result of one measurement.
 
 use crate::load::{Load, Measured, Order, send_all};
 use crate::node::Node;
@@ -64,8 +64,9 @@ impl<'s> Contestant<'s> {
         Contestant::new(name, &node.server, Api::K2v(node))
     }
 
-    /// The same server with this many calls in each request, if it has pipelines. It gets fewer
-    /// connections, so that as many calls are under way.
+    /// Returns the same server with `calls` calls in each request, or `None` if its API has no
+    /// pipelines. The result uses fewer connections, so that the number of calls in flight stays
+    /// the same.
     pub(crate) fn pipelined(&self, calls: usize) -> Option<Contestant<'s>> {
         matches!(self.api, Api::K2v(_) | Api::Redis).then(|| Contestant {
             name: format!("{}, pipelines of {calls}", self.name),

@@ -1,5 +1,5 @@
-//! `limit=1` at the head of a queue with many deleted items, beside the same request for an empty
-//! partition.
+//! Compares a read with `limit=1` at the head of a queue that has many deleted items with the same
+//! request for an empty partition.
 
 use crate::load::{Load, Measured, Order, median};
 use crate::node::Node;

@@ -1,5 +1,5 @@
-//! What the disk does, measured before anything else: figures of durable writes mean nothing
-//! without it.
+//! Measures the disk itself before any other benchmark, because the figures for durable writes
+//! cannot be interpreted without the disk's speed.
 
 use std::fs::File;
 use std::io;

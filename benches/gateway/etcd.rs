@@ -1,4 +1,4 @@
-//! etcd by gRPC, with its defaults: synced writes and linearizable reads.
+//! Runs etcd for comparison, over gRPC and with its defaults: synced writes and linearizable reads.
 
 use crate::grpc::Message;
 use crate::load::ask;

@@ -1,4 +1,4 @@
-//! The files of a server: their size, and their place in the page cache.
+//! Measures the size of a server's files, and evicts them from or loads them into the page cache.
 
 use rustix::fs::{Advice, fadvise, statfs};
 use std::fs::{self, File};

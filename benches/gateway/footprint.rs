@@ -1,4 +1,5 @@
-//! What stored items take of a single node's memory and disk, before and after a compaction.
+//! Measures how much of a single node's memory and disk the stored items use, before and after a
+//! compaction.
 
 use crate::files::{self, MIB};
 use crate::node::{self, Node};

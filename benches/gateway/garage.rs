@@ -1,4 +1,4 @@
-//! Garage, with its default engine.
+//! Runs Garage for comparison, with its default database engine.
 
 use crate::node::Node;
 use crate::server::Server;

@@ -1,7 +1,8 @@
 //! Unary gRPC calls over HTTP/2 (RFC 9113).
 //!
-//! The requests are rendered before a measurement, and the answers are not decoded, as for the
-//! other protocols. A library would do both during it, on the cores that the server needs.
+//! As for the other protocols, the requests are encoded before a measurement, and the responses are
+//! not decoded. A gRPC library would do both during the measurement, on the cores that the server
+//! needs.
 
 use std::collections::HashMap;
 use std::io;
@@ -49,7 +50,7 @@ pub(crate) struct Message(Vec<u8>);
 struct Session {
     unsent: Vec<u8>,
     calls_made: u32,
-    /// The calls under way by their streams, each with what it has received.
+    /// The calls in flight by stream id, each with the data that it has received.
     calls: HashMap<u32, (Answer, Vec<u8>)>,
     /// The method whose headers are the newest in the server's table.
     indexed_path: Vec<u8>,

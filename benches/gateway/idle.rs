@@ -1,4 +1,4 @@
-//! What a server costs while it gets no requests.
+//! Measures the resources that a server uses while it gets no requests.
 
 use crate::Options;
 use crate::contestant::Contestant;

@@ -1,4 +1,4 @@
-//! Operations as signed K2V requests.
+//! Encodes the benchmark's operations as signed K2V requests.
 
 use crate::load::send_all;
 use crate::node::Node;

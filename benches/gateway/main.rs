@@ -1,11 +1,12 @@
-//! The gateway's speed beside a bare actix-web server that answers the same bytes, in one run.
+//! Compares the gateway's speed, in one run, with that of a bare actix-web server that returns the
+//! same bytes.
 //!
-//! `cargo bench --bench gateway` starts a durable node (fsync on) in a temporary folder and a bare
-//! server, drives both in turn over loopback with the same load generator, and prints tables.
-//! `-- --help` says what else it measures.
+//! `cargo bench --bench gateway` starts a durable node (fsync on) in a temporary directory and a
+//! bare server, drives both in turn over loopback with the same load generator, and prints tables.
+//! `-- --help` lists the other measurements.
 //!
-//! `benches/report.py` runs it for the pages on performance and scale, and finds tables, columns
-//! and rows by their names.
+//! `benches/report.py` runs this benchmark for the pages on performance and scale, and finds
+//! tables, columns and rows by their names.
 
 mod absence;
 mod backup;
@@ -100,8 +101,8 @@ struct Options {
     /// In `clients`, the application in Rust: a build of the package `troupe-bench-application`
     #[arg(long, value_name = "PATH")]
     application: Option<PathBuf>,
-    /// Also measure `read` and `set` in pipelines of each of these lengths, on every Troupe and on
-    /// Redis; at most 64 calls are under way, as without pipelines
+    /// Also measure `read` and `set` in pipelines of each of these lengths, on every Troupe server
+    /// and on Redis; at most 64 calls are in flight, as without pipelines
     #[arg(long, value_name = "CALLS", value_delimiter = ',')]
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=CONNECTIONS as u64))]
     pipelines: Vec<usize>,
@@ -118,7 +119,7 @@ struct Options {
     /// `k2v-cli`; if nothing else is compared, also measure a single node
     #[arg(long = "running", conflicts_with = "cluster")]
     is_running: bool,
-    /// Also print the processor time of each workload by the name of the thread
+    /// Also print the CPU time of each workload by thread name
     #[arg(long = "threads")]
     shows_threads: bool,
     /// Store this many items with random keys first, and also measure a store that starts empty

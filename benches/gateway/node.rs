@@ -1,4 +1,5 @@
-//! A durable node, or the first node of a cluster with three replicas of everything.
+//! Starts the Troupe server to measure: a single durable node, or the first node of a cluster with
+//! three replicas.
 
 use crate::cgroup::MemoryLimit;
 use crate::server::Server;

@@ -1,4 +1,4 @@
-//! The other stores that `--others` compares.
+//! The other databases with which `--others` compares Troupe.
 
 use crate::contestant::{Api, Contestant};
 use crate::node::Node;

@@ -1,4 +1,4 @@
-//! What waiting costs.
+//! Measures the cost of waiting polls.
 
 use crate::workload::Workload;
 use crate::{Options, k2v, node};

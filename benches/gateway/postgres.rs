@@ -1,5 +1,5 @@
-//! The load of `queue` on a single PostgreSQL with its defaults, which sync every commit. pgbench
-//! is the client.
+//! Runs the `queue` workload on a single PostgreSQL server with its defaults, which sync every
+//! commit. The client is pgbench.
 
 use crate::load::median;
 use crate::workload::VALUE;

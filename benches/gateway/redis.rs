@@ -1,4 +1,4 @@
-//! A single Redis that syncs every write before it answers.
+//! Runs a single Redis server for comparison, configured to sync every write before it responds.
 
 use crate::load::ask;
 use crate::response::Protocol;
@@ -11,8 +11,8 @@ use troupe_harness::{Process, free_address, wait_within};
 pub(crate) const PACKAGE: &str = "redis-server";
 pub(crate) const BINARY: &str = "redis-server";
 
-/// Starts Redis in `folder`. It never rewrites its log: that would take processor time from the
-/// next contestant.
+/// Starts Redis in `folder`. Rewriting of its log is disabled, because a rewrite would take CPU
+/// time from the next server that is measured.
 pub(crate) fn start(folder: &Path) -> Server {
     std::fs::create_dir_all(folder).expect("the folder can be made");
     let address = free_address();

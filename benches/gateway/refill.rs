@@ -1,5 +1,5 @@
-//! Three nodes: a start with an empty page cache, and how fast they fill a node that has lost its
-//! disk.
+//! Measures, on three nodes, a start with an empty page cache, and how fast a node that has lost
+//! its disk is refilled.
 
 use crate::load::{Load, Measured, Uncounted};
 use crate::server::Server;

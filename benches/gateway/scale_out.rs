@@ -1,5 +1,5 @@
-//! Whether more nodes serve more. Each node gets the same share of a core, which stands for a
-//! machine of its own.
+//! Measures whether throughput grows with the number of nodes. Each node is limited to the same
+//! share of a core, which simulates a separate machine.
 
 use crate::cgroup::CpuLimit;
 use crate::load::{Load, Measured, send_all};

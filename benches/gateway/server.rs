@@ -1,5 +1,4 @@
-//! The processes of a server that is measured, and what Linux knows about their processor time and
-//! memory.
+//! The processes of a measured server, and their CPU time and memory as Linux reports them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -34,7 +33,7 @@ impl Server {
         }
     }
 
-    /// Runs `during`, and returns the processor time that the server used meanwhile.
+    /// Runs `during`, and returns its result and the CPU time that the server used meanwhile.
     pub(crate) fn time<T>(&self, during: impl FnOnce() -> T) -> (T, CpuTime) {
         let before = self.clocks();
         let result = during();
@@ -59,7 +58,7 @@ impl Server {
         Clocks(clocks.collect())
     }
 
-    /// The processor time since `before`, without that of threads that have ended.
+    /// Returns the CPU time used since `before`, excluding threads that have exited.
     pub(crate) fn time_since(&self, before: &Clocks) -> CpuTime {
         let mut time = CpuTime::default();
         for (thread, seconds) in self.clocks().0 {
@@ -112,7 +111,7 @@ pub(crate) fn proc_number(file: &str, label: &str) -> f64 {
 /// The seconds that each thread has run, by its name and id.
 pub(crate) struct Clocks(BTreeMap<(String, std::ffi::OsString), f64>);
 
-/// Seconds of processor time, by the name of the threads without their numbers.
+/// Seconds of CPU time, by thread name without the thread's number.
 #[derive(Default)]
 pub(crate) struct CpuTime(BTreeMap<String, f64>);
 

@@ -1,4 +1,4 @@
-//! The items of `cold` and `refill`, and what both measure on them.
+//! The data sets of the benchmarks `cold` and `refill`, and the measurements that both share.
 
 use crate::files::{self, MIB};
 use crate::k2v;

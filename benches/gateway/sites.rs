@@ -1,9 +1,9 @@
-//! Three nodes at distant sites: the round trips that each call takes, and the bytes that an idle
-//! cluster sends.
+//! Measures, on three nodes at distant sites, the round trips that each call takes and the bytes
+//! that an idle cluster sends.
 //!
-//! Each node has a network namespace, and the switch of the torture suite delays the packets
-//! between them. A client is next to its node. Every call is made at each site on the same
-//! partition, so one site is that of the partition's leader.
+//! Each node has a network namespace, and the network switch of the torture suite delays the
+//! packets between them. Each client is next to its node. Every call is made at each site on the
+//! same partition, so one of the sites has the partition's leader.
 
 use crate::{Options, debian, etcd, garage};
 use serde_json::{Value, json};

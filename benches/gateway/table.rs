@@ -1,7 +1,8 @@
-//! The table of rates: measures the contestants in rounds, and prints a row for each workload.
+//! The throughput table: measures the servers in several rounds, and prints a row for each
+//! workload.
 //!
-//! A figure is the median of the rounds. A ratio is the median of the ratios within each round, so
-//! a machine whose speed drifts shifts both of its sides.
+//! Each figure is the median over the rounds. Each ratio is the median of the ratios within each
+//! round, so that a drift in the machine's speed affects both sides of the ratio equally.
 
 use crate::Options;
 use crate::contestant::{Contestant, Run};
@@ -10,7 +11,7 @@ use crate::server::CpuTime;
 use crate::workload::Workload;
 use clap::ValueEnum;
 
-/// The places of the first two contestants. The rivals follow them.
+/// The indexes of the first two contestants. The competing servers follow them.
 const TROUPE: usize = 0;
 const BARE: usize = 1;
 const COMPETITORS: usize = 2;
@@ -22,7 +23,8 @@ struct Series {
     runs: Vec<Run>,
 }
 
-/// `contestants` are the measured build, the bare server, and any number of rivals.
+/// Measures the workloads and prints the table. `contestants` are the measured build, the bare
+/// server, and any number of competing servers, in that order.
 pub(crate) fn print(options: &Options, contestants: &[Contestant<'_>]) {
     let groups = groups(options);
     if groups.is_empty() {

@@ -1,6 +1,7 @@
-//! What a shard's leader decides: a contended counter, request ids, and a queue with leases.
+//! Measures requests that a shard's leader decides: a contended counter, requests with idempotency
+//! keys, and a queue with leases.
 //!
-//! The rows of a table use the same partitions within a round, and so the same leaders.
+//! Within a round, the rows of a table use the same partitions, and therefore the same leaders.
 
 use crate::contestant::Run;
 use crate::load::{Connection, Load, Measured, Order, Uncounted, median};
@@ -73,7 +74,8 @@ fn alternate<T>(options: &Options, measure: impl Fn(usize, bool) -> T) -> Vec<Ve
     (0..options.rounds.get()).map(round).collect()
 }
 
-/// Runs a load. The processor time includes the work that the load leaves behind.
+/// Runs and measures a load. The CPU time includes the background work that continues after the
+/// load.
 fn timed(options: &Options, node: &Node, load: impl FnOnce() -> Measured) -> Run {
     node.server.await_quiet(options.seconds);
     let (load, cpu) = node.server.time(|| {

@@ -1,4 +1,4 @@
-//! What is asked of a server, independent of its API.
+//! The workloads that a server is measured with, independent of its API.
 
 use crate::load::Order;
 use clap::ValueEnum;

@@ -1,4 +1,4 @@
-//! Plans, applied to the control plane of one node.
+//! Tests that apply the plans for following Garage to the control plane of one node.
 
 use crate::plan::{KeySummary, Plan};
 use crate::service::Request;

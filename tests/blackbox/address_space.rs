@@ -1,4 +1,4 @@
-//! Machines whose address space is smaller than the default map.
+//! Tests a node whose address space is smaller than the default size of LMDB's memory map.
 
 use crate::repairs::repair;
 use crate::snapshots::{restore, take};

@@ -1,4 +1,5 @@
-//! Addressing: which request maps to which call, and that every key round-trips.
+//! Tests that each request is routed to the right call, and that any partition key and sort key
+//! round-trips.
 
 use serde_json::json;
 use troupe_harness::admin::{READ, WRITE};

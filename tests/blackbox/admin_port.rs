@@ -1,4 +1,5 @@
-//! The admin port against guessers and foreign pages, and tokens that create tokens.
+//! Tests the admin port against token guessing and cross-site requests, and tests admin tokens that
+//! create other tokens.
 
 use serde_json::{Value, json};
 use troupe_harness::{Client, Connection, Home, Node, Request, Response, check_error};

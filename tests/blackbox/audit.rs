@@ -1,4 +1,4 @@
-//! The audit log: who did what, from where, and with which result.
+//! Tests that the audit log records who did what, from which address, and with which result.
 
 use crate::admin_port::{id_of, new_token, send, with_token};
 use serde_json::{Value, json};

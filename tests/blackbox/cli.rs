@@ -1,4 +1,4 @@
-//! The command line against a running node.
+//! Tests the `troupe` commands against a running node.
 
 use troupe_harness::{
     BUCKET, Config, Credentials, Home, KEY, Node, PROVISIONED, RPC_SECRET, check_error,

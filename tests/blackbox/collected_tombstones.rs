@@ -1,5 +1,5 @@
-//! Tombstones are collected after a while. A subscriber that missed a collected tombstone must
-//! start over.
+//! Tests the garbage collection of tombstones. A subscriber that missed a collected tombstone must
+//! reload its range.
 
 use serde_json::json;
 use troupe_harness::answers::sort_keys_of;

@@ -1,4 +1,4 @@
-//! Tokens on writes, ETags, and writes that take effect only on a condition.
+//! Tests conditional writes, ETags, and the causality tokens that writes return.
 
 use serde_json::{Value, json};
 use troupe_harness::{Client, Item, Response, base64, check_error, shared_node, unique};

@@ -1,4 +1,4 @@
-//! Idle and stalled connections: each has a deadline, and their total number is limited.
+//! Tests that idle and stalled connections time out, and that the number of connections is limited.
 
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};

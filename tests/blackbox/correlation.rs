@@ -1,4 +1,5 @@
-//! An operator can tell which request an answer belongs to, and which user has sent it.
+//! Tests that an operator can match a response to its request in the logs, and find the user who
+//! sent the request.
 
 use crate::temporary_credentials::delegate;
 use serde_json::{Value, json};

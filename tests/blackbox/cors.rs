@@ -1,4 +1,4 @@
-//! Preflights and the headers that let a browser read an answer.
+//! Tests CORS: preflight requests, and the headers that let a browser read a response.
 
 use crate::index::in_own_bucket;
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! A single node whose store has damaged bytes. `tests/cluster/damage.rs` has nodes with peers.
+//! Tests a single node whose store is corrupted. `tests/cluster/damage.rs` tests nodes with peers.
 
 use serde_json::json;
 use std::fs;

@@ -1,4 +1,4 @@
-//! `troupe backup restore` on a repository with a flipped bit.
+//! Tests `troupe backup restore` on a repository with a flipped bit.
 
 use serde_json::{Value, json};
 use std::fs;

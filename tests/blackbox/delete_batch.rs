@@ -1,4 +1,4 @@
-//! DeleteBatch: ranges of tombstones.
+//! Tests DeleteBatch, which replaces the items of a range with tombstones.
 
 use serde_json::json;
 use troupe_harness::{check_error, shared_node, unique};

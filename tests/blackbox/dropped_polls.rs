@@ -1,4 +1,4 @@
-//! Polls whose clients disconnected cost nothing.
+//! Tests that a node releases a poll and its memory when the client disconnects.
 
 use serde_json::json;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! A node among what ordinary machines have: no privileges, few descriptors, a caching proxy, and
-//! file systems that were made for other uses.
+//! Tests a node in common restricted environments: no privileges, few file descriptors, a caching
+//! proxy, and file systems that are not designed for databases.
 
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use std::fs;

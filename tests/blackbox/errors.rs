@@ -1,4 +1,5 @@
-//! The body of an error: one shape everywhere, with the request's own path and no server internals.
+//! Tests error responses: every body has the same format, includes the request's path, and reveals
+//! no server internals.
 
 use serde_json::json;
 use troupe_harness::{check_error, shared_node, unique};

@@ -1,4 +1,4 @@
-//! Values with a time of expiry. `tests/cluster/expiry.rs` has the tests with wrong clocks.
+//! Tests values that expire. `tests/cluster/expiry.rs` tests expiry with wrong clocks.
 
 use serde_json::{Value, json};
 use troupe_harness::answers::sort_keys_of;

@@ -1,5 +1,5 @@
-//! One client follows a range while others write to it: nothing is missed, and the marker stays
-//! small.
+//! One client polls a range while other clients write to it. The client must miss no final state,
+//! and its seen marker must stay small.
 
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

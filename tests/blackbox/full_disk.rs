@@ -1,5 +1,5 @@
-//! A full map and a full disk: the write is refused, nothing acknowledged is lost, reads go on,
-//! deletions work, and the space comes back.
+//! Tests a full LMDB map and a full disk: writes are rejected, no acknowledged write is lost, reads
+//! and deletions still work, and deletions free space.
 
 use crate::transact::{transact, transaction};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! The keys, commands and files that a user of Garage 2.3 brings along.
+//! Tests that the access keys, commands and files of a Garage 2.3 user work with Troupe.
 
 use serde_json::json;
 use std::process::Command;

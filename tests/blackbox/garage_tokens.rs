@@ -1,4 +1,5 @@
-//! A client that keeps running across a move from Garage, and still holds its tokens and markers.
+//! Tests a client that keeps running during a migration from Garage, and still sends causality
+//! tokens and seen markers that Garage issued.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -1,4 +1,4 @@
-//! The configuration of Garage's own K2V guide works as it is printed there.
+//! Tests that the configuration in Garage's K2V guide works unchanged.
 
 use std::net::TcpStream;
 use std::process::Stdio;

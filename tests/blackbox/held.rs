@@ -1,5 +1,5 @@
-//! Clients that make the node hold as much memory as they can. That memory is bounded, other
-//! clients are still served, and the memory is released afterwards.
+//! Tests clients that make a node allocate as much memory as possible. The memory must be bounded
+//! and released afterwards, and other clients must still be served.
 
 use serde_json::json;
 use troupe_harness::admin::{READ, WRITE, wait_for_pollers, wait_until_pollers};

@@ -1,5 +1,5 @@
-//! Users of one key who hold all that they can. They lose it to the others, and with their
-//! credentials.
+//! Tests users of one access key who occupy as many connections and as much memory as possible. The
+//! node must reclaim these resources when other users need them, and when the credentials end.
 
 use crate::temporary_credentials::delegate;
 use crate::tls::Secure;

@@ -1,4 +1,5 @@
-//! Hostile input: the node refuses it clearly, keeps running, and releases the memory.
+//! Tests that a node rejects malicious input with a clear error, keeps running, and releases the
+//! memory.
 
 use serde_json::json;
 use std::io::{Read, Write};

@@ -1,4 +1,5 @@
-//! What generic HTTP tools expect: HEAD beside every GET, and no header that is silently ignored.
+//! Tests what generic HTTP tools expect: every GET also supports HEAD, and unsupported headers are
+//! rejected rather than ignored.
 
 use troupe_harness::{Connection, Home, Node, Request, check_error, shared_node, unique};
 

@@ -1,4 +1,5 @@
-//! Every copy of a request with an id gets the outcome of the first one.
+//! Tests that every retry of a request with an idempotency key gets the result of the first
+//! attempt.
 
 use crate::prefixes::Tenants;
 use crate::transact::{id_at, transaction};

@@ -1,4 +1,4 @@
-//! ReadIndex: the partitions of a bucket, with counters that are exact.
+//! Tests ReadIndex, which lists the partitions of a bucket with exact counters.
 
 use serde_json::{Value, json};
 use troupe_harness::admin::{READ, WRITE};

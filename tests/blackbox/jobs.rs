@@ -1,4 +1,4 @@
-//! Takes that lease, and takes that wait.
+//! Tests the takes that job queues use: takes that lease jobs, and takes that wait for a job.
 
 use crate::prefixes::Tenants;
 use crate::transact::{column, id_at, result_of, transact};

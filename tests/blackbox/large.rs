@@ -1,7 +1,7 @@
-//! Large responses take no more memory than small ones.
+//! Tests that large responses take no more memory than small responses.
 //!
-//! The values are 600 bytes, so that any of these answers, or the work for it, held in memory as a
-//! whole would take more than the 32 MiB that are allowed.
+//! The values have 600 bytes, so that a node that kept a whole response or its intermediate results
+//! in memory would exceed the allowed 32 MiB.
 
 use serde_json::{Value, json};
 use std::io::BufReader;

@@ -5,10 +5,10 @@ use std::fs;
 use std::path::Path;
 use troupe_harness::{Node, Signing};
 
-/// Enough ticks of processor time that their sampling does not matter.
+/// The minimum CPU time to measure, in clock ticks, so that the sampling error is negligible.
 const TICKS_MIN: u64 = 50;
 
-/// The name of a process or thread, and its processor time in user mode, in ticks.
+/// Returns the name of a process or thread, and its CPU time in user mode, in clock ticks.
 fn user_time(folder: &Path) -> Option<(String, u64)> {
     let stat = fs::read_to_string(folder.join("stat")).ok()?;
     let (name, fields) = stat.split_once('(')?.1.rsplit_once(") ")?;

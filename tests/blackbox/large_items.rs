@@ -1,4 +1,4 @@
-//! Large items: how large one may become, and that a small request about one stays small.
+//! Tests the size limit of an item, and that a small request for a large item uses little memory.
 
 use serde_json::{Value, json};
 use troupe_harness::memory::{Peak, anonymous_kib};

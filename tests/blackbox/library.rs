@@ -1,4 +1,5 @@
-//! The client library against a real node. Its own tests use a server in memory.
+//! Tests the Rust client library against a real node. The library's own tests use an in-memory
+//! server.
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;

@@ -1,5 +1,5 @@
-//! Conditions, takes, the tokens of writes and watches, tried with credentials that lack a part of
-//! what they need.
+//! Tests conditional writes, takes, watches and the causality tokens of writes, with credentials
+//! that lack some of the required permissions.
 
 use crate::prefixes::{ANN, Tenants};
 use crate::temporary_credentials::delegate;

@@ -1,4 +1,4 @@
-//! Limits: what fits, what does not, and that the error names the limit.
+//! Tests requests at and above each limit, and that the error names the limit.
 
 use serde_json::json;
 use troupe_harness::{Node, check_error, shared_node, unique};

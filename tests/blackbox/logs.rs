@@ -1,4 +1,4 @@
-//! The log holds what operators need, and no secrets or user data.
+//! Tests that the log contains what operators need, and no secrets or user data.
 
 use serde_json::Value;
 use troupe_harness::{Credentials, Home, Node, Request};

@@ -1,4 +1,5 @@
-//! A store that is missing in whole or in part: the node refuses to start, and names the next step.
+//! Tests that a node whose store is partly or wholly missing refuses to start, and tells the
+//! operator what to do.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;

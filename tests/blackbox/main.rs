@@ -1,5 +1,5 @@
-//! The promises of the project, checked against real processes over real HTTP. One topic per file.
-//! No test depends on the server's internals.
+//! Tests the project's guarantees against real processes over HTTP, with one topic per file. No
+//! test depends on the server's internals.
 
 #![expect(
     clippy::unwrap_used,

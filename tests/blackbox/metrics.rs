@@ -1,4 +1,4 @@
-//! The metrics, and their use by the dashboard and the alerts.
+//! Tests the metrics, and that they match the dashboard, the alerts and the documentation.
 
 use serde_json::Value;
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Several processes that find each other.
+//! Tests that several nodes discover and connect to each other.
 
 use serde_json::Value;
 use std::io::{Read, Write};

@@ -1,7 +1,8 @@
-//! Every form of every call against every kind of credentials.
+//! Tests every form of every call with every kind of credentials.
 //!
-//! A row says what a call needs, and a column what its credentials have. [`expected`] derives each
-//! cell from the two. A call that is refused must leave its item as it was.
+//! Each row of the table lists the permissions that a call needs, and each column the permissions
+//! that the credentials have. [`expected`] derives the expected result from both. A rejected call
+//! must leave its item unchanged.
 
 use crate::prefixes::{ANN, Tenants};
 use crate::temporary_credentials::delegate;

@@ -1,4 +1,5 @@
-//! Permissions: how they end, what they hide, and which bucket a name means to a key.
+//! Tests how permissions are revoked, what a missing permission hides, and how a bucket name is
+//! resolved for an access key.
 
 use serde_json::json;
 use troupe_harness::admin::{READ, WRITE};

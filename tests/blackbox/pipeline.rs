@@ -1,4 +1,5 @@
-//! Pipeline: an entry is exactly the call that it would be alone.
+//! Tests the Pipeline call: each entry must behave exactly as if it were sent as a separate
+//! request.
 
 use crate::prefixes::{ANN, Tenants};
 use crate::temporary_credentials::delegate;
@@ -136,7 +137,7 @@ fn random_calls_get_the_same_answers_alone_and_in_pipelines() {
                 "{entry}"
             );
 
-            // A repetition has the same request id, and so even the same tokens.
+            // A retry has the same idempotency key, so even its causality tokens are the same.
             assert_eq!(content(&answer), content(&caller.alone(entry)), "{entry}");
         }
     }
@@ -222,7 +223,7 @@ fn an_entry_with_a_large_answer_does_nothing_and_succeeds_alone() {
     let popped = || client.alone(&pop).expect(200).json()["results"][0]["v"].take();
     assert!(popped() == json!([base64(&value)]));
 
-    // A repetition would bring the value again.
+    // A retry would return the large value again.
     assert_eq!(
         statuses(&client.pipeline(&vec![pop.clone(); 2])),
         ["alone"; 2]

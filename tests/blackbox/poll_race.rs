@@ -6,8 +6,8 @@ use troupe_harness::{Client, Connection, Item, page_items, rounds, shared_node, 
 
 const RACERS: usize = 8;
 
-/// Longer than the client's timeout, so that a poll that is not woken fails the test instead of
-/// finding the write in its final read.
+/// The timeout of the polls, in seconds. It exceeds the client's timeout, so that a poll that is
+/// not woken fails the test instead of finding the write in its final read.
 const TIMEOUT: &str = "600";
 
 /// Which of the two requests is sent first.

@@ -1,5 +1,5 @@
-//! PollRange: the content of a range, then its changes, with a seen marker that records the
-//! client's progress.
+//! Tests PollRange, which returns the content of a range and then its changes. A seen marker
+//! records the client's progress.
 
 use serde_json::{Value, json};
 use troupe_harness::answers::sort_keys_of;

@@ -1,4 +1,5 @@
-//! Permissions for a prefix of a bucket's partition keys: everything else is 403 and in no listing.
+//! Tests permissions that are limited to a prefix of a bucket's partition keys. All other
+//! partitions must return 403, and appear in no listing.
 
 use serde_json::{Value, json};
 use troupe_harness::admin::{READ, WRITE, wait_for_pollers};

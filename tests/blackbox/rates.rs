@@ -1,5 +1,5 @@
-//! Requests and bytes a second. Each node counts by itself, so these tests use one. Debts last for
-//! half a minute.
+//! Tests the limits on requests and bytes per second. Each node counts separately, so these tests
+//! use a single node. A client that exceeds a limit here stays throttled for half a minute.
 
 use crate::prefixes::{ANN, Tenants};
 use crate::temporary_credentials::delegate;

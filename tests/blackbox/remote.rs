@@ -1,4 +1,5 @@
-//! The commands on another machine, which has only the node's admin port and a token.
+//! Tests the `troupe` commands from another machine, which has only the node's admin port and an
+//! admin token.
 
 use serde_json::json;
 use std::io::{Read, Write};

@@ -1,5 +1,5 @@
-//! Polls, uploads and long answers may take minutes. A revocation also ends those that are under
-//! way.
+//! Tests that a revocation also ends the polls, uploads and long responses that are in flight,
+//! which can last for minutes.
 
 use serde_json::json;
 use std::net::SocketAddr;

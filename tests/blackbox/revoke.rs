@@ -1,4 +1,4 @@
-//! Revoke: the end of one prefix's or one subject's temporary credentials.
+//! Tests the Revoke call, which invalidates the temporary credentials of one prefix or one subject.
 
 use crate::prefixes::{ANN, Tenants};
 use crate::temporary_credentials::delegate;

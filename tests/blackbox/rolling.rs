@@ -1,4 +1,4 @@
-//! Nodes that are restarted one after the other under load, and a client that knows all of them.
+//! Tests a rolling restart under load, with a client that knows the endpoints of all nodes.
 
 use futures_util::TryStreamExt;
 use futures_util::future::try_join_all;

@@ -1,4 +1,5 @@
-//! The commands in scripts: JSON, bare ids and secrets, any call of the admin API.
+//! Tests the use of `troupe` in scripts: JSON output, output of only an id or a secret, and
+//! arbitrary admin API calls.
 
 use serde_json::{Value, json};
 use troupe_harness::wait::TIMEOUT;

@@ -1,5 +1,5 @@
-//! Anonymous clients and tenants that try to hold all connections: each is limited to its share,
-//! and others are served.
+//! Tests anonymous clients and tenants that try to occupy all connections. Each must be limited to
+//! its share, so that other clients are still served.
 
 use crate::tls::Secure;
 use serde_json::json;
@@ -74,8 +74,8 @@ fn unproven_put(client: &Client) -> Request {
 
 #[test]
 fn bodies_that_never_come_lock_nobody_out_with_or_without_a_secret() {
-    // What the attacker and the strangers leave must also hold the newcomers whose end a busy node
-    // has yet to notice.
+    // The slots that the attacker and the unauthenticated clients leave free must also cover new
+    // connections whose close a busy node has not noticed yet.
     let places = 4 * PLACES;
     let node = Node::dev_in(
         Home::new(),
@@ -156,7 +156,7 @@ fn a_stalled_body_and_an_answer_that_is_not_taken_give_up_the_last_place() {
     for request in [download.to_bytes(), upload.head()] {
         let stalled: TcpStream = flood::send(node.addr, &request, 1).remove(0);
         assert_eq!(stalled.peek(&mut [0]).unwrap(), 1);
-        // Newcomers are refused until the request counts as stalled.
+        // New connections are rejected until the node considers the request stalled.
         while Connection::open_at(node.addr)
             .unwrap()
             .call(&index(&client))

@@ -1,4 +1,5 @@
-//! Signatures: every row of the table, in the header form and as a presigned URL.
+//! Tests valid and invalid SigV4 signatures, both in the `Authorization` header and in presigned
+//! URLs.
 
 use std::time::{Duration, SystemTime};
 use troupe_harness::{Client, Credentials, Request, Signing, check_error, shared_node, unique};

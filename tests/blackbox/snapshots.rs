@@ -1,4 +1,5 @@
-//! Snapshots that a node takes while it serves, and nodes that start from them.
+//! Tests on-disk snapshots that a node takes while it serves requests, and nodes that start from
+//! such a snapshot.
 
 use serde_json::json;
 use std::collections::BTreeSet;

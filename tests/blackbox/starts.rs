@@ -1,4 +1,4 @@
-//! A start that finds something unexpected reports it and damages nothing.
+//! Tests that a node that finds an unexpected state at startup reports it and damages nothing.
 
 use std::collections::BTreeMap;
 use std::fs;

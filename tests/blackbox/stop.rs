@@ -1,5 +1,5 @@
-//! Stopping and starting: SIGTERM ends a node without losing anything, and one directory has one
-//! process.
+//! Tests stopping and starting: SIGTERM stops a node without data loss, and only one process can
+//! use a data directory.
 
 use serde_json::json;
 use std::io::ErrorKind;

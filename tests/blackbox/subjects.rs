@@ -1,4 +1,4 @@
-//! The `subject` of temporary credentials, which tells apart the members of a group.
+//! Tests the `subject` of temporary credentials, which distinguishes the members of a group.
 
 use crate::prefixes::{ANN, Tenants};
 use crate::temporary_credentials::delegate;

@@ -1,5 +1,5 @@
-//! Temporary credentials: derived without the server, signed by a stock signer, never stronger than
-//! their key.
+//! Tests temporary credentials. They are derived without the server, work with a standard signer,
+//! and never allow more than their access key.
 
 use crate::prefixes::{ANN, Tenants};
 use serde_json::{Value, json};

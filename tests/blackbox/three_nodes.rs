@@ -1,4 +1,4 @@
-//! A cluster under load, of which one node after the other is killed. `tests/cluster` has all other
+//! Kills the nodes of a cluster under load, one after the other. `tests/cluster` tests all other
 //! faults.
 
 use rand::rngs::StdRng;

@@ -1,5 +1,5 @@
-//! TLS on the ports: with the client library, while certificates change, and with clients that
-//! never finish a handshake.
+//! Tests TLS on a node's ports: with the client library, during certificate changes, and with
+//! clients that never finish the handshake.
 
 use crate::remote::Workstation;
 use k2v_client::K2vClient;

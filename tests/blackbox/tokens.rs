@@ -1,4 +1,5 @@
-//! Causality tokens: sealed by the server, opaque to clients, refused when they are anything else.
+//! Tests causality tokens. The server seals them, they are opaque to clients, and any token that
+//! the server did not issue is rejected.
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE, URL_SAFE_NO_PAD};

@@ -1,4 +1,4 @@
-//! Transact: several operations on one partition, as one step.
+//! Tests Transact, which applies several operations to one partition atomically.
 
 use crate::prefixes::Tenants;
 use serde_json::{Value, json};
@@ -8,12 +8,12 @@ use troupe_harness::{Client, Request, Response, base64, check_error, now_s, shar
 /// A moment in the year 3000.
 const FAR: f64 = 32_503_680_000.125;
 
-/// A new request id with this time.
+/// Returns a new idempotency key with the timestamp `unix_s`.
 pub(crate) fn id_at(unix_s: u64) -> String {
     format!("{}-{:032x}", unix_s * 1000, rand::random::<u128>())
 }
 
-/// A Transact with a new id. Each clone of it is a repetition.
+/// Builds a Transact request with a new idempotency key. Sending a clone of the request is a retry.
 pub(crate) fn transaction(client: &Client, pk: &str, ops: &Value) -> Request {
     let body = json!({ "id": id_at(now_s()), "ops": ops });
     client

@@ -1,4 +1,5 @@
-//! HTTP/1.1 as clients really speak it: pipelines, chunks, expectations, old versions.
+//! Tests features of HTTP/1.1 that real clients use: pipelining, chunked bodies, `Expect`, and
+//! HTTP/1.0.
 
 use troupe_harness::{Connection, Credentials, Item, Request, check_error, shared_node, unique};
 

@@ -1,5 +1,5 @@
-//! Generic signers state no payload hash: their signature covers the hash of the body, which is
-//! read first.
+//! Tests requests without a payload hash header, as generic signers send them. The signature covers
+//! the hash of the body, so the node must read the body before it can verify the signature.
 
 use std::time::Duration;
 use troupe_harness::{

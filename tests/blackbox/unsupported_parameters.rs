@@ -1,5 +1,5 @@
-//! A call refuses every parameter, field and header of the API that it would not honour, and then
-//! changes nothing.
+//! Tests that each call rejects every parameter, field and header of the API that it does not
+//! support, and then changes nothing.
 
 use crate::index::in_own_bucket;
 use serde_json::{Value, json};

@@ -1,4 +1,5 @@
-//! Problems are reported by `status` and by the metrics that alerts use, with the next step.
+//! Tests that `status` and the metrics behind the alerts report each problem, with advice on what
+//! to do.
 
 use crate::health::wait_until_ready;
 use std::time::Instant;

@@ -1,4 +1,5 @@
-//! Nodes whose stores are not in the page cache. The kernel counts each thread's waits for a page.
+//! Tests which threads block on the disk when a node's store is not in the page cache. The tests
+//! use the kernel's count of page faults per thread.
 
 use rustix::fs::{Advice, fadvise};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Buckets, keys and permissions, made at one node and used at another.
+//! Tests buckets, keys and permissions that are created on one node and used on another.
 
 use serde_json::json;
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
-//! The layout decides the number of copies, whatever a node's configuration says. Also: what works
-//! with two copies while a node is down.
+//! Tests that the layout determines the replication factor, regardless of a node's configuration
+//! file. Also tests what works with two replicas while a node is down.
 
 use crate::membership::wait_until_converged;
 use serde_json::Value;

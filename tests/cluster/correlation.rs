@@ -1,4 +1,5 @@
-//! The id of an answer leads to the log of every node that worked on the request.
+//! Tests that the request id of a response appears in the log of every node that processed the
+//! request.
 
 use troupe_harness::{Cluster, Request, wait_until};
 

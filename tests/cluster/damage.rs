@@ -1,4 +1,4 @@
-//! Nodes with peers whose stores have damaged bytes. `tests/blackbox/damage.rs` has a single node.
+//! Tests corrupted stores on nodes that have peers. `tests/blackbox/damage.rs` tests a single node.
 
 use crate::membership::wait_until_converged;
 use crate::replicas::wait_until_nodes_agree;

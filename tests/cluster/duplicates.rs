@@ -1,5 +1,5 @@
-//! A machine was cloned with its data folder, or a folder was copied: two processes have the
-//! identity of one node.
+//! Tests two processes with the same node id, as after cloning a machine or copying a data
+//! directory.
 
 use std::net::SocketAddr;
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! Values expire by the cluster's time: a clock that jumps destroys none of them.
+//! Tests that values expire by cluster time, so that a jump of a node's clock deletes no value
+//! early.
 
 use crate::users::{move_data, read_as_user};
 use serde_json::json;

@@ -1,5 +1,5 @@
-//! A real store that goes back to a clean stop. The simulator has the other faults of nodes and
-//! disks.
+//! Tests a real store that is rolled back to its state at an earlier clean shutdown. The simulator
+//! covers the other faults of nodes and disks.
 
 use std::os::unix::fs::MetadataExt;
 use troupe_harness::{Cluster, wait_until};

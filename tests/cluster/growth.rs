@@ -1,5 +1,5 @@
-//! From one node to three and back, with the exact commands of the guides. Also: what a node
-//! reports that was started alone before it met the others.
+//! Grows a cluster from one node to three and shrinks it again, with the exact commands of the
+//! guides. Also tests what a node reports if it ran alone before it met the cluster.
 
 use crate::guide::{Machine, Site, Step, serves, set_up, steps_of};
 use std::collections::BTreeMap;

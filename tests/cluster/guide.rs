@@ -1,5 +1,5 @@
-//! Runs the exact commands of the operator's guides in docs/how-to. Each machine is a folder with
-//! its own addresses, and `systemctl.sh` stands in for systemd.
+//! Runs the exact commands of the operator's guides in docs/how-to. Each machine is simulated by a
+//! directory with its own addresses, and `systemctl.sh` stands in for systemd.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};

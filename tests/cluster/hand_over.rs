@@ -1,4 +1,5 @@
-//! During a layout change, dead new nodes and slow clients neither stop reads nor delay the change.
+//! Tests that dead joining nodes and slow clients neither stop reads during a layout change nor
+//! delay the change.
 
 use crate::membership::wait_until_converged;
 use serde_json::{Value, json};

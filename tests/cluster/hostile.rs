@@ -1,5 +1,5 @@
-//! A peer that is not a node of the cluster, or misbehaves, is disconnected and costs the others
-//! nothing.
+//! Tests that a peer that misbehaves or is not a member of the cluster is disconnected, and does
+//! not affect the other nodes.
 
 use rand::RngExt;
 use std::io::Write;

@@ -1,4 +1,4 @@
-//! What a node writes to its disk while clients ask for nothing.
+//! Tests that a node does not write to its disk while it receives no requests.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,5 +1,5 @@
-//! The promises of a cluster, checked against real processes on loopback addresses. One topic per
-//! file. No test depends on the server's internals.
+//! Tests the guarantees of a cluster against real processes on loopback addresses, with one topic
+//! per file. No test depends on the server's internals.
 
 #![expect(
     clippy::unwrap_used,

@@ -1,4 +1,4 @@
-//! Nodes that come and go under load.
+//! Tests nodes that join and leave a cluster under load.
 
 use std::time::Duration;
 use troupe_harness::load::Load;

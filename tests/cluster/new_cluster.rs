@@ -1,4 +1,4 @@
-//! One node's copy becomes a cluster of its own.
+//! Tests the creation of a new cluster from the data of one node.
 
 use crate::faults::lose_disk;
 use crate::users::read_as_user;

@@ -1,5 +1,6 @@
-//! A machine that has stood still with both its clocks. To its node, that looks as if both clocks of
-//! the peer had leapt ahead, which a test can bring about.
+//! Tests a machine that was paused, so that both its wall clock and its monotonic clock stopped. To
+//! the paused node, this looks as if both clocks of its peer had jumped forward, which is what the
+//! test simulates.
 
 use crate::stalled_disk::shared_library;
 use std::fs::File;

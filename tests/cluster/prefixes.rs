@@ -1,4 +1,5 @@
-//! Prefixes and temporary credentials, given with the commands at one node and used at the others.
+//! Tests prefix permissions and temporary credentials that are set up on one node and used on the
+//! other nodes.
 
 use serde_json::{Value, json};
 use std::time::SystemTime;

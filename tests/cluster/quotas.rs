@@ -1,4 +1,4 @@
-//! Quotas hold across all nodes.
+//! Tests that quotas apply to the total usage across all nodes.
 
 use troupe_harness::{
     BUCKET, Cluster, check_error, now_s, wait_for_status, wait_for_text, wait_until,

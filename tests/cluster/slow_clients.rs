@@ -1,5 +1,5 @@
-//! A change of the layout waits for requests that are planned by the old one, but never for a
-//! client.
+//! Tests that a layout change waits for requests that were routed by the old layout, but never for
+//! a slow client.
 
 use serde_json::json;
 use std::io::Read;

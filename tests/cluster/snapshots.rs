@@ -1,4 +1,5 @@
-//! A member that restarts from a snapshot that it took while it served.
+//! Tests a cluster member that restarts from an on-disk snapshot, which it took while serving
+//! requests.
 
 use crate::faults::wait_until_whole;
 use crate::users::read_as_user;

@@ -1,5 +1,5 @@
-//! A node whose disk hangs is not ready and fails the clients' probe, and everything that reports
-//! on it keeps answering.
+//! Tests a node whose disk hangs. The node must report that it is not ready and fail the clients'
+//! probe, while all its status reports still respond.
 
 use crate::health::wait_until_ready;
 use serde_json::json;

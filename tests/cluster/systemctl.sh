@@ -1,5 +1,6 @@
 #!/bin/bash
-# What systemd does with deploy/troupe.service, as far as the operator's guide needs it, on a machine that is the folder $MACHINE.
+# A fake `systemctl` for the tests of the operator's guides. It imitates how systemd runs deploy/troupe.service, on a
+# machine that is simulated by the directory $MACHINE.
 set -euo pipefail
 
 start() {

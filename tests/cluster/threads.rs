@@ -1,5 +1,5 @@
-//! Nodes with several shard threads, as a machine with more cores than the tests' has them by
-//! default.
+//! Tests nodes with several shard threads, which is the default on machines with more cores than
+//! the test machine.
 
 use serde_json::json;
 use troupe_harness::Cluster;

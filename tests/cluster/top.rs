@@ -1,4 +1,4 @@
-//! One node shows an operator the load and the alarms of all.
+//! Tests that any node shows an operator the load and the alarms of the whole cluster.
 
 use serde_json::json;
 use troupe_harness::{Cluster, wait_until};

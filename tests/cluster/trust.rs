@@ -1,4 +1,5 @@
-//! `rpc_secret` opens a link and nothing more, and it can be replaced while clients are served.
+//! Tests that `rpc_secret` allows a peer only to connect, and that it can be rotated while clients
+//! are served.
 
 use troupe_harness::raw_peer::RawPeer;
 use troupe_harness::{BUCKET, Cluster, RPC_SECRET, bystander, wait_for_text};

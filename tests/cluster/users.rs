@@ -1,4 +1,4 @@
-//! Limits and revocations, given at one node and met at the others.
+//! Tests limits and revocations that are set on one node and enforced on the other nodes.
 
 use serde_json::{Value, json};
 use troupe_harness::{BUCKET, Cluster, Response, check_error, now_s, wait_for_status};

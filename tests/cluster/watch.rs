@@ -1,4 +1,4 @@
-//! Event streams while nodes die and return.
+//! Tests watches (event streams) while nodes are killed and restarted.
 
 use crate::membership::wait_until_converged;
 use serde_json::{Value, json};

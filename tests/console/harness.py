@@ -1,4 +1,4 @@
-"""Real nodes for the tests of the console. TROUPE_TEST_BINARY names the program."""
+"""Starts real nodes for the tests of the console. TROUPE_TEST_BINARY is the path of the `troupe` binary."""
 
 import base64
 import hashlib

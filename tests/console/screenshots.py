@@ -1,8 +1,8 @@
-"""Takes the pictures of docs/how-to/console.md, from a cluster of three nodes with some minutes of traffic.
+"""Takes the screenshots for docs/how-to/console.md, from a cluster of three nodes after some minutes of traffic.
 
     TROUPE_TEST_BINARY=target/dist/troupe python3 tests/console/screenshots.py docs/images [MINUTES]
 
-It needs Debian's pngquant and fonts-inter. With 0 minutes, it leaves the picture of the overview as it is.
+It needs Debian's pngquant and fonts-inter. If MINUTES is 0, the screenshot of the overview is not replaced.
 """
 
 import contextlib

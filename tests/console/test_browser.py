@@ -1,4 +1,6 @@
-"""The console in Chromium, with and without its script. Elements are found by role and name, as a screen reader finds them."""
+"""Tests the console in Chromium, with and without JavaScript. Like a screen reader, it finds elements by
+role and name.
+"""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""The console over plain HTTP: who gets in, what a scope allows, and what a page may weigh."""
+"""Tests the console over HTTP: who can sign in, what a token's scope allows, and how large a page may be."""
 
 import concurrent.futures
 import html

@@ -1,11 +1,12 @@
-//! This build reads what each release wrote, and has the names that each release had.
+//! Tests that this build can read what each release wrote, and still has each release's public
+//! names.
 //!
-//! Each version has a folder here. `tests/golden/README.md` has the command that writes it.
+//! Each version has a directory here. `tests/golden/README.md` explains how to generate it.
 //!
 //! | file | content | module |
 //! |---|---|---|
-//! | `files.tar.zst` | the folder of a node that was killed, a snapshot, and two backup repositories | [`record`] writes, [`stored`] reads |
-//! | `answers.json` | what that node answered, and what its clients held | the same |
+//! | `files.tar.zst` | the data directory of a node that was killed, a snapshot, and two backup repositories | [`record`] writes, [`stored`] reads |
+//! | `answers.json` | that node's responses, and the state that its clients kept | [`record`] writes, [`stored`] reads |
 //! | `messages.jsonl` | a sample of each variant of each message between nodes | [`messages`] |
 //! | `names.txt` | the public names | [`names`] |
 

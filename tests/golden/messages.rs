@@ -1,8 +1,9 @@
-//! The messages between nodes. A sample has their bytes, and their meaning with the names of
-//! variants and fields.
+//! Golden samples of the messages between nodes. Each sample has the encoded bytes, and the decoded
+//! value with the names of its variants and fields.
 //!
-//! Postcard sends no names, so a reordered type often still decodes, to something else. The meaning
-//! reveals that. A field that is renamed in Rust keeps its name here with `#[serde(rename)]`.
+//! Postcard encodes no names, so after a type's fields or variants are reordered, old bytes often
+//! still decode, but to a different value. Comparing the decoded value detects that. A field that
+//! is renamed in Rust keeps its old name here with `#[serde(rename)]`.
 
 use crate::{check_kept, read, sampler, text, versions};
 use serde::{Deserialize, Serialize};

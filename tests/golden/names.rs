@@ -1,4 +1,4 @@
-//! The public names. They come from the programs, and from the descriptions that other tests
+//! Collects the public names from the binaries, and from the API descriptions that other tests
 //! compare with the code.
 
 use crate::{in_repository, read, text, versions};

@@ -1,8 +1,8 @@
-//! Has a node write every kind of row, and records its files and its answers.
+//! Makes a node write every kind of row, and records the node's files and responses.
 //!
-//! The same items are written twice. Those whose partition keys begin with `tree/` are in LMDB, the
-//! snapshot and the backups. Those under `journal/` are in the journal alone. All times of expiry
-//! are long past or centuries ahead.
+//! The same items are written twice. The items whose partition keys begin with `tree/` are in LMDB,
+//! the snapshot and the backups. The items under `journal/` are only in the journal. All expiry
+//! times are far in the past or centuries in the future.
 
 use crate::stored::{self, items};
 use serde_json::{Value, json};

@@ -1,9 +1,9 @@
-//! Makes samples of a type from its `Deserialize`, until each variant of each enum within it has
-//! occurred.
+//! Generates samples of a type from its `Deserialize` implementation, until each variant of each
+//! nested enum has occurred.
 //!
-//! Options are present, lists and maps have one entry, and numbers and texts count up, so that two
-//! fields cannot swap places unnoticed. `serde-reflection` walks types likewise, but needs all
-//! their names to differ.
+//! Options are `Some`, and lists and maps have one entry. Numbers and strings all get different
+//! values, so that two fields cannot swap places unnoticed. `serde-reflection` traverses types in
+//! the same way, but requires all type names to be distinct.
 
 use serde::de::value::Error;
 use serde::de::{

@@ -1,4 +1,5 @@
-//! Starts this build on the files that [`crate::record`] wrote, on any date.
+//! Starts this build on the files that [`crate::record`] wrote. The tests do not depend on the
+//! current date.
 
 use crate::{check_kept, read, text, versions};
 use serde_json::{Value, json};

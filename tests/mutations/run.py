@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that the searches find the deliberate bugs, in a tree to which `bugs.patch` is applied.
+"""Checks that the tests in searches.toml find the deliberate bugs. Run it in a tree with `bugs.patch` applied.
 
     tests/mutations/run.py [BUG...]
 """

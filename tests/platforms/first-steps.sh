@@ -1,9 +1,10 @@
 #!/bin/sh
-# A newcomer's first steps with both binaries: a node, a write, a crash, a backup and a restore, and a stop.
+# Tests a new user's first steps with both binaries: start a node, write, crash, back up and restore, and stop.
 #
-#   tests/platforms/first-steps.sh FOLDER      the folder of `troupe` and `k2v-cli`
+#   tests/platforms/first-steps.sh FOLDER      the directory of `troupe` and `k2v-cli`
 #
-# It needs only a POSIX shell, so that it also runs where the other tests cannot: on macOS, and in a bare virtual machine.
+# It needs only a POSIX shell, so that it also runs where the other tests cannot: on macOS, and in a bare virtual
+# machine.
 set -eu
 PATH=$(cd "$1" && pwd):$PATH
 # The temporary folder of macOS leaves little room for the path of a Unix socket.

@@ -1,4 +1,4 @@
-//! Nodes that are away for longer than any timeout of links, membership and keys.
+//! Tests nodes that are down for longer than all timeouts of links, membership and access keys.
 
 use crate::writers;
 use serde_json::Value;

@@ -1,7 +1,8 @@
-//! A program for another processor shares data folders and a cluster with the one under test.
+//! Tests that a binary for another CPU architecture can share data directories and a cluster with
+//! the binary under test.
 //!
-//! `TROUPE_TEST_OTHER_ARCHITECTURE` names that program. `.ci/run arm64` sets it to a script that
-//! starts QEMU.
+//! `TROUPE_TEST_OTHER_ARCHITECTURE` is the path of the other binary. `.ci/run arm64` sets it to a
+//! script that starts QEMU.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

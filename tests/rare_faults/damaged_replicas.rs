@@ -1,4 +1,5 @@
-//! No replica of a partition is intact, but each item has two good copies.
+//! Tests a partition of which every replica is damaged, while each item is still intact on two
+//! replicas.
 
 use serde_json::json;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! One flipped bit in a single node's journal, key or control plane is corrected, or keeps the node
-//! from starting. It never takes effect.
+//! Flips one bit in a single node's journal, node key or control plane. The node must correct the
+//! bit or refuse to start, and must never use the corrupted data.
 
 use std::fs;
 use troupe_harness::damage::{flip, store_file};

@@ -1,8 +1,8 @@
-//! A node in a virtual machine under QEMU's software emulation. Its disk is in its memory, so one
-//! snapshot holds both.
+//! Runs a node in a virtual machine under QEMU's software emulation. The machine's disk is in its
+//! memory, so one VM snapshot captures both.
 //!
-//! The machine has one network for clients and one for peers. `TROUPE_TEST_KERNEL` names the folder
-//! into which Debian's cloud kernel was unpacked.
+//! The machine has one network for clients and one for peers. `TROUPE_TEST_KERNEL` names the
+//! directory into which Debian's cloud kernel was unpacked.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -1,5 +1,6 @@
-//! A node remembers a little of each user and of each change, in tables that take hours to fill at
-//! an ordinary rate. This fills them within minutes, and checks that the memory then stays level.
+//! Tests that a node's memory stays bounded while new users keep arriving. A node keeps some state
+//! for each user and each change, in tables that normally take hours to fill. The test fills them
+//! within minutes, and checks that memory use then stops growing.
 
 use serde_json::{Value, json};
 use std::ops::Range;

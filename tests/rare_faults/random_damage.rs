@@ -1,8 +1,8 @@
 //! Damages the `data.mdb` of one of three nodes at random, while clients write through all nodes.
 //!
-//! Each run draws the size of the store, the victim, the kind of damage, the tree and the moment.
-//! `TROUPE_TEST_DAMAGE_RUNS` sets the number of runs, and `TROUPE_TEST_SEED` the first seed. A seed
-//! repeats these choices, but not the timing or the positions of the rows.
+//! Each run randomly chooses the size of the store, the node, the kind of damage, the LMDB tree and
+//! the moment. `TROUPE_TEST_DAMAGE_RUNS` sets the number of runs, and `TROUPE_TEST_SEED` the first
+//! seed. A seed reproduces these choices, but not the timing or the positions of the rows.
 
 use crate::writers;
 use serde_json::{Value, json};

@@ -1,5 +1,5 @@
-//! A virtual machine continues from a snapshot of its memory: in place of its original, or beside
-//! it.
+//! Tests a virtual machine that resumes from a snapshot of its memory, either instead of the
+//! original machine or alongside it.
 
 use crate::machine::{Image, Machine};
 use crate::writers;

@@ -1,4 +1,4 @@
-//! Clients send more than a cluster can do, give up, and retry. The overload must end when they do.
+//! Clients overload a cluster, time out, and retry. The cluster must recover once the surge ends.
 
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};

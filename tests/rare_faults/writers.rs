@@ -1,4 +1,4 @@
-//! A light load, whose acknowledged writes are checked in the end.
+//! Writers that generate a light load, and check at the end that all acknowledged writes exist.
 
 use std::time::Duration;
 use troupe_harness::load::Load;

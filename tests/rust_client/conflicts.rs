@@ -1,4 +1,4 @@
-//! A hundred conflicts among ten thousand items.
+//! Tests that `k2v-cli` finds and resolves 100 conflicts among 10,000 items.
 
 use crate::binary::Binary;
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! `copy` between buckets that are both in use.
+//! Tests `k2v-cli copy` between buckets that both receive writes.
 
 use crate::binary::Binary;
 use crate::faulty_proxy::FaultyProxy;

@@ -1,4 +1,4 @@
-//! `resolve` with an editor, for which a script stands in.
+//! Tests `k2v-cli resolve` with a script in place of the editor.
 
 use crate::binary::Binary;
 use std::fs;

@@ -1,4 +1,4 @@
-//! Several endpoints in place of one: the client uses one that is up.
+//! Tests that a client with several endpoints uses an endpoint that is up.
 
 use crate::binary::Binary;
 use crate::faulty_proxy::fault_cases;

@@ -1,5 +1,5 @@
-//! The endpoints of `tests/clients/python_js/proxy.py`, which describes their scripts, and the
-//! faults that every client meets there.
+//! Controls the fault-injecting proxy `tests/clients/python_js/proxy.py`, which documents its fault
+//! scripts, and loads the fault cases that every client must pass.
 
 use serde_json::Value;
 use std::io::{BufRead, BufReader};

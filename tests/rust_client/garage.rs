@@ -1,4 +1,4 @@
-//! The page "Coming from Garage", with the real Garage: there and back.
+//! Follows the page "Coming from Garage" with a real Garage: moves a bucket to Troupe and back.
 
 use crate::binary::Binary;
 use futures_util::future::{join_all, try_join_all};

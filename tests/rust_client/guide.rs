@@ -1,4 +1,4 @@
-//! The public guide's client, word for word.
+//! Runs the exact commands and client code of the public K2V guide.
 
 use crate::binary::Binary;
 use troupe_harness::Node;

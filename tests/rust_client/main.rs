@@ -1,4 +1,5 @@
-//! The promises of `k2v-cli` and the library, checked against real nodes. One topic per file.
+//! Tests the guarantees of `k2v-cli` and the Rust library against real nodes, with one topic per
+//! file.
 
 #![expect(
     clippy::unwrap_used,

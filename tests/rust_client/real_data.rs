@@ -1,4 +1,5 @@
-//! The command of docs/how-to/clients.md, as it is printed there.
+//! Runs `examples/shell/debian-packages.sh` from docs/how-to/clients.md, and checks that Debian's
+//! package list round-trips.
 
 use crate::binary::{Binary, binary};
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! What only the Rust library has: futures that are dropped, and calls that the other clients lack.
-//! What all clients share is in `tests/clients/python_js/behaviours`.
+//! Tests what is specific to the Rust library: dropped futures, and calls that the other clients
+//! lack. `tests/clients/python_js/behaviours` tests what all clients share.
 
 use std::time::Duration;
 

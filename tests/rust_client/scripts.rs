@@ -1,5 +1,5 @@
-//! What scripts written for the older tool do: positional keys, one-letter options, and the global
-//! ones in front.
+//! Tests the syntax that scripts for Garage's `k2v-cli` use: positional keys, one-letter options,
+//! and global options before the command.
 
 use crate::binary::Binary;
 use troupe_harness::{Node, shared_node, unique};

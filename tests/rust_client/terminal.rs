@@ -1,4 +1,4 @@
-//! A real terminal: width, colours, questions, progress.
+//! Tests `k2v-cli` in a real terminal: width, colours, prompts and progress bars.
 
 use crate::binary::Binary;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Moving data: export, import, copy; twice, and interrupted.
+//! Tests `export`, `import` and `copy`, including repeated and interrupted runs.
 
 use crate::binary::Binary;
 use serde_json::json;

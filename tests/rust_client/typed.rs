@@ -1,4 +1,5 @@
-//! What only the Rust library has: values in JSON, and updates that decline, fail or delete.
+//! Tests features that only the Rust library has: typed JSON values, and updates that decline, fail
+//! or delete.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Following a partition while its node is killed and started again.
+//! Tests watching a partition while its node is killed and restarted.
 
 use crate::binary::Binary;
 use std::collections::{BTreeMap, BTreeSet};

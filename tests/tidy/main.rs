@@ -1,6 +1,7 @@
-//! The rules of this repository that no compiler knows, checked by reading its own sources.
+//! Checks the repository's conventions that no compiler enforces, by reading the source files.
 //!
-//! A rule is a function from files to complaints. Each has a test that gives it a bad file.
+//! Each rule is a function from files to a list of violations, and has a test that gives it a bad
+//! file.
 
 mod rules;
 mod source;

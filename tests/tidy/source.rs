@@ -1,4 +1,4 @@
-//! The files of the repository, and what of them is code.
+//! Reads the files of the repository, and separates production code from tests.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! One client's access to all nodes: its connections, its deadlines, and the outcome of each write.
+//! One client's access to all nodes: its connections, its deadlines, and the classification of each
+//! write's result.
 
 use crate::cluster::K2V_PORT;
 use crate::history::{Result, Values};
@@ -251,7 +252,8 @@ impl Caller {
         }
     }
 
-    /// Returns `None`, and records a finding if no read may get this response.
+    /// Handles the response to a failed read. Records a violation unless the status is allowed
+    /// under faults, and always returns `None`.
     pub(crate) fn excuse<T>(&self, place: &str, answer: &Response) -> Option<T> {
         let is_allowed =
             matches!(answer.status, 503 | 403 | 408) || answer.status == 500 && self.allows_damage;

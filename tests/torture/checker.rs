@@ -1,4 +1,4 @@
-//! The checks of a cluster that has settled after the last fault.
+//! Checks a cluster after it has converged following the last fault.
 
 use crate::caller::{Caller, bucket};
 use crate::clients::Books;
@@ -18,8 +18,8 @@ const KIB_MORE_MAX: u64 = 192 << 10;
 /// Items with their values, `None` a tombstone; by sort key.
 type Partition = BTreeMap<String, Vec<Option<String>>>;
 
-/// Runs every check, and records failures as findings. Returns how long the replicas took to become
-/// equal.
+/// Runs every check, and records failures as violations. Returns how long the replicas took to
+/// converge.
 pub(crate) fn check(
     cluster: &mut TestCluster,
     mut books: Books,

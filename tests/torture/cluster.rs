@@ -1,4 +1,5 @@
-//! A cluster of real processes, each in a namespace of its own, and what is known of its state.
+//! A cluster of real processes, each in its own network namespace, and the test's record of the
+//! cluster's state.
 
 use crate::caller::Violations;
 use crate::service::Service;
@@ -325,8 +326,8 @@ impl TestCluster {
         }
     }
 
-    /// Restarts the nodes that exited by themselves. Each exit is a finding, unless a fault may end
-    /// processes.
+    /// Restarts the nodes that exited by themselves. Each exit is a violation, unless an injected
+    /// fault is allowed to end processes.
     pub(crate) fn look_after_processes(&mut self) {
         for at in 0..self.members.len() {
             let ended = self.members[at]

@@ -1,4 +1,4 @@
-//! Waits until a cluster has settled after the last fault.
+//! Waits until a cluster has converged after the last fault.
 
 use crate::cluster::{Member, TIMEOUT, TestCluster};
 use std::collections::BTreeMap;
@@ -35,7 +35,8 @@ impl TestCluster {
         })
     }
 
-    /// Waits until every shard is served, every replica is complete, and the layout is settled.
+    /// Waits until every shard is available, every replica is in sync, and no layout change is in
+    /// progress.
     pub(crate) fn wait_until_whole(&mut self) -> Result<(), String> {
         self.wait_until("everything is served and nothing is missing", |cluster| {
             for at in cluster

@@ -1,4 +1,5 @@
-//! One run: a cluster, clients at work, faults drawn from a seed, calm, and the checker.
+//! Performs one run: starts a cluster and clients, injects faults chosen from a seed, waits for
+//! convergence, and runs the checks.
 
 use crate::caller::Violations;
 use crate::checker;

@@ -1,8 +1,8 @@
-//! A user who makes random hostile calls throughout a run, with temporary credentials of the key
-//! that the checked clients use.
+//! A user who makes random malicious calls throughout a run, with temporary credentials of the
+//! access key that the checked clients use.
 //!
-//! It writes to a fixed set of items and holds a bounded number of connections, so a run may have
-//! any length. Its partitions take part in the final comparisons like any others.
+//! The user writes to a fixed set of items and opens a bounded number of connections, so a run may
+//! have any length. The final comparisons include this user's partitions.
 
 use crate::caller::{Violations, bucket, call, entry};
 use crate::cluster::{K2V_PORT, TestCluster};

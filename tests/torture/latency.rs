@@ -1,4 +1,4 @@
-//! What distance costs: calls of one client, one after the other, to nodes that lie apart.
+//! Measures the latency of one client's sequential calls to nodes that are far apart.
 
 use crate::caller::{Caller, Violations, call};
 use crate::cluster::{Plan, TestCluster};

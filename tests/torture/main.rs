@@ -1,15 +1,30 @@
-//! A cluster of real processes in network namespaces, and everything that networks, disks, machines
-//! and operators do to it.
+//! Runs a cluster of real processes in network namespaces, and injects faults of networks, disks,
+//! machines and operators.
 //!
-//! `cargo test --test torture` takes a minute and draws all faults from a seed. More, by the
-//! environment: `TROUPE_TORTURE_SECONDS`, `TROUPE_TORTURE_FAULTS` (names with commas between them),
-//! `TROUPE_TORTURE_SEED`, `TROUPE_TORTURE_CONDITION` (a standing condition), `TROUPE_TORTURE_NODES`
-//! (3 to 5), `TROUPE_TORTURE_REPORT` (a file that gets a line of JSON per run),
-//! `TROUPE_TORTURE_REST_MS` (between two calls of a client), and `TROUPE_TORTURE_CONFIG` (a line
-//! for the nodes' configuration). `TROUPE_TORTURE_MODE` asks for something longer: `backups`,
-//! `many` runs, a `soak`, what distance costs (`latency`), the `table` of a report, `power` cuts at
-//! each flush, an `upgrade`, its `rehearsal` with a next format version, the time of a `takeover`,
-//! or a `race` of conditional writes, transactions and takes. See `docs/design/reliability.md`.
+//! `cargo test --test torture` takes a minute, and chooses all faults from a seed. These
+//! environment variables change a run:
+//!
+//! * `TROUPE_TORTURE_SECONDS` and `TROUPE_TORTURE_SEED`: the duration and the seed.
+//! * `TROUPE_TORTURE_FAULTS`: a comma-separated list of fault names.
+//! * `TROUPE_TORTURE_CONDITION`: a standing condition, which lasts for the whole run.
+//! * `TROUPE_TORTURE_NODES`: the number of nodes, 3 to 5.
+//! * `TROUPE_TORTURE_REPORT`: a file to which each run appends a line of JSON.
+//! * `TROUPE_TORTURE_REST_MS`: the delay between two calls of a client.
+//! * `TROUPE_TORTURE_CONFIG`: an extra line for the nodes' configuration.
+//!
+//! `TROUPE_TORTURE_MODE` selects another test:
+//!
+//! * `backups`: restores from a continuous backup that was made under faults.
+//! * `many`: many runs. `table` summarises the runs in a report.
+//! * `soak`: hours at a low rate.
+//! * `latency`: the latency with distant nodes.
+//! * `power`: a power cut at each disk flush.
+//! * `upgrade`: a rolling upgrade. `rehearsal` upgrades to a trial build of the next format
+//!   version.
+//! * `takeover`: the time until another node becomes the leader.
+//! * `race`: competing conditional writes, transactions and takes.
+//!
+//! See `docs/design/reliability.md`.
 
 #![cfg(target_os = "linux")]
 #![expect(clippy::expect_used, reason = "a run that cannot go on has failed")]

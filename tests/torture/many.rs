@@ -1,5 +1,5 @@
-//! Many runs, some beside each other, until each fault had its share; then the table of all of
-//! them.
+//! Performs many runs, some in parallel, until each fault has been injected often enough. Then
+//! prints a summary table.
 
 use crate::driver::Options;
 use crate::faults::ALL;

@@ -1,4 +1,5 @@
-//! What a run was and what came of it: a row to read, and a line of JSON for a table.
+//! Reports the parameters and results of a run, as a readable row and as a line of JSON for the
+//! summary table.
 
 use crate::hostile_user::HostileCalls;
 use crate::resources::Resources;

@@ -1,4 +1,5 @@
-//! Hours at a low rate, with a mild fault now and then: the nodes' resource use must stay flat.
+//! Runs for hours at a low request rate with occasional mild faults, and checks that the nodes'
+//! resource use does not grow.
 
 use crate::driver::{self, Options, Pace};
 use std::time::Duration;

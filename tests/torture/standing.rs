@@ -1,5 +1,5 @@
-//! Standing conditions. Unlike a fault, such a condition holds from the first start of the nodes to
-//! the checks.
+//! Standing conditions, such as a slow disk or a wrong clock. Unlike a fault, a standing condition
+//! lasts from the first start of the nodes until the final checks.
 
 use std::time::Duration;
 use troupe_harness::network::Sites;

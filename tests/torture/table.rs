@@ -1,5 +1,5 @@
-//! The table of the mode `table` (`docs/design/reliability.md`), made from the lines that runs left
-//! in a report.
+//! Builds the summary table of the mode `table` (see `docs/design/reliability.md`) from the lines
+//! that runs have appended to a report file.
 
 use serde_json::Value;
 use std::collections::BTreeMap;

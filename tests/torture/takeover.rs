@@ -1,5 +1,5 @@
-//! How long one fault stops the transactions of the nodes that still reach a majority, under a
-//! standing condition.
+//! Measures how long one fault stops transactions on the nodes that can still reach a majority,
+//! under a standing condition.
 
 use crate::caller::{Caller, Violations, call};
 use crate::cluster::{Plan, TestCluster};

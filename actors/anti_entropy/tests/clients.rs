@@ -1,7 +1,8 @@
-//! Simulated clients, and the promises made to them.
+//! Simulated clients, and the invariants that their reads must satisfy.
 //!
-//! * An acknowledged value that no write's token covered is in every later quorum read.
-//! * One that an acknowledged write covered is in none.
+//! * An acknowledged value appears in every later quorum read, unless the causality token of some
+//!   write covered it.
+//! * A value that the token of an acknowledged write covered appears in no later quorum read.
 
 use super::replica::{key, partitions};
 use super::world::World;

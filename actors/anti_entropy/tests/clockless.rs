@@ -1,4 +1,4 @@
-//! A replica that lost some of its rows, and perhaps its clock with them.
+//! Tests of a replica that has lost some of its rows, and possibly its shard clock too.
 
 use crate::stored::StoredReplica;
 use crate::{LocalReplica, Span};

@@ -1,4 +1,4 @@
-//! Rounds that fill an empty replica.
+//! Tests of repairs that copy a shard to an empty replica.
 
 use super::replica::{Disk, key, partitions, put, shard};
 use super::world::{World, limits};

@@ -1,4 +1,4 @@
-//! Faults of the test nodes and their disks.
+//! Injects faults into the test nodes and their disks.
 
 use super::replica::{Disk, Row, TestReplica, shard};
 use super::world::{DELAY_MS, World, id};

@@ -1,4 +1,4 @@
-//! The bytes of anti-entropy's messages.
+//! Tests of the wire format of anti-entropy messages.
 
 use crate::{
     AntiEntropyRequest, AntiEntropyResponse, ClockDigest, ComparisonSide, CopiedPage,

@@ -1,4 +1,4 @@
-//! Rounds between two or three replicas on links that lose nothing.
+//! Tests of repairs between two or three replicas, over links that lose no messages.
 
 use super::replica::{Row, key, partitions, put, shard};
 use super::world::{World, limits};

@@ -1,4 +1,5 @@
-//! Anti-entropy as running actors: real shards, committers and stores, and links in memory.
+//! Tests of anti-entropy as running actors, with real shards, committers and stores, and in-memory
+//! links.
 
 use super::world::id;
 use crate::AntiEntropyParts;

@@ -1,5 +1,5 @@
-//! One core against a scripted peer: when it asks what, and which comparisons count. The effects
-//! are written as text.
+//! Tests of one anti-entropy core against a scripted peer: which requests the core sends and when,
+//! and which digest comparisons it counts. The tests compare its effects as text.
 
 use super::replica::{TestReplica, partitions, put, shard};
 use super::world::{id, limits};

@@ -1,5 +1,6 @@
-//! Three of four nodes hold a shard. Messages are delayed, lost and duplicated; nodes crash; disks
-//! are wiped or rolled back; the layout changes. The same seed gives the same run.
+//! A randomized test of anti-entropy, in which three of four nodes are replicas of a shard.
+//! Messages are delayed, lost and duplicated; nodes crash; disks are wiped or rolled back; the
+//! layout changes. The same seed gives the same run.
 
 use super::clients::Clients;
 use super::replica::shard;

@@ -1,4 +1,5 @@
-//! Nodes with one shard each, lossy links, and disks that may lose data.
+//! A simulated cluster for anti-entropy tests: nodes with one shard each, lossy links, and disks
+//! that may lose data.
 
 use super::replica::{Disk, TestReplica, shard};
 use crate::core::AntiEntropyCore;

@@ -1,4 +1,5 @@
-//! What the crates above rely on beside the laws: bounds, views of an item, tags and markers.
+//! Tests of the properties that dependent crates rely on besides the causality laws: size bounds,
+//! views of an item, tags and markers.
 
 use super::{bytes, context, dot, key};
 use crate::{Context, ETag, Expiry, Item, MarkerError, SeenMarker, TokenKey, Value};

@@ -1,4 +1,4 @@
-//! Forged or malformed input is refused and never causes a panic.
+//! Tests that forged or malformed input is rejected and never causes a panic.
 
 use super::{bytes, context, dot, key};
 use crate::{Context, Item, MarkerError, SeenMarker, TokenError, TokenKey, Value};

@@ -1,4 +1,4 @@
-//! Golden bytes of what is stored on disks and held by clients.
+//! Golden tests of the encodings that are stored on disk or kept by clients.
 
 use super::{bytes, context, dot, key};
 use crate::{Context, Item, SeenMarker, Value};

@@ -299,9 +299,9 @@ fn a_value_that_a_replica_has_dropped_dies_where_its_filled_state_arrives() {
     );
 }
 
-/// Riak's bug kv679, the reason for epochs. A node accepts two writes and loses the second with its
-/// disk. It continues under the same writer id with a clock that was set back, so its contexts
-/// cover a write that no reader saw.
+/// Reproduces Riak's bug kv679, which is the reason for epochs. A node accepts two writes and loses
+/// the second with its disk. It continues under the same writer id with a clock that has moved
+/// backwards, so its contexts cover a write that no reader saw.
 #[test]
 fn a_writer_that_forgets_its_dots_and_keeps_its_name_loses_acknowledged_writes() {
     let replicated = {
@@ -310,7 +310,7 @@ fn a_writer_that_forgets_its_dots_and_keeps_its_name_loses_acknowledged_writes()
         item.write(dot(1, 20), &context(&[(1, 10)]), bytes("second"));
         item
     };
-    // The disk went back to before `second`; the clock was set back as well.
+    // The disk was rolled back to before `second`, and the clock moved backwards as well.
     let overwritten_after_data_loss = |writer: u64| {
         let mut item = Item::empty();
         item.write(dot(1, 10), &Context::empty(), bytes("first"));

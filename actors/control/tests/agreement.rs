@@ -1,4 +1,4 @@
-//! When a node counts as agreeing with its peers.
+//! Tests of when a node's control-plane state counts as agreeing with that of its peers.
 
 use super::*;
 use crate::layout::LayoutParameters;

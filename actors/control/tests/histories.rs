@@ -1,5 +1,5 @@
-//! Random command histories: the published state equals what a restart would load, and nodes that
-//! changed independently converge after an exchange.
+//! Tests with random sequences of commands: the published state must equal what a restart would
+//! load, and nodes that changed independently must converge after exchanging their state.
 
 use super::*;
 use crate::layout::{LayoutParameters, NodeRole, StagedRole};

@@ -1,5 +1,5 @@
-//! Layout changes whose new nodes die or are cut off. Each shard has one replica here, so writes
-//! need every node.
+//! Tests of layout changes whose joining nodes die or are isolated. Each shard has one replica
+//! here, so writes need every node.
 
 use super::cluster::Cluster;
 use super::*;

@@ -1,5 +1,5 @@
-//! Merging is commutative, associative and idempotent, for every entity and for whole states; what
-//! is persisted reads back as it was.
+//! Tests that merging is commutative, associative and idempotent, for every entity and for whole
+//! states, and that persisted state reads back unchanged.
 
 use super::*;
 use crate::layout::{

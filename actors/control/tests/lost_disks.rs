@@ -1,6 +1,6 @@
-//! One node misses a confirmed change. Then one holder of the change is partitioned, and another
-//! loses its disk. A node that kept serving without them would use the old state and accept a
-//! deleted key.
+//! Tests that a serving node has every confirmed change. One node misses a confirmed change. Then
+//! one node that has the change is partitioned, and another loses its disk. If the first node kept
+//! serving without them, it would use the old state and accept a deleted key.
 
 use super::cluster::{Cluster, is_kept};
 use super::*;

@@ -1,5 +1,6 @@
-//! A node with a lost or restored disk no longer knows its promises for the next decree. It votes
-//! again only after a majority of the other nodes has reported their state to it.
+//! Tests of a node that has forgotten its Paxos promises for the next decree, because its disk was
+//! lost or restored. The node votes again only after a majority of the other nodes has reported
+//! their state to it.
 
 use crate::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
 use crate::{Command, ControlCore, ControlError, Effect, Envelope, Event, RequestId};

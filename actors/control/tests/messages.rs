@@ -1,4 +1,4 @@
-//! Golden bytes of the messages between control planes. Other bytes are rejected.
+//! Golden tests of the wire format of control-plane messages. Malformed encodings must be rejected.
 
 use super::*;
 use crate::decree::{Accepted, Ballot, Decree, DecreeMessage};

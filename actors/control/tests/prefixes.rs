@@ -1,4 +1,5 @@
-//! Permissions for a prefix: only a command that names a wider extent widens one.
+//! Tests of permissions that are restricted to a prefix. Only a command that names a wider extent
+//! may widen such a permission.
 
 use super::*;
 use crate::change::delta_of;

@@ -1,4 +1,4 @@
-//! Revocations of temporary credentials, and the limits of keys.
+//! Tests of revocations of temporary credentials, and of the limits of access keys.
 
 use super::*;
 use crate::layout::Incarnation;

@@ -1,4 +1,5 @@
-//! What nodes receive and may do as they gain and lose roles, and the effects of wrong clocks.
+//! Tests of what nodes receive and may do as they gain and lose roles, and of the effects of wrong
+//! clocks.
 
 use super::cluster::Cluster;
 use super::*;

@@ -1,5 +1,5 @@
-//! Nodes change their programs at any moment, while an operator finalises the upgrade without any
-//! check.
+//! Tests of upgrades in which nodes switch builds at any moment, while an operator finalises the
+//! upgrade without any check.
 
 use super::cluster::{Cluster, OLD};
 use super::*;

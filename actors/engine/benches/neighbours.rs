@@ -1,13 +1,12 @@
-//! Noisy neighbours: the latency of small writes, alone and next to 32 writers that fill items of 4
-//! MiB. It runs an engine over a committer and a node's store with its checkpoints.
+//! Benchmarks noisy neighbours: the latency of small writes, alone and next to 32 writers that fill
+//! items of 4 MiB. It runs an engine over a committer and a node's store with its checkpoints.
 //!
 //! ```text
 //! cargo bench -p troupe-engine --bench neighbours [-- [--writes COUNT] [FOLDER]]
 //! ```
 //!
-//! COUNT is the number of small writes in each measurement (default: 1000).
-//! FOLDER (default: the system's folder for temporary files) should be on the disk that is to be
-//! measured.
+//! COUNT is the number of small writes in each measurement (default: 1000). FOLDER (default: the
+//! system's temporary directory) should be on the disk that is to be measured.
 
 #![expect(clippy::unwrap_used, reason = "a measurement that cannot go on stops")]
 

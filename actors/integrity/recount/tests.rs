@@ -1,4 +1,4 @@
-//! Partition audits that read a few rows in each step.
+//! Tests of partition recounts that read only a few rows in each step.
 
 use super::{ITEM_BYTES_MIN, PartitionRecount, RecountReport, RecountStep};
 use std::ops::Bound::Unbounded;

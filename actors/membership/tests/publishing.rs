@@ -1,4 +1,4 @@
-//! What one core publishes about a peer, and when it announces itself.
+//! Tests of what one membership core publishes about a peer, and of when it announces itself.
 
 use super::{About, Effect, Event, MemberId, MemberState, MembershipCore, Message, Now, WallMs};
 use crate::Dropped;

@@ -1,4 +1,5 @@
-//! Renewals on the core alone. Nodes are small letters, and `A40` is commit 40 of timeline A.
+//! Tests of history stamp renewals, on the core alone. In their notation, nodes are lowercase
+//! letters, and `A40` is commit 40 of timeline A.
 
 use super::core::{Contact, Contacts, StampCore, may_hide_a_loss, with_progress};
 use super::decision::{ReplicaReport, ReplicaReports};
@@ -23,7 +24,8 @@ struct Scene {
 
 #[derive(Default)]
 struct Replica {
-    /// The last change of each timeline that it vouches for. The last one is running.
+    /// The last change of each timeline that the replica confirms. The last entry is the current
+    /// timeline.
     history: Vec<StoreChange>,
     is_recovering: bool,
     link: LinkUse,

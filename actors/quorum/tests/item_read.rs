@@ -63,8 +63,8 @@ const START: fn() -> [Effect; 3] = || {
     ]
 };
 
-/// A poll trusts the later states of such a replica, and a signal that is late must not vouch for
-/// an older one.
+/// A poll trusts the later states of a replica for which `is_answer_of` is true. That must exclude
+/// a replica that was behind, or a late signal from that replica could confirm an older state.
 #[test]
 fn a_replica_that_was_behind_has_not_returned_the_answer() {
     let (mut read, _) = started();

@@ -1,5 +1,5 @@
-//! Random replicas of a partition: they take writes, receive some of each other's, and sometimes
-//! run anti-entropy.
+//! Randomly generated replicas of a partition: they accept writes, receive some of each other's
+//! writes, and sometimes run anti-entropy.
 
 use crate::item_read::core::ReplicaItem;
 use crate::page::items::SourcePage;

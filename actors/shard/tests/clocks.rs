@@ -1,4 +1,4 @@
-//! What raises a shard clock, and what ends a writer id.
+//! Tests of what advances a shard clock, and of when a writer id is closed.
 
 use super::*;
 use crate::{Moment, PeerSide, RepairEnd, ShardClock};

@@ -1,4 +1,4 @@
-//! The item versions of writes, and writes that repeat a value.
+//! Tests of the item versions that writes return, and of writes that store the same value again.
 
 use super::writes::item_write;
 use super::*;

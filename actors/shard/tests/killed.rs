@@ -1,7 +1,7 @@
-//! A process is killed after a shard sent a batch and before the batch was committed. Other
-//! replicas may have its dots, so they must never be minted again.
+//! Tests a process that is killed after a shard has sent a batch and before the batch is committed.
+//! Other replicas may have the batch's dots, so those dots must never be minted again.
 //!
-//! This is a separate program because the child process would inherit the open files of other
+//! This is a separate test binary because the child process would inherit the open files of other
 //! tests.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]

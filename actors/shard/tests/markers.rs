@@ -1,4 +1,4 @@
-//! Which rows a replica returns to a reader that comes back with a marker.
+//! Tests of which rows a replica returns to a reader that resumes from a marker.
 
 use super::*;
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! The wire format of merges: it is stable, and anything else is refused.
+//! Tests that the wire format of merges is stable, and that malformed messages are rejected.
 
 use super::*;
 use crate::message::{MalformedMerge, MergeAnswer, MergeRequest};

@@ -1,4 +1,4 @@
-//! The shard's decisions, as whole lists of effects.
+//! Tests of the shard core that compare the complete list of effects of each step.
 
 mod bounds;
 mod clocks;
@@ -149,7 +149,7 @@ fn stored_item(effects: &[Effect]) -> Item<'static> {
     Item::decode(&row.item()).unwrap().into_owned()
 }
 
-/// The serial number of the item that a write's first effect stores.
+/// Returns the sequence number of the item that the first of `effects` stores.
 fn changed_at(effects: &[Effect]) -> SequenceNumber {
     let [Effect::Persist { writes, .. }, ..] = effects else {
         panic!("nothing is stored: {effects:?}")

@@ -1,4 +1,5 @@
-//! Waiting for other replicas: for a bounded time, and only while a request depends on them.
+//! Tests that a shard waits for other replicas for a bounded time, and only while a request depends
+//! on them.
 
 use super::*;
 use troupe_base::limits::{PEER_TICKS_MAX, SHARD_WRITES_IN_FLIGHT_MAX};

@@ -1,4 +1,5 @@
-//! What is stored, in which order, and what is not.
+//! Tests of which rows a write stores and in which order, and that a rejected request stores
+//! nothing.
 
 use super::*;
 use troupe_base::ids::WriterId;

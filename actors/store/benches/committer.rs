@@ -1,6 +1,7 @@
-//! Committer throughput: durable puts per second by writes in flight.
+//! Benchmarks the committer's throughput: durable puts per second, by the number of writes in
+//! flight.
 //!
-//! The committer commits all that is in flight as one group.
+//! The committer commits all writes in flight as one group.
 //!
 //! ```text
 //! cargo bench -p troupe-store --bench committer [-- FOLDER]
@@ -8,17 +9,17 @@
 //! cargo bench -p troupe-store --bench committer -- --partitions 1000000 [FOLDER]
 //! ```
 //!
-//! `--partitions` measures opening a store with this many partitions of one item each, which
-//! rebuilds the segment digests.
+//! `--partitions` measures how long it takes to open a store with this many partitions of one item
+//! each.
 //!
 //! `--sizes` measures how cost grows with size. One store grows to each of these numbers of items
 //! and then runs groups of 64 random puts for ten seconds. Checkpoints run as in a node, and the
-//! processor time includes the final checkpoint.
+//! CPU time includes the final checkpoint.
 //!
-//! Values have 256 bytes, every commit is synced, and each line runs for about a second in a fresh
-//! environment below FOLDER (default: the system's folder for temporary files, which should be on
-//! the disk that is to be measured). `--milliseconds` sets another time for each line, also with
-//! `--sizes`.
+//! Values have 256 bytes, and every commit is synced. Each line of output is measured for about a
+//! second in a new environment below FOLDER (default: the system's temporary directory), which
+//! should be on the disk that is to be measured. `--milliseconds` sets a different duration for
+//! each line, also with `--sizes`.
 
 #![expect(clippy::unwrap_used, reason = "a measurement that cannot go on stops")]
 
@@ -89,7 +90,8 @@ fn put(number: u64, spread: Spread) -> Write {
     )
 }
 
-/// Seconds of processor time that this process took so far, by Linux's accounts; 0 elsewhere.
+/// Returns the CPU time that this process has used so far, in seconds, as Linux reports it. Returns
+/// 0 on other systems.
 fn cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // Fields 14 and 15 of proc(5), counted behind the parenthesised name, in hundredths of a
@@ -107,7 +109,7 @@ fn cpu_seconds() -> f64 {
         / 100.0
 }
 
-/// Returns puts per second, microseconds per commit, and processor microseconds per put.
+/// Returns puts per second, microseconds per commit, and CPU microseconds per put.
 fn measure(dir: &Path, group: u64, spread: Spread, time: Duration) -> [f64; 3] {
     let dir = tempfile::tempdir_in(dir).unwrap();
     let store = open(dir.path());

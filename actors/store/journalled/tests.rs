@@ -1,4 +1,4 @@
-//! Flipped bits in the rows on which the opening of a store relies.
+//! Tests of flipped bits in the rows that are needed to open a store.
 
 use super::{Durability, NodeStore, StoreOptions};
 use crate::error::DAMAGE_ADVICE;

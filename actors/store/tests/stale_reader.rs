@@ -1,6 +1,7 @@
-//! Another process, such as `mdb_copy`, is killed while it reads the environment.
+//! Tests that a store recovers when another process, such as `mdb_copy`, is killed while it reads
+//! the LMDB environment.
 //!
-//! This is a separate program because the child process would inherit the open files of other
+//! This is a separate test binary because the child process would inherit the open files of other
 //! tests.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]

@@ -1,4 +1,5 @@
-//! A leader against scripted replicas. Node 1 leads, and the effects are written as text.
+//! Tests of a leader against scripted replicas. Node 1 leads, and the tests compare its effects as
+//! text.
 
 use super::*;
 use std::sync::OnceLock;
@@ -106,7 +107,8 @@ fn open(accepted: ProposalId, origin: RegisterBallot) -> Register {
     }
 }
 
-/// A register in which the rival has finished a proposal after those of `lineage`.
+/// Returns a register in which the competing leader has finished a proposal that follows the
+/// proposals in `lineage`.
 fn finished_after(lineage: Lineage) -> Register {
     let accepted = ProposalId {
         ballot: COMPETITOR,
@@ -328,7 +330,8 @@ impl Leader {
         self.step(Event::Resumed(vec![node(2), node(3)]))
     }
 
-    /// Outbids every ballot. Returns the pauses and the last effect.
+    /// Preempts every ballot until the leader stops retrying. Returns the backoffs in milliseconds
+    /// and the last effect.
     fn preempted_for_ever(&mut self) -> (Vec<u64>, String) {
         let mut backoffs = Vec::new();
         loop {
@@ -857,7 +860,8 @@ fn results_count_as_chosen_only_while_the_groups_own_proposal_is_stored() {
     leader.reply(2, ACCEPTED);
     assert_eq!(leader.decision.chosen().map(|(id, _)| id), Some(own));
 
-    // This leader still has its outcomes while it stores the proposal that makes them void.
+    // This leader still has its own results while it stores the competing proposal that invalidates
+    // them.
     let mut leader = Leader::proposing();
     leader.newer = Some(open(
         ProposalId {

@@ -1,4 +1,5 @@
-//! Replicas 0, 1 and 2 lead in that order. Node 3 is a gateway.
+//! Tests of leader selection. Replicas 0, 1 and 2 are preferred as leader in that order. Node 3 is
+//! a gateway.
 
 use super::LinkTrust::{Down, Healed, Silent, Steady, Untried};
 use super::*;

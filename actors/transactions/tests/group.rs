@@ -1,4 +1,4 @@
-//! Groups that are evaluated on scripted promises.
+//! Tests that evaluate groups of transactions against scripted Paxos promises.
 
 use crate::group::{
     Evaluation, MergedItems, Predecessor, TransactionGroup, group_size, list_candidates,
@@ -278,7 +278,7 @@ fn a_read_that_may_see_a_part_of_a_newer_proposal_is_proposed_above_it() {
     assert_eq!(read(FINISHED).evaluate().time, None);
     assert_eq!(read(NEWER).evaluate().time, Some(NEWER + 1));
 
-    // A repetition finds the outcome that the newer proposal has recorded.
+    // A retry finds the idempotency record that the newer proposal has stored.
     let once = || with_id(request([set("k", value("new"))]), NOW.0, 1);
     let newer = Prepared::new([once()], &[("k", item_at(NEWER, value("v")))]).evaluate();
     let mut repeated = Prepared::new([once()], &[]);

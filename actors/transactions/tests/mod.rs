@@ -1,4 +1,5 @@
-//! A leader whose disk stalls while it pauses, and the times with which it evaluates.
+//! Tests of a leader whose disk stalls during a backoff, and of the times that a leader uses to
+//! evaluate requests.
 
 mod group;
 mod operations;

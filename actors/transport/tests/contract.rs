@@ -1,4 +1,4 @@
-//! What every transport promises.
+//! Tests of the guarantees that every transport must provide.
 
 use crate::echo::Call;
 use crate::world::{InMemory, OverTcp, TIMEOUT, World};

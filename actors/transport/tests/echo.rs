@@ -1,4 +1,4 @@
-//! A subsystem whose behaviour the request body selects, and which records its calls.
+//! A test subsystem that records its calls. The request body selects its behaviour.
 
 use bytes::Bytes;
 use futures_util::FutureExt;

@@ -1,4 +1,4 @@
-//! One contract for every transport between nodes.
+//! Tests of the transports between nodes. The same contract tests run against every transport.
 
 mod contract;
 mod cut;

@@ -1,4 +1,4 @@
-// The application in Node.js. `mod.rs` describes its arguments and commands.
+// The Node.js application for the client benchmark. `mod.rs` describes its arguments and commands.
 
 import assert from 'node:assert/strict'
 import { once } from 'node:events'

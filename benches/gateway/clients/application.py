@@ -1,4 +1,7 @@
-"""The application in Python. Its first argument is `asyncio` or `blocking`; `mod.rs` describes the rest."""
+"""The Python application for the client benchmark.
+
+Its first argument is `asyncio` or `blocking`. `mod.rs` describes the other arguments and the commands.
+"""
 
 import asyncio
 import os

@@ -1,15 +1,18 @@
-//! What one application process gets from each client, beside Redis's usual clients.
+//! Measures the throughput that one application process gets from each Troupe client, compared with
+//! the usual Redis clients.
 //!
 //! An application is a process with one client. Its arguments are the client's name (`troupe`,
-//! `redis` or `fetch`), the number of partitions and the number of items. The variables of
-//! `troupe dev` and `REDIS_URL` name the servers. It answers each line of its input with one line:
+//! `redis` or `fetch`), the number of partitions and the number of items. The environment variables
+//! of `troupe dev` and `REDIS_URL` name the servers. The application responds to each line of its
+//! input with one line:
 //!
-//! | command | the application | answer |
+//! | command | the application | response |
 //! |---|---|---|
 //! | `get 64 0.5`, or `set` | makes 64 calls at a time for 0.5 s | the number of calls |
 //! | `address` | serves pages (only Node.js) | their address |
 //!
-//! It goes through the items in turn, and exits if a call fails or reads another value.
+//! The application cycles through the items, and exits if a call fails or reads an unexpected
+//! value.
 
 mod packages;
 
@@ -68,7 +71,7 @@ struct Application {
 /// One task of one application in one round.
 struct Sample {
     per_second: f64,
-    /// The processor time of all the application's threads, for each call or page.
+    /// The CPU time of all the application's threads per call or page, in microseconds.
     micros: f64,
 }
 

@@ -1,4 +1,4 @@
-//! What a hostile user does within its own prefix.
+//! The attacks that a hostile user makes within that user's own prefix.
 
 use super::crowd::{Crowd, Habit};
 use super::{NOTES, user, watch};

@@ -1,5 +1,5 @@
-//! What one user of a key notices of another's attack, beside an honest load of as many
-//! connections.
+//! Measures how one user of an access key is affected by another user's attack, compared with a
+//! legitimate load on the same number of connections.
 
 mod attack;
 mod crowd;

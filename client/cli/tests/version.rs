@@ -1,5 +1,5 @@
-//! The tests against a node are in `tests/rust_client`. Cargo builds the program for them because
-//! this test needs it.
+//! Tests `--version`. The tests against a node are in `tests/rust_client`. Because this test needs
+//! the binary, Cargo builds it, and those tests can then use it too.
 
 use std::process::Command;
 

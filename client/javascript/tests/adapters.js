@@ -1,5 +1,6 @@
-// The adapters, in Node.js. tests/clients/python_js/cluster.py provides the cluster. Keyv 4 is
-// the real one, which NODE_PATH leads to. The others are called as their hosts call them.
+// Tests of the adapters in Node.js. tests/clients/python_js/cluster.py provides the cluster. The
+// Keyv adapter is tested with the real Keyv 4, found through NODE_PATH. The other adapters are
+// called in the way that their host libraries call them.
 
 import assert from 'node:assert/strict'
 import { readFileSync } from 'node:fs'

@@ -1,5 +1,5 @@
 // Runs tests/clients/python_js/behaviours in Node.js or Deno. With TROUPE_TEST_PIPELINED, even a
-// lone call travels in a pipeline, if it may.
+// single call is sent in a pipeline, if it is eligible.
 
 import { spawn } from 'node:child_process'
 import process from 'node:process'

@@ -1,5 +1,5 @@
-// What only JavaScript has, against a cluster: its types, its numbers, its signals and its event
-// loop. The same file runs in Node.js, in Deno and in a browser.
+// Tests of JavaScript-specific behaviour against a cluster: types, numbers, abort signals and the
+// event loop. The same file runs in Node.js, in Deno and in a browser.
 
 import { Bucket, InvalidRequest, Lock, LockLost, PreconditionFailed, Queue } from 'troupe-k2v'
 
@@ -122,7 +122,7 @@ export function javascriptOnly(variables) {
       const real = Object.fromEntries(timers.map((name) => [name, globalThis[name]]))
       for (const name of timers) globalThis[name] = () => ({ unref() {}, refresh() {} })
 
-      // A node refuses these at once, however busy its peers are, so no repetition needs a timer.
+      // A node rejects these calls at once, however busy its peers are, so no retry needs a timer.
       const refused = () => fails(InvalidRequest, () => items.get('k'.repeat(1025)))
       await Promise.all([refused(), refused()]).finally(() => Object.assign(globalThis, real))
       equal(await control(`/pipelines/${new URL(endpoint).port}`), '1')

@@ -1,4 +1,4 @@
-// Runs javascript-only.js in Node.js or Deno, and tries what needs a process of Node.js.
+// Runs javascript-only.js in Node.js or Deno, and the tests that need a separate Node.js process.
 // tests/clients/python_js/cluster.py provides the cluster.
 
 import assert from 'node:assert/strict'

@@ -1,4 +1,4 @@
-// An entry of a pipeline is the call that it would be alone, whatever the server does.
+// Tests that a call behaves the same in a pipeline as on its own, whatever the server does.
 
 import assert from 'node:assert/strict'
 import { execFile } from 'node:child_process'

@@ -1,5 +1,5 @@
-// What needs no cluster: the signatures of AWS's test suite, and answers that a sound node does not
-// give.
+// Tests that need no cluster: the signatures of AWS's test suite, and responses that a healthy node
+// never sends.
 
 import assert from 'node:assert/strict'
 import { createHash } from 'node:crypto'

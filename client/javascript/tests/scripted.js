@@ -1,5 +1,5 @@
 // The driver for tests/clients/python_js/scripted, whose `trial.py` describes the protocol. It
-// replaces the clocks and the sockets below the client, and therefore has a process of its own.
+// replaces the clocks and the sockets that the client uses, and therefore runs in its own process.
 
 import { spawn } from 'node:child_process'
 import http from 'node:http'
@@ -347,7 +347,7 @@ for (;;) {
   const plan = await nodes.ask('next')
   clock.now = 0
   clock.timers.clear()
-  // The pauses are random, and a trial that fails has to fail again. This is Lehmer's generator.
+  // Backoffs are random, but a failing run must be reproducible, so use a seeded Lehmer generator.
   let state = JSON.stringify(plan).length * 7919
   Math.random = () => (state = (state * 48_271) % 0x7fff_ffff) / 0x7fff_ffff
   await runProbe(plan)

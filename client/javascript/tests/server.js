@@ -1,4 +1,4 @@
-// A server on a real port, whose answers a test writes.
+// A test server on a real port, whose responses each test scripts.
 
 import { once } from 'node:events'
 import { createServer } from 'node:http'

@@ -1,4 +1,4 @@
-// What each transport must do on real connections.
+// Tests that run against each transport, on real connections.
 
 import assert from 'node:assert/strict'
 import { execFile } from 'node:child_process'

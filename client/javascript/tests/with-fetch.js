@@ -1,3 +1,4 @@
-// After `node --import` of this file, the client uses `fetch` and Web Crypto, as before Node.js 20.16.
+// Loading this file with `node --import` makes the client use `fetch` and Web Crypto, as it does
+// before Node.js 20.16.
 
 delete process.getBuiltinModule

@@ -2,7 +2,7 @@
 
     behaviours.py blocking|asyncio
 
-With TROUPE_TEST_PIPELINED, even a lone call travels in a pipeline, if it may.
+With TROUPE_TEST_PIPELINED, even a single call is sent in a pipeline, if it is eligible.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ SCENARIOS = Path(__file__).parents[3] / "tests/clients/python_js/behaviours"
 IS_ASYNC = sys.argv[1] == "asyncio"
 LISTINGS = ("items", "pages", "keys", "partitions")
 THREADS_MAX = 200
-"""Each call of the blocking client that is under way has one."""
+"""The maximum number of threads. Each in-flight call of the blocking client uses one thread."""
 
 true_time = time.time
 

@@ -525,7 +525,7 @@ def main() -> None:
     while True:
         plan = nodes.ask("next")
         CLOCK.now = nodes.began_at
-        # The pauses are random, and a trial that fails has to fail again.
+        # Backoffs are random, but a failing run must be reproducible.
         random.seed(json.dumps(plan))
         trial = Trial(nodes, client == "asyncio", plan["options"])
         tasks = [trial.run(task, steps) for task, steps in enumerate(plan["tasks"])]

@@ -1,4 +1,4 @@
-"""What `LocalCopy` does without a node. tests/clients/python_js/local_copy tries the rest."""
+"""Tests of `LocalCopy` that need no node. The other tests are in tests/clients/python_js/local_copy."""
 
 import base64
 import itertools

@@ -1,4 +1,4 @@
-"""Automatic pipelining, against a node whose every byte the test writes."""
+"""Tests of automatic pipelining, against a fake node whose responses each test writes byte by byte."""
 
 import asyncio
 import contextvars

@@ -1,6 +1,6 @@
-"""What only Python has, against a cluster: its types, its signals, forks, and ways to cancel a call.
+"""Tests of Python-specific behaviour against a cluster: types, signals, forks, and ways to cancel a call.
 
-tests/clients/python_js/cluster.py provides the cluster. `behaviours.py` tries what all clients share.
+tests/clients/python_js/cluster.py provides the cluster. `behaviours.py` tests the behaviour that all clients share.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-//! A node dies after closing a bucket that it was asked to delete.
+//! Tests of a bucket deletion whose node dies after it has closed the bucket.
 
 use super::*;
 use crate::bucket_deletion::finish_abandoned_deletions;

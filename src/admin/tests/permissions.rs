@@ -1,4 +1,5 @@
-//! Every call against every kind of token. A new call fails here until it has its row.
+//! Tests every admin call with every kind of token. These tests fail for a new call until it has a
+//! row in `rows`.
 
 use super::access::{made, tokens};
 use super::*;

@@ -1,4 +1,5 @@
-//! Tables of what a backup holds of keys and buckets, and of what a restore then asks of a cluster.
+//! Table-driven tests of which access keys and buckets a backup contains, and of the changes that a
+//! restore then requests from a cluster.
 
 use super::clocks::access_key;
 use super::model::{BUCKET, Model, TWIN, key};

@@ -1,4 +1,4 @@
-//! A repository stays with its cluster, its key and its user.
+//! Tests that a repository stays bound to its cluster, its encryption key and its user.
 
 use super::repository::filled;
 use super::world::{IDENTITY, World, private_keys, recipient};

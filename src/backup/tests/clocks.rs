@@ -1,4 +1,5 @@
-//! Clocks that are wrong for a while. They change the times of backups, but not their order.
+//! Tests of clocks that are temporarily wrong. They change the times of backups, but not their
+//! order.
 
 use super::model::{Model, key};
 use super::repository::filled;

@@ -1,7 +1,8 @@
-//! The disk of a repository drops out, is swapped, loses a file, or has other people's files.
+//! Tests in which the disk of a repository disappears, is swapped, loses a file, or contains
+//! unrelated files.
 //!
-//! The promise: a run that goes on has a newest backup that restores, and it writes only into its
-//! own repository.
+//! The invariant: as long as a run continues, its newest backup can be restored, and the run writes
+//! only into its own repository.
 
 use super::model::key;
 use super::repository::filled;

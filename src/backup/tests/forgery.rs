@@ -1,4 +1,4 @@
-//! Somebody who can write to an encrypted repository, and has none of its keys.
+//! Tests against an attacker who can write to an encrypted repository but has none of its keys.
 
 use super::model::{Items, key};
 use super::repository::{filled, ship_changes};

@@ -1,4 +1,4 @@
-//! A cluster and a copy of it use one repository.
+//! Tests of clone detection: a cluster and its clone use the same repository.
 
 use super::model::key;
 use super::repository::{filled, ship_changes};

@@ -1,4 +1,4 @@
-//! When a lease is in force, and who waits for whom.
+//! Tests of when a repository lease is valid, and of which commands wait for each other.
 
 use super::repository::filled;
 use crate::repository::lease::{Leases, Purpose};

@@ -1,5 +1,5 @@
-//! A cluster as backups see it. Batches take time, logs overflow, holds expire, pages are short and
-//! answers get lost.
+//! A model of a cluster as backups see it. Batch writes take time, change logs overflow, pauses of
+//! batch writes expire, pages are short and responses get lost.
 
 use crate::catalog::{BucketEntry, Catalog, GrantEntry, KeyEntry};
 use crate::cluster::request::{Description, ItemsPage, Keys, ListedPartition, Request};

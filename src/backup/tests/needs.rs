@@ -1,4 +1,5 @@
-//! What backups need when runs take over from each other, and when some hold only some buckets.
+//! Tests of which objects backups depend on when runs take over from each other, and when some runs
+//! cover only some buckets.
 
 use super::model::{Model, key};
 use super::repository::{before_midnight, ship_changes, thinned};

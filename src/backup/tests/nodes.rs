@@ -1,4 +1,5 @@
-//! The node's side, on engines in memory: odd requests, odd buckets, and which node ships.
+//! Tests of the node's side of backups, on in-memory engines: unusual requests, unusual buckets,
+//! and which node ships the backup.
 
 use super::world::recipient;
 use crate::catalog::{BucketEntry, GrantEntry, KeyEntry};

@@ -1,6 +1,8 @@
-//! The promise: every manifest restores the state after some whole batch, which includes the
-//! batches that ended before the backup began and none that began after its time. It holds beside
-//! writers, other backups, prunes and interruptions.
+//! Tests backups concurrently with writers, other backups, prunes and interruptions.
+//!
+//! The invariant: every manifest restores the state after some complete batch write. That state
+//! includes all batches that ended before the backup began, and no batch that began after the
+//! backup's time.
 
 use super::model::{Flaw, Model, key};
 use super::repository::filled;

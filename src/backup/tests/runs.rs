@@ -1,4 +1,5 @@
-//! Runs and restores whose node gives rare answers, and the reasons to scan again.
+//! Tests of backup runs and restores whose node gives rare responses, and of the conditions that
+//! cause a rescan.
 
 use super::clocks::access_key;
 use super::model::{BUCKET, Model, key};

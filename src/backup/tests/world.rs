@@ -1,4 +1,4 @@
-//! A slow repository in memory, and the commands on it.
+//! A slow in-memory repository, and helpers that run backup commands on it.
 
 use super::model::{Items, Model};
 use crate::capture::BackupRun;

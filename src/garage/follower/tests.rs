@@ -1,4 +1,4 @@
-//! The order of a follower's calls.
+//! Tests of the order in which a follower makes its calls to Garage.
 
 use super::*;
 use crate::limits::NEW_KEYS_AHEAD_MAX;

@@ -1,6 +1,6 @@
-//! Compatibility with Garage's admin API. Every call that it describes is sent. Requests and
-//! responses are validated against its description, `garage-admin-v2.json`, and against the one
-//! that the node serves.
+//! Tests compatibility with Garage's admin API, by sending every call in Garage's description,
+//! `garage-admin-v2.json`. Requests and responses are validated against that description, and
+//! against the description that the node serves.
 
 mod validator;
 

@@ -1,5 +1,5 @@
-//! Validates against JSON Schemas with Python's `jsonschema`. The crate of that name is slow to
-//! build.
+//! Validates JSON against JSON Schemas with Python's `jsonschema`, because the Rust crate of that
+//! name is slow to build.
 
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};

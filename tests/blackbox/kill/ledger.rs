@@ -1,7 +1,8 @@
-//! What one writer was promised, and what it may find after a crash.
+//! Records the acknowledged writes of one writer, and checks the node's data against them after a
+//! crash.
 //!
-//! A writer has keys of its own, so it knows exactly what they hold but for the one request that
-//! was not answered when the node died: that one may have happened as a whole or not at all.
+//! Each writer has its own keys, so their content is known exactly, except for the one request that
+//! was in flight when the node died. That request must have been applied completely or not at all.
 
 use rand::RngExt;
 use serde_json::{Value, json};

@@ -1,5 +1,6 @@
-//! A node under load ends at random moments, by `kill -9` or by `SIGTERM`. Every acknowledged write
-//! survives, no dot is minted twice, and the counters agree with a full count.
+//! Stops a node under load at random moments, with `kill -9` or `SIGTERM`. Every acknowledged write
+//! must survive, no dot (the unique id of a write) may be issued twice, and the counters must match
+//! a full count.
 
 mod ledger;
 

@@ -1,5 +1,5 @@
-//! The contract for one bucket on one node: every write is an event, and an item is the set of
-//! events that no later write has seen.
+//! A model of the API for one bucket on one node. Every write is an event, and an item is the set
+//! of events that no later write has seen.
 
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};

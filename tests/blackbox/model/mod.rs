@@ -1,4 +1,4 @@
-//! Random calls, compared with a small model of the contract.
+//! Makes random calls, and compares the responses with a small model of the API.
 
 mod contract;
 

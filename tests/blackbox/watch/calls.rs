@@ -1,4 +1,4 @@
-//! What a watch sends, on one node and through any node of a cluster.
+//! Tests the events that a watch sends, on a single node and through any node of a cluster.
 
 use super::{LISTED, WHOLE};
 use crate::index::in_own_bucket;

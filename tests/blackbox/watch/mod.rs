@@ -1,4 +1,5 @@
-//! Event streams of one node: how they end, what they cost, and when a client has to start over.
+//! Tests watches (event streams) on one node: how they end, which resources they use, and when a
+//! client must reload its data.
 
 mod calls;
 

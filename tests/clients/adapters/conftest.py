@@ -1,7 +1,7 @@
-"""Points the suite of `limits` at Troupe. It lists its storages in the code, so Troupe takes the place of one.
+"""Runs the test suite of `limits` against Troupe. That suite hard-codes its storages, so Troupe replaces one of them.
 
-That suite allows a request as little as 10 ms. A test that fails is run again with longer windows, and sleeps that
-are as much longer. The storage and the nodes always go by the real clock.
+The suite allows as little as 10 ms for a request. A failed test is therefore rerun with longer rate-limit windows and
+proportionally longer sleeps. The storage and the nodes always use the real clock.
 """
 
 import asyncio

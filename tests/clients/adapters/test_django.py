@@ -1,4 +1,4 @@
-"""Django's suites for every cache and session backend, and the ways to lose data that they leave out."""
+"""Runs Django's generic suites for cache and session backends, and adds data-loss cases that they omit."""
 
 import asyncio
 import multiprocessing

@@ -1,4 +1,4 @@
-"""The store for py-key-value, whose packages do not contain its suite."""
+"""Tests the store for py-key-value, whose packages do not include its own test suite."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""LangGraph's conformance suite, and real graphs."""
+"""Runs LangGraph's conformance suite, and tests the adapter with real graphs."""
 
 import operator
 import os

@@ -1,4 +1,4 @@
-"""Every class of the suite of `limits` that takes a storage, and what that suite leaves out. See conftest.py."""
+"""Runs the storage tests of the `limits` suite, and adds cases that the suite omits. See conftest.py."""
 
 from types import SimpleNamespace
 

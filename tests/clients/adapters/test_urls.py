@@ -1,4 +1,4 @@
-"""The adapters take a connection URL where their hosts' own backends do."""
+"""Tests that each adapter accepts a connection URL in the same place as its library's built-in backends."""
 
 import asyncio
 import os

@@ -1,6 +1,7 @@
-"""What the members of a group can and cannot do, with the backend and the page's module of docs/how-to/groups.md.
+"""Tests what group members can and cannot do, with the backend and the browser module of docs/how-to/groups.md.
 
-The guide's blocks are on the path as `backend`, beside `static/`. The environment is that of `troupe dev`, and `troupe` is on the path.
+The guide's code blocks must be importable as `backend`, with `static/` in the same directory. The test needs the
+environment variables of `troupe dev`, and `troupe` on the path.
 """
 
 import logging

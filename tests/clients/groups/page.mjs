@@ -1,4 +1,5 @@
-// Part of members.py: uses the guide's module as Ann's page does. Bob has stored five hostile entries.
+// Part of members.py: calls the guide's browser module as the user Ann, after the user Bob has
+// stored five malicious entries.
 
 import assert from 'node:assert/strict'
 

@@ -1,6 +1,6 @@
-"""Signs in to the backend of docs/how-to/groups.md through Canaille, a real provider of OpenID Connect.
+"""Signs in to the backend of docs/how-to/groups.md through Canaille, a real OpenID Connect provider.
 
-The guide's blocks are on the path as `backend`, and the environment is that of `troupe dev`.
+The guide's code blocks must be importable as `backend`. The test needs the environment variables of `troupe dev`.
 """
 
 import base64

@@ -1,7 +1,7 @@
 """Runs Schemathesis against a node: fuzz.py DESCRIPTION. The endpoint, bucket and credentials are in the environment.
 
-Every response must be as described, and no request that the description forbids may succeed. The reverse does not hold:
-a schema cannot say which tokens were issued.
+Every response must match the description, and every request that the description forbids must fail. A request that the
+description allows may fail too, because a schema cannot express which tokens the server has issued.
 """
 
 import json

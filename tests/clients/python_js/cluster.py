@@ -1,10 +1,11 @@
-"""Runs the suites of the Python and JavaScript clients, side by side, against one cluster of three real nodes.
+"""Runs the test suites of the clients in parallel, against one cluster of three real nodes.
 
-    cluster.py TROUPE COMMAND...    the program, and a shell command for each suite
+    cluster.py TROUPE COMMAND...    the `troupe` binary, and a shell command for each suite
 
-A suite finds the cluster in the variables of `from_env`, and in TROUPE_TEST_CONTROL the control server of proxy.py, whose
-endpoints are before the second node. There `POST /gather` is answered once every suite has sent that or has ended.
-`POST /kill` waits in the same way, and kills the first node with SIGKILL. In between, the suites put that node under load.
+A suite finds the cluster in the environment variables that `from_env` reads. TROUPE_TEST_CONTROL names the control
+server of proxy.py, whose endpoints forward to the second node. On that server, `POST /gather` is a barrier: it returns
+once every suite has sent it or has ended. `POST /kill` waits in the same way, and then kills the first node with
+SIGKILL. Between the two calls, the suites put the first node under load.
 """
 
 import http.client

@@ -1,9 +1,11 @@
-"""Follows docs/how-to/delete-account.md on three nodes and in Chromium, and searches their files for the deleted values.
+"""Follows docs/how-to/delete-account.md on three nodes and in Chromium, and searches their files for the deleted
+values.
 
     delete_account.py TROUPE JAVASCRIPT-PACKAGE BLOCKS [ACCOUNTS]
 
-The folder BLOCKS has the guide's blocks of each language as `py`, `sh` and `text`. With ACCOUNTS, it also deletes
-that many accounts beside their writers. That needs a calm machine, because no write may stall for a second.
+The directory BLOCKS contains the guide's code blocks in the files `py`, `sh` and `text`. With ACCOUNTS, the script also
+deletes that many accounts while clients write to them. This needs an otherwise idle machine, because no write may stall
+for a second.
 """
 
 import base64

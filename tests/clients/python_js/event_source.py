@@ -1,6 +1,6 @@
 """Runs the `EventSource` example of docs/reference/k2v-api.md in Chromium. cluster.py provides the cluster.
 
-    event_source.py EXAMPLE    the example's code. The folder that this runs in has the package installed
+    event_source.py EXAMPLE    a file with the example. The client must be installed in the working directory
 """
 
 import os

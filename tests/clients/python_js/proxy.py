@@ -1,47 +1,47 @@
-"""The faulty proxy of all clients' tests. It prints the port of its control server, and runs until its input ends.
+"""A fault-injecting proxy for the tests of all clients. It prints its control port, and runs until its input ends.
 
-    POST /endpoint/SCRIPT[?NODE]   answers with the URL of a new endpoint before the node at this host and port
-    POST /script/PORT/SCRIPT       gives the endpoint with this port another script
-    POST /writes/PORT              answers with the number of writes that have arrived there
-    POST /pipelines/PORT           answers with the number of Pipelines that have arrived there
-    POST /cut/PORT                 breaks the event streams that are open there
-    POST /certificate              answers with the path of the certificate that docs/how-to/tls.md makes
+    POST /endpoint/SCRIPT[?NODE]   returns the URL of a new endpoint that forwards to the node at this host and port
+    POST /script/PORT/SCRIPT       replaces the script of the endpoint with this port
+    POST /writes/PORT              returns the number of writes that the endpoint has received
+    POST /pipelines/PORT           returns the number of Pipelines that the endpoint has received
+    POST /cut/PORT                 breaks the endpoint's open event streams
+    POST /certificate              returns the path of the certificate that docs/how-to/tls.md creates
 
-A script such as `lose,pass,deny+` has a fault for each write in turn. With `+` the last one stays, and otherwise later
-writes pass. After `all:`, reads meet the faults too. The script `dead` refuses connections, and `silent` is `all:freeze`.
-The endpoint `tls` is an `https` one with that certificate. `alert` and `bad-request` answer the first bytes of a
-connection and reset it, as other servers' TLS ports do with plain HTTP.
-A Pipeline meets one fault, and each of its Transacts counts as a write.
+A script such as `lose,pass,deny+` lists one fault for each successive write. With `+`, the last fault applies to all
+later writes, which otherwise pass. With the prefix `all:`, the faults apply to reads too. The script `dead` refuses
+connections, and `silent` means `all:freeze`. The script `tls` creates an `https` endpoint with the certificate above.
+`alert` and `bad-request` respond to the first bytes of a connection and then reset it, as the TLS ports of other
+servers do when they receive plaintext HTTP. A Pipeline gets one fault, but each of its Transacts counts as a write.
 
-    pass          none
-    freeze        holds this request and all later ones, like a stopped process; a client that stays gets 403 in the end
+    pass          no fault
+    freeze        stalls this and all later requests, like a stopped process; a client that waits finally gets 403
     reset         resets the connection
-    early         answers 304 at once, as a stopping node answers a poll
-    timeout       answers 408
-    slow, stop    answer 429, for a second and for an hour
-    refuse        answers 503 with `x-troupe-applied: no`
-    unavailable   answers 503 without it
-    full, deny    answer 507 and 403
-    old, large    answer a Pipeline with 400, as a server without that call does, and with 413
-    skew          answers that it is an hour earlier
-    portal        answers 200 with HTML, dated 1970; `redirect`, `missing` and `blocked` do so with 302, 404 and 403
+    early         returns 304 at once, as a stopping node does for a poll
+    timeout       returns 408
+    slow, stop    return 429, with a delay of a second and of an hour
+    refuse        returns 503 with `x-troupe-applied: no`
+    unavailable   returns 503 without that header
+    full, deny    return 507 and 403
+    old, large    reject a Pipeline with 400, like a server without that call, and with 413
+    skew          responds that the server's time is an hour earlier
+    portal        returns 200 with HTML, dated 1970; `redirect`, `missing` and `blocked` do so with 302, 404 and 403
 
-The node gets the request in the others:
+With the following faults, the request reaches the node:
 
-    lose          closes the connection instead of answering
-    cut-N         closes it after N bytes of the answer's body
-    hold          holds the answer until the endpoint gets another script
-    bad-gateway   answers 502
-    garble        answers 200 with HTML
-    gate          holds a request whose body has the word "gated", until the endpoint gets another script
+    lose          closes the connection instead of responding
+    cut-N         closes the connection after N bytes of the response body
+    hold          delays the response until the endpoint gets another script
+    bad-gateway   returns 502
+    garble        returns 200 with HTML
+    gate          delays a request whose body contains "gated" until the endpoint gets another script
     far           adds 100 ms
-    thin          passes the request's body and the answer's at 256 kbit/s
-    repeat        sends the request twice, and passes the second answer on
-    trace         answers 400 if a call has no `traceparent`, and otherwise rewrites that header
-    limit         answers 414 to a URL, and 431 to a header, of more than 2,048 bytes
+    thin          limits the request body and the response body to 256 kbit/s
+    repeat        sends the request twice, and returns the second response
+    trace         returns 400 if a call has no `traceparent`, and otherwise rewrites that header
+    limit         returns 414 for a URL, and 431 for a header, of more than 2,048 bytes
     compress      compresses JSON if the request accepts gzip, and turns every `ETag: "x"` into `W/"x-gzip"`
-    plain         drops Troupe's headers from the answer
-    misdate       dates the answer to the year 2100
+    plain         removes Troupe's headers from the response
+    misdate       sets the response's date to the year 2100
 """
 
 import gzip

@@ -1,7 +1,7 @@
-"""The calls of K2V as a program makes them that has a stock signer and no K2V library.
+"""Makes the K2V calls like an application that has a standard SigV4 signer but no K2V library.
 
-`tell(send)` makes them through `send(method, url, headers, body)`, which signs and sends a request and gives `(status, headers, body)`.
-Whatever is answered otherwise than the protocol says ends the program.
+`tell(send)` makes each call through `send(method, url, headers, body)`, which must sign and send a request and return
+`(status, headers, body)`. The process exits if a response differs from what the protocol specifies.
 """
 
 import base64

@@ -1,4 +1,5 @@
-// A shorter scenario through the aws4 package: its signatures cover the body without naming its hash.
+// Runs a shorter version of scenario.py with the aws4 package, which signs the body but sends no
+// payload hash header.
 'use strict'
 
 const assert = require('node:assert')

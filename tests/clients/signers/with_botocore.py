@@ -1,4 +1,4 @@
-"""The scenario through botocore, whose signatures cover the body without naming its hash, and through its presigned addresses."""
+"""Runs scenario.py with botocore, which signs the body but sends no payload hash header. Also tests presigned URLs."""
 
 import base64
 import functools

@@ -1,4 +1,4 @@
-"""The scenario through requests-aws4auth, which leaves the token's header out of the signature."""
+"""Runs scenario.py with requests-aws4auth, which does not sign the header with the causality token."""
 
 import os
 

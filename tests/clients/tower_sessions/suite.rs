@@ -1,5 +1,5 @@
-//! `TroupeStore` against the cluster of the environment: the tests that tower-sessions has for its
-//! stores, and ours.
+//! Tests `TroupeStore` against the cluster that the environment variables name, with the store
+//! tests of tower-sessions and with additional tests.
 
 /// `.ci/run` copies this file from the crate tower-sessions.
 #[macro_use]

@@ -1,4 +1,4 @@
-//! Follows the guides about backups on one machine, and on another that replaces it.
+//! Follows the backup guides on one machine, and on a second machine that replaces it.
 
 use super::repository::{IDENTITY, RECIPIENT};
 use crate::guide::{Machine, Step, lone_machine, serves, steps_of};

@@ -1,4 +1,4 @@
-//! A repository, and the commands on it.
+//! A backup repository for tests, with helpers that run `troupe backup` commands on it.
 
 use rand::RngExt;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Following the real Garage.
+//! Tests nodes that follow the keys and permissions of a real Garage server.
 
 use serde_json::json;
 use std::net::SocketAddr;

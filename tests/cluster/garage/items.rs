@@ -1,4 +1,4 @@
-//! `troupe garage import` moves the items of a Garage that is in use.
+//! Tests that `troupe garage import` moves the items of a Garage cluster that is in use.
 
 use super::lies::FakeGarage;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Following a server that answers as the test says.
+//! Tests nodes that follow a fake Garage server, whose responses the test controls.
 
 use super::follow::{following, wait_for_alarm, wait_for_read, wait_for_write};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Moving in from Garage, and living beside it.
+//! Tests migrating from Garage, and running alongside Garage.
 
 mod follow;
 mod items;

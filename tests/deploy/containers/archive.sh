@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Installs the archive as docs/how-to/install.md says, and runs its binaries with the oldest C library that the page promises.
-# Then installs the three clients, which count together on that node. The machine borrows interpreters and compilers.
+# Installs the release archive as docs/how-to/install.md describes, and runs its binaries with the oldest C library that
+# the page lists as supported. Then installs the three clients, which all increment one counter on that node. The test
+# container borrows its interpreters and compilers from outside.
 #
-#   tests/deploy/containers/archive.sh FOLDER TOOLS      the files of a release, and the tools that deploy/release.sh has installed
+#   tests/deploy/containers/archive.sh FOLDER TOOLS      the release files, and the tools that deploy/release.sh has installed
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/machine.sh"
 tools=$(realpath "$2") platform=$(uname -m)-conda-linux-gnu

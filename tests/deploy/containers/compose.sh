@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Follows docs/how-to/compose.md in a copy of deploy/, and takes everything away again. It runs each
-# block twice, each time in a new shell. It needs the image `troupe`: see docs/how-to/install.md.
+# Follows docs/how-to/compose.md in a copy of deploy/, and cleans up afterwards. It runs each code block twice, each
+# time in a new shell. It needs the image `troupe`: see docs/how-to/install.md.
 #
-#   tests/deploy/containers/compose.sh             all stories
-#   tests/deploy/containers/compose.sh FOLDER      the same with a release's files, in its share/troupe
-#   tests/deploy/containers/compose.sh . growth    only these stories
+#   tests/deploy/containers/compose.sh             all scenarios
+#   tests/deploy/containers/compose.sh FOLDER      the same with the files in a release's share/troupe
+#   tests/deploy/containers/compose.sh . growth    only these scenarios
 #   tests/deploy/containers/compose.sh --bench --only read,insert
 #                                           measures the first of three nodes, with arguments of the gateway's benchmark
 set -euo pipefail
@@ -284,8 +284,8 @@ beside_garage() {
     ! grep -q ' GARAGE_ADMIN_TOKEN' "$scratch/output" || fail "$file gives Garage a token that allows everything"
 }
 
-# The load comes from outside of the containers, straight to the first one's address. The long tier
-# replaces cargo's subcommand, so that it needs no optimised build.
+# Runs the gateway benchmark from outside the containers, directly against the first container's address. Long CI
+# overrides cargo's subcommand, so that no optimised build is needed.
 benchmark() { # ARGUMENTS...
     local address
     enter benchmark

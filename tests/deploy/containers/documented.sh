@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Prints the commands of the guides behind `<!-- tried in containers: NAME -->`, for this machine's architecture. Fails if there are none.
+# Prints the commands that follow `<!-- tried in containers: NAME -->` in the guides, for this machine's architecture.
+# Fails if there are none.
 #
 #   tests/deploy/containers/documented.sh NAME
 set -euo pipefail

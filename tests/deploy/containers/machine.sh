@@ -1,5 +1,6 @@
-# A machine for the tests of a release: Debian 11 with systemd, without a network or the source. It is a container that is given
-# what the unit's sandbox takes, not all privileges: engines that run in containers themselves have none to give away.
+# Provides a machine for the tests of a release: a container with Debian 11 and systemd, without a network or the
+# source. The container gets only the privileges that the unit's sandbox needs, because a container engine that itself
+# runs in a container cannot grant all privileges.
 
 # Binaries that deploy/release.sh has not compiled need a later release.
 debian=${TROUPE_TEST_DEBIAN:-bullseye}

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Has a real systemd run deploy/troupe.service: ready, reloaded, hung, killed and stopped, with secrets in files of
-# root, snapshots outside its folder, and `meta new-cluster`.
+# Runs deploy/troupe.service under a real systemd. It tests readiness, a reload, a hang, a kill and a stop, secrets in
+# files that root owns, snapshots outside the data directory, and `meta new-cluster`.
 #
 #   tests/deploy/containers/systemd.sh FOLDER      the files of a release
 set -euo pipefail

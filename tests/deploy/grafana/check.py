@@ -1,4 +1,4 @@
-"""Holds dashboards against Grafana's own description of what it reads: whatever that does not know, Grafana would ignore.
+"""Validates dashboards against Grafana's own schema, because Grafana silently ignores unknown fields.
 
     python check.py DASHBOARD...
 """

@@ -1,4 +1,6 @@
-"""Has a Prometheus that scrapes a running node answer every question of a dashboard, and those of the guide's link to Prometheus' own page.
+"""Checks that every query of a dashboard returns data from a Prometheus that scrapes a running node.
+
+It also checks the queries in the guide's link to the web interface of Prometheus.
 
     python data.py PROMETHEUS_URL DASHBOARD GUIDE
 """

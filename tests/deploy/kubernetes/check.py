@@ -1,4 +1,4 @@
-"""Holds the manifests of deploy/kubernetes against Kubernetes' own schemas, and against each other.
+"""Validates the manifests of deploy/kubernetes against Kubernetes' schemas, and checks that they are consistent.
 
     python tests/deploy/kubernetes/check.py      needs helm
 """

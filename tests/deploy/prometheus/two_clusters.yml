@@ -1,5 +1,7 @@
 # promtool test rules tests/deploy/prometheus/two_clusters.yml
-# Each test lists all alerts that fire, so none fires for the healthy cluster. Its nodes have the same names as the other's.
+#
+# Each test lists all alerts that fire, which shows that none fires for the healthy cluster. The nodes of both clusters
+# have the same names.
 rule_files: [../../../deploy/prometheus/alerts.yml]
 tests:
   - name: everything is wrong in one cluster, and the other is larger and busier

@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# Runs the recipes of docs/how-to/proxy.md on loopback. Of their two nodes, the second is down.
+# Tests the proxy configurations of docs/how-to/proxy.md on loopback addresses. Each names two nodes, of which the
+# second is down.
 #
 #   tests/deploy/proxies/check.sh TROUPE K2V-CLI PROXY...    the binaries' paths; a proxy is nginx, caddy, haproxy or traefik
 #
-# It needs strace, and the right to trace a process.
+# It needs strace, and permission to trace a process.
 set -euo pipefail
 page=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../../../docs/how-to/proxy.md")
 lossy_nodes=$(realpath "$(dirname "${BASH_SOURCE[0]}")/lossy_nodes.py")

@@ -1,6 +1,7 @@
-"""Two nodes that lose the answer to every write. They print their port, and then the method of each write.
+"""Two fake nodes that drop the response to every write. They print their port, and then the method of each write.
 
-Of a Pipeline's answer they send only the first line, as if the other entries were slow. They answer a ReadBatch in two parts.
+For a Pipeline, they send only the first line of the response, as if the other entries were slow. They send the response
+to a ReadBatch in two parts.
 """
 
 import threading

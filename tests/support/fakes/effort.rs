@@ -1,5 +1,6 @@
-//! How much the searches try. By default they try a sample, so that `cargo test` ends soon. With
-//! `TROUPE_TEST_WHOLE=1` they make the whole run, which is meant for `--profile checked`.
+//! Decides how many cases the randomized and exhaustive tests run. By default they run a sample, so
+//! that `cargo test` is fast. With `TROUPE_TEST_WHOLE=1` they run all cases, which is meant for
+//! `--profile checked`.
 
 /// Returns `whole` in a whole run and `part` in a short one.
 pub fn tried<T>(whole: T, part: T) -> T {

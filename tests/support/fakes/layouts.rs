@@ -1,4 +1,4 @@
-//! Layout versions, from lists of nodes.
+//! Builds layout versions from lists of nodes.
 
 use std::sync::Arc;
 use troupe_base::ids::NodeId;

@@ -1,19 +1,19 @@
-//! Test doubles for what lies underneath the engine. The code above them runs unchanged.
+//! Test doubles for the layers below the engine. The code above them runs unchanged.
 //!
 //! | module | replaces |
 //! |---|---|
 //! | [`store`] | the journal's file and LMDB |
-//! | [`disk`] | the same, with faults |
+//! | [`disk`] | the journal's file and LMDB, with injected faults |
 //! | [`gossip`] | the sockets and timers of membership cores |
 //! | [`layouts`] | an operator who applies layouts |
 //! | [`network`] | the sockets between nodes |
-//! | [`no_peers`] | the sockets of a node that is alone |
+//! | [`no_peers`] | the sockets of a node without peers |
 //!
-//! The contracts in `actors/store/tests` and `actors/transport/tests` check that each behaves like
-//! the real one.
+//! The contract tests in `actors/store/tests` and `actors/transport/tests` check that each double
+//! behaves like the real implementation.
 //!
-//! [`model`] makes writes and knows what a store must hold after them. [`effort`] decides how much
-//! an open-ended test tries. [`pages`] damages the file of a real store.
+//! [`model`] generates writes and computes what a store must contain after them. [`effort`] decides
+//! how many cases a randomized or exhaustive test runs. [`pages`] damages the file of a real store.
 
 pub mod disk;
 pub mod effort;

@@ -1,7 +1,7 @@
 //! Damages the bytes of a store's `data.mdb`, as a failing disk would.
 //!
-//! It has its own reader of LMDB's format, so that a mistake in the store's reader cannot hide
-//! itself from the tests.
+//! This module has its own parser of LMDB's format, so that a bug in the store's parser cannot hide
+//! from the tests.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 

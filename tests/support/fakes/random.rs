@@ -1,4 +1,4 @@
-//! The only source of randomness in a run.
+//! The seeded random number generator, which is the only source of randomness in a test run.
 
 /// SplitMix64 (Steele, Lea and Flood, "Fast Splittable Pseudorandom Number Generators", 2014).
 pub struct Random(u64);

@@ -1,5 +1,5 @@
-//! A tree and a journal file in memory, for the simulator and for tests of the code above the
-//! store.
+//! In-memory replacements for LMDB (the *tree*) and the journal file, for the simulator and for
+//! tests of the code above the store.
 
 use std::collections::BTreeMap;
 use std::io;

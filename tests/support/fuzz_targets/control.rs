@@ -1,4 +1,4 @@
-//! A control plane for the input that needs one.
+//! Sets up a control plane for the fuzz targets that need one.
 
 use std::sync::Arc;
 use troupe_base::clock::WallMs;

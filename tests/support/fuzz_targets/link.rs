@@ -1,4 +1,4 @@
-//! Feeds bytes to the parsers of a link.
+//! Feeds bytes to the parsers of the protocol between nodes.
 
 use std::time::Duration;
 use troupe_base::clock;

@@ -1,4 +1,5 @@
-//! What a device downloads when it returns to a partition of which ten items have changed.
+//! Measures how much a device downloads when it reconnects to a partition in which ten items have
+//! changed.
 
 use crate::events::Subscriber;
 use crate::wait::TIMEOUT;

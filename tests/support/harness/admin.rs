@@ -1,4 +1,4 @@
-//! The admin API over the node's Unix socket, as the commands use it.
+//! A client of the admin API that uses the node's Unix socket, as the `troupe` commands do.
 
 use crate::percent::query_of;
 use crate::response::Repeat;

@@ -1,4 +1,4 @@
-//! The program under test, and its commands.
+//! Locates the `troupe` binary under test, and runs its commands.
 
 use crate::{Ran, run};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Several nodes that form one store.
+//! Starts and controls a cluster of several nodes.
 
 use crate::permit::ClusterPermit;
 use crate::{
@@ -207,9 +207,9 @@ impl Cluster {
         node
     }
 
-    /// Restarts a lent node. An unacknowledged write may be on one replica only, and appear
-    /// whenever that replica is read. So this waits until anti-entropy has compared every shard,
-    /// which settles such writes.
+    /// Restarts a node that a cluster has lent to a single-node test. An unacknowledged write may
+    /// exist on only one replica, and would then appear in some reads but not in others. So this
+    /// waits until anti-entropy has repaired every shard, which resolves such writes.
     pub fn start_lent(mut home: Home, environment: &[(&str, &str)]) -> Node {
         let Lender { mut cluster, at } =
             *home.others.take().expect("the node was lent by a cluster");

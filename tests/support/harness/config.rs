@@ -1,4 +1,4 @@
-//! Configuration files, and free ports for them.
+//! Generates configuration files, and finds free ports for them.
 
 use std::net::{SocketAddr, TcpListener};
 use std::ops::Range;

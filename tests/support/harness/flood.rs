@@ -1,4 +1,4 @@
-//! Hostile clients: many connections from another address, and HTTP/2 spoken frame by frame.
+//! Malicious clients, which open many connections from another address or send raw HTTP/2 frames.
 
 use crate::Request;
 use crate::tls::{Signed, Tls, handshake};

@@ -1,8 +1,9 @@
-//! The few requests of FUSE 7.31 (`fuse(4)`) that a loop device needs: one folder, with files that
-//! are named by their inodes. The disks that lose power, and the benchmark's slow disk, are such files.
+//! A minimal FUSE 7.31 server (`fuse(4)`), with only the requests that a loop device needs. It
+//! serves one directory, whose files are named after their inodes. These files back the disks that
+//! lose power, and the benchmark's slow disk.
 //!
 //! ```text
-//! request:  length u32 ‖ opcode u32 ‖ id u64 ‖ inode u64 ‖ …[16] ‖ arguments       integers as the machine has them
+//! request:  length u32 ‖ opcode u32 ‖ id u64 ‖ inode u64 ‖ …[16] ‖ arguments       integers in native byte order
 //! reply:    length u32 ‖ −errno i32 ‖ id u64 ‖ result
 //! ```
 

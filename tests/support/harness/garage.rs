@@ -1,4 +1,4 @@
-//! The real Garage, as a black box.
+//! Starts and controls a real Garage server, as a black box.
 
 use crate::percent::query_of;
 use crate::{

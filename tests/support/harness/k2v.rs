@@ -1,4 +1,4 @@
-//! The K2V calls, one method each.
+//! A test client with one method for each K2V call.
 
 use crate::percent::{encoded, query_of};
 use crate::response::Repeat;

@@ -1,6 +1,6 @@
-//! Starts and drives `troupe` processes for the test programs and benchmarks of the root package:
-//! single nodes and clusters, a client that controls every byte, and a signer. It shares no code
-//! with the server.
+//! Starts and controls `troupe` processes for the tests and benchmarks of the root package. It
+//! provides single nodes and clusters, an HTTP client that can send arbitrary bytes, and a signer.
+//! It shares no code with the server.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 #![expect(

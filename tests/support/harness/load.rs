@@ -1,8 +1,8 @@
-//! Writers that use all nodes, and a record of what was acknowledged to each.
+//! Writers that use all nodes, and a record of the writes that were acknowledged to each writer.
 //!
-//! A writer has keys of its own. It replaces a value with the token of its last read, adds
-//! concurrent values without one, and deletes; a request without a clear answer may have happened
-//! or not, and stays in doubt for ever.
+//! Each writer has its own keys. It replaces values with the token of its last read, adds
+//! concurrent values without a token, and deletes items. A request without a definite response may
+//! or may not have been applied, and stays in doubt for the rest of the test.
 
 use crate::percent::{encoded, query_of};
 use crate::wait::{TIMEOUT, wait_within};

@@ -6,12 +6,12 @@
 //!  [tun 10.a.b.2]  ── read ──  delay, reorder   ── write ── …
 //! ```
 //!
-//! Each packet of a namespace's only device passes through the switch, so a link can be cut in one
-//! direction, lose packets or delay them with what every kernel has: `tc netem` is a module that
-//! many lack. The devices end with this process.
+//! Each namespace has one device, and all its packets pass through the switch. The switch can cut a
+//! link in one direction, and drop or delay packets. This works with any kernel, whereas many
+//! kernels lack the module for `tc netem`. The devices are removed when this process exits.
 //!
-//! Clients always reach a node at its first address, and without delay. Its peers reach it at its
-//! current one.
+//! Clients always reach a node at its initial address, and without delay. Peers reach a node at its
+//! current address.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

@@ -1,16 +1,17 @@
-//! Limits how many clusters run at a time, because a cluster takes more processor time than other
-//! tests.
+//! Limits how many clusters run at a time, because a cluster takes more CPU time than other tests.
 
 use std::num::NonZero;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, ThreadId, available_parallelism};
 use std::time::Duration;
 
-/// One cluster a processor. A larger cluster counts as this many nodes too.
+/// The number of nodes that may run per CPU, which amounts to one cluster. A larger cluster also
+/// counts as this many nodes.
 const NODES_PER_CPU: usize = 3;
 
-/// Clusters mostly wait for their timers. While half a processor is idle, one more starts after
-/// each [`SAMPLE`], up to this many times the nodes.
+/// The factor by which the node limit may be exceeded while the machine is idle, because clusters
+/// mostly wait for timers. While at least half a CPU is idle, one more cluster starts after each
+/// [`SAMPLE`].
 const IDLE_FACTOR: usize = 3;
 const SAMPLE: Duration = Duration::from_millis(500);
 
@@ -69,8 +70,7 @@ fn wait_for_room(nodes: usize) -> MutexGuard<'static, ()> {
     }
 }
 
-/// The time for which the processors have been idle or have run work of low priority, summed over
-/// all of them.
+/// Returns the seconds that the CPUs have spent idle or on low-priority work, summed over all CPUs.
 fn idle_seconds() -> f64 {
     const TICKS_PER_SECOND: f64 = 100.0;
     let times = std::fs::read_to_string("/proc/stat").unwrap_or_default();

@@ -1,4 +1,5 @@
-//! The call Pipeline, with its lines as the responses that they stand for.
+//! Sends Pipeline requests, and converts each line of the response into the equivalent HTTP
+//! response.
 
 use crate::{Client, Request, Response};
 use serde_json::{Value, json};

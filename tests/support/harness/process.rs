@@ -101,7 +101,8 @@ impl Process {
         self.child.try_wait().expect("the process can be asked")
     }
 
-    /// Whether the thread that writes a node's log runs, or waits for a processor or the disk.
+    /// Returns whether the thread that writes a node's log is running, or is waiting for a CPU or
+    /// the disk.
     fn is_logging(&self) -> bool {
         let Ok(threads) = fs::read_dir(format!("/proc/{}/task", self.id())) else {
             return false;

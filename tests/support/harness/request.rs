@@ -1,4 +1,4 @@
-/// A request as it goes over the wire. Nothing is checked: hostile ones are built with it too.
+/// A raw HTTP request. Nothing is validated, so that tests can also build malformed requests.
 #[derive(Clone, Debug)]
 pub struct Request {
     pub method: String,

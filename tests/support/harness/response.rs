@@ -118,8 +118,8 @@ impl Response {
         std::str::from_utf8(&self.body).expect("the body is text")
     }
 
-    /// The text without the id that an error has for the logs, which differs between repetitions of
-    /// a request.
+    /// Returns the body as text, without the request id that an error includes, because that id
+    /// differs between retries.
     pub fn repeatable_text(&self) -> String {
         self.text()
             .replace(self.header("x-amz-request-id").unwrap_or_default(), "")
@@ -172,8 +172,8 @@ impl Response {
         poll(TIMEOUT, Duration::from_millis(20), other).unwrap_or(self)
     }
 
-    /// Asserts the status and returns the response. Unless the status is 503, that is the
-    /// [settled](Response::settled) response.
+    /// Asserts the status and returns the response. Unless `status` is 503, a request that was not
+    /// applied is first retried with [`Response::settled`].
     #[track_caller]
     pub fn expect(self, status: u16) -> Response {
         let response = if status == 503 { self } else { self.settled() };

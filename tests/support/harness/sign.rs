@@ -1,4 +1,4 @@
-//! Signs with a widely used client library that shares no code with the server.
+//! Signs requests with a widely used library that shares no code with the server.
 
 use crate::Request;
 use crate::percent::encoded;

@@ -1,4 +1,4 @@
-//! A signer of our own, for queries that no library accepts, and for the many requests of a
+//! A hand-written signer, for queries that no library accepts, and for the many requests of a
 //! benchmark.
 
 use crate::{Credentials, Request};

@@ -1,4 +1,4 @@
-//! Certificates, and clients that trust them.
+//! Creates certificates, and TLS clients that trust them.
 
 use crate::{Request, Response};
 use rcgen::{CertificateParams, Issuer, KeyPair};

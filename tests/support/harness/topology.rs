@@ -1,8 +1,9 @@
-//! What the tests run against: a single node, or a cluster. The results must be the same.
+//! Selects whether the tests run against a single node or a cluster. The results must be the same.
 //!
-//! `TROUPE_TEST_CLUSTER` is `1`, `2` or `3` for one of three nodes, or `spread`, which sends each
-//! request for the shared node to a random one. Tests of one process (its files, signals and exit
-//! codes) start it with [`Node::dev`] or a variant, and always run against a single node.
+//! `TROUPE_TEST_CLUSTER` is `1`, `2` or `3` to use that node of a three-node cluster, or `spread`
+//! to send each request for the shared node to a random node. Tests of a process itself (its files,
+//! signals and exit codes) start it with [`Node::dev`] or a variant, and always run against a
+//! single node.
 
 use crate::{Cluster, Home, Node, Process, binary};
 use rand::seq::IndexedRandom;

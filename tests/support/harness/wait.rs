@@ -1,4 +1,5 @@
-//! Waits for what can only be polled: a port, a log, a metric, the state of a cluster.
+//! Waits for conditions that can only be polled, such as a port, a log, a metric or the state of a
+//! cluster.
 
 use crate::Response;
 use std::time::{Duration, Instant};
@@ -7,12 +8,13 @@ use std::time::{Duration, Instant};
 /// failed, so it is far longer than a correct node needs on a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(180);
 
-/// The longest pause between two checks. Pauses grow, so that long waits leave the processors to
-/// the nodes.
+/// The longest interval between two checks. The interval grows, so that long waits leave the CPUs
+/// to the nodes.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// A time that the documents promise. Only a calm machine can keep it, so it is [`TIMEOUT`] unless
-/// `TROUPE_TEST_TIMED` is set, as in the long tier.
+/// Returns the timeout for something that the documentation guarantees within `time`. Only an
+/// otherwise idle machine can meet that guarantee, so this returns [`TIMEOUT`] unless
+/// `TROUPE_TEST_TIMED` is set, as in long CI.
 pub fn promised(time: Duration) -> Duration {
     if std::env::var_os("TROUPE_TEST_TIMED").is_some() {
         time

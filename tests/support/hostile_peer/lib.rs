@@ -1,7 +1,8 @@
-//! What a hostile node sends to the port between nodes.
+//! Builds the messages that a malicious node sends to the RPC port.
 //!
-//! Forgeries are encoded by the server's own types, so that they stay well-formed when the wire
-//! changes. The harness shares no code with the server, so this is a package of its own.
+//! Forged messages are encoded with the server's own types, so that they stay well-formed when the
+//! wire format changes. This is a separate package because the harness must share no code with the
+//! server.
 
 use std::net::SocketAddr;
 use std::time::Duration;

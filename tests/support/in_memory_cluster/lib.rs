@@ -1,7 +1,7 @@
-//! Engines with memory stores and a memory network, all on one thread.
+//! A cluster of engines with in-memory stores and an in-memory network, all on one thread.
 //!
-//! This is no part of the test kit, because the unit tests of every crate would then wait for the
-//! engine to compile.
+//! This is not part of `tests/support/fakes`, because the unit tests of every crate would then have
+//! to wait for the engine to compile.
 
 mod slow_disk;
 

@@ -1,4 +1,5 @@
-//! A disk that stalls without blocking the thread: it holds a committer's batches back.
+//! Simulates a stalled disk without blocking the thread, by delaying the batches that are sent to a
+//! committer.
 
 use actix::prelude::{
     Actor, ActorFutureExt, AsyncContext, Context, Handler, Recipient, WrapFuture,

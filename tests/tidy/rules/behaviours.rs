@@ -1,5 +1,5 @@
-//! The scenarios of the clients are those that `tests/vectors/behaviours.md` lists. A client lacks one
-//! only for a reason that the page gives.
+//! Checks that the scenarios for the clients match the list in `tests/vectors/behaviours.md`, and
+//! that the page gives a reason whenever a client skips a scenario.
 
 use crate::source::Source;
 

@@ -1,5 +1,5 @@
-//! What the container is built from is there, and with the compiler that the workspace asks for. No
-//! test can afford to build it.
+//! Checks that the files from which the container image is built exist, and that the image uses the
+//! workspace's Rust version. Building the image would be too slow for a test.
 
 use crate::source::Source;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What a page names is there: files, headings, and the tests that a statement rests on.
+//! Checks that the files, headings and tests that a documentation page refers to exist.
 
 use crate::source::Source;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! The gateway gets partitions only from a request's grant, which checks their prefix.
+//! Checks that the gateway obtains partitions only from a request's grant, which verifies their
+//! prefix.
 
 use crate::source::Source;
 

@@ -1,4 +1,5 @@
-//! Cores do no IO: in `actors/` only the files that are named for it do.
+//! Checks that cores do no I/O: in `actors/`, only files whose names mark them as shells may do
+//! I/O.
 
 use crate::source::Source;
 

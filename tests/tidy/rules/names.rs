@@ -1,4 +1,4 @@
-//! A module is named for its idea, not for being a drawer.
+//! Checks that no module has a catch-all name instead of a name that describes its subject.
 
 use crate::source::Source;
 

@@ -1,5 +1,5 @@
-//! A pasted block has no `set -e`. So one that goes on to change a machine or a layout must end at
-//! its first failure by itself.
+//! Checks the shell blocks of the guides. A pasted block runs without `set -e`, so a block that
+//! changes a machine or a layout must itself stop at its first failure.
 
 use crate::source::Source;
 

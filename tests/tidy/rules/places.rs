@@ -1,5 +1,5 @@
-//! The repository names no place on the machine that it was written on, and takes crates from
-//! nowhere unusual.
+//! Checks that the repository mentions no path of a developer's machine, and uses no unusual source
+//! of crates.
 
 use crate::source::Source;
 

@@ -1,4 +1,4 @@
-//! Words and statements that no finished code holds.
+//! Checks for words and statements that must not appear in finished code.
 
 use crate::source::Source;
 
@@ -27,7 +27,7 @@ pub(crate) fn rule(source: &Source) -> Vec<String> {
     complaints
 }
 
-/// The attributes of tests that `cargo test` leaves to the gate or to the long tier.
+/// The `#[ignore]` attributes of tests that `cargo test` skips, and that CI or long CI runs.
 const TIERS: [&str; 3] = [
     "#[ignore = \"slow: run `.ci/run`\"]",
     "#[ignore = \"long: run `.ci/run simulator`\"]",

@@ -1,4 +1,4 @@
-//! Clients that use all nodes, and the record that each keeps of what was acknowledged.
+//! Clients that use all nodes. Each client records which of its writes were acknowledged.
 
 mod batches;
 mod items;
@@ -103,8 +103,8 @@ impl Clients {
 }
 
 impl Drop for Clients {
-    /// After a panic the nodes' network is removed, and further calls would take the machine's
-    /// default route. So drop the clients before their arena.
+    /// Stops the client threads. Drop the clients before their cluster: after a panic the nodes'
+    /// network is removed, and further calls would use the machine's default route.
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {

@@ -1,5 +1,5 @@
-//! Operators at all nodes. They compete for the same names, create and revoke keys, and deny the
-//! default key a permission that every node start tries to grant.
+//! Simulated operators on all nodes. They compete for the same names, create and revoke keys, and
+//! revoke a permission of the default key that every node tries to grant at startup.
 
 use super::Book;
 use crate::caller::Caller;

@@ -1,4 +1,4 @@
-//! Disks that are full, slow, wiped, damaged, or put back to what they were.
+//! Disk faults: disks that are full, slow, wiped, damaged, or rolled back.
 
 use super::processes::{start_or_report, start_recovering};
 use crate::cluster::TestCluster;

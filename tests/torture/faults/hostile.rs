@@ -1,5 +1,5 @@
-//! A hostile node: first without `rpc_secret`, then with it and without a role. And a hostile
-//! client of HTTP/2.
+//! Attacks by a malicious node, first without `rpc_secret` and then with the secret but without a
+//! role, and by a malicious HTTP/2 client.
 
 use crate::cluster::{ADMIN_PORT, RPC_PORT, TestCluster};
 use rand::RngExt;

@@ -1,4 +1,5 @@
-//! The faults. Each has a name, a beginning, and an end that reverts it.
+//! The faults that a run can inject. Each has a name, a step that injects it, and a step that
+//! reverts it.
 
 mod disks;
 mod hostile;

@@ -1,4 +1,4 @@
-//! Processes that end, hang, and are restarted.
+//! Process faults: nodes that are killed, stopped, frozen and restarted.
 
 use crate::cluster::TestCluster;
 use rand::RngExt;

@@ -1,6 +1,7 @@
-//! The responses that clients received, and what the cluster may return afterwards: the promises of
-//! `docs/design/invariants.md`, seen from outside. A request without a clear response happened, did
-//! not happen, or happens later.
+//! Records the responses that clients received, and derives what the cluster may return afterwards.
+//! This checks the invariants of `docs/design/invariants.md` from a client's view. A request
+//! without a definite response may have been applied, may be applied later, or may never be
+//! applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! Forged histories: each broken promise is found, and what is allowed is not called broken.
+//! Tests the checker with hand-made operation histories: it must detect each violated invariant,
+//! and accept each valid history.
 
 use super::{Batch, Item, Result, Set, Values};
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
-//! One client that inserts and deletes batches, and the record of what was acknowledged.
+//! One client that inserts and deletes batches, and records which batches were acknowledged.
 //!
-//! It sends one request at a time, and only when a scenario asks, so that a scenario has nearly the
-//! same flushes in each round.
+//! The client sends one request at a time, and only when a scenario tells it to, so that every run
+//! of a scenario causes nearly the same flushes.
 
 use crate::caller::{bucket, entry, values_of};
 use crate::history::{Batch, Result};

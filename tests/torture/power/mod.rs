@@ -1,9 +1,8 @@
-//! Power cuts that are aimed at each flush of an operation: a first start, a checkpoint, and so on.
+//! Cuts the power at each disk flush of an operation, such as a first start or a checkpoint.
 //!
-//! A scenario runs once to count its flushes. It is then repeated for each of them, and the power
-//! fails while the disk carries out that flush. After each cut every node must start, no
-//! acknowledged write may be lost, and no node may have lost anything that it reported to its
-//! peers.
+//! A scenario runs once to count its flushes. It is then repeated for each flush, and the power
+//! fails while the disk performs that flush. After each cut every node must start, no acknowledged
+//! write may be lost, and no node may have lost anything that it reported to its peers.
 
 mod ledger;
 mod rig;

@@ -1,5 +1,5 @@
-//! Nodes on volatile disks, and the steps of a scenario. A cut may come in any step, which then
-//! returns an error.
+//! Nodes on volatile disks, and the steps of a scenario. The power may be cut during any step,
+//! which then returns an error.
 
 use super::ledger::Ledger;
 use crate::cluster::TIMEOUT;

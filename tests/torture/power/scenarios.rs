@@ -1,4 +1,4 @@
-//! The operations at whose flushes the power is cut.
+//! The scenarios: operations during whose disk flushes the power is cut.
 
 use super::ledger::{delete, send};
 use super::rig::{Rig, Step};

@@ -1,8 +1,8 @@
-//! Transfers between the accounts of a partition, and isolated reads of all of them.
+//! Transfers between the bank accounts of a partition, and isolated reads of all accounts.
 //!
-//! Each transfer also adds one to the bank's serial number, and each read includes that number. So
-//! the answers state the order of all operations, and the checker needs no search: it replays that
-//! order, and compares it with real time.
+//! Each transfer also increments the bank's sequence number, and each read includes that number.
+//! The responses therefore determine the order of all operations. The checker does not need to
+//! search for an order: it replays this order, and compares it with real time.
 
 use super::record::{ACCOUNTS, Balances, BankStep, Operation, Record, Transfer, now_us};
 use super::sender::Sender;
@@ -79,7 +79,7 @@ pub(super) fn check(history: &[&BankOperation]) -> Result<(), String> {
     let states = replay(history)?;
     let mut by_end = history.to_vec();
     by_end.sort_by_key(|operation| operation.ended_us);
-    // The highest serial number among the first n answers.
+    // `highest[n]` is the highest sequence number among the first n responses.
     let mut highest = vec![0];
     for (at, operation) in by_end.iter().enumerate() {
         highest.push(match operation.step {
@@ -120,7 +120,8 @@ pub(super) fn check(history: &[&BankOperation]) -> Result<(), String> {
     Ok(())
 }
 
-/// For each serial number from zero: when its transfer began, and the balances after it.
+/// Replays the transfers. Returns, for each sequence number from zero, when its transfer began and
+/// the balances after that transfer.
 fn replay(history: &[&BankOperation]) -> Result<Vec<(u64, Balances)>, String> {
     let mut transfers = Vec::new();
     for operation in history {

@@ -1,4 +1,4 @@
-//! Judges the records of all racers.
+//! Checks the records of all racers for violations.
 
 use super::linearizability::is_linearizable;
 use super::record::{BankStep, Delivery, JobStep, Operation, Record, Step};

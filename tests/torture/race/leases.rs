@@ -1,4 +1,5 @@
-//! Queues whose workers lease jobs, and then acknowledge, extend, abandon or outlast their leases.
+//! Queues whose workers lease jobs, and then acknowledge the job, extend the lease, abandon the
+//! job, or work past the end of the lease.
 //!
 //! Every request has a known outcome, so the checker knows every attempt at every job.
 

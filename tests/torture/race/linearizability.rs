@@ -1,15 +1,16 @@
-//! Checks that the operations on one item are those of a compare-and-swap register. The search for
-//! an order is not ours: it is stateright's `LinearizabilityTester`.
+//! Checks that the operations on one item are linearizable as a compare-and-swap register.
+//! Stateright's `LinearizabilityTester` searches for a valid order.
 //!
 //! A write with an unknown outcome may take effect at any later time, or never. Every value that
-//! took effect was read: by the writer that replaced it, or by the read after the race. So such a
-//! write is left out if nobody read its value, and otherwise counts as a success that has not
-//! returned yet.
+//! took effect was read, either by the writer that replaced it or by the read after the race. So a
+//! write with an unknown outcome is omitted if nobody read its value, and otherwise counts as a
+//! successful write that has not returned yet.
 //!
 //! The tester backtracks, which takes exponential time with ten racers. But no value is written
-//! twice, so a value can only be replaced after all operations that saw it. With that rule every
-//! valid step leads on to an order if there is one, and a search that has to take a step back has
-//! failed. The rule can reject orders, and never admits one.
+//! twice, so a value can be replaced only after all operations that saw it. With this extra rule,
+//! every valid step leads to a complete order if one exists, so the search fails as soon as it
+//! would have to backtrack. The rule can only reject orders, and never makes an invalid order
+//! valid.
 
 use super::record::{Operation, Step};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};

@@ -1,8 +1,9 @@
-//! Ten racers, each in a process of its own, compete through all nodes under faults, with answers
-//! dropped and requests doubled.
+//! Ten client processes (*racers*) compete through all nodes under faults, while responses are
+//! dropped and requests are duplicated.
 //!
-//! All racers begin a round together. In it each writes to contested items, moves money in a bank,
-//! works on two queues, and checks a session that expires. Their records are judged after the race.
+//! All racers begin each iteration together. In an iteration, each racer writes to contended items,
+//! transfers money between bank accounts, works on two queues, and checks a session that expires.
+//! The racers' records are checked after the race.
 
 mod bank;
 mod decision;

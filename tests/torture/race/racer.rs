@@ -1,4 +1,5 @@
-//! One racer: what it does in a round, and the reads that end the race.
+//! One racer (a competing client process): its operations in each iteration, and the final reads
+//! after the race.
 
 use super::leases::{self, Lease};
 use super::record::{EARLY_US, Operation, RECORDS_MARK, Record, Step, now_us};

@@ -1,4 +1,4 @@
-//! What a racer did, and what it was answered.
+//! The record of a racer's requests and their responses.
 
 use serde::{Deserialize, Serialize};
 use std::time::{SystemTime, UNIX_EPOCH};

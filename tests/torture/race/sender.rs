@@ -1,6 +1,6 @@
-//! How a racer's requests reach the cluster. One with an id is repeated until it has an outcome. On
-//! the way, answers are dropped and copies race through other nodes. More copies follow seconds or
-//! minutes later.
+//! Sends a racer's requests to the cluster. A request with an idempotency key is retried until its
+//! outcome is known. The sender also drops responses, sends duplicates concurrently through other
+//! nodes, and sends more duplicates seconds or minutes later.
 
 use super::record::{Delivery, Record, now_us};
 use crate::caller::{Caller, call};
@@ -17,8 +17,8 @@ use troupe_harness::{Request, Response};
 /// How long a racer waits for an answer, and how long it then avoids a node that did not serve it.
 const TIME_LIMIT: Duration = Duration::from_secs(2);
 
-/// The age of the latest copy. With its repetitions, it stays within the ten minutes that are
-/// promised.
+/// The maximum age of a request when a duplicate of it is sent. Including its retries, the
+/// duplicate stays within the ten minutes for which an idempotency key is guaranteed to work.
 const COPY_AGE_MAX: Duration = Duration::from_secs(600).saturating_sub(TIMEOUT);
 
 /// The share of the requests whose first answer is dropped, and of those that are sent through two

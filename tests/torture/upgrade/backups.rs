@@ -1,4 +1,5 @@
-//! The backups of a cluster that is being upgraded. Both programs write to one repository.
+//! The backups of a cluster that is being upgraded. The old and the new binary write to the same
+//! repository.
 
 use super::labels::{self, WrittenValue};
 use crate::cluster::TestCluster;

@@ -1,8 +1,10 @@
-//! A client of the rehearsed next version, in which a value may have a *label*: a number that
-//! `PUT …?label=7` stores with the value, and that a read shows in the header `x-troupe-label`.
+//! A client for the format version that `next_version.patch` adds. In that version a value may have
+//! a *label*: a number that `PUT …?label=7` stores with the value, and that a read returns in the
+//! header `x-troupe-label`.
 //!
-//! The client asks for a label with every write, whichever program runs. If a node refuses that, it
-//! writes the value without one. So the first label is stored as soon as any node takes it.
+//! The client sends a label with every write, whichever binary is running. If a node rejects the
+//! label, the client writes the value without it. So the first label is stored as soon as any node
+//! accepts labels.
 
 use crate::caller::{Caller, call};
 use crate::cluster::TestCluster;

@@ -1,9 +1,9 @@
-//! Upgrades a cluster under load, goes back, upgrades again, finalises, and undoes that from
-//! snapshots. No plain write may have an unknown outcome.
+//! Upgrades a cluster under load, downgrades it, upgrades again, finalises the upgrade, and then
+//! reverts it from snapshots. No plain write may have an unknown outcome.
 //!
-//! `TROUPE_TEST_BINARY` names the old program, and `TROUPE_TORTURE_NEW_BINARY` the new one. For a
-//! rehearsal, that is the present source with `next_version.patch`, which gives a value one more
-//! field: see [`labels`].
+//! `TROUPE_TEST_BINARY` is the old binary, and `TROUPE_TORTURE_NEW_BINARY` the new binary. In the
+//! mode `rehearsal`, the new binary is the current source with `next_version.patch`, which adds a
+//! field to each value: see [`labels`].
 
 mod backups;
 mod labels;
@@ -44,7 +44,7 @@ pub(crate) enum NewBinary {
 }
 
 struct Upgrade {
-    /// Declared first, so that it ends before the arena.
+    /// Declared first, so that the writer is dropped before the cluster.
     writer: LabelWriter,
     cluster: TestCluster,
     old: PathBuf,
@@ -108,8 +108,8 @@ pub(crate) fn run(kind: NewBinary) {
 
     let played = played.and_then(|is_raised| Ok((is_raised, upgrade.back_up()?)));
 
-    // The checker needs a cluster at rest, and a cluster that is set back needs another repository.
-    // So nodes start without backups from here on.
+    // The checker needs an idle cluster, and a cluster that is rolled back needs a new backup
+    // repository. So nodes start without backups from here on.
     upgrade.cluster.extra = extra;
     violations.check(
         "the upgrade",

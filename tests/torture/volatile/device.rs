@@ -1,4 +1,4 @@
-//! A block device in memory, and what a power cut leaves of it.
+//! An in-memory block device, which computes the blocks that survive a power cut.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

@@ -1,9 +1,9 @@
-//! The process that holds the devices: this test program in the mode `disks`.
+//! The FUSE server that provides the devices. It is this test binary, started in the mode `disks`.
 //!
-//! It is a process of its own and never touches its disks, because a process that waits for its own
-//! FUSE file cannot be killed. However the test ends, the server's input ends too, and the server
-//! unmounts everything. If the server is killed, the kernel fails all I/O on its disks, and the
-//! test or the next one unmounts them.
+//! The server is a separate process and never accesses its own disks, because a process that waits
+//! for its own FUSE file cannot be killed. However the test ends, the server's standard input
+//! closes, and the server unmounts everything. If the server is killed, the kernel fails all I/O on
+//! its disks, and the current or the next test unmounts them.
 
 use super::device::Device;
 use rustix::io::Errno;

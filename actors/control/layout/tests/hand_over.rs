@@ -1,7 +1,7 @@
-//! Random runs of layout changes. Every node's view of the others lags, and every acknowledged
-//! write must stay readable.
+//! Randomized tests of layout changes. Each node has an outdated view of the other nodes, and every
+//! acknowledged write must stay readable.
 //!
-//! The runs follow one shard. Each write is a number that is stored on some of the nodes.
+//! The runs model a single shard. Each write is a number that is stored on some of the nodes.
 
 use super::*;
 use rand::rngs::StdRng;

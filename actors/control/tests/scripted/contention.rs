@@ -1,4 +1,5 @@
-//! Turns of proposers, deadlines of commands, and gossip that shares the flush of another job.
+//! Tests of the order in which proposers take turns, of command deadlines, and of gossip that
+//! shares a flush with another disk operation.
 
 use super::*;
 use crate::limits::{TICKET_SILENCE_TICKS_MAX, TURN_STALL_TICKS_MAX};

@@ -1,4 +1,4 @@
-//! Which nodes serve although they reach no majority.
+//! Tests of which nodes keep serving although they cannot reach a majority.
 
 use super::*;
 use crate::layout::Consistency::{self, Consistent, Dangerous, Degraded};

@@ -1,4 +1,4 @@
-//! Founding a cluster, and meeting one.
+//! Tests of founding a cluster and of joining an existing cluster.
 
 use super::*;
 

@@ -1,4 +1,5 @@
-//! One core against scripted peers. It is node 3, and its disk is fast unless a test holds it.
+//! Tests of one control-plane core against scripted peers. The core is node 3, and its disk is fast
+//! unless a test stalls it.
 
 mod contention;
 mod cut_off;

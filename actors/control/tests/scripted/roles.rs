@@ -1,4 +1,4 @@
-//! What a node does as roles change, and what it tells a peer without one.
+//! Tests of what a node does when roles change, and of what it sends to a peer that has no role.
 
 use super::*;
 use crate::layout::{LayoutsInUse, ParameterChanges, ShardSet, Skipped};

@@ -1,5 +1,5 @@
-//! The time from an operator's command until every node uses a new layout version, and until the
-//! older one has retired.
+//! Measures the time from an operator's command until every node uses a new layout version, and
+//! until the previous version has retired.
 //!
 //! The cluster is founded with the commands that an operator uses, so the benchmark assumes nothing
 //! about the state that founding leaves behind.

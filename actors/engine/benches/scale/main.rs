@@ -1,12 +1,13 @@
-//! The cost per node of a large cluster, measured with nodes without disks and sockets, in one
-//! process and virtual time.
+//! Measures the cost per node of a large cluster. The nodes have no disks or sockets, and run in
+//! one process under virtual time.
 //!
 //! ```text
 //! cargo bench -p troupe-engine --bench scale [-- NODES,NODES,…]
 //! ```
 //!
-//! Membership runs the code of a node, with a link between any two and 2 ms for each message.
-//! `docs/design/scale.md` has the table and explains its rows. The smallest size is 3.
+//! The membership benchmark runs the production code, with a link between every two nodes and a
+//! delay of 2 ms per message. `docs/design/scale.md` has the table and explains its rows. The
+//! smallest size is 3.
 
 #![expect(clippy::unwrap_used, reason = "a measurement that cannot go on stops")]
 

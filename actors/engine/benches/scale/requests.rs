@@ -1,5 +1,5 @@
-//! What one insert and one read cost the cluster: messages between nodes, their bytes, and how many
-//! nodes sync the item.
+//! Measures what one insert and one read cost the cluster: messages between nodes, their bytes, and
+//! how many nodes sync the item to disk.
 
 use crate::Figures;
 use actix::System;
@@ -58,7 +58,8 @@ async fn per_request(cluster: &Cluster, request: impl AsyncFn(usize)) -> (f64, f
     for number in 0..REQUESTS {
         request(number).await;
     }
-    // A write is acknowledged by the second of three replicas: the third is under way.
+    // A write is acknowledged once two of three replicas have it, so the message to the third may
+    // still be in flight.
     let mut traffic = cluster.network.traffic();
     loop {
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;

@@ -1,10 +1,11 @@
-//! Two to four replicas of one item, and every interleaving of their steps within some bounds.
+//! An exhaustive search over two to four replicas of one item, which tries every interleaving of
+//! their steps within some bounds.
 //!
 //! The search visits all states that the production cores can reach: every order of commits,
-//! deliveries and rounds, with messages that are lost, late or duplicated, and with replicas that
-//! crash, lose their disk or restore an older image. In each state it reads every read quorum of
-//! voting replicas: any two of three or four, and each one of two. The simulator covers what lies
-//! beyond the bounds.
+//! deliveries and repairs, with messages that are lost, late or duplicated, and with replicas that
+//! crash, lose their disk or restore an older image. In each state it reads from every read quorum
+//! of voting replicas: any two of three or four replicas, or either of two. The simulator covers
+//! what lies beyond the bounds.
 
 mod cluster;
 mod conditional;

@@ -28,7 +28,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Checks that all replicas vote and hold the same values once the cluster is at rest.
+    /// Checks that all replicas vote and store the same values once the cluster is quiescent.
     pub(crate) fn becomes_equal(&self) -> Result<(), String> {
         let mut rested = self.clone();
         rested.comes_to_rest();

@@ -1,4 +1,5 @@
-//! One node of three stays away, and returns after the others have collected their tombstones.
+//! Tests in which one of three nodes is down, and returns after the other two have collected their
+//! tombstones.
 
 use crate::conditional::{Leading, operation, write_if};
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Reads of several ranges beside a writer of batches, through the real shells, under one seed and
-//! with paused time. No read may show a part of a batch, or an older batch than a read that ended
+//! A seeded test of reads of several ranges while a client writes batches, on real engines with
+//! paused time. No read may return a part of a batch, or an older batch than a read that ended
 //! before it began.
 
 use crate::queues::simulate;

@@ -1,5 +1,5 @@
-//! Conditional writes through the real shells: routing to the leader, groups, and proposals that
-//! stay open.
+//! Tests of conditional writes on real engines: routing to the leader, groups of requests, and
+//! proposals that stay open.
 
 use futures_util::future::{join, join_all};
 use std::cell::RefCell;

@@ -1,4 +1,5 @@
-//! Streams of decrees.
+//! Tests that nodes keep serving during a continuous stream of control-plane decrees, and of
+//! serving after a clock jump.
 
 use futures_util::future::join;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Users' backlogs of expired values, and what else depends on the time.
+//! Tests of users' backlogs of expired values, and of other behaviour that depends on the time.
 
 use actix::System;
 use std::sync::Arc;
@@ -36,8 +36,8 @@ async fn write(cluster: &Cluster, writes: Vec<ItemWrite>) {
 fn an_expiry_overtakes_the_backlogs_of_two_other_users() {
     System::new().block_on(async {
         let cluster = Cluster::start_with_anti_entropy(1, 1, |network, id| network.node(id)).await;
-        // In one shard, one commit makes all values due, and serial numbers tell the order of their
-        // deletions.
+        // All values are in one shard, so one commit makes them all due, and sequence numbers show
+        // the order of their deletions.
         let eve = partition("u/eve/x");
         let [ann, bob] = ["ann", "bob"].map(|user| {
             let mut own = (0..100_000).map(|n| partition(&format!("u/{user}/{n}")));

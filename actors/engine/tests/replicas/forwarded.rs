@@ -1,7 +1,9 @@
-//! Early outcomes of forwarded transactions, in paused time.
+//! Tests of early results, which let a node respond to a forwarded transaction before the leader's
+//! response arrives. Time is paused.
 //!
-//! A message takes 50 ms. So the leader has the request after 50 ms and begins to store it after
-//! 150, the forwarder has the merge after 200, and the leader's answer after 300.
+//! A message takes 50 ms. So the leader receives the request after 50 ms and begins to store it
+//! after 150 ms. The forwarding node receives the merge after 200 ms, and the leader's response
+//! after 300 ms.
 
 use crate::conditional::{Leading, write_if};
 use crate::queues::simulate;

@@ -1,4 +1,4 @@
-//! All clocks were ahead, and an operator confirms the right time.
+//! Tests in which all clocks were ahead, and an operator then confirms the correct time.
 
 use crate::conditional::{Leading, operation, transaction};
 use futures_util::future::join_all;

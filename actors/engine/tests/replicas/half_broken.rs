@@ -1,5 +1,5 @@
-//! A node that answers its peers and is unfit to lead, under a seed and in paused time. The clients
-//! of the other nodes may wait no longer than they would for a dead one.
+//! Seeded tests, in paused time, of a node that responds to its peers but is too unhealthy to lead.
+//! The clients of the other nodes must not wait longer than they would if the node were dead.
 
 use crate::conditional::{Leading, operation};
 use crate::queues::{GAP_MAX, simulate};
@@ -39,7 +39,8 @@ enum Trouble {
 struct Observed {
     /// The longest time without a success at one client.
     gap: Duration,
-    /// The slowest request, with its repetitions, that began in the last half of the run.
+    /// The duration, including retries, of the slowest request that began in the second half of the
+    /// run.
     converged: Duration,
     /// The most unknown outcomes at one client.
     unknown: usize,

@@ -1,4 +1,4 @@
-//! How long clients go without success when one node hangs, in paused time.
+//! Tests of how long clients go without a successful request when one node hangs, in paused time.
 
 use crate::conditional::{Leading, write_if};
 use crate::queues::{GAP_MAX, simulate, take};

@@ -1,5 +1,5 @@
-//! A fault that has healed is no fault: the next one stops transactions no longer than it would by
-//! itself. Each run has a seed, and time is paused.
+//! Tests that a healed fault has no lasting effect: the next fault must not stop transactions for
+//! longer than it would on its own. Each run has a seed, and time is paused.
 
 use crate::conditional::Leading;
 use crate::half_broken::{leader, set};
@@ -92,8 +92,8 @@ impl Scenario {
         }
     }
 
-    /// Writes through `node` until `end`. Returns when each write began, and how long it took with
-    /// its repetitions.
+    /// Writes through `node` until `end`. Returns when each write began, and how long it took
+    /// including retries.
     async fn client(&self, node: usize, end: Instant) -> Vec<(Instant, Duration)> {
         let mut writes = Vec::new();
         while Instant::now() < end {

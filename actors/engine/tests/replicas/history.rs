@@ -1,4 +1,4 @@
-//! Moments of a rollback that the simulator's scenario `Rollbacks` does not reach.
+//! Tests of rollback timings that the simulator's scenario `Rollbacks` does not reach.
 
 use crate::queues::simulate_with_limits;
 use crate::watches::subscriber::list_feed;
@@ -129,7 +129,8 @@ fn a_stamp_that_is_dated_in_the_future_signs_users_out_only_once() {
     });
 }
 
-/// Regression: a former replica without further writes vouched for what its successor had lost.
+/// Regression test: a former replica that had no further writes confirmed commits that its
+/// successor had lost.
 #[test]
 fn a_history_that_was_handed_over_confirms_no_later_stamp() {
     let covers = simulate_with_limits(1, ShardLimits::default(), async |cluster| {

@@ -1,4 +1,4 @@
-//! Changes of the leader on slow disks and long links, in paused time.
+//! Tests of leader changes on slow disks and high-latency links, in paused time.
 
 use crate::conditional::{Leading, operation};
 use crate::queues::{GAP_MAX, simulate, take};

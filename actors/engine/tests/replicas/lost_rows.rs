@@ -1,4 +1,5 @@
-//! Shards that have lost rows, as after a salvage: what they serve, and how they become complete.
+//! Tests of shards that have lost rows, for example in a salvage: what they serve, and how they get
+//! back in sync.
 
 use crate::conditional::{operation, transaction};
 use crate::transactions::{Transacting, add, lease, once};

@@ -1,4 +1,5 @@
-//! Several nodes as their gateways see them: whole engines, over links that a test cuts and delays.
+//! Tests of several complete engines as their gateways see them, over links that a test can cut and
+//! delay.
 
 mod absence;
 mod batches;

@@ -1,5 +1,5 @@
-//! Subscribers of a quiet partition, while the tombstones of other partitions in its shard are
-//! collected.
+//! Tests that the subscribers of an idle partition keep their markers while the tombstones of other
+//! partitions in the same shard are collected.
 
 use crate::queues::simulate_with_limits;
 use crate::watches::subscriber::list_feed;

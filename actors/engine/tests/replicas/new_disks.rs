@@ -1,4 +1,4 @@
-//! Which shards a node recovers after it has started on an empty disk.
+//! Tests of which shards a node recovers after it has started on an empty disk.
 
 use bytes::Bytes;
 use std::cell::RefCell;
@@ -199,7 +199,8 @@ fn a_node_that_gets_a_new_disk_while_it_is_drained_recovers_the_shards_of_the_ol
     });
 }
 
-/// Regression: the node gave up the history and the request ids of a shard that it did not hold.
+/// Regression test: accepting a data loss discarded the commit history and the idempotency keys of
+/// a shard of which the node was not a replica.
 #[test]
 fn accepting_a_loss_ignores_a_recovering_shard_that_has_moved_away() {
     with_cluster(async |cluster| {

@@ -1,4 +1,4 @@
-//! What a replica may not do before it is complete.
+//! Tests of what a replica must not do before it is in sync.
 
 use crate::conditional::{Leading, write_if};
 use crate::transactions::Transacting;

@@ -1,4 +1,5 @@
-//! A backup's hold of batches, while links are cut, nodes die and clients hang up.
+//! Tests of pausing batch writes for a backup while links are cut, nodes die and clients
+//! disconnect.
 
 use crate::conditional::{Leading, transaction, write_if};
 use crate::queues::simulate;

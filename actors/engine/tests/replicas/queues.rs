@@ -1,6 +1,6 @@
-//! Takes and conditional writes through the real shells, under one seed and with paused time. The
-//! oracle checks safety (each job is taken once) and liveness (no outcome is unknown, and no client
-//! waits long).
+//! Seeded tests of takes and conditional writes on real engines, with paused time. The oracle
+//! checks safety (each job is taken once) and liveness (no outcome is unknown, and no client waits
+//! long).
 
 use crate::conditional::{Leading, transaction, write_if};
 use futures_util::future::{join, join_all, join3};
@@ -65,7 +65,8 @@ struct Run {
     observed: RefCell<Observed>,
 }
 
-/// Runs a story with paused time, on a thread of its own. Node `replicas` is a gateway only.
+/// Runs a scenario with paused time, on a separate thread. The node with index `replicas` is only a
+/// gateway.
 pub(crate) fn simulate<T: Send + 'static>(
     replicas: u8,
     scenario: impl AsyncFnOnce(Cluster) -> T + Send + 'static,

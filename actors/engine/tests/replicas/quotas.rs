@@ -1,4 +1,4 @@
-//! The totals of buckets, and the quotas that rest on them.
+//! Tests of the usage totals of buckets, and of the quotas that are based on them.
 
 use crate::transactions::Transacting;
 use futures_util::future::join_all;

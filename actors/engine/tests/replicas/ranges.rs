@@ -1,4 +1,5 @@
-//! What a range read repairs before it answers, and how much it does before it yields.
+//! Tests of what a range read repairs before it responds, and of how much work it does before it
+//! yields.
 
 use futures_util::future::join_all;
 use std::collections::BTreeMap;

@@ -1,5 +1,6 @@
-//! Users' revocations and the nodes' caches of them, in stories and under seeded faults.
-//! Which credentials they end is tested in `src/gateway/http/tests/revocations/`.
+//! Tests of users' revocations and of the nodes' revocation caches, in scripted scenarios and under
+//! seeded faults. `src/gateway/http/tests/revocations/` tests which credentials a revocation
+//! covers.
 
 use futures_util::future::{join, join_all};
 use rand::rngs::StdRng;

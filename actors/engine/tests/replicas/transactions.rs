@@ -1,5 +1,5 @@
-//! Operations, request ids and leased takes through the real shells, with one replica and with
-//! three, in paused time.
+//! Tests of transaction operations, idempotency keys and leased takes on real engines, with one
+//! replica and with three, in paused time.
 
 use crate::conditional::{Leading, operation, transaction, write_if};
 use crate::queues::{simulate, simulate_with_limits};

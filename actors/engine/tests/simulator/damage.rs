@@ -1,4 +1,5 @@
-//! Draws the ranges of a tree that become unreadable, and runs the product's salvage on such a tree.
+//! Chooses random ranges of a tree that become unreadable, and runs the production salvage on the
+//! damaged tree.
 
 use crate::clients;
 use crate::replica::READABLE;

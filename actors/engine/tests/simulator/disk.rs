@@ -1,5 +1,6 @@
-//! A node's `metadata_dir`. The store lies on the simulated disk of the test kit. The small files
-//! are real ones, which the production code reads and writes in a temporary folder.
+//! A simulated node's `metadata_dir`. The store is on the simulated disk from `troupe_test_fakes`.
+//! The small files are real files, which the production code reads and writes in a temporary
+//! directory.
 
 use crate::damage::{self, Salvaged};
 use crate::replica::ReplicaHistory;

@@ -1,5 +1,5 @@
-//! What the disks must hold at the moment of an answer. An answer that comes too early then shows
-//! at once, and needs no crash at the right moment.
+//! Checks what the disks must contain at the moment of a response. A premature response is
+//! therefore detected at once, without needing a crash at the right moment.
 
 use crate::disk::DiskStore;
 use crate::node::id_of;
@@ -83,8 +83,9 @@ pub(crate) fn check_transaction(run: &Run, transaction: &Transaction, result: &R
     }
 }
 
-/// At rest. No digest covers outcomes, so replicas that look equal may still have lost them in a
-/// move or a refill.
+/// Checks, once the cluster is idle, that enough replicas have the idempotency record of each
+/// answered transaction. No digest covers these records, so replicas that look equal may still have
+/// lost them when a shard was moved or refilled.
 pub(crate) fn check_results(run: &Run, layout: &Layout) {
     for answered in run.oracles.answered.borrow().iter() {
         let shard = partition(&answered.name).shard();

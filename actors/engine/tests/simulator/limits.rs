@@ -1,5 +1,5 @@
-//! The limits that a seed lowers, as FoundationDB's simulator does with its knobs. With the usual
-//! ones, the clients' few items would fill no page, batch or queue.
+//! The limits that a seed can lower, as FoundationDB's simulator does with its knobs. With the
+//! default limits, the clients' few items would never fill a page, batch or queue.
 
 use crate::plan::Scenario;
 use crate::run::Phase;

@@ -1,5 +1,6 @@
-//! A machine: a disk, a wall clock, and at most one process. The process has a runtime of its own,
-//! whose paused time is its monotonic clock. It runs only in its turns, and a crash drops it.
+//! A simulated machine: a disk, a wall clock, and at most one process. The process has its own
+//! runtime, whose paused time is its monotonic clock. The process runs only when the simulator
+//! gives the machine a turn, and a crash drops it.
 
 use crate::clients;
 use crate::disk::Disk;

@@ -1,9 +1,9 @@
-//! The simulator: one to five real engines on one thread, each with its own runtime,
-//! clocks and disk, and linked by the production transport. `docs/design/simulator.md` explains it.
+//! The simulator: one to five real engines on one thread, each with its own runtime, clocks and
+//! disk, and linked by the production transport. `docs/design/simulator.md` explains it.
 //!
 //! ```text
-//! options ─▶ plan ─▶ world ─ turns, episodes ─▶ machine ─▶ node ─▶ clients ─▶ oracles
-//!                                                  └─ disk   └─ network
+//! options ─▶ plan ─▶ world ─ turns, faults ─▶ machine ─▶ node ─▶ clients ─▶ oracles
+//!                                                └─ disk   └─ network
 //! ```
 
 mod clients;

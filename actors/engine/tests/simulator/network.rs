@@ -1,6 +1,6 @@
-//! Byte streams between machines, as TCP gives them. The production transport runs on top, with its
-//! TLS, pings and probation. Bytes are never lost or reordered: a fault holds them up until it
-//! ends, or until the transport gives the connection up.
+//! Simulated TCP streams between machines. The production transport runs on top, with its TLS,
+//! pings and probation. Bytes are never lost or reordered: a fault delays them until the fault
+//! ends, or until the transport closes the connection.
 
 use crate::plan::Plan;
 use crate::speeds::Speeds;

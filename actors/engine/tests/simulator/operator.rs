@@ -1,4 +1,5 @@
-//! What an operator does to the cluster, and what would call for one.
+//! The commands that a simulated operator runs, and the alarms that would require an operator to
+//! intervene.
 
 use crate::clients::users::KEY;
 use crate::node::{Node, id_of};

@@ -1,4 +1,5 @@
-//! What clients were promised about items. A value is the number of its write.
+//! The oracle for items, which checks the guarantees that clients get. Each value is the number of
+//! the write that stored it.
 
 use crate::durable;
 use crate::run::{Promise, Run};
@@ -67,11 +68,12 @@ struct Write {
     dead_from: Option<u64>,
 }
 
-/// How much too early a value may be hidden, if the clocks disagreed by `untrusted_ms` at its start.
+/// Returns how much too early an expiring value may be hidden, if the clocks disagreed by
+/// `untrusted_ms` when the value was written. The result is 0 unless the run pauses a machine.
 ///
-/// `docs/design/expiry.md` states that limit for a second jump in the hour after a step back. To a
-/// machine that was paused, its own clock and that of a peer which it has not heard since look as if
-/// both had been set back.
+/// `docs/design/expiry.md` states that limit for a second clock jump within an hour after a step
+/// backwards. It applies here because, to a machine that was paused, both its own clock and that of
+/// a peer which it has not heard from since appear to have moved backwards.
 pub(crate) fn hidden_early_ms(run: &Run, untrusted_ms: u64) -> u64 {
     if run.plan.pauses_a_machine() {
         untrusted_ms

@@ -1,7 +1,7 @@
-//! What a seed makes of a run before it begins: the cluster, and what happens to it when.
+//! The plan that a seed determines before a run begins: the cluster, its faults, and their times.
 //!
-//! Each seed has only a few kinds of events and of clients. Those then meet in many orders, and no
-//! other kind hides what they do (Groce and others, "Swarm Testing", 2012).
+//! Each seed uses only a few kinds of events and of clients. These kinds then interact in many
+//! orders, and no other kind masks their effects (Groce and others, "Swarm Testing", 2012).
 
 use crate::clients::items::{NOTES, PARTITIONS, SESSIONS};
 use crate::limits::TinyLimits;
@@ -342,7 +342,8 @@ impl Plan {
             plan.workloads = vec![workload];
         }
 
-        // A generator of its own keeps the beginning of a run the same if it has fewer episodes.
+        // A separate generator keeps the beginning of a run the same when fewer faults are
+        // injected.
         let mut random = Random::new(random.next());
         let events = plan.draw_events(&options.only, &mut random);
         while !events.is_empty() && plan.injected_faults.len() < options.injected_faults {
@@ -384,7 +385,8 @@ impl Plan {
             return;
         }
 
-        // With a generator of its own, `--limits usual` keeps the cluster and the episodes.
+        // A separate generator ensures that `--limits usual` changes neither the cluster nor the
+        // injected faults.
         let mut random = Random::new(!options.seed);
         self.is_busy = options.is_busy.unwrap_or(random.percent(25));
         if self.is_busy {
@@ -474,7 +476,8 @@ impl Plan {
             .last()
             .is_some_and(|it| it.event == Event::PausedMachine);
         let (begins_ms, lasts_ms) = match self.scenario {
-            // No other episode may restart the peers that can reveal a pause.
+            // The pause comes after all earlier faults, so that none of them restarts the peers
+            // that can reveal it.
             _ if event == Event::PausedMachine => {
                 let ends_ms = self.injected_faults.iter().map(|it| it.time_ms.end);
                 (
@@ -526,7 +529,8 @@ impl Plan {
         }
     }
 
-    /// How far a clock is ahead apart from all episodes.
+    /// Returns how far the clock of `machine` is ahead for the whole run, regardless of injected
+    /// faults. The result is negative if the clock is behind.
     pub(crate) fn lasting_clock_error_ms(&self, machine: usize) -> i64 {
         match self.condition {
             Some(Condition::OneClockAhead) if machine == self.unlucky => HOUR_MS.cast_signed(),

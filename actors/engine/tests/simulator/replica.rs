@@ -1,4 +1,5 @@
-//! What a node's store must hold after each turn in which it has committed, and after a recovery.
+//! Checks the invariants of a node's store after each turn in which the node has committed, and
+//! after a recovery.
 
 use crate::clients::items::{PARTITIONS, keys_of};
 use crate::disk::DiskStore;
@@ -60,7 +61,7 @@ impl ReplicaHistory {
         run.oracles.control.borrow_mut().check_layout(run, &layout);
 
         for name in PARTITIONS {
-            // A replica that is being filled or removed vouches for nothing.
+            // The invariants do not apply to a replica that is being filled or removed.
             let shard = partition(name).shard();
             let is_replica = layout.is_replica(id_of(node.machine), shard);
             if !(is_replica && engine.shards.status(shard).may_vote()) {

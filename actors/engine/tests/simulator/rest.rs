@@ -1,4 +1,4 @@
-//! What the replicas' stores must hold once the clients have left.
+//! Checks what the replicas' stores must contain once the clients have stopped.
 
 use crate::clients::{items, locks, partitions};
 use crate::disk::DiskStore;

@@ -1,4 +1,4 @@
-//! Scripted restarts of real nodes, for rules that few seeds depend on.
+//! Scripted restarts of real nodes, for behaviour that few random seeds exercise.
 
 use crate::clients::users::KEY;
 use crate::machine::Machine;

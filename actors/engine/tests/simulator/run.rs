@@ -1,5 +1,5 @@
-//! What all machines and clients of a run share: the true time, the random numbers, the oracles,
-//! and the verdict.
+//! The state that all machines and clients of a run share: the true time, the random number
+//! generator, the oracles, and the first violated invariant.
 
 use crate::clients::Oracles;
 use crate::disk::DiskStore;
@@ -68,11 +68,12 @@ pub(crate) enum Promise {
     LossIsReported,
     /// No other subscriber is, and a copy that peers confirm signs no user out.
     NoLossIsInvented,
-    /// A cluster that has settled serves every call, and needs no operator.
+    /// A converged cluster serves every call, and needs no operator.
     CallsAreServed,
     /// One fault stops the transactions of the other nodes only briefly.
     TakeoversAreQuick,
-    /// At rest the replicas are equal, and have removed what is dead or has moved away.
+    /// Once the cluster is idle, the replicas are equal, and have removed dead data and shards that
+    /// have moved away.
     ReplicasConverge,
 }
 
@@ -80,9 +81,9 @@ pub(crate) enum Promise {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Phase {
     Founding,
-    /// The plan's episodes happen. Any call may fail.
+    /// The plan's faults are injected. Any call may fail.
     Eventful,
-    /// All episodes have ended, but an alarm stands. Clients call seldom.
+    /// All injected faults have ended, but an alarm is still active. Clients make few calls.
     Repairing,
     /// A minute without clients, in which tombstones are collected.
     Converging,
@@ -106,9 +107,10 @@ pub(crate) struct Run {
     /// The store that each machine has opened last.
     pub(crate) stores: RefCell<BTreeMap<usize, Arc<DiskStore>>>,
     pub(crate) phase: Cell<Phase>,
-    /// When the next episode begins or ends.
+    /// The time at which the next injected fault begins or ends.
     pub(crate) next_event_ms: Cell<u64>,
-    /// Set while a settled cluster changes its layout. Clients then hardly pause.
+    /// Set while a converged cluster changes its layout. Clients then make calls almost without
+    /// delay.
     pub(crate) moving: Cell<Option<Moving>>,
     /// When all nodes of a cluster last woke from a sleep so short that they serve at once. A
     /// single node never sets this, because it needs no peer to know the time.

@@ -1,7 +1,7 @@
-//! The gate's seeds, which need an optimised build.
+//! The sample of seeds that CI runs. It needs an optimised build.
 //!
-//! Any change of the engine gives each seed another course. So the sample does not rely on lucky
-//! seeds: each line names the clients and the faults that are to meet, and the seeds draw the rest.
+//! Any change to the engine changes how each seed runs. So the sample does not rely on lucky seeds:
+//! each line names the clients and the faults to combine, and the seeds choose the rest.
 
 use crate::assert_all_hold;
 

@@ -83,8 +83,8 @@ impl Speeds {
         machine == self.unlucky && self.unlucky_flush_us > 2 * self.flush_us
     }
 
-    /// How long a settled cluster may take to tell a poll or a watch of a write: a second, or five
-    /// steps if those take longer.
+    /// Returns how long a converged cluster may take to notify a poll or a watch of a write: one
+    /// second, or five steps if that is longer.
     pub(crate) fn lag_max(&self) -> Duration {
         Duration::from_millis((5 * self.step_ms()).max(1000))
     }

@@ -1,4 +1,5 @@
-//! How long one fault may stop the transactions of the nodes that it has not struck.
+//! Checks how long a single fault stops the transactions of the nodes that it does not affect
+//! directly.
 
 use crate::machine::Machine;
 use crate::plan::{Event, InjectedFault};

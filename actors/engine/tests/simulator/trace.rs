@@ -1,4 +1,4 @@
-//! The trace of the run on this thread, and what the nodes log or panic with meanwhile.
+//! Records the trace of the run on this thread, including the nodes' log lines and panic messages.
 
 use std::cell::RefCell;
 use std::fmt::Display;

@@ -1,4 +1,4 @@
-//! Plays a plan: gives the machines their turns, and makes the episodes happen.
+//! Executes a plan: gives the machines their turns, and injects the faults.
 
 use crate::disk::Disk;
 use crate::machine::{Machine, Pause};
@@ -28,14 +28,15 @@ const IDLE_TURN_US_MAX: u64 = 100_000;
 pub(crate) const MINUTE_MS: u64 = 60_000;
 const PAUSE_MS: u64 = 16_000;
 
-/// From the backup to the first episode. By then the peers have saved that the node is ahead of
-/// its backup. Before that, nobody could notice a restore.
+/// The time from the backup to the first injected fault. By then the peers have saved that the node
+/// is ahead of its backup. Before that, no node could detect a restore.
 pub(crate) const BACKUP_AGE_MS: u64 = 8000;
 
 /// The longest time from the start of one node to that of the next.
 const START_GAP_MS_MAX: u64 = 200;
 
-/// How often a settled cluster gets other leaders. Each change opens a race for a moment only.
+/// How many times the leaders of a converged cluster are changed. Several changes are needed
+/// because each opens only a short window for races.
 const LEADER_CHANGES: usize = 3;
 
 /// How long the control plane may take to choose a command and then to confirm it.
@@ -213,7 +214,8 @@ impl World {
         Some(())
     }
 
-    /// Makes a layout change in a settled cluster. Returns the new version once it has taken over.
+    /// Makes a layout change in a converged cluster. Returns the number of the new version once it
+    /// is in effect at all members, or `None` if that takes too long.
     fn change_layout(
         &mut self,
         change: impl AsyncFnOnce(Rc<Run>, Control) + 'static,
@@ -438,7 +440,7 @@ impl World {
         }
     }
 
-    /// Where episodes overlap, the end of one may end another early.
+    /// Ends an injected fault. If faults overlap, ending one fault may also end another early.
     fn end(&mut self, injected_fault: &InjectedFault) -> Option<()> {
         use Event::*;
         self.run.note(format_args!(

@@ -342,7 +342,8 @@ fn a_restarted_peer_is_answered_once_its_acks_are_void() {
             ..report(INCARNATION, 3)
         }),
     };
-    // The acknowledgements of its earlier boot are void, whether or not that boot sent a query.
+    // The acknowledgements of the peer's earlier boot are invalidated, whether or not that boot
+    // sent a query.
     for has_asked in [true, false] {
         let mut core = started(10);
         if has_asked {

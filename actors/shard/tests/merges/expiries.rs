@@ -1,4 +1,4 @@
-//! Deleting the values that are due.
+//! Tests of the deletion of expired values.
 
 use super::*;
 use troupe_causality::Expiry;

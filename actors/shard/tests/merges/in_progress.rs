@@ -1,4 +1,5 @@
-//! Values that a comparison does not see, but that some replica will store.
+//! Tests of values in flight, which a digest comparison does not see but which some replica will
+//! store.
 
 use super::*;
 use troupe_causality::CLOSED;

@@ -1,4 +1,5 @@
-//! How a replica merges the states that others send, and when it acknowledges them.
+//! Tests of how a replica merges the states that other replicas send, and of when it acknowledges
+//! them.
 
 mod expiries;
 mod in_progress;

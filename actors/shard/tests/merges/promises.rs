@@ -1,4 +1,5 @@
-//! What a replica promises and accepts for a leader, and when it answers.
+//! Tests of a replica as a Paxos acceptor: what it promises and accepts for a leader, and when it
+//! responds.
 
 use super::*;
 use crate::ItemQuery;

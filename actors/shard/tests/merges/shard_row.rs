@@ -1,4 +1,4 @@
-//! When the shard's own row is stored.
+//! Tests of when the row with the shard's own metadata is stored.
 
 use super::*;
 

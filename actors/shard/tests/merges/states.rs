@@ -1,4 +1,4 @@
-//! How a replica reacts when its state is set.
+//! Tests of how a replica reacts to changes of its state, such as the start and end of a recovery.
 
 use super::*;
 use crate::{LossCount, Transition};

@@ -1,4 +1,4 @@
-//! Recovery after crashes, and the refusal of corrupt journals.
+//! Tests of recovery after crashes, and of the rejection of corrupt journals.
 
 use super::super::JournalHeader;
 use super::super::log::{Journal, ReplayError, ReplayStart};

@@ -1,4 +1,5 @@
-//! Damage that strikes between the steps of a commit, where no test outside this module can reach.
+//! Tests of damage that occurs between the steps of a commit, which tests outside this module
+//! cannot inject.
 
 use super::*;
 use crate::lmdb::packing;

@@ -1,5 +1,5 @@
-//! A real store whose file is not in the page cache. The kernel counts what the test's thread reads
-//! from the disk.
+//! Tests of read-ahead on a real store whose file is not in the page cache. They use the kernel's
+//! counters of what the test's thread reads from the disk.
 
 use crate::Epoch;
 use crate::lmdb::{LmdbOptions, LmdbTree};
@@ -122,7 +122,7 @@ fn a_lookup_fetches_its_own_pages_and_a_short_range_few_more() {
         assert_eq!(scan(&view, (9000, 9003), false, usize::MAX), 3);
         (between - before, pages_read() - between)
     };
-    // The first trial may also fetch this program's own code.
+    // The first run may also page in the code of this binary.
     trial();
     let (lookup, range) = trial();
     assert!(
@@ -149,8 +149,8 @@ fn a_scan_has_fetched_the_rows_that_come_next_in_either_direction_and_with_large
 #[test]
 #[ignore = "needs ext4 or XFS"]
 fn neither_a_probe_nor_the_read_after_a_clean_probe_faults() {
-    // The machine may evict any page at any time, and some evict many at once. A read that the
-    // probe overlooks faults in every trial.
+    // The kernel may evict any page at any time, and on some machines it evicts many at once. So
+    // one good run is enough: a read that the probe overlooks would fault in every run.
     let mut trials = std::iter::repeat_with(faults_of_probed_reads)
         .take(3)
         .inspect(|faults| println!("{faults} faults"));

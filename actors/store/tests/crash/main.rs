@@ -1,12 +1,13 @@
-//! Crashes at every point. The journal and tree files track which sectors are synced, and a crash
-//! keeps or loses each of the others. The reopened store must hold every acknowledged group, and
-//! each other group completely or not at all. Some runs end with a failed sync instead, and the
-//! next one begins with the page cache that it left. Others end by erasing the journal.
+//! Tests a crash at every possible point. The journal and tree files track which sectors are
+//! synced, and a crash keeps or loses each unsynced sector. The reopened store must contain every
+//! acknowledged group, and each other group completely or not at all. Some runs end with a failed
+//! sync instead, and the next run begins with the page cache that the failure left. Other runs end
+//! by erasing the journal.
 //!
 //! `TROUPE_TEST_CRASH_IMAGES` sets the number of crash images.
 //!
-//! This is a separate program because a process forked by another test would hold the file locks
-//! until it calls `exec`.
+//! This is a separate test binary because a process forked by another test would hold the file
+//! locks until it calls `exec`.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 

@@ -1,7 +1,7 @@
 //! Randomized tests that damage the bytes of a real store.
 //!
-//! `cargo test` runs a sample of the seeds, and the long tier thousands. `TROUPE_TEST_FAULT_SEEDS`
-//! chooses others: `7..8` replays seed 7.
+//! `cargo test` runs a sample of the seeds, and long CI runs thousands. `TROUPE_TEST_FAULT_SEEDS`
+//! selects other seeds: `7..8` replays seed 7.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 

@@ -1,4 +1,5 @@
-//! The tree alone, with arbitrary rows: each read returns the stored rows or an error.
+//! Damage tests of the tree alone, with arbitrary rows: each read must return the stored rows or an
+//! error.
 
 use crate::{for_each_seed, page_bytes};
 use std::collections::BTreeMap;

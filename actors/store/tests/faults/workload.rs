@@ -1,4 +1,4 @@
-//! A node's store with rows in all keyspaces, and the model of what it must hold.
+//! A node's store with rows in all keyspaces, and the model of what it must contain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

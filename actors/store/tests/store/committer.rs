@@ -1,4 +1,4 @@
-//! The committer as a running actor: its answers match what the store holds.
+//! Tests of the committer as a running actor: its responses must match what the store contains.
 
 use crate::gated::GatedStore;
 use actix::{Arbiter, System};

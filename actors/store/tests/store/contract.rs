@@ -1,4 +1,4 @@
-//! The contract of a store, checked with its rows in each layer.
+//! Tests of the store's contract, repeated with the rows in each of its storage layers.
 
 use crate::checkpointed::Checkpointed;
 use crate::counting::counters_equal_a_full_count_whatever_is_written;

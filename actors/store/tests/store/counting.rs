@@ -1,4 +1,4 @@
-//! The counters of partitions, against a full count.
+//! Tests that the counters of each partition equal a full recount.
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};

@@ -1,4 +1,4 @@
-//! The folder of a node's store.
+//! Tests of the directory of a node's store: locking, foreign files, and file size.
 
 use std::fs;
 use troupe_store::lmdb::{LmdbTree, OpenError};

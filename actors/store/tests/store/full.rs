@@ -1,5 +1,5 @@
-//! A full store refuses growing writes, loses nothing acknowledged, serves reads and deletions, and
-//! regains space.
+//! Tests that a full store rejects writes that need more space, loses no acknowledged write, serves
+//! reads and deletions, and regains space.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! A store whose commits wait for the test.
+//! A test store whose commits block until the test releases them.
 
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};

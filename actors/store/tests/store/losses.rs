@@ -1,4 +1,4 @@
-//! A store whose files are lost is refused, and not recreated empty.
+//! Tests that a store whose files are lost fails to open, instead of being recreated empty.
 
 use std::fs::{self, File};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Tests of the store through its public interface: the contract, recovery, epochs, folders and
+//! Tests of the store through its public interface: the contract, recovery, epochs, directories and
 //! full disks.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]

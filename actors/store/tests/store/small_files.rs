@@ -1,4 +1,4 @@
-//! The small files beside the store.
+//! Tests of how the small files next to the store are updated.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

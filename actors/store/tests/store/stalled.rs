@@ -1,5 +1,6 @@
-//! Trees that fail. If another process fills the disk, acknowledged rows wait in the journal and no
-//! writer blocks forever. A transaction that reports an error may still have been applied.
+//! Tests of a store whose tree fails. If another process fills the disk, acknowledged rows wait in
+//! the journal and no writer blocks forever. An LMDB transaction that reports an error may still
+//! have been applied.
 
 use crate::recorded::RecordedFile;
 use std::sync::atomic::{AtomicBool, Ordering};

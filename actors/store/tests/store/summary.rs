@@ -1,4 +1,5 @@
-//! The stored summary: a start loads it, and counts it if it is missing.
+//! Tests of the stored summary of digests and totals, which is loaded at startup, or recomputed if
+//! it is missing.
 
 use std::ops::Bound;
 use troupe_base::ids::ShardIndex;

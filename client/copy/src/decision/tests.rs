@@ -1,6 +1,6 @@
-//! Seeded histories of one item in two buckets: clients on both, copies in both directions that
-//! race with them or crash, collected tombstones and lost records. An oracle that sees every write
-//! checks the promises.
+//! Randomized tests of copying one item between two buckets: clients write to both buckets, copy
+//! operations in both directions race with them or crash, tombstones are collected, and records are
+//! lost. An oracle that sees every write checks the invariants.
 
 use k2v_client::Value;
 use rand::rngs::StdRng;

@@ -1,7 +1,7 @@
 //! The driver for `tests/clients/python_js/behaviours`, whose `remote.py` describes the protocol.
-//! It adds to `steps.rs` the constructors, the streams, and the calls that take a function.
+//! It extends `steps.rs` with the constructors, the streams, and the calls that take a function.
 //!
-//! With `TROUPE_TEST_PIPELINED`, even a lone call travels in a pipeline, if it may.
+//! With `TROUPE_TEST_PIPELINED`, even a single call is sent in a pipeline, if it is eligible.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{ChildStdin, Command, Stdio};

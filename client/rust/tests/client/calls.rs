@@ -1,4 +1,4 @@
-//! The nine calls, checked at both the client and the server.
+//! Tests of the nine basic K2V calls, checked at both the client and the server.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Programs that use the compatible API.
+//! Tests that use the compatible API as an application would.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Credentials from a function. The scripted behaviours have their renewal after a refusal.
+//! Tests of credentials that a function provides. Their renewal after a rejected request is tested
+//! in `tests/clients/python_js/scripted`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

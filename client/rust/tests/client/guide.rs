@@ -1,4 +1,4 @@
-//! The example of the public guide, word for word but for its address and keys.
+//! Runs the example from the public guide, unchanged except for its address and keys.
 
 use crate::server::{KEY, SECRET, Server};
 

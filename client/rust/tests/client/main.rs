@@ -1,6 +1,5 @@
-//! The library against a K2V server in memory, over real sockets: every request's signature is
-//! derived anew by an independent implementation, and faults are injected where the network would
-//! have them.
+//! Tests of the library against an in-memory K2V server, over real sockets. An independent
+//! implementation recomputes the signature of every request, and the tests inject network faults.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 

@@ -1,5 +1,5 @@
-//! Calls that share a request, at a node whose answers the test writes by hand. The scripted
-//! behaviours have the bounds of a pipeline and its refusals.
+//! Tests of pipelined calls, against a fake node whose responses each test writes by hand. The
+//! limits and rejections of pipelines are tested in `tests/clients/python_js/scripted`.
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -46,7 +46,7 @@ fn the_scripted_behaviours_hold() {
         began_at: Instant::now(),
     })));
 
-    // Each trial has a runtime of its own, which ends its tasks.
+    // Each run has its own runtime, so that dropping the runtime ends the run's tasks.
     while let Some(plan) = nodes.ask(json!({"event": "next"})) {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()

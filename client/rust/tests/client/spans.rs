@@ -1,4 +1,4 @@
-//! What a subscriber of `tracing` sees.
+//! Tests of the spans that a `tracing` subscriber receives.
 
 use std::fmt::{Debug, Write};
 use std::sync::{Arc, Mutex};

@@ -1,5 +1,6 @@
-//! Calls of the library that a scenario in Python asks for. `scripted.rs` and `behaviours.rs` share
-//! them. `tests/clients/python_js/behaviours/remote.py` describes their form.
+//! Executes the library calls that a Python scenario requests. `scripted.rs` and `behaviours.rs`
+//! share this code. `tests/clients/python_js/behaviours/remote.py` describes the format of the
+//! calls.
 
 use std::num::NonZeroU64;
 use std::sync::{Arc, Mutex};
@@ -405,7 +406,8 @@ async fn call_lease(slot: &mut Option<HeldLock>, step: &Step) -> Result<bool, Er
     }
 }
 
-/// The compiler refuses a call on a settled job. Here it is false, as in the other clients.
+/// Executes a step on the job in `slot`. In Rust, a call on a job that was already acknowledged or
+/// retried does not compile, so such a step returns false here, as it does in the other clients.
 async fn call_job(slot: &mut Option<Job>, lease: Duration, step: &Step) -> Result<Json, Error> {
     let Some(job) = slot else {
         assert!(["extend", "ack", "retry"].contains(&step.call.as_str()));

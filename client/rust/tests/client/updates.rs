@@ -1,4 +1,5 @@
-//! What a partition does at a server without conditions, such as the one in memory or Garage.
+//! Tests of partition calls against a server that does not support conditions, such as the
+//! in-memory server or Garage.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

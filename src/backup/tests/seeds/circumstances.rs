@@ -1,4 +1,4 @@
-//! What stays the same throughout one seed.
+//! The parameters that a seed chooses once for its whole run.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

@@ -1,20 +1,21 @@
-//! Random steps on real engines, against the plain model of [`state`]: writes, changes of keys and
-//! permissions, single backups, changes of the backup key, copies of the cluster, prunes, and
-//! restores with every option. A continuous backup goes on through most of them. Each seed has its
-//! own [`circumstances`].
+//! Runs random steps on real engines and compares them with the simple model in [`state`]: writes,
+//! changes of keys and permissions, one-off backups, changes of the backup key, clones of the
+//! cluster, prunes, and restores with every option. A continuous backup runs during most steps.
+//! Each seed has its own [`circumstances`].
 //!
-//! * Each point that is listed restores to what the cluster had, with all siblings.
+//! * Each listed restore point restores what the cluster contained, with all siblings.
 //! * After a restore, the whole cluster equals the model. So nothing outside the selection has
-//!   changed, and no right has got wider.
-//! * A command is refused exactly when the model refuses it, with the error that it names, and
-//!   has then changed nothing.
-//! * After a change of the key, the newest backup has the new one, and the old one opens no later
-//!   write.
-//! * A restore that skips damaged objects reports all that it lacks, and harms no live item.
+//!   changed, and no permission was widened.
+//! * A command is rejected exactly when the model rejects it, with the error that the model names,
+//!   and has then changed nothing.
+//! * After a change of the backup key, the newest backup uses the new key, and the old key decrypts
+//!   no later write.
+//! * A restore that skips damaged objects reports everything that is missing, and harms no live
+//!   item.
 //!
-//! `TROUPE_TEST_SEED` sets the first seed, and `TROUPE_TEST_BACKUP_SEEDS` their number.
-//! Backup keys and the ids of runs are really random, so a replay may need several tries.
-//! [`super::races`] has the commands that run at once, under faults.
+//! `TROUPE_TEST_SEED` sets the first seed, and `TROUPE_TEST_BACKUP_SEEDS` the number of seeds.
+//! Backup keys and run ids do not depend on the seed, so a replay may need several tries.
+//! [`super::races`] tests concurrent commands under faults.
 
 mod circumstances;
 mod damage;

@@ -1,4 +1,4 @@
-//! Where the repository is: in a folder, or in a store of objects in memory.
+//! The location of the test repository: a directory, or an in-memory object store.
 
 use super::circumstances::Circumstances;
 use crate::repository::names::Name;
@@ -120,7 +120,7 @@ fn files(root: &TempDir) -> BTreeMap<String, String> {
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).unwrap() {
             let path = entry.unwrap().path();
-            // A write that is under way has renamed its file.
+            // A write in progress may have renamed the file since it was listed.
             let Ok(file) = path.metadata() else { continue };
             if file.is_dir() {
                 folders.push(path);

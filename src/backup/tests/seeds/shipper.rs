@@ -1,4 +1,4 @@
-//! A continuous backup that goes on beside the steps of a story.
+//! A continuous backup that runs concurrently with the steps of a scenario.
 
 use super::site::Site;
 use crate::capture::BackupRun;

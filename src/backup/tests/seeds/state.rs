@@ -1,5 +1,5 @@
-//! The plain model: what a cluster holds, and what a restore makes of it. It follows
-//! `docs/reference/backups.md`, and shares with the product only the choice of new ids.
+//! A simple model of what a cluster contains, and of how a restore changes that. It follows
+//! `docs/reference/backups.md`, and shares only the choice of new ids with the production code.
 
 use crate::catalog::BucketEntry;
 use crate::limits::LISTED_ITEMS_MAX;

@@ -1,5 +1,5 @@
-//! Calls on nodes in memory. A test can hold a call between two of its steps, and the clock is
-//! virtual.
+//! Tests of K2V calls on in-memory nodes. A test can suspend a call between two of its steps, and
+//! the clock is virtual.
 
 use super::item_version::TOKEN_HEADER;
 use super::quotas::{LimitedCaller, end_reservation, reserve};
@@ -898,8 +898,8 @@ fn reconnect(network: &MemoryNetwork, other: NodeId) {
     network.delay(NODE, other, ROUND_TRIP / 2);
 }
 
-/// Lets `poll` settle, then has `writer` write the item `0` of `partition`. Returns the round trips
-/// from then to the answer.
+/// Gives `poll` time to start waiting, then has `writer` write the item `0` of `partition`. Returns
+/// the poll's response, and the number of round trips from the write to that response.
 async fn woken(poll: Answer, writer: &Scene, partition: &str) -> (HttpResponse, f64) {
     let began = Instant::now() + 10 * ROUND_TRIP;
     let write = async {

@@ -1,9 +1,9 @@
-"""Leads one client through the scenarios of `scenarios/`, at three real nodes of which one is killed half way.
+"""Runs the scenarios of `scenarios/` with one client, against three real nodes. One node is killed half way.
 
     python3 behaviours CLIENT    blocking, asyncio, JavaScript, Chromium or Rust
 
-cluster.py provides the nodes. A driver in the client's language starts this program, and exchanges the lines that
-`remote.py` describes with it. TROUPE_TEST_ONLY selects the behaviours by a regular expression.
+cluster.py provides the nodes. A driver in the client's language starts this script, and communicates with it in the
+protocol that `remote.py` describes. TROUPE_TEST_ONLY selects behaviours by a regular expression.
 """
 
 import inspect

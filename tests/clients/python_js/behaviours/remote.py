@@ -1,17 +1,18 @@
-"""The objects of a client in another process, with the methods of the Python client.
+"""Proxies for the objects of a client that runs in another process. They have the methods of the Python client.
 
-This program and the driver exchange lines of JSON on the standard streams.
+This process and the client's driver exchange lines of JSON over the standard streams.
 
-    to the driver     {"steps": [STEP, …]}                     begin these in one turn of the event loop
+    to the driver     {"steps": [STEP, …]}                     start these steps in one turn of the event loop
                       {"answer": N, "value" or "error": …}     a function has returned, or has failed with this text
                       {"dump_stacks": true}                    a call has timed out. Only Python's driver gets this
     from the driver   {"step": N, "value" or "error": …}       a step has ended. An error has the fields of `K2VError`
                       {"function": N, "argument": …}           call this function
-                      the same with "question": N              and answer with its result
+                      the same with "question": N              call it, and reply with its result
 
-A step has its number `step`, the object that it is `on` (null for a constructor), the name of the `call`, `args` and
-`options`. After its `cutoff` in seconds, if it has one, the driver cancels it. An object in a result is a map of its
-fields, with a `handle` by which later steps name it. What JSON lacks is a map whose `$` gives its kind: see `encode`.
+A step is one method call. Its fields are `step` (a number), `on` (the object, or null for a constructor), `call` (the
+method's name), `args` and `options`. If a step has a `cutoff`, the driver cancels it after that many seconds. An object
+in a result is a map of its fields, with a `handle` by which later steps refer to it. A type that JSON lacks is a map
+whose `$` names the type: see `encode`.
 """
 
 import base64

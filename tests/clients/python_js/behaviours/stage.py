@@ -1,4 +1,4 @@
-"""What a scenario starts with, and the words that all scenarios use."""
+"""The fixtures that a scenario receives, and the helper functions that all scenarios share."""
 
 import json
 import os

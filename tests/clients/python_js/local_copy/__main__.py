@@ -1,10 +1,11 @@
-"""Tries the `LocalCopy` of Python and that of JavaScript, in Chromium, together against real nodes.
+"""Tests Python's `LocalCopy` and JavaScript's `LocalCopy` (in Chromium) together, against real nodes.
 
     python -m local_copy TROUPE PACKAGE NODES TRIAL...
 
-PACKAGE is the folder of the JavaScript client. A trial is SEED or SEED:STEPS for random_run.py, the name of a scenario in
-*scenarios.py, `scenarios` for all, or `sample` for the gate's. A seed fixes the steps. Which request meets a fault also
-depends on the timing. The trial `benchmark` or `benchmark:ITEMS` runs benchmark.py.
+PACKAGE is the directory of the JavaScript client. Each TRIAL selects what to run: SEED or SEED:STEPS for random_run.py,
+the name of a scenario in *scenarios.py, `scenarios` for all scenarios, `sample` for the scenarios that CI runs, or
+`benchmark` or `benchmark:ITEMS` for benchmark.py. A seed determines the steps, but which request gets a fault also
+depends on timing.
 """
 
 import shutil

@@ -1,4 +1,4 @@
-// A backup of a site's IndexedDB, as JSON. It knows nothing of what the databases hold.
+// Backs up and restores a site's IndexedDB as JSON, independently of the databases' schemas.
 
 export async function backUp() {
   const databases = []

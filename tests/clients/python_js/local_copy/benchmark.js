@@ -1,4 +1,4 @@
-// The page of benchmark.py. All times are in milliseconds.
+// The browser side of benchmark.py. All times are in milliseconds.
 
 import { LocalCopy } from './local-copy.js'
 import { Bucket } from './troupe-k2v.js'

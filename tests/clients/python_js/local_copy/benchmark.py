@@ -1,7 +1,7 @@
-"""How long local calls take in a large copy, in Python and in a Chromium with a profile on the disk. It asserts nothing.
+"""Measures the latency of local calls in a large local copy, in Python and in Chromium with an on-disk profile.
 
-The aims: no call waits more than 200 ms during a first sync of 100,000 items, and a keystroke then costs at most twice
-what it costs among 1,000.
+It asserts nothing. The targets are that no call waits more than 200 ms during a first sync of 100,000 items, and that
+saving a keystroke then takes at most twice as long as with 1,000 items.
 """
 
 import itertools

@@ -1,4 +1,7 @@
-"""Which scenarios there are, for which languages, and in which world. tests/vectors/behaviours.md must say the same."""
+"""The registry of scenarios, with the languages that each supports, and whether it runs on real or simulated nodes.
+
+tests/vectors/behaviours.md must list the same scenarios.
+"""
 
 import importlib
 import re
@@ -20,7 +23,7 @@ SAMPLE = [
     "signing_out_erases_all_copies_of_the_user_and_unsent_edits_only_on_request",
     "ranges_are_those_of_the_store",
 ]
-"""What the gate also runs with a real node, real processes and Chromium."""
+"""The scenarios that CI also runs with a real node, real processes and Chromium."""
 
 
 class Scenario(NamedTuple):
@@ -50,7 +53,7 @@ def in_python(function):
 
 
 def select(trial: str, world: str) -> list[Scenario]:
-    """`trial` is `scenarios`, `sample`, or a name."""
+    """Returns the scenarios that `trial` selects: `scenarios` (all that run in `world`), `sample`, or one name."""
     scenarios = _load()
     if trial == "scenarios":
         return [scenario for scenario in scenarios.values() if world in scenario.worlds]
@@ -58,7 +61,7 @@ def select(trial: str, world: str) -> list[Scenario]:
 
 
 def check() -> None:
-    """Fails unless the page lists exactly the scenarios, with a reason for each that the gate runs only in part."""
+    """Checks that the page lists exactly the scenarios, with a reason for each that lacks a language or skips CI."""
     section = PAGE.read_text().partition(HEADING)[2].partition("\n## ")[0]
     listed = dict(re.findall(r"^\* `(\w+)`(.*)", section, re.MULTILINE))
     scenarios = _load()

@@ -1,4 +1,4 @@
-"""Where the simulation might be wrong about a browser: its six connections, frozen tabs, CORS, and a storage quota."""
+"""Scenarios that need a real browser: its limit of six connections, frozen tabs, CORS, and its storage quota."""
 
 import json
 from contextlib import contextmanager

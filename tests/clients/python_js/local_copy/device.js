@@ -1,4 +1,4 @@
-// An application on JavaScript's `LocalCopy`. device.py is its twin.
+// A test application that uses JavaScript's `LocalCopy`. device.py is the Python equivalent.
 
 import { backUp, restore } from './backup.js'
 import { LocalCopy } from './local-copy.js'

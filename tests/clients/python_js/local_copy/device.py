@@ -1,4 +1,7 @@
-"""An application on Python's `LocalCopy`. It reads calls from its input, a line of JSON each. device.js is its twin."""
+"""A test application that uses Python's `LocalCopy`. device.js is the JavaScript equivalent.
+
+It reads one call per line of JSON from its standard input.
+"""
 
 import json
 import logging

@@ -1,4 +1,4 @@
-"""The two kinds of devices. `device.call(NAME, …)` runs the function of that name in device.py or device.js."""
+"""Controls Python and JavaScript devices. `device.call(NAME, …)` runs the function NAME of device.py or device.js."""
 
 import json
 import random

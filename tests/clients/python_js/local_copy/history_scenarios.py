@@ -1,4 +1,7 @@
-"""Scenarios of nodes that move or go back. A device starts over exactly if it has seen what the store has lost."""
+"""Scenarios in which nodes are moved or rolled back.
+
+A device must reload its data if, and only if, it has seen a write that the server has lost.
+"""
 
 from troupe_k2v import Write
 

@@ -1,4 +1,4 @@
-"""Scenarios of what an application reads and is told, and of signing out."""
+"""Scenarios for an application's local reads and notifications, and for signing out."""
 
 import time
 

@@ -1,12 +1,13 @@
-"""A seeded random run: four devices and a back end edit a few items, under all faults at once.
+"""A seeded random run, in which four devices and a backend edit a few items while all kinds of faults are injected.
 
-In three items a value is a set of words, and no word is added twice. One item counts edits. In one that cannot be
-merged, each value is a single new word, and an edit removes all that it sees. Every third seed has no `merge`, and
-treats all items so. Nodes restart and move. With odd seeds they also go back: to snapshots (1, 5, …), or in place and
-without being told (3, 7, …).
+The values of three items are sets of words, and no word is added twice. One item counts edits. One item cannot be
+merged: each of its values is a single new word, and an edit removes all words that it has seen. Every third seed has no
+`merge` function, and treats all items in that way. Nodes are restarted and moved. With odd seeds they are also rolled
+back: to snapshots (seeds 1, 5, …), or in place and without their knowledge (seeds 3, 7, …).
 
-In the end the devices and the store must be equal, and hold every word that no device removed. Unless the store went
-back, they hold no removed word, the count is exact, and no device was told `lost`.
+At the end, the devices and the server must have the same data, including every word that no device removed. Unless the
+server was rolled back, they must contain no removed word, the count must be exact, and no device may have received
+`lost`.
 """
 
 import random

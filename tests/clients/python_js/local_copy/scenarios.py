@@ -1,4 +1,7 @@
-"""What the random run leaves to chance or does not try. A scenario gets functions that make devices: see catalogue.py."""
+"""Scenarios for cases that the random run reaches only by chance, or never.
+
+A scenario's arguments are functions that create devices: see catalogue.py.
+"""
 
 from .catalogue import for_each_kind, with_both_kinds
 from .devices import Device, PythonDevice

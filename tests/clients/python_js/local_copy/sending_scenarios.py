@@ -1,4 +1,7 @@
-"""Scenarios of what a batch replaces, of batches that do not get through, and of receipts."""
+"""Scenarios for sending edits: which values a batch replaces, batches that fail, and receipts.
+
+A receipt is an item in which a device records the batches that it has sent.
+"""
 
 import time
 

@@ -1,4 +1,4 @@
-"""The nodes, one user's partition in them, and the link between a device and the nodes."""
+"""Test fixtures: the nodes, one user's partition on them, and the network link between a device and the nodes."""
 
 import http.client
 import json
@@ -119,7 +119,7 @@ class Store(Cluster):
 
 
 class User:
-    """One trial's partition, as a back end sees it."""
+    """The partition of one test run, accessed as the application's backend would access it."""
 
     def __init__(self, store: Store, cleanup: ExitStack, link_kind: type["Link"]) -> None:
         self.store = store
@@ -163,7 +163,7 @@ class Link:
         self.has_nodes = True
         """If not, it answers 502 without the headers of CORS."""
         self.odds = 0.0
-        """That a request meets a random fault, and that it is overtaken by the late ones."""
+        """The probability that a request gets a random fault, and also that delayed requests arrive just before it."""
         self.random = random.Random(0)
         self.trap = None
         """The fault of the next write. The link then goes down."""

@@ -1,4 +1,4 @@
-"""Scenarios of tabs and releases that share one copy, but differ in their `merge` or their credentials."""
+"""Scenarios in which tabs or application versions share a local copy, but differ in `merge` or their credentials."""
 
 from troupe_k2v import Write
 

@@ -1,8 +1,8 @@
-"""Uses examples/notes in Chromium, behind Caddy.
+"""Tests examples/notes in Chromium, behind Caddy.
 
-python -m notes processes FOLDER [PICTURE]    a copy of the example, after its build; the environment is that of
-                                              `troupe dev`, and `troupe`, `node` and `caddy` are on the path
-python -m notes compose FOLDER [PICTURE]      the example within the repository; needs the image `troupe`
+python -m notes processes FOLDER [PICTURE]    FOLDER is a built copy of the example; needs the variables of
+                                              `troupe dev`, and `troupe`, `node` and `caddy` on the path
+python -m notes compose FOLDER [PICTURE]      FOLDER is the example in the repository; needs the image `troupe`
 
 PICTURE is a file for a screenshot, such as the README's docs/images/notes.png.
 """

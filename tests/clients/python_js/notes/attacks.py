@@ -1,4 +1,4 @@
-"""What strangers and other users may try. By now Ann shares `Home` with Bob, and keeps `Notes` to herself."""
+"""Attacks by unauthenticated clients and other users. At this point Ann shares `Home` with Bob, but not `Notes`."""
 
 import json
 

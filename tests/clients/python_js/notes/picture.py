@@ -1,4 +1,4 @@
-"""The README's picture: Ann's laptop beside Bob's phone, which has an edit that it cannot send."""
+"""Takes the README's screenshot: Ann's laptop next to Bob's phone, which has an edit that it cannot send."""
 
 import base64
 

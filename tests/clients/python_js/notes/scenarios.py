@@ -1,4 +1,4 @@
-"""What Ann and Bob do with the page. Each scenario continues the one before it."""
+"""Scenarios in which the users Ann and Bob use the example. Each scenario continues from the previous scenario."""
 
 import re
 
@@ -224,7 +224,7 @@ def a_share_is_revoked(site: Site, ann: Page, bob: Page) -> None:
     assert bob.evaluate(READ, "notebooks/ann/Home/notes") == "RevokedToken"
     assert site.status("bob", "/api/credentials", HOME) == 403
     expect(status(bob)).to_contain_text("No longer shared")
-    # Ann's credentials from before the withdrawal still work.
+    # The credentials that Ann got before the revocation still work.
     assert ann.evaluate(COUNT_HIDDEN_WRITES) == 0
 
     text(bob, 0).fill("Only Bob's")

@@ -1,4 +1,4 @@
-"""The example behind a sign-in service, which is set up as the guide says."""
+"""Tests the example behind a sign-in service that is configured as the guide describes."""
 
 import re
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer

@@ -1,4 +1,4 @@
-"""The two ways to run the example. Both use its Caddyfile, and have the accounts of `USERS`."""
+"""Runs the example as processes or with compose. Both ways use its Caddyfile, and the accounts of `USERS`."""
 
 import base64
 import http.client

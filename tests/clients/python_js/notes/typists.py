@@ -1,4 +1,4 @@
-"""Ann and Bob edit one note at the same time. It is the newest of the notebook that they share."""
+"""Scenarios in which Ann and Bob concurrently edit the newest note of their shared notebook."""
 
 import base64
 import json

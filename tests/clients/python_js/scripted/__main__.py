@@ -1,9 +1,9 @@
-"""Leads one client through `sweeps.py` and `scenarios.py`, under virtual time and without a network.
+"""Runs `sweeps.py` and `scenarios.py` with one client, under virtual time and without a network.
 
     python3 scripted CLIENT    blocking, asyncio, JavaScript or Rust
 
-A driver in the client's language starts this program, and exchanges the lines that `trial.py` describes with it. So
-each rule is written once, and holds for every client. TROUPE_TEST_ONLY selects the behaviours by a regular
+A driver in the client's language starts this script, and communicates with it in the protocol that `trial.py`
+describes. Each test is therefore written once for all clients. TROUPE_TEST_ONLY selects behaviours by a regular
 expression.
 """
 

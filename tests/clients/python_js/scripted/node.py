@@ -1,4 +1,4 @@
-"""The nodes of one trial: HTTP and faults in front of a `Store`, and a record of all attempts."""
+"""The fake nodes of one test run. They serve a `Store` over HTTP, inject faults, and record all attempts."""
 
 import calendar
 import json
@@ -62,7 +62,7 @@ class Request:
 
     @property
     def content(self) -> object:
-        """All that a repetition must leave as it is."""
+        """The parts of the request that must be identical in a retry."""
         return (
             self.kind,
             self.partition,
@@ -315,7 +315,7 @@ class Node:
         return bool(self.store.page(request.json)[0])
 
     def _once(self, request_id: str | None, content: tuple, carry_out: Callable[[], tuple]) -> tuple:
-        """The recorded outcome of a request id, or else that of `carry_out`."""
+        """Returns the recorded result for an idempotency key, or else the result of `carry_out`."""
         kind, partition, _, _, body = content
         if kind == "take":
             body = {name: value for name, value in body.items() if name != "wait"}

@@ -1,4 +1,4 @@
-"""Behaviours that need a certain answer at a certain time. Each runs for every client."""
+"""Behaviours that need a specific response at a specific time. Each runs for every client."""
 
 import base64
 import json
@@ -141,7 +141,7 @@ def only_a_node_proves_the_address(client: Client) -> None:
         trial = client.run(Node().outage(fault, start=0), step("incr", "a"), cold=True)
         assert (trial.last.error, len(trial.node.attempts)) == ("unavailable", 5)
 
-    # A refusal is a node's answer too, and a copy that may have arrived must be settled.
+    # A rejection also proves that the address is a node's, and an attempt that may have arrived must be resolved.
     node = Node(["denied"]).outage("refused", end=30)
     assert client.run(node, step("get", "a"), step("sleep", 1), step("incr", "a"), cold=True).last.value == 1
     assert client.run(Node(["lost", *["refused"] * 8]), step("incr", "a"), cold=True).last.value == 1
@@ -479,7 +479,7 @@ def concurrent_calls_outlast_a_replaced_key(client: Client) -> None:
 
 
 def write_in_doubt_is_not_retried_under_another_key(client: Client) -> None:
-    """A request id belongs to one access key, so the cluster would apply the write again."""
+    """An idempotency key is scoped to one access key, so a retry with another access key could be applied again."""
     for refusal in ("expired", "disabled"):
         for call in (step("incr", "a"), step("create", "new", "x"), step("take")):
             trial = client.run(Node(["lost", refusal], ITEMS), call, step("get", "c"), renewable=True, replaces_key=True)
@@ -771,7 +771,7 @@ def silence_ends_a_finite_wait_after_the_grace(client: Client) -> None:
         trial = client.run(Node(["unavailable", "frozen"]), step(call, wait=0))
         assert trial.last.error == "unknown" and "ServiceUnavailable" in trial.last.message
 
-    # The refused claim is settled, also if its first answer was lost.
+    # The retry resolves the rejected attempt to acquire the lock, although the first response was lost.
     trial = client.run(held(100, ["lost"]).outage("refused", start=1), step("acquire", wait=3))
     assert trial.last.result in (None, "unavailable")
 
@@ -1006,7 +1006,7 @@ def held_lock_is_renewed_after_each_third(client: Client) -> None:
     assert [round(attempt.at) for attempt in trial.node.attempts] == [0, 10, 20, 30, 40, 45]
     assert trial.results == [None] and not trial.node.store.live()
 
-    # The release waits for a renewal that is under way, because it needs that one's ETag.
+    # The release waits for a renewal that is in flight, because it needs the ETag that the renewal returns.
     trial = client.run(Node([None, Late(4)]), step("hold", 12))
     assert trial.results == [None] and not trial.node.store.live()
 
@@ -1072,7 +1072,7 @@ def iterated_job_is_renewed_after_each_third(client: Client) -> None:
         times = [round(attempt.at) for attempt in trial.node.attempts]
         assert times == [0, 10, 20, 30] + [35] * (then != "leave") and not trial.reported
 
-    # The end of a job waits for a renewal that is under way, because it needs that one's key.
+    # `ack` and `retry` wait for a renewal that is in flight, because they need the sort key that it returns.
     for then, left in [("ack", []), ("retry", ["first"])]:
         trial = client.run(Node([None, Late(4)], jobs=[Job("first")]), step("work", 1, 12, then=then))
         assert trial.last.value == [["first#1", True]] and trial.node.store.names() == left
@@ -1173,7 +1173,7 @@ def stopped_worker_closes_its_take(client: Client) -> None:
     assert (closing.id, closing.wait) == (waiting.id, 0) and waiting.wait
     assert trial.last.value == [] and trial.last.at < 3.1 and not trial.reported
 
-    # The job is on its way, or its answer was lost and the repetitions fail.
+    # The response with the job is in flight, or it was lost and the retries fail.
     for node in (
         Node([Late(10)], jobs=[Job("first"), Job("second")]),
         Node([Late(10), "refused", "lost"], jobs=[Job("first"), Job("second")]),
@@ -1456,7 +1456,7 @@ def refusal_of_a_pipeline_may_break_off(client: Client) -> None:
         [pipeline], [repetition] = node.sent("pipeline"), node.sent("transact")
         assert repetition.request.id in pipeline.request.body
 
-    # The entries may have run before a 503, so a later refusal does not settle the write.
+    # The entries may have been applied before a 503, so a later rejection leaves the write's outcome unknown.
     node = Node([Raw('{"code":"Ser', 503, length=99), *["denied"] * 9], ITEMS)
     assert client.run(node, beside=beside).results == ["denied", "unknown"]
 

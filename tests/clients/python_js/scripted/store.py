@@ -1,4 +1,4 @@
-"""What a cluster does with the requests that reach it, as far as the trials need that."""
+"""A minimal model of how a cluster processes the requests that reach it, for the scripted tests."""
 
 import base64
 import itertools

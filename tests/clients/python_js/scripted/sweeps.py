@@ -1,6 +1,6 @@
-"""Sends each loop that repeats a call through the sequences of up to three faults, and checks what it has sent.
+"""Injects sequences of up to three faults into each retry loop of a client, and checks the requests that it sends.
 
-`verdict` has the rules of "Errors and retries" in docs/reference/client-behaviours.md.
+`verdict` implements the rules of "Errors and retries" in docs/reference/client-behaviours.md.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -25,10 +25,10 @@ READ, IDENTIFIED, REPEATABLE, SINGLE = "read", "identified write", "write with a
 def sweep(
     client: Client, *steps: dict, after: int = 0, depth: int = 3, node: Callable = Node, **options
 ) -> Iterator[tuple[Trial, list[Attempt]]]:
-    """Runs `steps` under each sequence, which begins `after` so many attempts.
+    """Runs `steps` once for each sequence of faults. The faults begin after the first `after` attempts.
 
-    With each trial it yields the attempts from there to the first without a fault.
-    A sequence is extended only if the client has gone on after it.
+    Yields each run, with its attempts from that point up to the first attempt without a fault. A sequence is extended
+    only if the client made another attempt after it.
     """
     # Before its first plain write, Rust's client asks whether the server is Troupe. Concurrent calls would wait for the
     # first credentials, and so miss each other.
@@ -70,7 +70,7 @@ def is_throttled_late(attempt: Attempt, first: Attempt) -> bool:
 
 
 def verdict(client: Client, trial: Trial, attempts: list[Attempt], safety: str) -> str | None:
-    """Checks the attempts of a call that is a trial's last, and returns the class of the error that it must have."""
+    """Checks the attempts of the last call of a run, and returns the error class that the call must report, if any."""
     is_in_doubt = False
     for index, attempt in enumerate(attempts):
         if not attempt.fault:

@@ -1,4 +1,4 @@
-"""One trial: a new client makes some calls, and a `Node` answers them.
+"""One test run (a *trial*): a new client makes some calls, and a fake `Node` responds to them.
 
 The driver writes lines of JSON with `event`, its virtual time `at` in seconds, and its wall clock `wall`.
 
@@ -11,8 +11,9 @@ The driver writes lines of JSON with `event`, its virtual time `at` in seconds, 
     outcome   task, value, error, message, id
     note      text                 what a callback saw, such as `reported unavailable`
 
-The tasks run at the same time, each step after the one before it. A step is the result of `step`, in Python's spelling,
-on the partition `p` of the bucket `b`. The endpoints are `http://node0`, `http://node1` and so on.
+The tasks run concurrently, and the steps of one task run in order. A step is a call that `step` has built, with the
+Python client's names, on the partition `p` of the bucket `b`. The endpoints are `http://node0`, `http://node1` and so
+on.
 """
 
 import json

@@ -1,5 +1,5 @@
-//! Disk failures in the middle of a commit. After a given number of operations one is done in part,
-//! and all later ones fail.
+//! Injects disk failures in the middle of a commit. After a given number of operations, the next
+//! operation is applied only in part, and all later operations fail.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 

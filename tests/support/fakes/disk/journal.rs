@@ -1,4 +1,4 @@
-//! The journal's file, with the sectors that are durable and those that a power cut may lose.
+//! The simulated journal file. It tracks which sectors are durable and which a power cut may lose.
 
 use super::fuse::{Done, Fuse, failed};
 use crate::random::Random;

@@ -1,5 +1,5 @@
-//! What lies under the production store in a simulation: a journal's file that loses sectors in a
-//! power cut, and a tree. Both can fail in the middle of an operation, and the tree can fill up
+//! A simulated disk for the production store: a journal file that loses sectors in a power cut, and
+//! a tree that replaces LMDB. Both can fail in the middle of an operation, and the tree can fill up
 //! or have unreadable ranges.
 
 pub mod damage;

@@ -1,4 +1,5 @@
-//! Free space on the disk. Growing writes must leave a reserve, so that deletions always fit.
+//! Tracks the free space of the simulated disk. Writes that grow the store must leave a reserve, so
+//! that deletions always fit.
 
 use troupe_store::CommitError;
 

@@ -1,5 +1,5 @@
-//! The tree behind the journal. It can fill up, fail, have unreadable ranges, and run a hook just
-//! before a reader takes a view.
+//! The simulated tree (LMDB's replacement) behind the journal. It can fill up, fail, have
+//! unreadable ranges, and run a hook just before a reader opens a view.
 
 use super::damage::{Damage, DamagedView};
 use super::fuse::{Done, Fuse, failed};

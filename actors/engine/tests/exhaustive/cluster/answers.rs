@@ -1,4 +1,4 @@
-//! Handles a shard's answer once it has stored a request.
+//! Handles a shard's response after the shard has stored a request.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Rounds of anti-entropy, and the state of a cluster after enough of them.
+//! Anti-entropy repairs, and the state to which a cluster converges after enough repairs.
 
 use super::{Cluster, Received, RepairHalf, Requester, node, partition, sort_key};
 use crate::step::Step;

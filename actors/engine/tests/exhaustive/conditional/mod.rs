@@ -1,8 +1,8 @@
-//! Every interleaving of a few clients that race to create one item, or repeat one request, through
-//! leaders that compete.
+//! An exhaustive search over the interleavings of a few clients that race to create one item, or
+//! retry one request, through competing leaders.
 //!
 //! The leaders and the shards are the production cores. A request may arrive at any time after it
-//! was sent, also after its leader has given up on it or has crashed. Committing and answering are
+//! was sent, also after its leader has given up on it or has crashed. Committing and responding are
 //! one step, because no other node can observe the state in between.
 
 mod cluster;

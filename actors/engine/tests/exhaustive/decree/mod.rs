@@ -1,11 +1,11 @@
-//! Every interleaving of the next decree of the control plane: three nodes vote, and operators
-//! propose changes at two of them.
+//! An exhaustive search over the interleavings for the next decree of the control plane: three
+//! nodes vote, and operators propose changes at two of them.
 //!
 //! The acceptors and proposers are the production cores. A message may arrive at any time after it
 //! was sent, any number of times, or never. A node that crashes keeps what its acceptor stored and
 //! forgets what it proposed. A node whose disk is lost or rolled back also forgets its promises.
-//! Storing and answering are one step: no other node can observe the state in between, and a crash
-//! there equals a lost answer.
+//! Storing and responding are one step: no other node can observe the state in between, and a crash
+//! there is equivalent to a lost response.
 
 mod cluster;
 

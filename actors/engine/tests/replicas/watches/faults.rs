@@ -1,4 +1,4 @@
-//! What goes wrong during a run.
+//! The faults that are injected during a run.
 
 use super::{REPLICAS, Run};
 use std::time::Duration;

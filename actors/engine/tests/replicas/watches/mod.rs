@@ -1,6 +1,6 @@
-//! Watches of a bucket and of a list of partitions through the real shells, under one seed and with
-//! paused time. The oracle checks safety (a subscriber misses nothing) and liveness (it waits for
-//! nothing long, and is not reset needlessly).
+//! Seeded tests of watches on a bucket and on a list of partitions, on real engines with paused
+//! time. The oracle checks safety (a subscriber misses no change) and liveness (a subscriber never
+//! waits long, and is not reset needlessly).
 
 mod faults;
 mod oracle;

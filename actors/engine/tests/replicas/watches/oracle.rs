@@ -1,4 +1,5 @@
-//! What writers were told, and what a subscriber's copy must therefore hold.
+//! The oracle for watches: records which writes were acknowledged, and derives what a subscriber's
+//! local copy must contain.
 
 use std::collections::BTreeMap;
 use tokio::time::Instant;

@@ -1,5 +1,5 @@
-//! A device whose connections are short, or which returns after its deletions were forgotten, or
-//! after a restore.
+//! Tests of a subscriber whose connections are short, or which reconnects after the tombstones of
+//! its deleted items were collected, or after a restore.
 
 use super::subscriber::list_feed;
 use crate::queues::simulate_with_limits;

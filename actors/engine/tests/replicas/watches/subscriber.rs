@@ -1,5 +1,5 @@
-//! A client that keeps a copy by a watch. It applies the events in order, and resumes from its last
-//! position at any node.
+//! A test client that maintains a local copy from a watch. It applies the events in order, and
+//! resumes from its last position at any node.
 
 use super::oracle::{Items, Key, Oracle, set};
 use super::{PREFIX, Run};

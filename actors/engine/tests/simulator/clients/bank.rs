@@ -1,5 +1,6 @@
-//! Transactions. Each transfer moves one unit between the two accounts of a ledger, so the balance
-//! in its answer is its place in the order of all transfers.
+//! Clients that test transactions with bank transfers. Each transfer moves one unit between the two
+//! accounts of a ledger, so the balance in its response gives its position in the order of all
+//! transfers.
 
 use super::{Client, Served, new_id, operation, perhaps_once};
 use crate::run::{Promise, Run};

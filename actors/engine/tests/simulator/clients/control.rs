@@ -28,7 +28,7 @@ struct KeyChange {
     id: KeyId,
     exists: bool,
     acknowledged_ms: u64,
-    /// Whether the cluster had settled before it began.
+    /// Whether the cluster had converged before the change began.
     was_converged: bool,
     /// Whether the command took so long that it may have stopped waiting for a slow node.
     may_have_left_straggler: bool,
@@ -87,9 +87,9 @@ pub(super) async fn change_key(client: &Client) -> Served {
     Ok(())
 }
 
-/// A node that serves knows every change that is a minute old. In a settled cluster it knows every
-/// change that was acknowledged, unless its disk is far slower than the others and the command has
-/// waited a second for it.
+/// Checks the access keys that the client's node knows. A serving node must know every change that
+/// is a minute old. In a converged cluster it must know every acknowledged change, unless its disk
+/// is far slower than those of the other nodes and the command has waited a second for it.
 pub(super) fn check_keys(client: &Client) {
     let Client { run, engine, .. } = client;
     let snapshot = engine.control.snapshot();

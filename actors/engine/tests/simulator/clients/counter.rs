@@ -1,6 +1,7 @@
-//! A counter that is raised by compare-and-swap, and kept in two items. Its clients send what those
-//! of the bank do not: transactions that only read, conditions on tags, and a used id with other
-//! content. Some leave before their answer.
+//! Clients that increment a counter by compare-and-swap. The counter is stored in two items. These
+//! clients send the requests that the bank's clients do not: read-only transactions, conditions on
+//! tags, and a reused idempotency key with different content. Some clients disconnect before the
+//! response.
 
 use super::bank::LEDGERS;
 use super::{Client, Served, new_id, operation, sort_key};

@@ -40,7 +40,8 @@ const SORT_KEYS: [&str; 5] = ["a", "a\0", "a/b", "e", "é"];
 /// Some values outlast the hour for which a clock is untrusted.
 const TTL_MS_MAX: u64 = 2 * 3_600_000;
 
-/// It is deleted after the last episode, and then left alone so that its tombstone is collected.
+/// The item that is deleted after the last injected fault and never written again, so that its
+/// tombstone is collected.
 pub(crate) const LAST_DELETED: Key = (NOTES, "e");
 
 pub(crate) fn keys_of(name: &'static str) -> [Key; 5] {

@@ -1,5 +1,6 @@
-//! Polls and watches that stay open through all episodes, or until their process ends. One that
-//! has missed a signal, or kept a dead subscription, ends with a stale copy.
+//! Polls and watches that stay open through all injected faults, or until their process ends. A
+//! listener that has missed a notification, or kept a dead subscription, ends with a stale local
+//! copy.
 
 use super::items::{self, NOTES, keys_of};
 use super::subscribers::{Device, bucket_feed, list_feed};
@@ -26,7 +27,7 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 /// Two of these fit into the minute in which nobody writes.
 const QUIET: Duration = Duration::from_secs(25);
 
-/// Half of the time for which the writers of a settled cluster write.
+/// Half of the time during which clients write to the converged cluster.
 const WRITING: Duration = Duration::from_secs(5);
 
 /// Follows items in one of four ways.

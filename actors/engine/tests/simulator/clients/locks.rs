@@ -1,5 +1,6 @@
-//! A lock that ends by itself. Its clients take it with a time to live, give it another one with
-//! `touch`, and release or abandon it. So these transactions decide by values that expire.
+//! Clients of a lock that expires. They take the lock with a time to live, change the time to live
+//! with `touch`, and release or abandon the lock. This tests transactions whose result depends on
+//! expiring values.
 
 use super::bank::LEDGERS;
 use super::{Client, Served, operation, perhaps_once};

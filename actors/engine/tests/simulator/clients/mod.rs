@@ -1,5 +1,6 @@
-//! The clients. They call a node's `Replicas` as its gateway does, so they run within its process
-//! and end with it. What they know lies in the [`Oracles`], which outlive every process.
+//! The simulated clients. They call a node's `Replicas` as its gateway does, so they run within the
+//! node's process and end with it. Their observations are stored in the [`Oracles`], which outlive
+//! every process.
 
 pub(crate) mod bank;
 mod control;
@@ -137,8 +138,8 @@ pub(crate) fn spawn(run: &Rc<Run>, machine: usize, engine: &Engine) -> Vec<JoinH
     lists.map(start).collect()
 }
 
-/// Makes the last changes before the cluster settles, while all subscribers are away. Deletes a note,
-/// and in some runs writes two concurrent sessions.
+/// Makes the last changes before the cluster converges, while all subscribers are disconnected.
+/// Deletes an item in `NOTES`, and in some runs writes two concurrent sessions.
 pub(crate) async fn delete_last(run: Rc<Run>, machine: usize, engine: Engine) {
     sleep(Duration::from_secs(6)).await;
     let client = Client {
@@ -245,8 +246,10 @@ impl Client {
         self.engine.replicas.layout().live_versions().count() > 1
     }
 
-    /// Calls cost most of the processor time. So they are rare, except just before an event and while
-    /// shards move, which then find all clients at work. The last call began at `began_ms`.
+    /// Sleeps until the client's next call. The previous call began at `began_ms`.
+    ///
+    /// Calls use most of the simulator's CPU time, so they are rare. The delay is short just before
+    /// an event and while shards move, so that all clients are active at those times.
     async fn pause(&self, began_ms: u64) {
         let run = &self.run;
         let mut delay_ms = run.draw(run.pick(&[20, 2500, 2500]));

@@ -61,7 +61,8 @@ impl Queue {
         }
     }
 
-    /// After a settled cluster has answered a take with no job.
+    /// Fails the run if an overdue job still exists at every replica. Called after a converged
+    /// cluster has responded to a take with no job.
     fn check_none_is_due(&self, run: &Run) {
         for key in self.keys.iter().map(SortKey::as_str) {
             let job = JobKey::parse(key).expect("there are only jobs");

@@ -1,4 +1,5 @@
-//! Devices that keep a copy of some partitions by a watch. They come and go, and resume at any node.
+//! Devices that maintain a local copy of some partitions from a watch. They disconnect repeatedly,
+//! and resume at any node.
 
 use super::items::keys_of;
 use super::{Client, Served};

@@ -1,4 +1,4 @@
-//! A subscriber of any kind, which remembers the notes that it has received.
+//! A subscriber of any kind, which records the numbered writes ("notes") that it has received.
 
 use crate::clients::items::NOTES;
 use std::collections::BTreeSet;

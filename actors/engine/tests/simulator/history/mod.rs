@@ -1,8 +1,8 @@
-//! The scenario `Rollbacks`: all disks go back to a snapshot, between moves, replacements and
-//! layout changes that lose nothing. No node is told which has happened.
+//! The scenario `Rollbacks`: all disks are rolled back to a snapshot, interleaved with moves,
+//! replacements and layout changes that lose no data. No node is told which of these has happened.
 //!
-//! A rollback breaks every other promise, so this scenario has an oracle of its own: the set of
-//! changes that the cluster has. Its steps come one after the other.
+//! A rollback violates every other invariant, so this scenario has its own oracle: the set of
+//! changes that the cluster has. The steps of the scenario run sequentially.
 
 mod device;
 

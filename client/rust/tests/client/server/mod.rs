@@ -1,4 +1,4 @@
-//! A K2V server in memory, as the protocol describes one, with faults on demand.
+//! An in-memory K2V server that follows the protocol description and can inject faults.
 
 mod answer;
 mod signature;

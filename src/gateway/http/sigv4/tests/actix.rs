@@ -1,4 +1,4 @@
-//! The same verification on the request type of the HTTP server.
+//! Tests of signature verification on actix-web's request type.
 
 use super::super::{RequestHead, VerifierConfig, authenticate};
 use super::client::{KEY_ID, Key, NOW_S, REGION, Request, Signing, WINDOW_S};

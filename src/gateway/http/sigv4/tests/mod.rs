@@ -1,5 +1,5 @@
-//! The verification as a whole, against published vectors, against another implementation, and
-//! against hostile requests.
+//! Tests of signature verification as a whole: against published vectors, against another
+//! implementation, and against hostile requests.
 
 mod actix;
 mod client;

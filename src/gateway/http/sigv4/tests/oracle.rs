@@ -1,5 +1,5 @@
-//! This server accepts every request that a widely used client library signs, and refuses it after
-//! any change.
+//! Tests that the server accepts every request that a widely used client library signs, and rejects
+//! the request after any change.
 
 use super::super::{PayloadCheck, SigV4Error};
 use super::client::{KEY_ID, NOW_S, REGION, Request, SECRET};

@@ -1,4 +1,4 @@
-//! The rules that only presigned requests have, broken once each.
+//! Breaks each rule that applies only to presigned requests once.
 
 use super::super::{MalformedPart, PayloadCheck, SigV4Error};
 use super::client::{NOW_S, Request, Signing, WINDOW_S};

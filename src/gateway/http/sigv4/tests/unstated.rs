@@ -1,5 +1,5 @@
-//! Requests that do not state what their payload hash is: generic signers, which sign the hash of
-//! the body.
+//! Tests of requests that do not state their payload hash. Generic signers send such requests, and
+//! sign the hash of the body.
 
 use super::super::{PayloadCheck, SigV4Error};
 use super::client::{NOW_S, Request, Signing, WINDOW_S};

@@ -1,14 +1,14 @@
-//! Random revocations through real gateways, against the plain [`model`].
+//! Randomized tests of revocations through real gateways, compared with the simple [`model`].
 //!
 //! Backends sign out prefixes and subjects, several in a row or at once. An operator moves global
-//! and local names between buckets. Nodes restart or are cut off, and all clocks differ. After each
-//! step, credentials that only just fall under a revocation, or only just escape it, are tried.
+//! and local aliases between buckets. Nodes restart or are isolated, and all clocks differ. After
+//! each step, the test tries credentials that a revocation only just covers or only just misses.
 //!
-//! * A node refuses revoked credentials as soon as it was told, if it has to read them first, and
-//!   otherwise after a minute. That ends the requests under way too.
-//! * It admits all others, unless it is cut off.
+//! * A node rejects revoked credentials immediately if it was notified or has to read the user's
+//!   revocations first, and otherwise after a minute. Requests in flight are ended too.
+//! * A node admits all other credentials, unless it is isolated.
 //!
-//! `TROUPE_TEST_SEED` sets the first seed, and `TROUPE_TEST_REVOCATION_SEEDS` their number.
+//! `TROUPE_TEST_SEED` sets the first seed, and `TROUPE_TEST_REVOCATION_SEEDS` the number of seeds.
 
 mod model;
 mod node;
@@ -73,7 +73,7 @@ const EFFECTS: [&str; 12] = [
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Clocks {
     Steady,
-    /// Each may be set back once, by up to ten minutes.
+    /// Each clock may move backwards once, by up to ten minutes.
     MovedBack,
     /// They will all be a day ahead for a while.
     BeforeTheFuture,
@@ -105,7 +105,8 @@ struct Scenario {
 struct NodeFacts {
     /// The users whom its cache may hold.
     asked: BTreeSet<(KeyId, Named)>,
-    /// What its clock showed before it was set back, and the length of that step.
+    /// The time that the node's clock showed before it moved backwards, and the length of that
+    /// step.
     moved_back_ms: Option<(u64, u64)>,
     reconnected: Option<Instant>,
 }

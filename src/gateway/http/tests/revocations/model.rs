@@ -1,5 +1,5 @@
-//! Which temporary credentials a node must refuse, and which it must admit. It follows "Revoke" in
-//! `docs/reference/k2v-api.md` and "Revocations" in `docs/design/time.md`.
+//! A model of which temporary credentials a node must reject, and which it must admit. It follows
+//! "Revoke" in `docs/reference/k2v-api.md` and "Revocations" in `docs/design/time.md`.
 
 use crate::call::Access;
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,7 +42,8 @@ pub(super) struct SignOut {
     pub(super) names: BTreeSet<String>,
     /// It ends the credentials that were issued until then.
     pub(super) least_ms: u64,
-    /// It spares those that were issued later. This is more only after a clock was set back.
+    /// The sign-out does not affect credentials that were issued after this time. It is greater
+    /// than `least_ms` only after a clock has moved backwards.
     pub(super) most_ms: u64,
     pub(super) is_from_the_future: bool,
     /// From when each node must obey it.

@@ -163,7 +163,7 @@ impl Node {
         self.scene.service.replicas = replicas;
     }
 
-    /// Admits a request that stays under way, as a poll does.
+    /// Admits a request that stays in flight, as a poll does.
     pub(super) async fn admit(
         &self,
         credentials: &Credentials,

@@ -1,4 +1,4 @@
-"""Addresses, credentials, and the clocks that signatures depend on."""
+"""Scenarios for addresses, credentials, and the clocks that signatures depend on."""
 
 import itertools
 import sys
@@ -144,7 +144,7 @@ def wrong_clock_is_corrected(stage, key) -> None:
         equal(plaintext_http("GET", kv[key].presign(name, expires_in=600)), "1")
         assert stage.open(credentials=kv.delegate(expires_in=600, prefix=key))[key].get(name).exists
 
-    # A signature may be ten minutes ahead, and a request id may not.
+    # A node accepts a signature that is ten minutes ahead, but rejects an idempotency key that is.
     set_clock_error(600)
     equal(stage.open(SURVIVORS[:1])[key].incr("n"), 1)
 
@@ -160,7 +160,7 @@ def misled_clock_is_corrected(stage, key) -> None:
     equal(fails("Denied", kv[key].create, "a", "v").code, "RequestTimeTooSkewed")
     equal(derived_are_valid(), (False, False))
     kv[key].create("a", "v")
-    # The node has refused first the signature, and then the request id.
+    # The node has rejected first the signature, and then the idempotency key.
     equal((proxy.writes(), derived_are_valid()), (5, (True, True)))
 
     # A wrong `Date` misleads only the ids, and the next answer corrects them.

@@ -1,6 +1,6 @@
-"""Locks, queues and rate limits.
+"""Scenarios for locks, queues and rate limits.
 
-In Rust, `release`, `ack` and `retry` consume their object, and the driver answers any later call with false.
+In Rust, `release`, `ack` and `retry` consume their object, so the driver returns false for any later call on it.
 """
 
 import time

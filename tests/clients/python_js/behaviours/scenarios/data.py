@@ -1,4 +1,4 @@
-"""Reading and writing items, at sound nodes."""
+"""Scenarios that read and write items on healthy nodes."""
 
 import time
 

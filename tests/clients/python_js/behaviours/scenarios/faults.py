@@ -1,4 +1,4 @@
-"""Faults between a client and the nodes. proxy.py describes their scripts."""
+"""Scenarios with faults between a client and the nodes. proxy.py describes the fault scripts."""
 
 from remote import Lock, Queue, write
 from stage import (

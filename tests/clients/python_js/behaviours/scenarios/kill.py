@@ -1,4 +1,4 @@
-"""The node that the client uses is killed."""
+"""Scenarios in which the node that the client uses is killed."""
 
 from remote import one_turn
 from stage import CLIENT, ENDPOINTS, KILLED, during_the_kill, equal, increment, outcome, race, until_ready

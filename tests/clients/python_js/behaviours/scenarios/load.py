@@ -1,4 +1,4 @@
-"""Many calls at once: their line, their pipelines, and calls that are cancelled."""
+"""Scenarios with many concurrent calls: the client's call queue, pipelines, and cancellation."""
 
 import itertools
 

@@ -1,4 +1,4 @@
-"""Waiting for changes."""
+"""Scenarios for polls and watches."""
 
 from remote import write
 from stage import CLIENT, SURVIVORS, Proxy, changes_until, equal, fails, until_item, until_ready

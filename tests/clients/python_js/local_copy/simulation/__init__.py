@@ -1,8 +1,8 @@
-"""A world for the scenarios in which time is virtual, so that all of them fit into the gate and never vary.
+"""A simulated environment with virtual time, in which the scenarios are deterministic and fast enough for CI.
 
-Both copies run unchanged, with the clients beneath them. What is replaced lies below these:
+Both `LocalCopy` implementations and their client libraries run unchanged. Only the layers below them are replaced:
 
-* `clock` has the time, and runs Python's threads and event loops one at a time.
-* `model` is the store, and `network` the link to it. The long tier runs the same scenarios against real nodes.
-* `python_device` is a Python process. `browser_device` is a tab, which browser.js and indexed-db.js imitate in Node.js.
+* `clock` provides the time, and runs Python's threads and event loops one at a time.
+* `model` is the server, and `network` is the link to it. Long CI runs the same scenarios against real nodes.
+* `python_device` is a Python process. `browser_device` is a tab, which browser.js and indexed-db.js emulate in Node.js.
 """

@@ -1,9 +1,10 @@
-"""Tries the `LocalCopy` of Python and that of JavaScript under virtual time, against a model of the store.
+"""Tests Python's and JavaScript's `LocalCopy` under virtual time, against a model of the server.
 
     python -m local_copy.simulation PACKAGE TRIAL...
 
-PACKAGE is the folder of the JavaScript client. A trial is `scenarios` for all, the name of one, or SEED or SEED:STEPS for
-random_run.py. `python` or `javascript` among them leaves out the scenarios of only the other language.
+PACKAGE is the directory of the JavaScript client. Each TRIAL selects what to run: `scenarios` for all scenarios, the
+name of a scenario, or SEED or SEED:STEPS for random_run.py. Adding `python` or `javascript` skips the scenarios that
+use only the other language.
 """
 
 import os
@@ -58,7 +59,7 @@ def run(browser: Browser, folder: Path, trial, arguments: list) -> None:
     name = f"{trial.__name__} {arguments}"
     seed = zlib.crc32(name.encode())
     random.seed(seed)
-    # Names decide the order of items, and so the course of a trial.
+    # Derive random names from the seed, because they determine the order of items and thus the whole run.
     secrets.token_hex = lambda size: random.randbytes(size).hex()
     clock.now = 0.0
     LINKS.clear()

@@ -1,4 +1,4 @@
-"""The rules of docs/design/local-copies.md that the requests of one device must follow, whatever the scenario."""
+"""Checks that the requests of one device follow the rules of docs/design/local-copies.md, in every scenario."""
 
 import base64
 import json

@@ -1,7 +1,8 @@
-// Imitates browsers in Node.js, for browser_device.py. Each line of the input has the time and some
-// commands. The answer is a line with what the tabs have done by then, and when they go on.
+// Emulates browsers in Node.js, for browser_device.py. Each input line contains the virtual time
+// and some commands. The reply is one line with what the tabs have done up to that time, and when
+// they next need to run.
 //
-// A profile is one device's browser. Its tabs share the databases, locks and channels.
+// A profile is one device's browser. The tabs of a profile share its databases, locks and channels.
 
 import process from 'node:process'
 import { createInterface } from 'node:readline'

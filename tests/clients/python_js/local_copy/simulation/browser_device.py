@@ -1,4 +1,4 @@
-"""JavaScript devices. One Node.js runs browser.js for all of them, and only ever while this process waits for it."""
+"""Simulated JavaScript devices. One Node.js process runs browser.js for all of them, only while Python waits for it."""
 
 import itertools
 import json
@@ -33,7 +33,7 @@ class Browser:
         self._exchanges: dict[int, Exchange] = {}
 
     def start(self, seed: int) -> None:
-        """Begins a trial, with none of the tabs of the last."""
+        """Begins a test run, and discards the tabs of the previous run."""
         self._inputs = [{"kind": "reset", "seed": seed}]
         self._exchanges.clear()
         clock.Thread(self._serve, process=clock.Process()).start()

@@ -1,4 +1,4 @@
-"""The sender and the receiver meet every sequence of up to three failures. The rules are checked on their requests."""
+"""Injects every sequence of up to three failures into the sender and the receiver, and checks their requests."""
 
 import itertools
 import time

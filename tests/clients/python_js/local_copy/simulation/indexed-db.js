@@ -1,7 +1,8 @@
-// As much of IndexedDB as database.js uses. A transaction takes effect in one task of its tab.
+// Emulates the part of IndexedDB that database.js uses. A transaction takes effect in one task of
+// its tab.
 //
-// A profile's `databases` map each name to its `stores` and `connections`. No store is changed after
-// its commit, so a backup is a reference.
+// A profile's `databases` maps each database name to its `stores` and `connections`. A committed
+// object store is never modified, so a backup only needs to keep a reference to it.
 
 import { Buffer } from 'node:buffer'
 import { cancel, loop, schedule } from './tasks.js'

@@ -1,4 +1,4 @@
-"""A store in memory, as docs/reference/k2v-api.md describes it. It has what copies and scenarios use."""
+"""An in-memory model of the server, with the parts of docs/reference/k2v-api.md that the local copy tests use."""
 
 import base64
 import itertools
@@ -178,7 +178,7 @@ class Bucket:
         self.partitions: dict[str, Partition] = {}
         self.grants: dict[str, Grant] = {}
         self.outcomes: dict[str, str | Refusal] = {}
-        """By request id."""
+        """The recorded result for each idempotency key."""
 
     def __getitem__(self, key: str) -> Partition:
         if key not in self.partitions:

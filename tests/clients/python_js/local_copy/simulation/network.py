@@ -1,4 +1,4 @@
-"""The link between a device and the model. It records each request, for the rules in audit.py."""
+"""The simulated link between a device and the model server. It records each request for the checks in audit.py."""
 
 import json
 import time
@@ -172,7 +172,7 @@ class SimulatedLink(Link):
             return refusal.status, refusal.body, None
 
     def _count_failed_conditions(self, refusal: Refusal) -> None:
-        """Ends a scenario early that would otherwise send the same batch until its patience ends."""
+        """Fails a scenario early that would otherwise resend the same batch until it times out."""
         if "failed" in refusal.body:
             items = tuple((each["sk"], each["etag"]) for each in refusal.body["failed"])
             self._failed_conditions[items] += 1

@@ -1,4 +1,4 @@
-"""Python devices whose processes all live in this one."""
+"""Simulated Python devices, whose processes all run inside the test process."""
 
 import asyncio
 import logging

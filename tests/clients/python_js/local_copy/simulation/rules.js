@@ -1,4 +1,5 @@
-// JavaScript's pure rules, for twin_scenarios.py. Each function takes one case, and returns its result.
+// Exposes the pure functions of JavaScript's `LocalCopy` to twin_scenarios.py. Each function takes
+// one test case and returns its result.
 
 import { Merges } from './src/local-copy/merges.js'
 import * as position from './src/local-copy/position.js'

@@ -1,4 +1,4 @@
-"""Scenarios of copies that share connections, and of tabs that share the lead."""
+"""Scenarios in which local copies share connections, and tabs choose the leader that syncs for all of them."""
 
 import math
 import time

@@ -1,5 +1,5 @@
-// The event loop of all tabs, on a virtual clock. A task runs with all its promises before the next
-// one begins, so the globals of browser.js can tell which tab is using them.
+// The event loop of all tabs, on a virtual clock. A task and all its promise callbacks run before
+// the next task starts, so the globals of browser.js can tell which tab is calling them.
 
 const TASKS_AT_ONE_INSTANT_MAX = 100_000
 /** The two processes count in seconds and milliseconds, which round differently. */

@@ -1,4 +1,4 @@
-"""Scenarios that look at a device's requests, or need minutes or an exact moment."""
+"""Scenarios that inspect a device's requests, or that need minutes of virtual time or exact timing."""
 
 import itertools
 import time

@@ -1,6 +1,7 @@
-"""Both languages get the same random cases, and must agree. So a slip in one shows, whichever features it needs.
+"""Differential tests: the Python and JavaScript implementations get the same random cases, and must agree.
 
-The other scenarios say what is right. These find the combinations that nobody has thought of.
+The other scenarios specify the correct behaviour. These tests find a bug in either implementation even if it needs a
+combination of features that no scenario covers.
 """
 
 import base64

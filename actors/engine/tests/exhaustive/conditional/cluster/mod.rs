@@ -28,7 +28,8 @@ use troupe_store::{Epoch, SequenceNumber, StoredItem, Write};
 use troupe_transactions::core::{self as leader, Decision, DecisionPlan, LeaderTerm, PhaseId};
 use troupe_transactions::{LeaderTime, QueuedTransaction, TakeCandidates};
 
-/// Added to a racer's number, it names the decision that settles the racer's proposal.
+/// The offset that is added to a racer's number to identify the decision that resolves the racer's
+/// in-doubt proposal.
 const RESOLVING: usize = 100;
 
 /// The number of the first request to a shard that is a leader's, and not a racer's.
@@ -63,7 +64,8 @@ pub(crate) struct Racer {
     /// The other replicas that the leader can reach, the nearest first.
     pub(crate) peers: &'static [usize],
     pub(crate) wish: Wish,
-    /// Whether it begins only while no leader is at work. Their messages may still be under way.
+    /// Whether the racer starts only while no leader is active. Messages of earlier leaders may
+    /// still be in flight.
     pub(crate) waits: bool,
     /// Whether its leader may make an offer.
     pub(crate) offers: bool,
@@ -782,7 +784,8 @@ impl Cluster {
         self.results[racer] = Some(outcome.map(drop));
     }
 
-    /// The replicas that the leader `at` asks. One that settles a proposal leaves out the node that
+    /// Returns the replicas that the leader `at` contacts for `racer`: the racer's peers without
+    /// `at` itself. A leader that resolves a proposal therefore does not contact the node that
     /// handed it over.
     fn peers(&self, at: usize, racer: usize) -> Vec<usize> {
         self.racers[racer % RESOLVING]
@@ -917,8 +920,9 @@ impl Cluster {
         }
     }
 
-    /// Has a shard count or void a replica's acknowledgement, and passes on the answer that may
-    /// follow.
+    /// Passes `event`, which counts or invalidates a replica's acknowledgement, to the shard of
+    /// node `at`. If that completes a request, passes the result to the racer or the leader that
+    /// waits for it.
     fn acknowledgement(&mut self, at: usize, event: Event) {
         let node = self.node(at);
         if node.shard.awaits_answers() {

@@ -1,4 +1,4 @@
-//! What must hold in every state.
+//! The invariants that must hold in every state.
 
 use super::{COUNTERS, Cluster, ITEM, Node, Racer, Wish};
 use troupe_shard::WriteError;

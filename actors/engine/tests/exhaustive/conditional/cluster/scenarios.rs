@@ -1,4 +1,4 @@
-//! Single interleavings that the search cannot reach.
+//! Scripted tests of individual interleavings that the exhaustive search cannot reach.
 
 use super::*;
 use crate::conditional::{THREE, at};
