@@ -82,6 +82,6 @@ run_changed() {
             left_out+=" $part"
         fi
     done
-    skip "the other parts of the gate" "the change does not touch what they test most directly:$left_out"
+    skip "the other parts of CI" "the change does not touch the files that they test most directly:$left_out"
     run_tier "" "tools formatting mutations_apply" "changed_tests | $parts"
 }

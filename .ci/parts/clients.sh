@@ -133,7 +133,7 @@ prepare_account_guide() { # JAVASCRIPT-PACKAGE
 # Long CI: follows the guide "Delete an account", and then deletes 100 accounts while clients write to them.
 deleted_accounts() {
     if ! provide chromium || ! provide_python console; then
-        skip "accounts that are deleted beside their writers" "Chromium or Playwright cannot be installed here"
+        skip "deleting accounts during concurrent writes" "Chromium or Playwright cannot be installed here"
         return
     fi
     binaries

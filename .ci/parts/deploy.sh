@@ -7,7 +7,7 @@ deployment() {
         # Replace the command, because `troupe` is not installed on this machine.
         sed 's|^ExecStart=[^ ]*|ExecStart=/bin/true|' deploy/troupe.service >"$unit"
         systemd-analyze verify "$unit" >"$scratch/output" 2>&1 || fail "deploy/troupe.service: $(cat "$scratch/output")"
-        ! grep "$unit" "$scratch/output" || fail "deploy/troupe.service holds something that systemd does not know"
+        ! grep "$unit" "$scratch/output" || fail "deploy/troupe.service contains a setting that systemd does not recognise"
     else
         skip "the systemd unit" "apt cannot install systemd-analyze"
     fi
@@ -42,7 +42,7 @@ metrics() {
     # Ignore complaints about Garage's metric names, which cannot change. Troupe's own names must follow Prometheus'
     # conventions.
     if grep -vE '^(api_k2v|cluster|rpc)_[a-z_]+ ' "$scratch/output"; then
-        fail "promtool refuses metrics of ours"
+        fail "promtool rejects the Troupe metrics above"
     fi
 }
 

@@ -84,7 +84,7 @@ torture() {
 # Checks how soon another node takes over as leader, under each of $conditions. The machine must be otherwise idle.
 takeovers() {
     local condition
-    provide iproute2 e2fsprogs libfaketime || true # The torture suite names what it lacks.
+    provide iproute2 e2fsprogs libfaketime || true # The torture suite reports missing tools itself.
     draw_seed TROUPE_TORTURE_SEED
     for condition in "${conditions[@]}"; do
         TROUPE_TORTURE_CONDITION=$condition TROUPE_TORTURE_MODE=takeover TROUPE_TEST_TIMED=1 \

@@ -21,7 +21,7 @@ book() {
 # of other pages against that node.
 doc_examples() {
     local command="cargo run -- dev" folder=$scratch/folder
-    grep -qxF "$command" README.md || fail "README.md does not hold the line \`$command\`"
+    grep -qxF "$command" README.md || fail "README.md does not contain the line \`$command\`"
     cargo build
     # `cargo run` replaces itself with the node, so the process id is that of the node.
     start_node "$folder" ${command/ -- / --quiet --manifest-path "$root/Cargo.toml" -- }

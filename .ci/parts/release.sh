@@ -52,7 +52,7 @@ containers() {
     provide_release "the compose files and the unit" || return 0
     tests/deploy/containers/systemd.sh "$artefacts"
     if ! provide_compose || ! provide age; then
-        skip "the compose files" "micromamba cannot install docker compose, or apt age for a key"
+        skip "the compose files" "micromamba cannot install docker compose, or apt cannot install age"
         return
     fi
     load_image

@@ -56,7 +56,7 @@ binaries() {
 # Runs the README's second command, `cargo test --workspace`, as a new user would.
 tests() {
     local command="cargo test --workspace"
-    grep -qxF "$command" README.md || fail "README.md does not hold the line \`$command\`"
+    grep -qxF "$command" README.md || fail "README.md does not contain the line \`$command\`"
     export PROPTEST_RNG_SEED=1
     ulimit -Sn 1024
     if [ "$(id -u)" -ne 0 ] || ! unshare --mount true; then
@@ -71,7 +71,7 @@ tests() {
     # Check that the build was reused. Only two crates are checked, on which most others depend: the binaries embed
     # their commit hash, so a change in git alone can cause them to be rebuilt.
     ! grep -E '^ *Compiling (libc|troupe-base) ' "$scratch/output" \
-        || fail "the stranger has built the above a second time"
+        || fail "the new user's cargo rebuilt the crates above instead of reusing the build"
 }
 
 # Runs the tests that `cargo test` ignores because they are slow or have extra requirements.
@@ -91,8 +91,8 @@ simulator_sample() {
 
 mutations_apply() {
     provide git
-    git apply --check tests/mutations/bugs.patch || fail "renew the patch, as tests/mutations/README.md explains"
-    git apply --check tests/torture/upgrade/next_version.patch || fail "renew the patch, as docs/design/upgrades.md explains"
+    git apply --check tests/mutations/bugs.patch || fail "regenerate the patch, as tests/mutations/README.md explains"
+    git apply --check tests/torture/upgrade/next_version.patch || fail "regenerate the patch, as docs/design/upgrades.md explains"
 }
 
 cluster() {
@@ -131,7 +131,7 @@ one_build() {
         features_of --package "$package"
     done >>"$scratch/others"
     ! sort -u "$scratch/others" | grep -vxFf "$scratch/workspace" \
-        || fail "the above are built twice: in tests/support/features/Cargo.toml, ask for the features that \`cargo tree --workspace\` shows"
+        || fail "the crates above are built twice: in tests/support/features/Cargo.toml, request the features that \`cargo tree --workspace\` shows"
     cargo tree --locked --edges no-dev --no-default-features --features jemalloc --format '{f}' >"$scratch/packaged"
     ! grep -E 'portable|test-util' "$scratch/packaged" || fail "the packaged binaries have features of the tests"
 }
@@ -143,7 +143,7 @@ features_of() { # CARGO-TREE-ARGUMENT...
 # Installs the requirements of the tests with `#[ignore = "needs NEED"]`. Sets $skips to `--skip` arguments for the
 # tests whose requirement cannot be met or is named by the argument, for the `long` tests, and for the test that
 # `rust_behaviours` starts.
-select_ignored() { # [NEED-THAT-IS-LEFT-TO-THE-LONG-TIER]
+select_ignored() { # [NEED-TO-LEAVE-TO-LONG-CI]
     local need needs name names
     skips=()
     grep -rhA1 --include='*.rs' --exclude-dir={rare_faults,torture} '^ *#\[ignore = "\(needs\|long\)' actors client src tests \
@@ -153,7 +153,7 @@ select_ignored() { # [NEED-THAT-IS-LEFT-TO-THE-LONG-TIER]
         mapfile -t names < <(awk -F: -v need="$need" '$1 == need { print $2 }' "$scratch/ignored")
         if [[ $need != @("${1:-}"|long|cluster.py) ]]; then
             ! provide_need "$need" || continue
-            skip "tests that need $need" "${#names[@]}, because this machine cannot provide that"
+            skip "tests that need $need" "this machine cannot provide that, so ${#names[@]} tests do not run"
         fi
         for name in "${names[@]}"; do
             skips+=(--skip "$name")

@@ -3,7 +3,7 @@
 
 upgrades() {
     local release next=$built/next-version/debug/troupe
-    provide iproute2 e2fsprogs || true # The torture suite names what it lacks.
+    provide iproute2 e2fsprogs || true # The torture suite reports missing tools itself.
     draw_seed TROUPE_TORTURE_SEED
     binaries
     build_next_version

@@ -660,6 +660,7 @@ impl AntiEntropy {
         answered.await.ok()
     }
 
+    /// Returns the current limit on the network traffic of repairs.
     pub fn rate(&self) -> Rate {
         **self.rate.load()
     }

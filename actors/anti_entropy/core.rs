@@ -219,7 +219,7 @@ impl AntiEntropyCore {
     fn assert_invariants(&self) {
         debug_assert!(
             self.repairs.running.len() <= self.limits.running_max,
-            "the running rounds are bounded"
+            "the number of running repairs is bounded"
         );
         debug_assert!(
             self.pushes.len() <= ANTI_ENTROPY_PUSHES_MAX,
@@ -422,7 +422,7 @@ impl AntiEntropyCore {
         let ReplicaPair { shard: index, peer } = pair;
         debug_assert!(
             !is_answer || began < self.moment,
-            "a comparison is dated by its request, not by its end"
+            "a comparison's logical time is that of its request, not of its end"
         );
 
         // If the result is the same as last time, do not notify the shard, so that an idle node
@@ -876,7 +876,7 @@ impl AntiEntropyCore {
                     .running
                     .keys()
                     .all(|running| running.shard != pair.shard),
-                "two rounds of a shard would fetch the same items"
+                "two repairs of one shard would fetch the same items"
             );
 
             // A repair with another peer may have filled the shard since the comparison, so read

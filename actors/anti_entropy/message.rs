@@ -214,7 +214,7 @@ pub struct RepairStart {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[expect(
     clippy::large_enum_variant,
-    reason = "a round has one request under way"
+    reason = "a repair has only one request in flight"
 )]
 pub enum AntiEntropyRequest {
     /// Sends the initiator's summaries of the listed shards, and requests the responder's
@@ -249,6 +249,7 @@ pub enum AntiEntropyRequest {
     /// Requests the first page of the states of all items in these key ranges. The ranges must be
     /// in ascending segment order.
     Copy(ShardIndex, Vec<Span>),
+    /// Requests the first page of the shard's idempotency records in this span.
     IdempotencyRecords(ShardIndex, IdempotencySpan),
 }
 

@@ -29,6 +29,7 @@ pub struct AntiEntropyProgress {
     /// The number of queued repairs. A shard counts once for each peer with which a repair is
     /// queued.
     pub waiting: usize,
+    /// The number of repairs in progress, including repairs that are paused before a recheck.
     pub running: usize,
     /// The number of milliseconds until the rate limit allows the next repair request.
     pub throttled_ms: u64,

@@ -222,7 +222,7 @@ impl Repairs {
         debug_assert_eq!(
             self.queue.len(),
             self.start.len(),
-            "each queued round has one place"
+            "each queued repair has exactly one queue position"
         );
         for (pair, running) in &self.running {
             let is_merging = |merge: &MergeId| self.merges.get(merge) == Some(pair);
@@ -232,7 +232,10 @@ impl Repairs {
                 RepairWait::Pages(_) => !running.pages.is_empty(),
                 RepairWait::Throttled(_) | RepairWait::Pause { .. } => true,
             };
-            debug_assert!(will_resume, "a round waits only for work that is under way");
+            debug_assert!(
+                will_resume,
+                "a repair waits only for work that is in flight"
+            );
             debug_assert!(
                 running.pages.iter().all(is_merging),
                 "each pending page of a copy is being merged"

@@ -168,7 +168,7 @@ impl Schedule {
         let (before, theirs) = comparison.quiet_sides?;
         debug_assert!(
             !comparison.is_suspect,
-            "a round begins only with sides that were sent"
+            "a repair begins only with summaries that were sent in full"
         );
         (own.quiet() == Some(before) && own.clock_digest.is_none()).then_some(theirs)
     }

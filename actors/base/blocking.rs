@@ -14,9 +14,9 @@ use tokio::sync::oneshot;
 #[derive(Debug, thiserror::Error)]
 pub enum BlockingError {
     /// The operating system could not start a thread, so the task did not run.
-    #[error("the system refuses a thread, nothing was done, try again: {0}")]
+    #[error("cannot start a thread, so nothing was done; try again: {0}")]
     NoThread(#[from] io::Error),
-    #[error("a background job panicked: see the log")]
+    #[error("a background task panicked: see the log")]
     Panicked,
 }
 

@@ -68,6 +68,7 @@ struct Sleeps {
 }
 
 impl LeaseClock {
+    /// Starts a clock with an uptime of zero.
     pub fn start() -> LeaseClock {
         let sleeps = Sleeps {
             offset_ms: wall_now().0.cast_signed(),

@@ -18,6 +18,7 @@ pub struct Probation {
 }
 
 impl Probation {
+    /// Records a failure at `now`, which starts or extends the probation.
     pub fn fail(&mut self, now: Instant) {
         let [first, longest] = PROBATION_S.map(Duration::from_secs);
         self.failures = self.failures(now).saturating_add(1);

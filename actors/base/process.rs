@@ -76,7 +76,7 @@ pub struct PauseGuard {
 /// The error for a request during which a pause of the machine was detected. The request may have
 /// taken effect, with a timestamp that is too early.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("this node was paused, and may have served the call by an old time: send it again")]
+#[error("this node was paused, and may have used a stale time for the request: send it again")]
 pub struct MachinePaused;
 
 impl PauseGuard {

@@ -122,6 +122,7 @@ pub struct TimedPeerRequest {
 }
 
 impl RequestOrigin {
+    /// Returns the tenant and ids of the current request, or the default outside a request.
     pub fn current() -> RequestOrigin {
         let ids = CURRENT_REQUEST
             .try_with(|context| context.ids().clone())

@@ -99,7 +99,7 @@ pub fn create_dir(folder: &Path) -> io::Result<()> {
     match fs::create_dir(folder) {
         Err(_) if folder.is_dir() => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Err(io::Error::other(
-            "its parent folder is missing: mount its disk, or create that folder",
+            "its parent directory is missing: mount its disk, or create that directory",
         )),
         result => result,
     }

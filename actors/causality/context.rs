@@ -110,7 +110,8 @@ impl Context {
 impl<'de> Deserialize<'de> for Context {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Context, D::Error> {
         let pairs = Vec::deserialize(deserializer)?;
-        Context::from_ascending(pairs)
-            .ok_or_else(|| serde::de::Error::custom("writers do not ascend"))
+        Context::from_ascending(pairs).ok_or_else(|| {
+            serde::de::Error::custom("the writer ids of a context are not in ascending order")
+        })
     }
 }

@@ -137,7 +137,7 @@ impl Serialize for Expiry {
 impl<'de> Deserialize<'de> for Expiry {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Expiry, D::Error> {
         let packed = u128::deserialize(deserializer)?;
-        unpack(packed).ok_or_else(|| serde::de::Error::custom("the time of expiry is too late"))
+        unpack(packed).ok_or_else(|| serde::de::Error::custom("the expiry time is out of range"))
     }
 }
 

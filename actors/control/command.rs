@@ -392,7 +392,8 @@ pub enum ControlError {
     ReplicationFactor,
     /// There are too many leader zones, or a zone name is empty or too long.
     #[error(
-        "at most {REPLICATION_FACTOR_MAX} zones lead, and each has a name of 1 to {CONTROL_TEXT_BYTES_MAX} bytes"
+        "there can be at most {REPLICATION_FACTOR_MAX} leader zones, each with a name of 1 to \
+         {CONTROL_TEXT_BYTES_MAX} bytes"
     )]
     LeaderZones,
     #[error("version {given} cannot be applied: the layout is at version {current}, so the next one is {}", .current.saturating_add(1))]
@@ -403,14 +404,16 @@ pub enum ControlError {
     },
     /// The format version to finalise is neither the active version nor its successor.
     #[error(
-        "format version {given} cannot be finalised: the cluster uses {active}, and rises by one at a time. See `troupe upgrade status`"
+        "format version {given} cannot be finalised: the cluster uses {active}, and versions must \
+         be finalised one at a time. See `troupe upgrade status`"
     )]
     WrongFormatVersion {
         given: FormatVersion,
         active: FormatVersion,
     },
     #[error(
-        "layout version {0} cannot be withdrawn: only the newest version can, until reads have moved to it. See `troupe layout history`"
+        "layout version {0} cannot be cancelled: only the newest version can be cancelled, and \
+         only until reads have moved to it. See `troupe layout history`"
     )]
     NotInProgress(u64),
     #[error("there is no layout version {given}: the layout is at version {current}")]
@@ -424,7 +427,10 @@ pub enum ControlError {
         "bucket {0} was reopened meanwhile, or is being deleted by another command: it was left as it is"
     )]
     NotClosed(BucketId),
-    #[error("access key {0} exists with another secret: keys keep their secrets; give another id")]
+    #[error(
+        "access key {0} exists with another secret, and a key's secret cannot be changed: use \
+         another id"
+    )]
     OtherSecret(Box<KeyId>),
     /// Another import was applied after this import was planned, or this import would change a key
     /// or bucket that is not marked as imported.
@@ -459,7 +465,7 @@ pub enum ControlError {
     /// The change was proposed, but was not confirmed as chosen in time. It may or may not take
     /// effect.
     #[error(
-        "it is not known whether the change is made: {}. Check the state before you repeat the \
+        "it is not known whether the change is made: {}. Check the state before you retry the \
          command",
         why_undecided(.missing)
     )]
@@ -494,14 +500,14 @@ pub enum ControlError {
     /// The store failed while writing the change. The node stops serving, and whether the change
     /// was made is known only after a restart.
     #[error(
-        "the change may or may not have been made: {0}. Check the state before you repeat the \
+        "the change may or may not have been made: {0}. Check the state before you retry the \
          command"
     )]
     Unknown(#[source] PersistError),
     /// The node is stopping; whether the change was made is unknown.
     #[error(
         "the node is stopping; the change may or may not have been made. Check the state before \
-         you repeat the command"
+         you retry the command"
     )]
     Stopped,
 }

@@ -338,7 +338,7 @@ impl Inner {
         };
 
         if let Err(error @ WriteError::Unreadable(_)) = &result {
-            log::error!("a write of {from} was refused: {}", error.with_source());
+            log::error!("rejected a write from {from}: {}", error.with_source());
         }
         Ok(WriteAnswer(result).encode())
     }

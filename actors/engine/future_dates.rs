@@ -118,7 +118,7 @@ struct FutureDateSearch {
 
 #[derive(Debug, thiserror::Error)]
 enum FutureDateError {
-    #[error("the cluster's time is not the one that was confirmed")]
+    #[error("the cluster time differs from the time that the operator confirmed")]
     OtherTime,
     #[error(transparent)]
     Store(#[from] StoreError),

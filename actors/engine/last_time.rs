@@ -19,6 +19,7 @@ use troupe_base::limits::{CLOCK_JUMP_MS_MIN, CLOCK_SAVE_INTERVAL_MS};
 use troupe_base::process::install_clock;
 use troupe_base::whole_file::WholeFile;
 
+/// The name of the file in `metadata_dir` that stores the clock's state.
 pub const FILE: &str = "last-time";
 
 /// The interval at which [`TimeSaver`] checks whether the clock has jumped, in milliseconds.

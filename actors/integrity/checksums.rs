@@ -69,7 +69,7 @@ fn check(folder: &Path) -> io::Result<()> {
     {
         let (expected, name) = line
             .split_once("  ")
-            .ok_or_else(|| damaged("a line is no checksum".to_owned()))?;
+            .ok_or_else(|| damaged("a line does not have the form `CHECKSUM  FILE`".to_owned()))?;
         match checksum(&folder.join(name)) {
             Ok(found) if found == expected => {}
             Ok(_) => return Err(damaged(format!("{name} has changed"))),

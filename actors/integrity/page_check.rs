@@ -21,9 +21,11 @@ pub(crate) async fn run(store: Arc<NodeStore>, stop: Stop) {
             Ok(Ok(step)) if step.next_offset < step.file_bytes => step,
             Ok(Ok(_)) => return log::debug!("all pages of the store are verified"),
             Ok(Err(error)) => {
-                return log::error!("the check of the store's pages has ended: {error}");
+                return log::error!("the verification of the store's pages has failed: {error}");
             }
-            Err(error) => return log::warn!("the check of the store's pages has ended: {error}"),
+            Err(error) => {
+                return log::warn!("the verification of the store's pages was interrupted: {error}");
+            }
         };
 
         let at_rate = job::delay_for_rate(step.next_offset - offset, PAGE_CHECK_BYTES_PER_S);

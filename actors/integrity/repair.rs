@@ -44,6 +44,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub struct Repairs(Arc<RepairsInner>);
 
+/// The dependencies of [`Repairs`].
 #[derive(Clone)]
 pub struct RepairParts {
     /// The directory that contains the file in which the repair's progress is saved.
@@ -144,7 +145,7 @@ impl Repairs {
             RepairCommand::Start => {
                 *progress = RepairProgress::new(kind, RepairState::Running, progress.run);
             }
-            _ if is_other => return Err(format!("no {kind} is under way")),
+            _ if is_other => return Err(format!("no {kind} is in progress")),
             RepairCommand::Pause => progress.state = RepairState::Paused,
             RepairCommand::Resume => progress.state = RepairState::Running,
             RepairCommand::Cancel => progress.state = RepairState::Idle,
@@ -498,6 +499,7 @@ fn partitions(store: &NodeStore, shard: ShardIndex) -> Result<Vec<PartitionHash>
     Ok(found)
 }
 
+/// The kinds of repair that an operator can start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RepairKind {
     /// Verifies every page of the store, and corrects the counters and digests of partitions.
@@ -508,6 +510,7 @@ pub enum RepairKind {
     Compact,
 }
 
+/// Whether a scrub, recount or compaction is running, paused or not in progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RepairState {
     /// No repair is in progress: none was started, or the last repair has ended.

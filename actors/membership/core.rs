@@ -97,10 +97,10 @@ pub enum Effect {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Dropped {
     /// The packet cannot be parsed.
-    #[error("it cannot be read")]
+    #[error("it cannot be parsed")]
     Malformed,
     /// The sender in the packet's header is not the node that the link has authenticated.
-    #[error("it names another sender than the node that the link belongs to")]
+    #[error("its sender is not the node at the other end of the link")]
     AnotherSender,
     /// The member table is full.
     #[error("more than {MEMBERS_MAX} nodes are known already")]

@@ -44,7 +44,7 @@ pub enum Message {
 /// The error for a membership message that cannot be decoded. The sender runs a newer version, or
 /// is not a Troupe node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a message about membership cannot be read")]
+#[error("cannot decode a membership message")]
 pub struct MembershipDecodeError;
 
 impl Message {

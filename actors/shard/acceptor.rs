@@ -40,6 +40,8 @@ pub enum RegisterRequest {
         /// any other reply it will never accept the offer, because no request is delivered twice.
         offer: Option<Box<Register>>,
     },
+    /// Paxos phase 2: asks the replica to accept `proposal`, unless it has promised a higher
+    /// ballot.
     Accept {
         /// The id of the proposal, which contains the leader's ballot.
         id: ProposalId,

@@ -109,6 +109,8 @@ impl OpenWriter {
     }
 }
 
+/// A version vector for one whole replica. For each writer id, it records the time up to which the
+/// replica has received all dots. See the module documentation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardClock {
     writer: WriterId,
@@ -445,7 +447,7 @@ impl ShardClock {
 
         debug_assert!(
             self.is_of_this_copy(self.now),
-            "a round that begins now counts"
+            "a repair that begins now counts"
         );
         for (writer, open) in &self.open {
             debug_assert_ne!(
@@ -456,7 +458,7 @@ impl ShardClock {
             debug_assert!(
                 open.ended
                     .is_none_or(|ended| open.first_seen < ended && ended <= self.now),
-                "a writer id ends after it was seen, and before the next round"
+                "a writer id ends after it was seen, and before the next repair"
             );
             debug_assert!(
                 open.replicas.is_sorted_by(|a, b| a < b),

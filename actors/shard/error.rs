@@ -66,7 +66,7 @@ pub enum WriteError {
     /// change than the node that sent the request.
     #[error("the item is moving to other nodes, nothing was stored: try again")]
     NotHere,
-    #[error("the node is stopping, nothing was stored: try again at another one")]
+    #[error("the node is stopping, nothing was stored: try again at another node")]
     Stopping,
     /// No layout version has been applied yet.
     #[error(
@@ -86,7 +86,7 @@ pub enum WriteError {
         UnknownCause,
     ),
     /// The conditions of the listed items were not met. The list is never empty.
-    #[error("an item is not what the condition of its write expects, nothing was stored")]
+    #[error("an item does not meet the condition of its write, nothing was stored")]
     ConditionFailed(Vec<FailedCondition>),
     /// The transaction's leader was repeatedly preempted by other nodes that compete to lead the
     /// shard.
@@ -95,26 +95,29 @@ pub enum WriteError {
     /// The response needs more memory than the caller has reserved. The caller may reserve `bytes`
     /// and retry.
     #[error(
-        "the answer would have {bytes} bytes of values, nothing was stored: ask for fewer items"
+        "the response would have {bytes} bytes of values, nothing was stored: ask for fewer items"
     )]
     AnswerTooLarge {
         /// The total size of the keys and values in the response.
         bytes: usize,
     },
     #[error(
-        "another request had the same id, nothing was stored: repeat a request unchanged, or give it a new id"
+        "a different request had the same id (idempotency key), nothing was stored: retry a \
+         request unchanged, or give it a new id"
     )]
     IdReused,
     /// The idempotency key is so old that its record may have been purged.
     #[error(
-        "the request id is too old, so this request did nothing, and what an earlier one with this id did is unknown: check \
-         the client's clock, and repeat requests within ten minutes"
+        "the idempotency key is too old, so this request did nothing, and the result of any \
+         earlier request with this key is unknown: check the client's clock, and retry requests \
+         within ten minutes"
     )]
     IdExpired,
     /// The idempotency records of the caller's recent requests have used up their space budget.
     #[error(
-        "the requests with an id that these credentials sent in the last {} minutes fill their space for answers, nothing \
-         was stored: send fewer or smaller ones", IDEMPOTENCY_KEPT_MS / 60_000
+        "the requests with an idempotency key that these credentials sent in the last {} minutes \
+         have filled the space for their stored responses, nothing was stored: send fewer or \
+         smaller requests", IDEMPOTENCY_KEPT_MS / 60_000
     )]
     TooManyIdempotencyRecords,
     /// An item of the transaction has an expiring value, and the cluster time is not known well
@@ -277,7 +280,7 @@ pub enum PollError {
         "the store may have lost writes that the seen marker covers: keep your copy, and poll once without it"
     )]
     MarkerLost,
-    #[error("the node is stopping: try again at another one")]
+    #[error("the node is stopping: try again at another node")]
     Stopping,
 }
 

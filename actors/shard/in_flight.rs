@@ -272,7 +272,7 @@ impl InFlightBatches {
         // A writer id that counted as in flight forever could never be closed.
         debug_assert!(
             self.len() > 0 || !self.orphans.is_empty() || self.in_progress.0.is_empty(),
-            "values are under way only in a batch"
+            "values are in flight only in a batch"
         );
     }
 
@@ -298,7 +298,7 @@ impl WriterCounts {
         for writer in writers {
             debug_assert!(
                 self.0.contains_key(writer),
-                "each writer id under way is counted"
+                "each writer id in flight is counted"
             );
             if let Some(batches) = self.0.get_mut(writer) {
                 *batches -= 1;

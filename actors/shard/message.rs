@@ -73,6 +73,7 @@ pub struct MergeRequest {
     pub proposal: Option<MergedProposal>,
 }
 
+/// A replica's response to a [`MergeRequest`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum MergeAnswer {
     /// The replica has merged the states and stored them durably.

@@ -108,7 +108,7 @@ impl Staged {
         // wake.
         debug_assert!(
             self.batch.dots.len() >= self.item_count(),
-            "every changed item has a serial number"
+            "every changed item has a sequence number"
         );
         debug_assert!(
             !self.chooses_proposal || !self.batch.quorum.has_peers(),

@@ -190,6 +190,6 @@ impl<'de> Deserialize<'de> for ItemState {
         let partition = Partition::new(bucket, key);
         let encoded = Bytes::copy_from_slice(encoded);
         ItemState::new(partition, sort_key, encoded)
-            .ok_or_else(|| serde::de::Error::custom("the bytes are no item"))
+            .ok_or_else(|| serde::de::Error::custom("the bytes are not a valid item"))
     }
 }

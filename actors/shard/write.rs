@@ -12,6 +12,7 @@ use troupe_control::layout::Layout;
 use troupe_store::partition::PartitionDelta;
 use troupe_store::totals::Growth;
 
+/// A client's write or deletion of one item.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ItemWrite {
     pub partition: Partition,

@@ -11,9 +11,9 @@ use troupe_base::limits::DISK_READ_TIMEOUT_S;
 /// The advice in error messages about a store that is too damaged to open. It never tells the
 /// operator to delete files, because the directory may contain the node's snapshots or the only
 /// copy of its data.
-pub const DAMAGE_ADVICE: &str = "restore a snapshot of `metadata_dir`. If other nodes have copies \
-    of the data, you can instead move everything except `node_key` out of that folder, and keep it \
-    until the node has fetched the data from them";
+pub const DAMAGE_ADVICE: &str = "restore a snapshot of `metadata_dir`. If other nodes have copies of the data, you can \
+     instead move everything except `node_key` out of that directory, and keep the moved files \
+     until the node has fetched the data from the other nodes";
 
 /// A description of corrupted data on disk: which bytes differ from what was written, and how that
 /// was detected.
@@ -192,7 +192,9 @@ pub enum FailureCause {
     #[error("a page is not in memory")]
     NotInMemory,
     /// A read timed out while waiting for the disk.
-    #[error("the disk has not answered for {DISK_READ_TIMEOUT_S} s: check it, or its load")]
+    #[error(
+        "the disk has not answered for {DISK_READ_TIMEOUT_S} s: check the disk's health and load"
+    )]
     DiskSilent,
     /// A read panicked on a thread of the reader pool.
     #[error("a read panicked: see the log")]

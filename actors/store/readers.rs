@@ -228,7 +228,10 @@ impl Readers {
             .name("reader".to_owned())
             .stack_size(READER_STACK_BYTES);
         if let Err(error) = thread.spawn(move || pool.serve(Duration::from_secs(READER_IDLE_S))) {
-            log::warn!("the system refuses a thread that waits for the disk: {error}");
+            log::warn!(
+                "cannot start a thread for disk reads, so the calling thread reads instead: \
+                 {error}"
+            );
             // Blocking the calling thread is better than not reading at all.
             self.0.serve(Duration::ZERO);
         }

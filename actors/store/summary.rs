@@ -233,7 +233,7 @@ fn count(
         return Ok(change);
     }
     log::info!(
-        "{} shards have no complete summary: their partitions are counted",
+        "{} shards have no complete summary: recounting their partitions",
         shards.len()
     );
     for &shard in shards {

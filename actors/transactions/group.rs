@@ -578,11 +578,11 @@ impl<'g> Evaluator<'g> {
         {
             debug_assert!(
                 matches!(known, IdempotencyState::Unseen) && !self.recorded.contains_key(&once.id),
-                "an id gets one outcome"
+                "an idempotency key gets one record"
             );
             debug_assert!(
                 request.may_record,
-                "an outcome is recorded only with room for it"
+                "an idempotency record is written only with a reservation"
             );
             let record = encode(&(self.applier.next_time(), once.fingerprint, &result));
             self.recorded.insert(once.id, record.into());
@@ -648,7 +648,7 @@ impl<'g> Evaluator<'g> {
     fn conclude(mut self, results: Vec<RequestResult>, needs_proposal: bool) -> Evaluation {
         debug_assert!(
             needs_proposal || self.recorded.is_empty(),
-            "outcomes are recorded only by a proposal"
+            "idempotency records are written only by a proposal"
         );
 
         let time = needs_proposal.then(|| self.applier.next_time());

@@ -222,7 +222,7 @@ export class LocalCopy extends EventTarget {
   /** Atomically replaces the record of each of `keys` with the result of `change`. */
   #edit(keys, change) {
     if (keys.some((key) => checkKey(key).startsWith(RECEIPTS))) {
-      throw new InvalidRequest(`keys that begin with ${RECEIPTS} are LocalCopy's own`)
+      throw new InvalidRequest(`keys that begin with ${RECEIPTS} are reserved for LocalCopy`)
     }
 
     const editing = this.#disk.write(async (step) => {

@@ -98,7 +98,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Requests through {{ $labels.instance }} find too few replicas
+          summary: Requests through {{ $labels.instance }} fail to reach a quorum
       # Pipeline requests are excluded from the total. Each entry of a pipeline is already counted as a call, and the
       # pipeline's own status 200 would lower the error rate.
       - alert: TroupeErrors
@@ -127,7 +127,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: Anti-entropy of {{ $labels.instance }} keeps aborting rounds
+          summary: Anti-entropy of {{ $labels.instance }} keeps aborting repairs
       - alert: TroupeNotCompared
         expr: troupe_anti_entropy_oldest_seconds > 3600
         for: 10m

@@ -142,8 +142,9 @@ async fn with_served(admin: &Admin, served: impl Future<Output = usize>) -> Vec<
     {
         let name = bucket.name();
         let text = format!(
-            "bucket {name} is being deleted and takes no writes: `troupe bucket delete {name}` finishes that now; \
-             otherwise it finishes once enough nodes report whether the bucket is empty"
+            "bucket {name} is being deleted and rejects writes: `troupe bucket delete {name}` \
+             finishes the deletion now; otherwise it finishes once enough nodes report whether \
+             the bucket is empty"
         );
         alarms.push(AlarmKind::BucketClosed.raise(text).about(name));
     }
@@ -166,8 +167,9 @@ fn of_removal(admin: &Admin, status: &NodeStatus) -> Option<Alarm> {
             .any(|(_, why)| *why == Goodbye::Removed);
     (status.is_removed || is_refused).then(|| {
         AlarmKind::Removed.raise(format!(
-            "this node was removed from the layout, and the others refuse its connections: stop it, or run `troupe node \
-             connect {}@{}` on a node of the cluster and give it a role again",
+            "this node was removed from the layout, and the other nodes reject its connections: \
+             stop it, or run `troupe node connect {}@{}` on a node of the cluster and give it a \
+             role again",
             admin.identity.node, admin.identity.rpc_addr
         ))
     })
@@ -176,8 +178,9 @@ fn of_removal(admin: &Admin, status: &NodeStatus) -> Option<Alarm> {
 fn of_service_while_cut_off(admin: &Admin) -> Option<Alarm> {
     (admin.control.serves() && !admin.control.is_current()).then(|| {
         AlarmKind::NodeIsolated.raise(
-            "this node has no contact with a majority of the nodes with a role. Its consistency mode lets it serve with the \
-             keys that it knows, and no revocation reaches it: repair its network, or start the others",
+            "this node has no contact with a majority of the nodes with a role. Its consistency \
+             mode lets it keep serving with the access keys that it knows, but it receives no \
+             revocations: repair its network, or start the other nodes",
         )
     })
 }
@@ -199,8 +202,8 @@ fn of_service(admin: &Admin, snapshot: &ControlSnapshot, served: usize) -> Optio
     if !admin.control.serves() {
         return Some(match admin.control.status().readiness {
             Readiness::AgreedAt(_) => AlarmKind::NodeIsolated.raise(
-                "this node has not heard from a majority of the nodes with a role for a minute, and refuses all requests: \
-                 repair its network, or start the others",
+                "this node has not heard from a majority of the nodes with a role for a minute, \
+                 and refuses all requests: repair its network, or start the other nodes",
             ),
             _ => AlarmKind::Joining.raise(
                 "this node is waiting for contact with the other nodes and serves no requests yet: start them, or connect \
@@ -231,7 +234,8 @@ fn of_service(admin: &Admin, snapshot: &ControlSnapshot, served: usize) -> Optio
 fn of_refusal(addr: &str, why: &Goodbye) -> Option<Alarm> {
     let alarm = match why {
         Goodbye::RpcSecretMismatch => AlarmKind::RpcSecretMismatch.raise(format!(
-            "the node at {addr} has another `rpc_secret`: give both the same one, and start them again"
+            "the node at {addr} has a different `rpc_secret`: give both nodes the same secret, \
+             and restart them"
         )),
         Goodbye::ClusterIdMismatch => AlarmKind::ClusterIdMismatch.raise(format!(
             "the node at {addr} belongs to another cluster: correct the address, or remove it from `bootstrap_peers`. If \
@@ -254,8 +258,8 @@ fn of_disk(disk: DiskState, id: NodeId, node: &str, snapshot: &ControlSnapshot) 
              node less capacity with `troupe layout assign`"
         ))),
         DiskState::Stuck => Some(AlarmKind::DiskStalled.raise(format!(
-            "the disk of {node} has completed no write for seconds: check the machine's kernel log, and start the \
-             machine again. If the log shows that the disk is failing, replace it"
+            "the disk of {node} has completed no write for seconds: check the machine's kernel \
+             log, and restart the machine. If the log shows that the disk is failing, replace it"
         ))),
         DiskState::StoreMissing => Some(of_missing_store(id, node, snapshot)),
     }
@@ -307,8 +311,8 @@ fn of_peers(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Alarm> {
 
         if peer.link_losses >= LINK_LOSSES_REPORTED {
             let text = format!(
-                "the link to {node} keeps returning and failing: check the MTU between the two, because a tunnel may \
-                 drop large packets, and whether one of them hangs"
+                "the link to {node} fails repeatedly: check the MTU between the two nodes, \
+                 because a tunnel may drop large packets, and check whether one of the nodes hangs"
             );
             alarms.push(AlarmKind::LinkBroken.raise(text).about(id));
         }
@@ -328,7 +332,8 @@ fn of_peers(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Alarm> {
             .as_ref()
             .filter(|theirs| peer.state.is_up() && **theirs != ours)
         {
-            let text = format!("{node} runs {theirs}, this one {ours}: upgrade the older one");
+            let text =
+                format!("{node} runs {theirs}, but this node runs {ours}: upgrade the older node");
             alarms.push(AlarmKind::BuildMismatch.raise(text).about(id));
         }
     }
@@ -414,12 +419,14 @@ fn of_upgrade(admin: &Admin) -> Option<Alarm> {
     let text = match status.state {
         UpgradeState::Finalized => return None,
         UpgradeState::Unfinalized => format!(
-            "the upgrade to format version {version} is not finalised, so nodes can still go back: once all run the new \
-             program and work well, run `troupe upgrade finalize`"
+            "the upgrade to format version {version} is not finalised, so nodes can still be \
+             downgraded: once all nodes run the new build and work well, run `troupe upgrade \
+             finalize`"
         ),
         UpgradeState::Finalizing => format!(
-            "format version {version} is finalised, and is used once every node with a role runs the new program and has \
-             raised its store: `troupe upgrade status` shows the nodes"
+            "format version {version} is finalised, and takes effect once every node with a role \
+             runs the new build and has upgraded its store: `troupe upgrade status` shows the \
+             nodes"
         ),
     };
     Some(AlarmKind::UpgradeUnfinalized.raise(text).about(version))
@@ -437,9 +444,10 @@ fn of_cancellation(snapshot: &ControlSnapshot) -> Option<Alarm> {
         .filter(|node| !snapshot.layout.version().roles.contains_key(node));
     let nodes = nodes.map(NodeId::to_string).collect::<Vec<_>>().join(", ");
     let text = format!(
-        "layout version {version} was withdrawn, because writes had waited a minute for its new nodes. No acknowledged \
-         write is lost. To repeat the change, start those nodes ({nodes}), `troupe node connect` them, and assign and apply \
-         their roles again; to do without it, run `troupe layout revert`"
+        "layout version {version} was cancelled, because writes had waited a minute for its new \
+         nodes. No acknowledged write is lost. To retry the change, start those nodes ({nodes}), \
+         `troupe node connect` them, and assign and apply their roles again; to abandon it, run \
+         `troupe layout revert`"
     );
     Some(AlarmKind::LayoutCancelled.raise(text).about(version))
 }

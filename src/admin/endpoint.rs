@@ -224,14 +224,17 @@ impl Endpoint {
 
     /// Declares the parameters `id` and `search`.
     pub(super) fn by_id_or_search(self) -> Endpoint {
-        self.accepts("id", "The full id; or give `search`")
-            .accepts("search", "A name, or the beginning of an id; or give `id`")
+        self.accepts("id", "The full id; an alternative to `search`")
+            .accepts("search", "A name or an id prefix; an alternative to `id`")
     }
 
     /// Declares the pagination parameters `offset` and `limit`, which [`AdminCall::page`] reads.
     pub(super) fn paged(self) -> Endpoint {
         self.accepts("offset", "The id at which the list begins, inclusive")
-            .accepts("limit", "The most entries to return; by default all")
+            .accepts(
+                "limit",
+                "The maximum number of entries to return; by default all",
+            )
     }
 
     /// Declares a required request body.

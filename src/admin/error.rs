@@ -24,7 +24,8 @@ pub(super) enum AdminError {
     #[error("the body did not arrive within {} s", BODY_TIMEOUT.as_secs())]
     BodyTimeout,
     #[error(
-        "this caller uses its whole share of the connections: nothing was done, make fewer calls at a time"
+        "this caller has used up its share of the connections, so nothing was done: make fewer \
+         calls at a time"
     )]
     ShareUsedUp,
     #[error("the query string is not valid for this call: {0}")]
@@ -82,8 +83,8 @@ pub(super) enum AdminError {
     #[error("the token is unknown, has expired, or its scope does not cover this call")]
     TokenRefused,
     #[error(
-        "this node has not heard from a majority lately, so the token may have been deleted: use another node, or this \
-         node's socket or `admin_token`"
+        "this node has not heard from a majority recently, so it cannot tell whether the token \
+         was deleted: use another node, or this node's socket or `admin_token`"
     )]
     CutOff,
     #[error(

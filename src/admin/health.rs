@@ -58,9 +58,8 @@ pub(super) async fn not_readable(admin: &Admin) -> Option<String> {
         return Some(reason);
     }
     let readable = admin.node.served().await.readable;
-    (readable < SHARD_COUNT).then(|| {
-        format!("{readable} of {SHARD_COUNT} shards have enough replicas that answer and vote to be read")
-    })
+    (readable < SHARD_COUNT)
+        .then(|| format!("{readable} of {SHARD_COUNT} shards have a read quorum"))
 }
 
 /// Returns a message if this node does not yet count as a replica of its shards, and `None` if it
@@ -121,7 +120,7 @@ fn not_open(admin: &Admin) -> Option<String> {
 pub(super) async fn of(admin: &Admin) -> GetClusterHealthResponse {
     let mut health = of_replicas(admin).await;
     if health.not_ready.is_none() && cluster_time().latest.is_err() {
-        let reason = "the node does not know the time, and refuses what depends on it";
+        let reason = "the node does not know the time, and rejects requests that depend on it";
         health.not_ready = Some(reason.to_owned());
     }
     health
@@ -150,7 +149,7 @@ pub(super) async fn of_replicas(admin: &Admin) -> GetClusterHealthResponse {
         (false, _) => "unavailable",
     };
     let too_few = (by_quorum < SHARD_COUNT).then(|| {
-        format!("{by_quorum} of {SHARD_COUNT} shards have enough replicas that answer, vote in reads and take writes")
+        format!("{by_quorum} of {SHARD_COUNT} shards have both a read quorum and a write quorum")
     });
 
     // A node whose store files are missing still serves reads, so `not_open` does not report this

@@ -29,7 +29,8 @@ pub(super) fn document(endpoints: &[Endpoint]) -> Value {
         "openapi": "3.1.0",
         "info": {
             "title": "Troupe admin API",
-            "description": "Calls below /v2/ are those of Garage's admin API. Calls below /troupe/ are Troupe's own.",
+            "description": "Endpoints under /v2/ belong to Garage's admin API. Endpoints under /troupe/ are \
+                 Troupe extensions.",
             "version": env!("CARGO_PKG_VERSION"),
             "license": { "name": "Apache-2.0", "identifier": "Apache-2.0" },
         },
@@ -38,7 +39,7 @@ pub(super) fn document(endpoints: &[Endpoint]) -> Value {
         "components": {
             "securitySchemes": { "bearer": { "type": "http", "scheme": "bearer" } },
             "responses": { "Error": {
-                "description": "The call was refused, and why",
+                "description": "The call failed; the body gives the reason",
                 "content": { "application/json": { "schema": error } },
             } },
             "schemas": generator.take_definitions(true),

@@ -299,7 +299,7 @@ impl Build {
         ];
         out.gauges(
             "troupe_build_info",
-            "The version and the commit of the program.",
+            "The version and the commit of the build.",
             [(labels, 1)],
         );
     }

@@ -49,8 +49,9 @@ impl ShortPath {
             .or_else(|_| ShortPath::through(Path::new("/tmp"), socket))
             .map_err(|error| {
                 io::Error::other(format!(
-                    "the path is too long for a Unix socket, and a link to it cannot be made ({error}): set TMPDIR \
-                     to a writable folder with a short path, or choose a shorter metadata_dir"
+                    "the path is too long for a Unix socket, and a link to it cannot be made \
+                     ({error}): set TMPDIR to a writable directory with a short path, or choose a \
+                     shorter metadata_dir"
                 ))
             })
     }

@@ -112,7 +112,10 @@ pub(crate) async fn check(
 
         if is_unknown(cluster, manifest, &body).await? {
             if let Err(error) = mark_fork(repository).await {
-                log::warn!("restores will not warn of the copy: {error}");
+                log::warn!(
+                    "cannot mark the repository as forked, so restores will not warn that a clone \
+                     has used it: {error}"
+                );
             }
             return Err(BackupError::Diverged(repository.location.to_string()));
         }

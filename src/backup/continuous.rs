@@ -102,7 +102,9 @@ impl ContinuousBackup {
                 let ended = AssertUnwindSafe(self.take_turn()).catch_unwind().await;
                 let failure = match &ended {
                     Ok(ended) => ended.as_ref().err().map(ToString::to_string),
-                    Err(_) => Some("it panicked: please report what the log shows".to_owned()),
+                    Err(_) => Some(
+                        "the backup task panicked: please report what the log shows".to_owned(),
+                    ),
                 };
                 let mut status = self.status.lock();
                 *status = BackupStatus {

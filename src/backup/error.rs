@@ -18,16 +18,17 @@ pub enum BackupError {
     #[error("the cluster has no bucket `{0}`: `troupe bucket list` shows the names")]
     NoSuchBucket(String),
     #[error(
-        "no consistent backup of the bucket `{0}` was reached: it is written faster than the backup reads and uploads it, \
-         a DeleteBatch is still running, or nodes keep failing. Try again under less load; what was uploaded is reused"
+        "no consistent backup of the bucket `{0}` was reached: it is written faster than the \
+         backup reads and uploads it, a DeleteBatch is still running, or nodes keep failing. Try \
+         again under less load; the uploaded data is reused"
     )]
     Outpaced(String),
 
-    #[error("a repository is a folder or s3://BUCKET/PREFIX")]
+    #[error("a repository must be a folder or s3://BUCKET/PREFIX")]
     Location,
     #[error(
-        "AWS_ENDPOINT_URL is the address of the S3 store with http or https, such as http://garage:3900, and without a \
-         user or a password"
+        "AWS_ENDPOINT_URL must be the http or https address of the S3 store, such as \
+         http://garage:3900, without a user or a password"
     )]
     Endpoint,
     #[error(
@@ -52,8 +53,9 @@ pub enum BackupError {
     NoRepository(String),
     #[error(
         "the backups in {0} have vanished: mount its disk again, and restart a container that \
-         still sees the empty folder (compose: rolling-up.sh). Or begin anew in another place. \
-         `troupe backup create --new-repository {0}` begins anew in this one"
+         still sees the empty folder (compose: rolling-up.sh). Otherwise use a different \
+         location, or start a new repository in this one with `troupe backup create \
+         --new-repository {0}`"
     )]
     Vanished(String),
     #[error(
@@ -62,9 +64,10 @@ pub enum BackupError {
     )]
     OtherCluster(String),
     #[error(
-        "the backups in {0} are encrypted to another key, which would not open this one: give \
-         their recipient and its authentication key. If the key has been changed, the one given here is the retired one, \
-         and must not be used again. Only to begin a change, run `troupe backup create --new-key` once with the new one"
+        "the backups in {0} are encrypted to another key, which could not decrypt this backup: \
+         give their recipient and its authentication key. If the key has been changed, the key \
+         given here is the retired one, and must not be used again. To change the key \
+         deliberately, run `troupe backup create --new-key` once with the new key"
     )]
     OtherKey(String),
     #[error(
@@ -79,8 +82,8 @@ pub enum BackupError {
     #[error("the object {0} is damaged: `troupe backup verify` shows which backups are affected")]
     Damaged(String),
     #[error(
-        "the object {0} is not authentic: it was written for another key than those of --identity, without encryption, \
-         or by somebody else than this repository's cluster"
+        "the object {0} is not authentic: it was written for another key than those of \
+         --identity, without encryption, or by somebody other than this repository's cluster"
     )]
     NotAuthentic(String),
     #[error(
@@ -107,12 +110,14 @@ pub enum BackupError {
         times: String,
     },
     #[error(
-        "the lease on the repository has lapsed, because this process or the repository stood still for two minutes: try again"
+        "the lease on the repository has lapsed, because this process or the repository stalled \
+         for two minutes: try again"
     )]
     LeaseLapsed,
 
     #[error(
-        "a recipient is a public key of age, which begins with `age1`: `age-keygen -o FILE` makes one"
+        "a recipient must be an age public key, which begins with `age1`: create one with \
+         `age-keygen -o FILE`"
     )]
     Recipient,
     #[error(
@@ -154,13 +159,14 @@ pub enum BackupError {
         "without --bucket, everything is restored into a new and empty cluster, but {0}: name a bucket with --bucket"
     )]
     NotEmpty(String),
-    #[error("--into makes a new bucket, and the name `{0}` is taken: choose another")]
+    #[error("--into creates a new bucket, and the name `{0}` is taken: choose another name")]
     NameTaken(String),
     #[error(
-        "the changes cannot be sorted in a temporary file: {0}. TMPDIR names another folder for it"
+        "the changes cannot be sorted in a temporary file: {0}. Set TMPDIR to use another \
+         directory"
     )]
     TemporaryFile(#[source] io::Error),
-    #[error("an object cannot be made: {0}")]
+    #[error("a backup object cannot be encoded: {0}")]
     Encoding(#[source] io::Error),
 }
 

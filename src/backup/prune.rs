@@ -17,6 +17,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::ids::BucketId;
 
+/// The policy that determines which backups a prune keeps.
 #[derive(Clone, Copy, Debug)]
 pub struct Retention {
     /// How far into the past a restore must remain possible.
@@ -27,6 +28,7 @@ pub struct Retention {
     pub thin: Option<Duration>,
 }
 
+/// A summary of what a prune has kept and deleted, or would keep and delete in a dry run.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Pruned {
@@ -158,7 +160,8 @@ async fn exclude_scans(
             leases.release(Purpose::Prune).await;
         }
         meter.begin(
-            "Waiting for a backup or another prune; one that was killed counts for three minutes",
+            "Waiting for a backup or another prune; the lease of a killed process expires after \
+             three minutes",
             0,
         );
         sleep(3 * RETRY_BACKOFF).await;

@@ -32,9 +32,9 @@ pub(super) async fn run(client: &Client) -> Result<Report, CliError> {
     });
 
     let text = format!(
-        "==== LAST HOUR ====\n{}\n\n==== REFUSED ====\n{}\n\n==== SLOW ====\n{}",
+        "==== LAST HOUR ====\n{}\n\n==== ERRORS ====\n{}\n\n==== SLOW ====\n{}",
         table(
-            &["Node", "Requests", "Refused", "Median", "99th percentile"],
+            &["Node", "Requests", "Errors", "Median", "99th percentile"],
             hour
         ),
         requests(&recent, |of_node| &of_node.errors),

@@ -250,7 +250,7 @@ async fn undelete(client: &Client, name: Option<String>, alias: &str) -> Result<
             mut message,
             request_id,
         }) => {
-            message += ": choose another with --as";
+            message += ": choose another name with --as";
             Err(ClientError::Refused {
                 status,
                 message,
@@ -353,7 +353,7 @@ fn show(bucket: &GetBucketInfoResponse) -> Report {
         ("Value bytes", exactly(bucket.bytes)),
         ("Stored bytes", exactly(bucket.stored_bytes)),
         ("Tombstone bytes", exactly(bucket.tombstone_bytes)),
-        ("Outcome bytes", exactly(bucket.idempotency_bytes)),
+        ("Idempotency bytes", exactly(bucket.idempotency_bytes)),
         ("Max items", or_none(bucket.quotas.max_objects)),
         (
             "Max stored bytes",

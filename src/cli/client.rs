@@ -60,12 +60,14 @@ pub(super) enum ClientError {
     #[error("{} cannot be reached: {cause}", .socket.display())]
     Connect { socket: PathBuf, cause: String },
     #[error(
-        "{url} cannot be reached: {cause}. --endpoint names `api_bind_addr` of the node's section [admin], with https if that has \
-         a certificate; --ca-file names an authority of your own"
+        "{url} cannot be reached: {cause}. Set --endpoint to `api_bind_addr` of the node's \
+         [admin] section, with https if that port has a certificate. Use --ca-file for a private \
+         certificate authority"
     )]
     Unreachable { url: String, cause: String },
     #[error(
-        "the answer is not HTTP: check that --endpoint names the admin port, with https if that has a certificate"
+        "the response is not HTTP: check that --endpoint names the admin port, with https if that \
+         port has a certificate"
     )]
     NotHttp,
     #[error(

@@ -172,7 +172,8 @@ pub(super) fn user_cell(prefix: Option<&str>, subject: Option<&str>) -> String {
 /// Returns the confirmation of a revocation, which states exactly which credentials were revoked.
 /// The cluster does not track issued credentials, so it cannot reject a mistyped prefix or subject.
 fn revoked_text(key: &str, prefix: Option<&str>, subject: Option<&str>) -> String {
-    const NEW_ONES: &str = "New ones will work: at once, unless a clock was just set back.";
+    const NEW_ONES: &str =
+        "New credentials will work immediately, unless a clock has just moved backwards.";
     if let Some(subject) = subject {
         return format!(
             "The temporary credentials of the subject {subject:?} are revoked.\n{NEW_ONES}"

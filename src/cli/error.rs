@@ -116,7 +116,8 @@ pub(super) enum CliError {
     )]
     Moving { version: u64 },
     #[error(
-        "the upgrade is finalised, but has not ended: it does so by itself once all nodes with a role run the new program"
+        "the upgrade is finalised, but has not ended: it completes automatically once all nodes \
+         with a role run the new build"
     )]
     StillFinalizing,
     #[error("there is no link with {peer}, and nothing was changed: {reason}")]
@@ -127,7 +128,7 @@ pub(super) enum CliError {
         "node {node} has not finished the repair, which was paused, cancelled or has failed: {details}"
     )]
     RepairUnfinished { node: String, details: String },
-    #[error("say what to {0}: --read, --write or --owner")]
+    #[error("specify the permissions to {0}: --read, --write or --owner")]
     NoPermission(&'static str),
     #[error("key {key} has permissions on {count} buckets: name one with --bucket")]
     WhichBucket { key: String, count: usize },
@@ -242,10 +243,11 @@ pub(super) enum ReplaceError {
     )]
     NoMajority { down: Vec<String>, all: usize },
     #[error(
-        "node {old} is down, and {shards} shards have too few other replicas to know everything that it acknowledged. \
-         Start it: then it hands over its data. If its disk is lost, proceed without the data that only it held:\n\n    \
-         troupe layout assign {new} {role} --replace {old}\n    troupe layout apply --version {version}\n    \
-         troupe layout skip-dead-nodes --version {version} --allow-missing-data"
+        "node {old} is down, and {shards} shards have too few other replicas to be sure of having \
+         every write that it acknowledged. Start it, so that it can hand over its data. If its \
+         disk is lost, proceed without the data that only it held:\n\n    troupe layout assign \
+         {new} {role} --replace {old}\n    troupe layout apply --version {version}\n    troupe \
+         layout skip-dead-nodes --version {version} --allow-missing-data"
     )]
     OnlyThere {
         old: String,

@@ -78,7 +78,7 @@ pub(super) fn time_from_now(time: &str) -> Result<Timestamp, String> {
     let end = now
         .to_zoned_datetime(TimeZone::UTC)
         .checked_add(span)
-        .map_err(|_| "that is too far away".to_owned())?;
+        .map_err(|_| "that time is too far in the future".to_owned())?;
     Ok(end.timestamp())
 }
 

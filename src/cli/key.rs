@@ -308,7 +308,7 @@ fn show(key: &GetKeyInfoResponse) -> Report {
         .unwrap_or_default();
     used.extend(
         key.idempotency_bytes
-            .map(|bytes| format!(", and {} of outcomes", Bytes(bytes))),
+            .map(|bytes| format!(", and {} of idempotency records", Bytes(bytes))),
     );
 
     let head = fields(&[
@@ -348,7 +348,7 @@ fn show(key: &GetKeyInfoResponse) -> Report {
         ]
     });
     text += &match key.buckets.is_empty() {
-        true => "It may use no bucket.".to_owned(),
+        true => "The key has no permissions on any bucket.".to_owned(),
         false => table(
             &["Permissions", "ID", "Global aliases", "Local aliases"],
             rows,

@@ -299,7 +299,8 @@ async fn preview(client: &Client, next: u64) -> Result<String, CliError> {
             }
 
             text += &format!(
-                "To apply:   troupe layout apply --version {next}{flag}\nTo forget:  troupe layout revert\n"
+                "To apply:   troupe layout apply --version {next}{flag}\nTo discard: troupe \
+                 layout revert\n"
             );
             text
         }
@@ -374,7 +375,7 @@ async fn cancel(client: &Client, version: u64, yes: bool) -> Result<Report, CliE
     confirm(
         yes,
         &format!(
-            "{}\n\nWithdraw version {version}?",
+            "{}\n\nCancel version {version}?",
             call(true).await?.message.join("\n")
         ),
     )?;
@@ -403,8 +404,8 @@ async fn history(client: &Client) -> Result<Report, CliError> {
                 .chain(numbers.map(|number| number.to_string()))
                 .collect()
         });
-        text += "\n\n==== HOW FAR NODES ARE ====\n";
-        text += &table(&["ID", "Writes by", "Holds all of", "Reads by"], rows);
+        text += "\n\n==== PROGRESS OF EACH NODE, BY LAYOUT VERSION ====\n";
+        text += &table(&["ID", "Writes use", "Synced", "Reads use"], rows);
     }
     Ok(Report::new(&history, text))
 }
@@ -430,11 +431,15 @@ async fn skip_dead_nodes(
         .iter()
         .for_each(|node| text += &format!("    {node}\n"));
     text += &match skipped.sync_updated.is_empty() {
-        true => "The version still waits for them where it needs their data: start them. Only if they are lost for good, give that data up with --allow-missing-data"
-            .to_owned(),
-        false => "What only they held is lost: writes that were acknowledged while other replicas were down may be \
-                  among it. Running nodes keep their shards until a running node has taken them over: if all new replicas \
-                  of a shard are dead, use `troupe layout cancel`, or apply a version without them."
+        true => {
+            "The version still waits for them where it needs their data: start them. Only if they \
+             are permanently lost, give that data up with --allow-missing-data"
+                .to_owned()
+        }
+        false => "Data that only these nodes stored is lost. It may include writes that were \
+             acknowledged while other replicas were down. Running nodes keep their shards until a \
+             running node has taken them over: if all new replicas of a shard are dead, use \
+             `troupe layout cancel`, or apply a version without them."
             .to_owned(),
     };
     Ok(Report::new(&skipped, text))

@@ -111,7 +111,7 @@ pub(super) fn described(parameters: &ApiLayoutParameters) -> String {
     };
     let leaders = leaders_in_words(&parameters.leader_zones);
     format!(
-        "{}. They lie in {zones}. {leaders}",
+        "{}. They are spread over {zones}. {leaders}",
         in_words(&parameters.clone().into())
     )
 }

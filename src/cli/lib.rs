@@ -215,7 +215,7 @@ fn misplaced_secret() -> Option<&'static str> {
             Some("a private key of age: name its file with --identity instead")
         }
         text if k2v_client::ConnectionUrl::is_secret_in(text) => Some(
-            "a URL with a secret: leave that out, and give it in the variable or \
+            "a URL with a secret: remove the secret from the URL, and put it in the variable or \
              file that --help names",
         ),
         _ => None,

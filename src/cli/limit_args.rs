@@ -35,7 +35,8 @@ impl LimitArgs {
 
 fn size(text: &str) -> Result<Bound<NonZeroU64>, String> {
     let Bound(size) = bound::<Bytes>(text).map_err(|error| error.to_string())?;
-    let positive =
-        |Bytes(bytes)| NonZeroU64::new(bytes).ok_or("a limit is above 0: `none` removes it");
+    let positive = |Bytes(bytes)| {
+        NonZeroU64::new(bytes).ok_or("a limit must be above 0: use `none` to remove it")
+    };
     Ok(Bound(size.map(positive).transpose()?))
 }

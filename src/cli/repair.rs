@@ -74,12 +74,12 @@ impl Repair {
 /// Advice that is printed after every `trust-clock`. It is unconditional because no node knows
 /// whether the clock of a backend that issues temporary credentials was ahead.
 const NEW_KEY_ADVICE: &str = "\
-If a clock was more than ten minutes ahead, a sign-out may not end the temporary credentials that it has issued.
-Then give their issuer a new key with `troupe key create`, and end the old one with `troupe key delete`.";
+If a clock was more than ten minutes ahead, a sign-out may not revoke temporary credentials that were issued by that clock.
+In that case, give their issuer a new key with `troupe key create`, and delete the old key with `troupe key delete`.";
 
 /// The warning that an operator must confirm for `trust-clock`.
 const CLOCK_WARNING: &str = "\
-Values that have expired by the new time are deleted for good, even if the clock is set back later.
+Values that have expired by the new time are deleted permanently, even if the clock is moved back later.
 Times to live, leases and delays whose start is dated in the future start now.
 Is the clock right?";
 
@@ -147,7 +147,7 @@ pub(super) async fn run(
         }
     } else {
         for node in answers.success.keys() {
-            lines.push(format!("Node {} does so.", short(node)));
+            lines.push(format!("Node {} has accepted the command.", short(node)));
         }
         lines.push(next_step(repair_type).to_owned());
     }
@@ -158,7 +158,8 @@ fn next_step(repair_type: RepairType) -> &'static str {
     match repair_type {
         RepairType::TrustClock => NEW_KEY_ADVICE,
         RepairType::Compact(ScrubCommand::Start | ScrubCommand::Resume) => {
-            "Restart only after its end: `troupe worker list` shows it, and --wait waits for it."
+            "Restart the node only after the compaction has finished: `troupe worker list` shows \
+             the progress, and --wait waits for it."
         }
         _ => "`troupe worker list` shows the progress of a repair.",
     }

@@ -69,7 +69,7 @@ fn users(args: &TopArgs, users: &[TopUser]) -> String {
         .concat()
     });
 
-    let titles = ["Reads/s", "Writes/s", "Refused/s", "Key", "Bucket", "User"];
+    let titles = ["Reads/s", "Writes/s", "Errors/s", "Key", "Bucket", "User"];
     format!(
         "==== USERS OF TEMPORARY CREDENTIALS ====\n{}\n\n",
         table(&titles, rows)

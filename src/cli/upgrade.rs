@@ -52,7 +52,7 @@ fn question(status: &GetUpgradeStatusResponse) -> String {
         })
         .collect();
     format!(
-        "{left}No node can go back to the old program afterwards. Finalise format version {version}?"
+        "{left}No node can go back to the old build afterwards. Finalise format version {version}?"
     )
 }
 
@@ -86,7 +86,7 @@ fn show(status: &GetUpgradeStatusResponse) -> Report {
         ]
     };
     let nodes = table(
-        &["ID", "Hostname", "Program", "Newest format", "State"],
+        &["ID", "Hostname", "Build", "Newest format", "State"],
         status.nodes.iter().map(row),
     );
     Report::new(

@@ -212,8 +212,8 @@ fn record_secrets(settings: &Settings, mode: Option<u32>, config: &mut Config) {
         ));
     }
     if rpc.secret.is_none() && !rpc.bootstrap_peers.is_empty() {
-        let notice =
-            "`bootstrap_peers` has no effect without `rpc_secret`: give all nodes the same one";
+        let notice = "`bootstrap_peers` has no effect without `rpc_secret`: set the same `rpc_secret` on \
+             all nodes";
         notices.push(notice.to_owned());
     }
 

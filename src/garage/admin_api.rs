@@ -42,7 +42,7 @@ impl GarageAdmin {
             .ok()
             .filter(|_| !token.is_empty());
         let mut bearer = bearer.ok_or(GarageError::Setting(
-            "Garage's admin token is one line, and not empty: copy it again",
+            "Garage's admin token must be a single non-empty line: copy it again",
         ))?;
         bearer.set_sensitive(true);
         Ok(GarageAdmin {

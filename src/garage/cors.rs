@@ -23,7 +23,7 @@ impl GarageS3 {
     pub fn new(url: &str, region: &str) -> Result<GarageS3, GarageError> {
         if !region.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(GarageError::Setting(
-                "Garage's region is `s3_region` of its configuration, such as `garage`",
+                "Garage's region must be the `s3_region` of its configuration, such as `garage`",
             ));
         }
         Ok(GarageS3 {

@@ -25,9 +25,13 @@ impl Endpoint {
                 && !url.authority().contains('@')
                 && url.query().is_none()
         };
-        let base = Url::parse(url).ok().filter(is_plain).ok_or(GarageError::Setting(
-            "an address of Garage is an http or https URL without user or query, such as http://garage:3903",
-        ))?;
+        let base = Url::parse(url)
+            .ok()
+            .filter(is_plain)
+            .ok_or(GarageError::Setting(
+                "Garage's address must be an http or https URL without user or query, such as \
+             http://garage:3903",
+            ))?;
 
         // This fails only if a provider is already installed.
         #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
@@ -91,7 +95,7 @@ impl Endpoint {
         let mut response = request.headers(headers).send().await.map_err(unreachable)?;
         if response.headers().contains_key(TROUPE_HEADER) {
             return Err(GarageError::Setting(
-                "an address that should be Garage's is the admin port of a Troupe: correct it",
+                "the address given for Garage is the admin port of a Troupe node: correct it",
             ));
         }
 

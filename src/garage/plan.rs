@@ -134,7 +134,7 @@ impl Planner<'_> {
                 return Err(if self.troupe.bucket_ids.contains(&id) {
                     "it was deleted in Troupe: run `troupe bucket undelete` within a day, or delete it in Garage too".into()
                 } else {
-                    "its id begins like that of another bucket: create it anew in Garage".into()
+                    "its id begins like that of another bucket: recreate it in Garage".into()
                 });
             }
             self.plan.others.push(ImportChange::Bucket(id));

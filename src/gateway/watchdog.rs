@@ -157,7 +157,7 @@ pub async fn keep_alive() {
 pub fn stopping() {
     send(&[
         NotifyState::Stopping,
-        NotifyState::Status("finishing what is in progress"),
+        NotifyState::Status("finishing the requests in flight"),
     ]);
 }
 

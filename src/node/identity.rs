@@ -37,13 +37,14 @@ pub enum IdentityError {
         path: PathBuf,
         missing: Vec<&'static str>,
     },
-    #[error("there is no node in {}: mount its disk. To begin a new, empty node there, run `troupe node init`", .0.display())]
+    #[error("there is no node in {}: mount its disk. To create a new, empty node there, run `troupe \
+         node init`", .0.display())]
     Missing(PathBuf),
     #[error("the node's key {}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
-    #[error("{} is damaged, or does not hold a node's key: restore it from a snapshot. If other \
-         nodes have copies of the data, you can instead move everything out of its folder, \
-         start the node, and give it its old role with `troupe layout replace`", path.display())]
+    #[error("{} is damaged, or does not hold a node's key: restore it from a snapshot. If other nodes \
+         have replicas of the data, you can instead move everything out of its directory, start \
+         the node, and give it its old role with `troupe layout replace`", path.display())]
     Malformed { path: PathBuf },
     #[error("the node's key {} can be read by others (mode {mode:04o}): run chmod 600 on it", path.display())]
     Open { path: PathBuf, mode: u32 },

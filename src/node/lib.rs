@@ -528,7 +528,8 @@ impl Node {
             // The last checkpoint may be the first to read a damaged page.
             check_undamaged(&damage)?;
             log::warn!(
-                "the stop cannot be recorded, so the next start takes it for a crash: {error}"
+                "the clean shutdown cannot be recorded, so the next start treats it as a crash: \
+                 {error}"
             );
         }
         log::logger().flush();

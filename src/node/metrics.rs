@@ -26,7 +26,7 @@ pub(super) fn write(node: &NodeParts, out: &mut Exposition) {
     let mut gauge = |name, help, value: u64| out.gauge(name, help, value as f64);
     gauge(
         "troupe_tombstones",
-        "Items of which only tombstones are left.",
+        "Items that contain only tombstones.",
         rows.saturating_sub(all.counters.entries),
     );
     gauge(
@@ -46,12 +46,14 @@ pub(super) fn write(node: &NodeParts, out: &mut Exposition) {
     let families: [(&str, &str, OfBucket); 2] = [
         (
             "troupe_bucket_items",
-            "Items that this node stores of the largest buckets.",
+            "Items stored on this node, for each of the largest buckets.",
             |total| total.counters.entries,
         ),
-        ("troupe_bucket_bytes", "Bytes of their values.", |total| {
-            total.counters.bytes
-        }),
+        (
+            "troupe_bucket_bytes",
+            "Bytes of values stored on this node, for each of the largest buckets.",
+            |total| total.counters.bytes,
+        ),
     ];
     let control = node.engine.control.snapshot();
     for (name, help, of) in families {
@@ -69,7 +71,7 @@ pub(super) fn write(node: &NodeParts, out: &mut Exposition) {
 
     out.gauges(
         "troupe_store_epoch",
-        "The epoch of the store: a crash or a restored copy begins another one.",
+        "The epoch of the store. A new epoch begins after a crash or a restore.",
         [([("epoch", format!("{:016x}", node.store.epoch().0))], 1)],
     );
 }

@@ -255,12 +255,12 @@ impl Peering {
         );
         out.counters(
             "troupe_link_sent_bytes_total",
-            "Bytes of messages to the peer.",
+            "Bytes of messages sent to the peer.",
             links().map(|(peer, link)| (peer, link.sent_bytes)),
         );
         out.counters(
             "troupe_link_received_bytes_total",
-            "Bytes of messages of the peer.",
+            "Bytes of messages received from the peer.",
             links().map(|(peer, link)| (peer, link.received_bytes)),
         );
     }

@@ -102,7 +102,11 @@ fn a_node_creates_its_folder_but_no_parent() {
         &["node", "init"],
         &["server", "--single-node"],
     ] {
-        assert!(cli.fail(command).err.contains("parent folder is missing"));
+        assert!(
+            cli.fail(command)
+                .err
+                .contains("parent directory is missing")
+        );
     }
     fs::create_dir(home.path().join("disk")).unwrap();
     cli.node_id();

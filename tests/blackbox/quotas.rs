@@ -610,7 +610,7 @@ fn the_idempotency_records_of_many_users_leave_the_disk_to_another_tenant_and_ar
             held
         );
     }
-    wait_for_text("their outcomes had no room", || {
+    wait_for_text("no room for their idempotency records", || {
         String::from_utf8(node.cli.try_run(&["alarms"]).out).unwrap()
     });
 }

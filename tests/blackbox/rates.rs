@@ -77,7 +77,7 @@ fn a_user_in_debt_is_refused_before_its_body_also_with_fresh_credentials() {
         let mut connection = Connection::open(node.addr).unwrap();
         connection.send(&bytes).unwrap();
         let answer = connection.receive().unwrap();
-        assert!(check_error(&answer, 429, "SlowDown").contains("10 bytes a second"));
+        assert!(check_error(&answer, 429, "SlowDown").contains("10 bytes per second"));
         assert!(
             (1..=30).contains(
                 &answer
@@ -275,7 +275,10 @@ fn what_a_poll_brings_uses_up_no_rate_of_other_calls() {
     ann.put(OWN, "own", None, [0; 10_000]).expect(204);
 
     let said = check_error(&probe_polls(&ann), 429, "SlowDown");
-    assert!(said.contains("2000 bytes a second for the polls"), "{said}");
+    assert!(
+        said.contains("2000 bytes per second for the polls"),
+        "{said}"
+    );
 }
 
 #[test]

@@ -58,7 +58,7 @@ fn a_repair_that_was_paused_is_still_so_after_a_restart_and_goes_on() {
             .expect(200);
     };
     set_rate(&node, "1");
-    assert!(order(&node, "pause").contains("no scrub is under way"));
+    assert!(order(&node, "pause").contains("no scrub is in progress"));
     assert_eq!(order(&node, "start"), "{}");
     assert!(order(&node, "start").contains("cancel it first"));
     assert_eq!(order(&node, "pause"), "{}");

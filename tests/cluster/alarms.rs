@@ -152,7 +152,7 @@ fn a_rejected_node_reports_the_reason() {
         start(start(Home::new(), &[]).kill(), &peers)
     };
     for (secret, words) in [
-        ("another one", "another `rpc_secret`"),
+        ("another one", "a different `rpc_secret`"),
         (RPC_SECRET, "belongs to another cluster"),
     ] {
         let node = alone(secret);

@@ -97,7 +97,7 @@ fn restart_alone_after_a_revocation(mode: &str) -> Cluster {
 #[test]
 fn in_the_weak_modes_a_node_that_restarts_alone_serves_the_keys_that_it_knows_until_the_cut_heals()
 {
-    const ALARM: &str = "no revocation reaches it";
+    const ALARM: &str = "it receives no revocations";
     for (mode, written) in [("degraded", 503), ("dangerous", 204)] {
         let mut cluster = restart_alone_after_a_revocation(mode);
         let client = cluster.client(2);

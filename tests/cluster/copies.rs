@@ -86,11 +86,11 @@ fn fewer_copies_are_asked_about_and_then_lose_nothing() {
     let said = refused.err;
     assert_eq!(refused.code, 2, "{said}");
     assert!(
-        said.contains("Now:   3 copies of each item (consistent): reads and writes go on"),
+        said.contains("Now:   3 copies of each item (consistent): reads and writes tolerate"),
         "{said}"
     );
     assert!(
-        said.contains("After: 2 copies of each item (consistent): reads go on without 1 of them"),
+        said.contains("After: 2 copies of each item (consistent): reads tolerate 1 unavailable"),
         "{said}"
     );
     assert!(said.contains("--yes"), "{said}");

@@ -80,7 +80,7 @@ fn a_version_whose_new_nodes_died_takes_nothing_offline_and_is_cancelled() {
         "{status}"
     );
     for (arguments, words) in [
-        (&["1", "--yes"][..], "cannot be withdrawn"),
+        (&["1", "--yes"][..], "cannot be cancelled"),
         (&["2"], "loses its role"),
     ] {
         let output =
@@ -150,7 +150,7 @@ fn writes_go_on_without_an_operator_after_the_second_of_two_nodes_died_as_a_join
     let is_reported = || {
         cluster
             .command(0, &["status"])
-            .contains("layout version 2 was withdrawn")
+            .contains("layout version 2 was cancelled")
     };
     assert!(is_reported());
     cluster.command(0, &["layout", "revert"]);

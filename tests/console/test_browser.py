@@ -78,11 +78,11 @@ class WithScript(InBrowser):
         self.follow("Buckets")
         self.reveal("New bucket")
         self.page.get_by_role("textbox", name="Name", exact=True).fill(self.name)
-        self.submit("Create the bucket")
+        self.submit("Create bucket")
         self.follow("Keys")
         self.reveal("New key")
         self.page.get_by_role("textbox", name="Name", exact=True).fill(self.name)
-        self.submit("Create the key")
+        self.submit("Create key")
         key = re.findall(r"ACCESS_KEY\w*=(\w+)", self.page.get_by_role("status").locator("pre").inner_text())
         write = lambda pk: node.k2v("POST", self.name, [{"pk": pk, "sk": "s", "v": ""}], key).status
         self.assertEqual(write("u/ann"), 403)
@@ -95,16 +95,16 @@ class WithScript(InBrowser):
         self.assertEqual((write("u/ann"), write("other")), (204, 403))
 
         for expiry, status in [("2020-01-01T00:00:00Z", 403), ("30d", 204)]:
-            self.reveal("Rename or expire")
+            self.reveal("Edit name or expiry")
             self.fill("Expires", expiry)
             self.submit("Save")
             self.assertEqual(write("u/ann"), status)
 
         self.reveal("Revoke")
-        self.submit("Revoke these")
+        self.submit("Revoke selected")
         self.assertEqual(write("u/ann"), 403)
         self.reveal("Delete")
-        self.submit("Delete the key")
+        self.submit("Delete key")
         self.assertNotIn(key[0], node.command("key", "list"))
 
     def test_a_late_edit_is_refused_and_siblings_are_merged(self):
@@ -139,7 +139,7 @@ class WithScript(InBrowser):
         self.assertEqual((merged["values"], merged["expires"]), ([b"3 apples, 1 pear"], [4102444800]))
 
         self.reveal("Delete")
-        self.submit("Delete the item")
+        self.submit("Delete item")
         self.sees("Deleted or expired")
         self.assertEqual(node.item(**item)["values"], [])
 
@@ -196,8 +196,8 @@ class WithScript(InBrowser):
             self.reveal("Sign out")
             self.sees(["for the subject <img", "for exactly the prefix <img", "for all partitions"][at])
             self.assertEqual(read(user), 200)
-            self.submit("Sign this user out")
-            self.sees("The user is signed out")
+            self.submit("Sign out user")
+            self.sees("The user has been signed out")
             self.assertEqual(list(map(read, users)), [403] * (at + 1) + [200] * (3 - at))
 
 
@@ -368,28 +368,28 @@ class Cluster(InBrowser):
         self.submit("Apply version 1")
         until(lambda: nodes[0].admin("GetClusterHealth")["status"] == "healthy", "the cluster is healthy")
         self.follow("Overview")
-        self.sees("all its copies are available")
+        self.sees("all its replicas are available")
 
         nodes[2].kill()
-        self.sees("with fewer copies")
+        self.sees("with reduced redundancy")
         expect(self.page.locator(".alarms")).to_contain_text(nodes[2].id[:16])
 
         self.follow("Layout")
         self.stage(nodes[1], "Edit", "lyon", "2 GB")
         self.reveal("Edit", self.page.get_by_role("row", name=nodes[2].id[:16]))
-        self.submit("Stage its removal")
+        self.submit("Stage removal")
         self.sees("These changes cannot be applied")
-        self.submit("Discard the changes")
-        self.reveal("Change copies")
-        self.fill("Copies of each item", "2")
+        self.submit("Discard changes")
+        self.reveal("Change replication")
+        self.fill("Replication factor", "2")
         self.submit("Stage")
         self.sees("This protects the data less")
         self.press("Apply version 2")
         expect(self.page.get_by_role("alert")).to_contain_text("are down")
-        self.page.get_by_role("checkbox", name="although nodes are down").check()
+        self.page.get_by_role("checkbox", name="even though nodes are down").check()
         self.submit("Apply version 2")
-        self.reveal("Take it back")
-        self.submit("Withdraw this version")
+        self.reveal("Cancel change")
+        self.submit("Cancel this version")
         layout = nodes[0].admin("GetClusterLayout")
         self.assertEqual((layout["version"], layout["parameters"]["replicationFactor"]), (3, 3))
 

@@ -268,7 +268,7 @@ class Contents(unittest.TestCase):
             for expected in ["wrong_signature", "unknown_key", "GK" + "0" * 24, "no_write_permission", "private", "InvalidRequest"]:
                 self.assertIn(expected, text)
             self.assertNotIn("personal data", text)
-        self.assertRegex(operator.get("/console").text, r"Refused</h2><p[^>]*><strong>5<")
+        self.assertRegex(operator.get("/console").text, r"Errors</h2><p[^>]*><strong>5<")
 
     def test_a_slow_request_is_listed_with_its_waits(self):
         impatient = Node(self.addCleanup, TROUPE_SLOW_REQUEST_MS="1")
@@ -394,7 +394,7 @@ class Contents(unittest.TestCase):
     def test_a_search_that_finds_nothing_ends_and_can_be_continued(self):
         node.put("dev", [("haystack", f"{number:05}", b"v") for number in range(17_000)] + [("haystack", "16999", b"needle")])
         first = operator.get(page_path("/browse", bucket="dev", pk="haystack", conflicts=1))
-        self.assertIn("Nothing so far", first.text)
+        self.assertIn("No matches so far", first.text)
         self.assertIn("2 siblings", operator.get(first.link("Next")).text)
 
     def test_no_page_exceeds_100_kb(self):

@@ -273,7 +273,7 @@ impl Repair {
     fn compare_segments(&mut self, own: &[u64], theirs: &[u64]) -> Option<AntiEntropyRequest> {
         debug_assert!(
             self.spans.is_empty() && self.suspects.is_empty() && self.differing.is_empty(),
-            "a round narrows its segments down only once"
+            "a repair queues its differing segments only once"
         );
 
         let pairs = own.iter().zip(theirs).take(SHARD_SEGMENTS);
@@ -422,7 +422,7 @@ impl Repair {
         debug_assert_eq!(
             self.copying,
             Copying::Nothing,
-            "the segments are compared before a round narrows down or ends"
+            "the segment digests are compared before a repair lists spans or ends"
         );
 
         if self.is_one_sided {
@@ -468,7 +468,7 @@ impl Repair {
         if self.spans.is_empty() {
             debug_assert!(
                 self.suspects.is_empty() && self.differing.is_empty() && self.to_push.is_empty(),
-                "a round ends only when every difference is repaired"
+                "a repair ends only when every difference is merged"
             );
             return Ok(RepairOutput::Equal);
         }

@@ -173,7 +173,10 @@ impl ClockEstimate {
 /// if the node is one of `nodes`. If all correct clocks are known, a minority of wrong clocks
 /// cannot move the result outside their range.
 pub fn majority_time<T: Ord + Copy>(nodes: usize, peers: &[T], own: Option<T>) -> Option<T> {
-    debug_assert!(peers.is_sorted(), "the clocks ascend");
+    debug_assert!(
+        peers.is_sorted(),
+        "the clocks are sorted in ascending order"
+    );
     let rank = (peers.len() + usize::from(own.is_some())).checked_sub(majority_of(nodes))?;
     Some(own.map_or_else(|| peers[rank], |own| ranked(peers, rank, own)))
 }

@@ -60,6 +60,7 @@ impl ClusterClock {
         }
     }
 
+    /// Returns the current cluster time.
     pub fn now(&self) -> ClusterTime {
         self.shared.estimate.load().at(read(self.shared.started))
     }

@@ -205,7 +205,7 @@ impl OwnClock {
 
         debug_assert!(
             self.wall <= self.without_moved_back,
-            "a setback only makes a clock earlier"
+            "moving backwards only makes a clock earlier"
         );
         self
     }

@@ -126,6 +126,8 @@ pub const CHECKPOINT_INTERVAL_MS: u64 = 10_000;
 /// [`CHECKPOINT_SMALL_INTERVAL_MS`], because a checkpoint rewrites dozens of pages even for one
 /// row.
 pub const CHECKPOINT_SMALL_BYTES: u64 = 256 << 10;
+/// The checkpoint interval while the journal contains less than [`CHECKPOINT_SMALL_BYTES`], in
+/// milliseconds.
 pub const CHECKPOINT_SMALL_INTERVAL_MS: u64 = 120_000;
 
 /// The bounds of the number of rows per LMDB transaction of a checkpoint. Fewer rows are written

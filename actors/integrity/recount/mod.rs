@@ -11,6 +11,7 @@ use troupe_store::{Snapshot, StoreError, Write};
 /// step.
 const ITEM_BYTES_MIN: usize = 256;
 
+/// The result of a recount: a partition's stored totals, and the totals computed from its rows.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RecountReport {
     /// The partition with its stored counters and digest.
@@ -32,6 +33,7 @@ pub struct PartitionRecount {
     has_changed: bool,
 }
 
+/// The result of one call of [`PartitionRecount::step`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecountStep {
     /// The number of bytes that the step has read. Each item counts as at least `ITEM_BYTES_MIN`.

@@ -298,10 +298,13 @@ fn status(core: &IncarnationCore) -> IncarnationStatus {
 
 fn log_change(before: DataState, now: DataState) {
     match (before, now) {
-        (_, DataState::Lost(_)) => log::warn!("this node {now}; until then it votes in no read"),
+        (_, DataState::Lost(_)) => {
+            log::warn!("this node {now}; until then it does not count towards read quorums")
+        }
         (DataState::Lost(_), DataState::Intact) => {
             log::info!(
-                "this node has recovered its lost data from its peers: it votes in reads again"
+                "this node has recovered its lost data from its peers, and counts towards read \
+                 quorums again"
             );
         }
         // These states occur at every start, so they are logged only at debug level.

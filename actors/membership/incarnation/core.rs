@@ -255,7 +255,7 @@ impl IncarnationCore {
 
         debug_assert!(
             self.data_state() == before || effects.contains(&Effect::Publish(self.data_state())),
-            "each finding is published"
+            "each change of the data state is published"
         );
         debug_assert!(
             before == DataState::Verifying || self.data_state() != DataState::Verifying,
@@ -281,7 +281,7 @@ impl IncarnationCore {
         );
         debug_assert!(
             self.saving != Saving::Idle || self.is_state_durable,
-            "each finding is saved"
+            "each change of the data state is saved"
         );
     }
 
@@ -559,7 +559,7 @@ impl IncarnationCore {
         // A heartbeat overwrites the peers' records, which may be the only proof of data loss.
         debug_assert!(
             self.is_state_durable && self.data_state() != DataState::Verifying,
-            "heartbeats follow a durable finding"
+            "heartbeats are sent only after the result of verification is durable"
         );
 
         let report = self.report();

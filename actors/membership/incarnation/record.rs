@@ -56,10 +56,11 @@ pub struct IncarnationRecord {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecordError {
     #[error(
-        "it is damaged: remove it, and the node counts towards no read until its data was compared with its peers'"
+        "it is damaged: remove it; the node then counts towards no read quorum until its data has \
+         been compared with its peers"
     )]
     Damaged,
-    #[error("it has format {0}, which a newer version of this program wrote")]
+    #[error("it has format {0}, which a newer version of Troupe wrote")]
     Newer(u8),
 }
 

@@ -451,7 +451,7 @@ impl ItemRead {
             );
             debug_assert!(
                 !repairing.awaited.is_empty() && repairing.awaited.is_subset(&repairing.asked),
-                "an answer waits only while a repair is under way"
+                "an answer waits only while a repair is in progress"
             );
         }
     }

@@ -107,7 +107,8 @@ impl Calls {
         match tokio::time::timeout(Duration::from_secs(DRAIN_TIMEOUT_S), drained).await {
             Ok(exclusive) => std::mem::forget(exclusive),
             Err(_) => log::warn!(
-                "writes of other nodes' clients have not ended within {DRAIN_TIMEOUT_S} s"
+                "writes forwarded by other nodes did not finish within {DRAIN_TIMEOUT_S} s: \
+                 shutting down anyway"
             ),
         }
     }

@@ -56,7 +56,7 @@ impl Shards {
 /// caller that the write was not applied and may be tried on another replica.
 pub(super) async fn in_memory(fetch: Fetch) -> Result<(), WriteError> {
     fetch.done().await.map_err(|error| {
-        log::warn!("a write was refused: {error}");
+        log::warn!("a write was rejected because its rows could not be prefetched: {error}");
         WriteError::Overloaded
     })
 }

@@ -215,7 +215,9 @@ impl<F: JournalFile> Journal<F> {
     /// The I/O error. Also fails, without writing anything, if a record has not been released.
     pub(crate) fn erase(&mut self) -> io::Result<()> {
         if self.used_bytes() > 0 {
-            return Err(io::Error::other("it has records that the tree may lack"));
+            return Err(io::Error::other(
+                "the journal has records that are not checkpointed yet",
+            ));
         }
         write_zeros(&*self.file, self.capacity())?;
         self.file.sync()
@@ -370,7 +372,7 @@ pub enum JournalError {
     )]
     Lost(#[source] io::Error),
     /// Durable records are missing.
-    #[error("{0}: restore it and `data.mdb` together, from one copy. Or {DAMAGE_ADVICE}")]
+    #[error("{0}: restore the journal and `data.mdb` together, from one copy. Or {DAMAGE_ADVICE}")]
     Gap(#[from] JournalGap),
     /// The journal's header is damaged, or differs from the header that the tree has recorded.
     #[error(

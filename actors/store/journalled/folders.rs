@@ -42,8 +42,8 @@ const FILES: &str = "db";
 /// finished.
 const MADE: &str = "has-store";
 
-const MADE_TEXT: &str =
-    "This node keeps what it stores in the folder `store`. If that is missing, restore it.\n";
+const MADE_TEXT: &str = "This node stores its data in the directory `store`. If that directory is missing, restore \
+     it.\n";
 
 impl NodeStore {
     /// Opens or creates the store in the node directory `home`. A damaged store is

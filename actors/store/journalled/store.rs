@@ -446,7 +446,10 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         }
         marks::write_format(&self.tree, version)
             .inspect_err(|error| self.writer().record_error(error))?;
-        log::info!("the store has format version {version} now, and older programs refuse it");
+        log::info!(
+            "the store has format version {version} now, and builds that do not support this \
+             version cannot open it"
+        );
         Ok(())
     }
 
@@ -916,7 +919,9 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     /// Records that checkpoints are blocked because the tree is full. Commits that grow the store
     /// or wait for journal space then fail with `cause`.
     fn stall(&self, cause: CommitError) {
-        log::warn!("the store's tree cannot take what the journal holds: {cause}");
+        log::warn!(
+            "the checkpoint cannot write the journal's rows to the store's data file: {cause}"
+        );
         self.writer().stalled = Some(cause);
         self.to_writer.notify_all();
     }

@@ -253,7 +253,7 @@ impl From<io::Error> for ReadError {
     fn from(error: io::Error) -> ReadError {
         let fault = match error.kind() {
             io::ErrorKind::NotFound => "is missing".to_owned(),
-            io::ErrorKind::UnexpectedEof => "was cut short".to_owned(),
+            io::ErrorKind::UnexpectedEof => "is truncated".to_owned(),
             _ if crate::platform::is_unreadable(&error) => format!("cannot be read: {error}"),
             _ => return ReadError::Io(error),
         };

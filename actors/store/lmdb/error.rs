@@ -12,21 +12,22 @@ use troupe_base::format::{FormatVersion, SUPPORTED};
 /// An error while opening a store.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    #[error("{} is in use by another process: stop that one, or choose another folder", dir.display())]
+    #[error("{} is in use by another process: stop that process, or choose another directory", dir.display())]
     InUse { dir: PathBuf },
     /// The store was written by a newer release, in a format version that this build does not
     /// support.
     #[error(
-        "{} has format version {found}, and this program supports {SUPPORTED}: a node cannot go back after an upgrade was \
-         finalised. Install the newer program; the store is unchanged",
+        "{} has format version {found}, and this build supports {SUPPORTED}: a node cannot go \
+         back after an upgrade was finalised. Install the newer release; the store is unchanged",
         dir.display()
     )]
     NewerFormat { dir: PathBuf, found: FormatVersion },
     /// The store's format version is too old for this build, because an upgrade was skipped or was
     /// not finalised.
     #[error(
-        "{} has format version {found}, and this program supports {SUPPORTED}: first install the release that added format \
-         version {}, and run `troupe upgrade finalize`. The store is unchanged",
+        "{} has format version {found}, and this build supports {SUPPORTED}: first install the \
+         release that added format version {}, and run `troupe upgrade finalize`. The store is \
+         unchanged",
         dir.display(), found.0 + 1
     )]
     OlderFormat { dir: PathBuf, found: FormatVersion },
@@ -46,8 +47,9 @@ pub enum OpenError {
     },
     /// The store was written by a development build from before the first release.
     #[error(
-        "{} has format version {found}, which only development builds have written, and this program supports {SUPPORTED}: \
-         export the items with the build that wrote the store, and import them into a new one. The store is unchanged",
+        "{} has format version {found}, which only development builds have written, and this \
+         build supports {SUPPORTED}: export the items with the build that wrote the store, and \
+         import them into a new store. The store is unchanged",
         dir.display()
     )]
     UnreleasedFormat { dir: PathBuf, found: FormatVersion },

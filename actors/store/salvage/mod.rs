@@ -79,8 +79,8 @@ pub enum SalvageError {
     /// The store was damaged repeatedly before the node had recovered from the earlier salvages.
     /// The value is the number of damaged stores whose files are still kept.
     #[error(
-        "the files of {0} earlier salvages are still kept in the folders `damaged-*`, so the disk \
-         keeps failing: replace it. To try once more, move those folders elsewhere"
+        "the files of {0} earlier salvages are still kept in the directories `damaged-*`, so the \
+         disk keeps failing: replace it. To try once more, move those directories elsewhere"
     )]
     Repeated(usize),
 }

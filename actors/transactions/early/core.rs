@@ -53,7 +53,7 @@ pub(super) fn select<'o>(
             .map(|(_, result)| encoded_bytes(result))
             .sum::<usize>(),
         EARLY_RESULT_BYTES_MAX - room,
-        "the outcomes of all nodes share one room"
+        "the early results of all nodes share one size limit"
     );
     selected
 }

@@ -364,8 +364,14 @@ impl Pools {
             let ledger = self.ledgers.get(&pool);
             ledger.map_or(0, |ledger| ledger.held(tenant.owner))
         });
-        debug_assert_eq!(key, node, "an outcome counts for its key and for the node");
-        debug_assert!(bucket <= node, "a bucket's outcomes count for the node");
+        debug_assert_eq!(
+            key, node,
+            "an idempotency record counts for its access key and for the node"
+        );
+        debug_assert!(
+            bucket <= node,
+            "a bucket's idempotency records count for the node"
+        );
     }
 }
 

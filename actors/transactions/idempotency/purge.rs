@@ -25,7 +25,7 @@ pub async fn keep_purging(shards: Shards) {
         for shard in used_shards() {
             if let Err(error) = purge(&shards, shard, upto_ms).await {
                 log::warn!(
-                    "shard {shard}: cannot purge old outcomes in this pass: {}",
+                    "shard {shard}: cannot purge expired idempotency records in this pass: {}",
                     error.with_source()
                 );
             }

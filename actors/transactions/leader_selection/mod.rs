@@ -452,9 +452,9 @@ pub(crate) enum ChangeCause {
 impl fmt::Display for HealthRank {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
-            HealthRank::Healthy => "is fit",
-            HealthRank::WasSlow => "had a slow disk lately",
-            HealthRank::WasCutOff => "lost most of its links lately",
+            HealthRank::Healthy => "is healthy",
+            HealthRank::WasSlow => "recently had a slow disk",
+            HealthRank::WasCutOff => "recently lost most of its links",
             HealthRank::SlowDisk => "has a much slower disk than the other replicas",
             HealthRank::LinksInDoubt => {
                 "has links that are down or have not carried a large packet"
@@ -472,9 +472,11 @@ impl fmt::Display for ChangeCause {
             ChangeCause::Unhealthy(health_rank) => {
                 return fmt::Display::fmt(health_rank, formatter);
             }
-            ChangeCause::Refused => "refuses them (it stops, starts, or its disk is full or slow)",
-            ChangeCause::Outranked => "comes later in their order of leaders",
-            ChangeCause::Layout => "no longer holds them",
+            ChangeCause::Refused => {
+                "rejects transactions (it is stopping or starting, or its disk is full or slow)"
+            }
+            ChangeCause::Outranked => "comes later in the layout's order of leaders",
+            ChangeCause::Layout => "is no longer a replica of these shards",
         })
     }
 }

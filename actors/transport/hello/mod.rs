@@ -241,7 +241,7 @@ impl fmt::Display for VersionMismatch {
             "this node supports format version {own}, the peer {peer}"
         )?;
         let Some(cluster) = cluster else {
-            return write!(f, ": install the same program on both");
+            return write!(f, ": install the same build on both");
         };
 
         let (node, build) = if own.contains(cluster) {
@@ -250,10 +250,11 @@ impl fmt::Display for VersionMismatch {
             ("this node", own)
         };
         let (age, step) = match build.newest < cluster {
-            true => ("old", "install the program of the other nodes on it"),
+            true => ("old", "install the build of the other nodes on it"),
             false => (
                 "new",
-                "install the program of the other nodes on it, or upgrade them and run `troupe upgrade finalize`",
+                "install the build of the other nodes on it, or upgrade them and run `troupe \
+                 upgrade finalize`",
             ),
         };
         write!(

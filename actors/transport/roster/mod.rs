@@ -490,7 +490,7 @@ impl Roster {
     pub(crate) fn result(&self, addr: &str) -> Option<Result<NodeId, String>> {
         let Some(target) = self.targets.get(addr) else {
             return Some(Err(
-                "the address is refused: it is too long, or this node knows too many addresses"
+                "the address is rejected: it is too long, or this node knows too many addresses"
                     .to_owned(),
             ));
         };

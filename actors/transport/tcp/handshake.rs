@@ -30,7 +30,7 @@ pub(super) enum HandshakeError {
     Io(#[from] io::Error),
     #[error("the address names no host")]
     NoHost,
-    #[error("it took longer than {HANDSHAKE_MS_MAX} ms")]
+    #[error("the handshake took longer than {HANDSHAKE_MS_MAX} ms")]
     TooSlow,
     #[error("node {0} is there instead")]
     OtherNode(NodeId),

@@ -229,7 +229,7 @@ impl Tcp {
         let result = tokio::time::timeout(timeout, self.result_at(&peer.addr, changes)).await;
         let result = result.unwrap_or_else(|_| {
             Err(format!(
-                "no node answers there within {timeout:?}: this node's log has the reason"
+                "no node answers there within {timeout:?}: see this node's log for the reason"
             ))
         });
 

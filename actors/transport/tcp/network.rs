@@ -69,7 +69,8 @@ impl PeerSocket for TcpStream {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "nodes that fail together must not retry together, and strangers must not predict evictions"
+    reason = "nodes that fail together must not retry together, and attackers must not predict \
+         evictions"
 )]
 pub(super) fn jitter() -> u32 {
     rand::rng().next_u32()

@@ -59,7 +59,7 @@ pub(super) async fn run(handshake: Handshake, proven: Receiver<ProvenConnection>
         }
     };
     if tokio::time::timeout(STOP_TIMEOUT, all_over).await.is_err() {
-        log::warn!("peers have not read all their answers within {STOP_TIMEOUT:?}");
+        log::warn!("peers have not read all their responses within {STOP_TIMEOUT:?}");
     }
 }
 

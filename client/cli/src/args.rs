@@ -111,8 +111,8 @@ pub(crate) fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
         .map(|word| word.to_string_lossy());
     if words.any(|word| word.contains("k2v://") || word.contains("k2vs://")) {
         // Check this first, because the parser's errors would print the URL, including its secret.
-        let message =
-            "a connection URL is no argument: put it into K2V_URL, or after -- if it is data";
+        let message = "a connection URL cannot be an argument: put it into K2V_URL, or after -- if it is \
+             data";
         return Err(command().error(ErrorKind::InvalidValue, message));
     }
     let mut matches = help::with_groups(command())

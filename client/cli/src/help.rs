@@ -373,7 +373,7 @@ pub(crate) fn with_groups(command: Command) -> Command {
         .arg(flag(
             "help",
             'h',
-            "Print this help; after a command, its own",
+            "Print this help, or the help of the preceding command",
         ))
         .arg(flag("version", 'V', "Print the version"))
         .help_template("{all-args}")

@@ -73,7 +73,8 @@ impl Man {
             && command.find_subcommand(name).is_some()
         {
             return Err(Failure::usage(format!(
-                "{name} is a command, and DIR a directory to write all pages into: `{NAME} help {name}` shows the one, ./{name} names the other"
+                "{name} is a command, but `man` expects a directory to write all pages into: run \
+                 `{NAME} help {name}` to read its help, or write ./{name} for the directory"
             )));
         }
         let doing = || format!("write man pages into {}", self.directory.display());

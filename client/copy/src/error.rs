@@ -20,9 +20,10 @@ pub enum CopyError {
     /// that copy. Items that are missing from the target may have been deleted there on purpose, so
     /// nothing was written.
     #[error(
-        "the target has items, but lacks {absent} of the source's, and {} has no record of a copy between them. \
-         The target may have deleted those items, so no item was written. Give the endpoints, bucket names and --state \
-         of the earlier copy, or write the items with --add-missing",
+        "the target has items, but lacks {absent} of the source's, and {} has no record of a copy \
+         between them. The missing items may have been deleted at the target, so no item was \
+         written. Use the same endpoints, bucket names and --state as the earlier copy, or pass \
+         --add-missing to write the missing items",
         folder.display()
     )]
     Unrecorded {
@@ -32,14 +33,16 @@ pub enum CopyError {
         folder: PathBuf,
     },
     /// The state records in the given directory cannot be read or written.
-    #[error("cannot use the copy's records in {}: {}. --state names another folder", .0.display(), .1)]
+    #[error("cannot use the copy's records in {}: {}. Use --state to choose another directory", .0.display(), .1)]
     State(PathBuf, io::Error),
     /// Another copy between the same buckets has locked the state directory.
     #[error("another copy between these buckets is running: wait until it ends")]
     Busy,
     /// `--state` was not given, and there is no default state directory because the user has no
     /// home directory.
-    #[error("this user has no home folder: name a folder for the copy's records with --state")]
+    #[error(
+        "this user has no home directory: use --state to choose a directory for the copy's records"
+    )]
     NoStateFolder,
 }
 

@@ -5,7 +5,7 @@ use crate::decision::ValueSet;
 use crate::state::Key;
 use k2v_client::{Error, ItemLimits};
 
-pub(crate) const EMPTY_KEY: &str = "the key is empty, which no setting admits";
+pub(crate) const EMPTY_KEY: &str = "the key is empty, which no setting allows";
 
 /// Predicts whether the target would reject an item. Returns the reasons, including the settings
 /// that would make the target accept the item, or `None` if no rejection is expected.
@@ -21,7 +21,11 @@ pub(crate) fn foresee(
     }
     let Some(limits) = limits else {
         let expires = set.values().iter().any(|(_, expiry)| expiry.is_some());
-        return expires.then(|| "the value expires, and this server would keep it for ever".into());
+        return expires.then(|| {
+            "the value has an expiry time, but this server does not support expiry and would keep \
+             it for ever"
+                .into()
+        });
     };
 
     for (key, max) in [
@@ -30,7 +34,7 @@ pub(crate) fn foresee(
     ] {
         if key.len() > max {
             return Some(format!(
-                "a key has {} bytes, and no setting admits more than {max}",
+                "a key has {} bytes, and no setting allows more than {max}",
                 key.len()
             ));
         }

@@ -76,20 +76,27 @@ impl Difference {
             Self::Newer => ("written only at the target", "kept"),
             Self::Conflict => (
                 "written on both sides",
-                "kept; write the right value to both, or let the source win everywhere with --overwrite",
+                "kept; write the correct value to both sides, or pass --overwrite to use the \
+                 source's value for all items",
             ),
             Self::GoneFromTarget => (
                 "gone from the target since an earlier copy",
-                "if that was no delete but an emptied target, give --add-missing",
+                "if the items were lost at the target and not deleted on purpose, pass \
+                 --add-missing",
             ),
-            Self::GoneFromSource => ("gone from the source", "--delete deletes at the target too"),
+            Self::GoneFromSource => (
+                "gone from the source",
+                "pass --delete to delete them at the target too",
+            ),
             Self::RolledBack(Side::Source) => (
-                "set back at the source",
-                "kept; was the source restored? --overwrite copies its older state",
+                "rolled back at the source",
+                "kept; the source may have been restored from a backup, and --overwrite copies \
+                 its older state",
             ),
             Self::RolledBack(Side::Target) => (
-                "set back at the target",
-                "if it was restored, it lacks later copies; --overwrite repeats them",
+                "rolled back at the target",
+                "if the target was restored from a backup, pass --overwrite to copy the newer \
+                 values again",
             ),
             Self::Refused(Side::Source) => (
                 "refused by the source",
@@ -97,7 +104,7 @@ impl Difference {
             ),
             Self::Refused(Side::Target) => (
                 "refused by the target",
-                "change the named setting, or the item at the source",
+                "change the named setting, or change the item at the source",
             ),
         }
     }

@@ -217,7 +217,7 @@ fn write_line(file: &mut BufWriter<File>, value: &impl Serialize) -> io::Result<
 fn damaged() -> io::Error {
     io::Error::new(
         ErrorKind::InvalidData,
-        "they are damaged; remove the folder to go on without them",
+        "the records are damaged; remove the directory to continue without them",
     )
 }
 

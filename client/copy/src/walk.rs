@@ -145,8 +145,9 @@ impl<'a> Walk<'a> {
             Decision::Keep(difference) => {
                 let is_unrecorded =
                     difference == Difference::Conflict && record == Record::default();
-                let reason = is_unrecorded
-                    .then(|| "no earlier copy between these bucket names has it".into());
+                let reason = is_unrecorded.then(|| {
+                    "no earlier copy between these bucket names has a record of this item".into()
+                });
                 self.found(finding(&triple.key, difference, reason));
             }
             Decision::Write => match self.stage(&triple, target) {

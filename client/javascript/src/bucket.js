@@ -38,7 +38,7 @@ export class Bucket {
     const { bucket, endpoints, credentials, ...settings } = { ...(url && parseUrl(url)), ...given }
     if (!bucket || !endpoints || !credentials) {
       throw new InvalidRequest(
-        'a Bucket needs a whole `url`, or the options `bucket`, `endpoints` and `credentials`',
+        'a Bucket needs a complete `url`, or the options `bucket`, `endpoints` and `credentials`',
       )
     }
     if (bucket.includes('://')) {
@@ -255,7 +255,7 @@ export class Bucket {
       body,
       signal,
     }, ({ status }) => {
-      if (status !== 204) throw new TypeError(`its status is ${status}`)
+      if (status !== 204) throw new TypeError(`unexpected status ${status}`)
     })
   }
 }

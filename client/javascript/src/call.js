@@ -141,13 +141,13 @@ export function parsing(call, parse) {
 }
 
 export function malformed(call, cause) {
-  const message = `the answer is not what a Troupe node sends: ${cause.message}`
+  const message = `the response is not a valid Troupe response: ${cause.message}`
   return lost(call, message, { code: FOREIGN, cause })
 }
 
 export function refusal(call, { status, headers, text }) {
   let code = FOREIGN
-  let message = `${status} from something that is no node: check any proxy, and the network's login`
+  let message = `${status} did not come from a Troupe node: check for a proxy or a captive portal`
   if (status === 400) message += '. If the port expects TLS, use https:// or k2vs://'
   let failed = []
   let serverTime, region

@@ -212,7 +212,7 @@ export class Caller {
       signal?.throwIfAborted()
       throw cause instanceof Denied
         ? cause
-        : new Unavailable(`the function for credentials has failed: ${cause}`, {
+        : new Unavailable(`the credentials function failed: ${cause}`, {
           code: 'NoCredentials',
           cause,
         })
@@ -225,7 +225,7 @@ export class Caller {
       const credentials = await this.#source({ signal })
       if (isCredentials(credentials)) return credentials
       throw new TypeError(
-        'their function must return `accessKeyId` (not a URL) and `secretAccessKey`',
+        'the credentials function must return `accessKeyId` (not a URL) and `secretAccessKey`',
       )
     }
     try {
@@ -580,7 +580,7 @@ export class Caller {
     const query = Object.entries(call.query).filter(([, value]) => value != null)
     const credentials = await this.credentials(Math.min(timeoutMs, this.#timeoutMs), call.signal)
     if (call.isBoundToKey && credentials.accessKeyId !== call.accessKeyId) {
-      const message = 'the write cannot be repeated, because its access key was replaced'
+      const message = 'the write cannot be retried, because its access key was replaced'
       throw new Denied(message, { code: 'KeyReplaced' })
     }
     call.accessKeyId = credentials.accessKeyId

@@ -202,7 +202,7 @@ const ADVICE = {
   address: 'check the host and the port, and that the node runs',
   certificate: 'its certificate is not trusted. Check the host name, and give an authority of ' +
     `your own in ${globalThis.Deno ? 'DENO_CERT' : 'NODE_EXTRA_CA_CERTS'}`,
-  files: 'this program has too many open files: raise `ulimit -n`',
+  files: 'this process has too many open files: raise `ulimit -n`',
   noTls: 'the port does not speak TLS, so use http:// or k2v://',
   tls: 'the port seems to expect TLS, so use https:// or k2vs://',
 }

@@ -28,7 +28,7 @@ export function write(caller, entries, signal) {
   return caller.call(call, ({ text }) => {
     const versions = JSON.parse(text)
     if (versions.length !== entries.length) {
-      throw new TypeError('it does not have one version for each write')
+      throw new TypeError('expected one version for each write')
     }
     return versions.map(({ ct, etag }) => ({ token: ct, etag }))
   })
@@ -55,7 +55,7 @@ export function transact(caller, partitionKey, operations, options) {
   return caller.call(call, ({ text }) => {
     const { results } = JSON.parse(text.replace(/"sum":\s*(-?\d+)/g, '"sum":"$1"'))
     if (results.length !== ops.length) {
-      throw new TypeError('it does not have one result for each operation')
+      throw new TypeError('expected one result for each operation')
     }
     return results.map(({ sk, existed, ct, etag, expires, revision, sum, v, vExpires }, index) => {
       const before = ops[index].get
@@ -183,7 +183,7 @@ function encodeOperation(operation) {
     // Default to safe-integer bounds, so that the server rejects a sum that a number cannot hold
     // exactly.
     if ([op.min, op.max].some((bound) => typeof bound === 'bigint')) {
-      throw new InvalidRequest('add a bigint if a bound is one')
+      throw new InvalidRequest('the amount to add must be a bigint if `min` or `max` is a bigint')
     }
     op.min ??= Number.MIN_SAFE_INTEGER
     op.max ??= Number.MAX_SAFE_INTEGER

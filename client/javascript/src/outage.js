@@ -131,7 +131,7 @@ class Wait {
 
   #timeoutError() {
     const why = this.#isInQueue
-      ? 'it stood in line behind other calls of this bucket'
+      ? 'it was queued behind other calls of this bucket'
       : this.#lastError?.message ?? 'no answer'
     const message = `no node served the call within its wait: ${why}`
     const mayBeApplied = this.inDoubtWrite || this.#wasEarlierCallInDoubt
@@ -145,5 +145,5 @@ export function mayPass(error) {
 }
 
 export function warn(error) {
-  console.warn(`troupe-k2v: going on after an error: ${error.message}`)
+  console.warn(`troupe-k2v: continuing after an error: ${error.message}`)
 }

@@ -153,7 +153,7 @@ class Pipeline {
       const { ok, headers } = exchange.response
       if (!ok) return await exchange.answer()
       if (!headers.get('content-type')?.startsWith('application/x-ndjson')) {
-        throw new TypeError("it has not the content type of a Pipeline's answer")
+        throw new TypeError('expected the content type application/x-ndjson')
       }
 
       recordNode(headers)
@@ -181,12 +181,12 @@ class Pipeline {
       lines[0] = unfinished + lines[0]
       unfinished = lines.pop()
       for (const line of lines) this.#settle(parseLine(line, requestId))
-      if (unfinished.length > RESPONSE_BYTES_MAX) throw new TypeError('a line has no end')
+      if (unfinished.length > RESPONSE_BYTES_MAX) throw new TypeError('a line is too long')
 
       this.#closeIfAbandoned()
       this.#awaitSilence(0)
     }
-    if (this.#open().length) throw new TypeError('it has no line for this call')
+    if (this.#open().length) throw new TypeError('the line for this call is missing')
   }
 
   /**
@@ -195,7 +195,7 @@ class Pipeline {
    */
   #settle({ index, answer }) {
     const entry = Number.isInteger(index) && this.#entries[index]
-    if (!entry || entry.hasLine) throw new TypeError('a line has a foreign or repeated index')
+    if (!entry || entry.hasLine) throw new TypeError('a line has an invalid or repeated index')
     entry.hasLine = true
     entry.resolve(answer)
   }

@@ -27,7 +27,7 @@ export class Content {
     checkCount('value', arguments, 0)
     if (this.values.length <= 1) return this.values[0]
     const what = `${JSON.stringify(this.sortKey)} has ${this.values.length} concurrent values`
-    throw new Conflict(`${what}: use \`values\`, or write one`)
+    throw new Conflict(`${what}: read \`values\`, or replace them with one value`)
   }
 
   text() {

@@ -65,7 +65,7 @@ pub enum Error {
     /// Poll again without a marker, as for [`Error::MarkerExpired`]. Items that are missing from
     /// the result may have been lost and not deleted: see
     /// [`ResetReason::Lost`](crate::ResetReason::Lost).
-    #[error("the store may have lost writes since the seen marker ({0})")]
+    #[error("the server may have lost writes since the seen marker ({0})")]
     MarkerLost(Box<RemoteError>),
     /// A key, a value or a body is over the server's limit.
     #[error("over the server's limit ({0})")]
@@ -93,17 +93,17 @@ pub enum Error {
 
     /// The [credentials provider function](crate::ClientBuilder::with_credentials) failed or timed
     /// out. Nothing was sent.
-    #[error("the function for credentials has failed")]
+    #[error("the credentials provider failed")]
     NoCredentials(#[source] Source),
     /// The credentials provider function [refused](crate::CredentialsError::denied) to supply
     /// credentials.
     ///
     /// This error also occurs if a write that may have been applied must be retried, but the
     /// provider has switched to a different access key.
-    #[error("the function for credentials has none for this call")]
+    #[error("the credentials provider returned no usable credentials for this call")]
     CredentialsDenied(#[source] Source),
     /// The call timed out.
-    #[error("no answer within {after:?}")]
+    #[error("no response within {after:?}")]
     Timeout {
         /// The timeout that was exceeded.
         after: Duration,
@@ -113,7 +113,7 @@ pub enum Error {
     ///
     /// That time is the call's [deadline](field@crate::RetryPolicy::deadline), or the time to wait
     /// for a lock or a job.
-    #[error("the request was still in line behind other calls of this client")]
+    #[error("the request timed out while queued behind other calls of this client")]
     Busy,
     /// No connection could be made: nothing was sent.
     #[error("cannot connect to {endpoint}")]
@@ -138,11 +138,12 @@ pub enum Error {
     },
     /// The connection broke before the response was complete. The second field is the
     /// [request id](Self::request_id), if the response headers arrived.
-    #[error("the connection broke before the answer was complete{}", suffix(.1.as_deref()))]
+    #[error("the connection broke before the response was complete{}", suffix(.1.as_deref()))]
     Disconnected(#[source] Source, Option<String>),
     /// The response exceeds the client's size limit.
     #[error(
-        "the answer is longer than {bytes_max} bytes: ask for less, or raise `response_bytes_max`"
+        "the response is longer than {bytes_max} bytes: request less data, or raise \
+         `response_bytes_max`"
     )]
     ResponseTooLarge {
         /// The limit, set by
@@ -151,7 +152,7 @@ pub enum Error {
     },
     /// The response is not a valid K2V response. The second field is the response's
     /// [request id](Self::request_id), if it has one.
-    #[error("this is not the answer of a K2V server{}", suffix(.1.as_deref()))]
+    #[error("the response is not a valid K2V response{}", suffix(.1.as_deref()))]
     InvalidResponse(#[source] InvalidResponse, Option<String>),
     /// The arguments are invalid. Nothing was sent.
     #[error(transparent)]
@@ -185,9 +186,9 @@ pub enum Error {
     /// never return this error. The queue [reports](crate::Queue::on_interruption) it instead, at
     /// most once for each delivery of the job.
     #[error(
-        "job {name:?} has lost its lease, and may run again: a blocked runtime stops the renewals \
-         of `keep` and `jobs`, as does an outage. Move long work to `spawn_blocking`, or choose a \
-         longer lease"
+        "job {name:?} has lost its lease, and may run again: a blocked runtime or an outage stops \
+         `keep` and `jobs` from renewing the lease. Move long work to `spawn_blocking`, or choose \
+         a longer lease"
     )]
     LeaseLost {
         /// The job's name.
@@ -201,7 +202,7 @@ pub enum Error {
         count: usize,
     },
     /// A stored value cannot be parsed as JSON of the requested type.
-    #[error("the stored value is not JSON of the wanted type")]
+    #[error("the stored value is not JSON of the requested type")]
     Json(#[source] serde_json::Error),
     /// The call needs Troupe's extensions of K2V, and the server does not have them: it sent no
     /// ETag, or no event stream. Nothing was written.
@@ -256,7 +257,7 @@ pub enum TlsFailure {
     /// The server presents a CA certificate instead of a server certificate. `openssl req -x509`
     /// creates a CA certificate by default.
     #[error(
-        "its certificate is that of an authority, which cannot identify a server. Make it again \
+        "its certificate is a CA certificate, which cannot identify a server. Create it again \
          with `-addext basicConstraints=critical,CA:FALSE`"
     )]
     AuthorityAsServer,
@@ -547,7 +548,7 @@ impl fmt::Display for RemoteError {
             f,
             " {}",
             if self.is_from_proxy() {
-                "from something that is no K2V server"
+                "from something that is not a K2V server"
             } else {
                 &self.code
             }
@@ -598,15 +599,16 @@ impl From<RemoteError> for Error {
 #[non_exhaustive]
 pub enum InvalidResponse {
     /// The HTTP status is not one that this call can return.
-    #[error("the status {0} has no meaning for this call")]
+    #[error("unexpected status {0} for this call")]
     Status(StatusCode),
     /// The causality token is missing or not text.
-    #[error("the answer carries no causality token")]
+    #[error("the response has no causality token")]
     NoToken,
     /// The response to a write has no ETag, which means that the server has ignored the write's
     /// condition and expiry.
     #[error(
-        "the answer carries no ETag: the server has stored a plain write, without condition or expiry"
+        "the response has no ETag: the server has stored a plain write, without condition or \
+         expiry"
     )]
     NoETag,
     /// The result of an operation lacks a field.
@@ -614,14 +616,14 @@ pub enum InvalidResponse {
     MissingField(&'static str),
     /// The expiry times in the response are malformed, or their number differs from the number of
     /// values.
-    #[error("the times of expiry do not fit the values")]
+    #[error("the expiry times are malformed or do not match the values")]
     Expiry,
     /// The response has a content type that is not valid for the call. An item must be returned as
     /// JSON or as raw bytes.
     #[error("the content type is neither `application/json` nor `application/octet-stream`")]
     ContentType,
     /// The response body is not JSON of the structure that the call expects.
-    #[error("the JSON does not have the shape that the call promises")]
+    #[error("the JSON does not have the structure that the call expects")]
     Json(#[from] serde_json::Error),
     /// A batch response has a different number of results than the batch has queries.
     #[error("{sent} queries were sent, {received} results came back")]
@@ -632,13 +634,13 @@ pub enum InvalidResponse {
         received: usize,
     },
     /// The next page does not start after the current one.
-    #[error("the listing does not move on")]
+    #[error("the next page of the listing does not start after the current page")]
     NoProgress,
     /// An item without any value, not even a tombstone.
     #[error("the item has no value, not even a tombstone")]
     NoValues,
     /// The response announces more results but not where they start.
-    #[error("the answer says that there is more, but not where it starts")]
+    #[error("the response announces more results, but not where they start")]
     NoNextStart,
 }
 
@@ -652,7 +654,10 @@ pub enum InvalidArgument {
     )]
     Endpoint,
     /// The endpoint has a path, a query or user information.
-    #[error("the endpoint must be scheme, host and port only: a signature covers the path")]
+    #[error(
+        "the endpoint must be scheme, host and port only, because the path is part of the request \
+         signature"
+    )]
     EndpointPath,
     /// The connection URL is malformed. The error does not include the URL, because the URL
     /// contains the secret.
@@ -695,7 +700,8 @@ pub enum InvalidArgument {
     /// The region, the id or the secret of the access key contains a line end or another control
     /// character. The source error is omitted, because it would reveal the secret.
     #[error(
-        "the {what} holds a line end or another control character: is there more in its file or variable?"
+        "the {what} contains a line end or another control character: check its file or variable \
+         for extra lines"
     )]
     SeveralLines {
         /// The name of the setting.
@@ -713,7 +719,7 @@ pub enum InvalidArgument {
     EmptyBucket,
     /// A URL was given as a bucket name. The request is not sent, because a secret in the URL would
     /// end up in the servers' logs.
-    #[error("the bucket name is a URL: open that with `Bucket::from_url`")]
+    #[error("the bucket name is a URL: use `Bucket::from_url` to open it")]
     UrlAsBucket,
     /// A partition key is empty.
     #[error("the partition key is empty")]
@@ -723,7 +729,7 @@ pub enum InvalidArgument {
     EmptySortKey,
     /// The prefix, start or end of a range to delete or to take from is an empty string. This
     /// usually comes from a variable that was not set.
-    #[error("the {name} of the range is empty: leave it out if the range has none")]
+    #[error("the {name} of the range is empty: omit it if the range has no such bound")]
     EmptyBound {
         /// Which bound is empty: `prefix`, `start` or `end`.
         name: &'static str,
@@ -764,7 +770,9 @@ pub enum InvalidArgument {
     )]
     NullUpdate,
     /// An expiry was set on a write that deletes an item.
-    #[error("a deletion takes no expiry: to delete later, write the value with one")]
+    #[error(
+        "a deletion cannot have an expiry: to delete an item later, write its value with an expiry"
+    )]
     ExpiringDeletion,
     /// The lease of a lock or a queue, or the window of a rate limit, has a duration of zero.
     #[error("the {name} is zero: give it a duration")]
@@ -780,7 +788,10 @@ pub enum InvalidArgument {
     },
     /// A queue's dead-letter settings are invalid: `max_attempts` is zero, or the dead-letter
     /// partition is the queue's own partition.
-    #[error("dead letters need at least one attempt, and another partition than the queue's")]
+    #[error(
+        "a dead-letter queue needs `max_attempts` of at least 1, and a different partition from \
+         the queue's"
+    )]
     DeadLetter,
     /// A presigned URL would be valid for longer than servers accept.
     #[error("a presigned URL is valid for seven days at most")]

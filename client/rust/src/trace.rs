@@ -33,7 +33,7 @@ pub(crate) async fn in_span<T, E: fmt::Display>(
 /// Emits a debug event which says that a request failed with `error` and will be retried after
 /// `pause`.
 pub(crate) fn retry(error: &dyn fmt::Display, pause: Duration) {
-    tracing::debug!(%error, ?pause, "repeating the request");
+    tracing::debug!(%error, ?pause, "retrying the request");
 }
 
 /// Wraps `future` so that its requests carry the current task's `traceparent`, even if it is

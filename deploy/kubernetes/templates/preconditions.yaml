@@ -1,7 +1,7 @@
 {{- if eq (int .Values.replicas) 2 }}
   {{- fail "with two nodes, every drain or upgrade stops writes: set replicas to 1, or to 3 or more" }}
 {{- end }}
-{{- /* A StatefulSet whose pods start in parallel replaces its last pod even while an earlier one is down. */}}
+{{- /* Check readiness here, because a StatefulSet with parallel pod management replaces its last pod even while another pod is down. */}}
 {{- $nodes := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
 {{- if and $nodes (not .Values.force) }}
   {{- $ready := int $nodes.status.readyReplicas }}

@@ -128,11 +128,11 @@ impl Page {
             Updates::OnChange(seen) => Some(seen.to_string()),
         };
         html! {
-            a.skip href="#main" { "Skip to the content" }
+            a.skip href="#main" { "Skip to content" }
             (sidebar(visit, self.section))
             main id="main" tabindex="-1" data-updates=[updates] {
                 @if !self.parents.is_empty() {
-                    nav.parents aria-label="Pages above this one" {
+                    nav.parents aria-label="Breadcrumbs" {
                         @for (title, href) in &self.parents { a href=(href) { (cell(title)) } }
                     }
                 }

@@ -163,7 +163,7 @@ impl<'r> Visit<'r> {
         }
         Err(failure(
             StatusCode::FORBIDDEN,
-            "this form is not of your session, and nothing was done: reload the page",
+            "this form does not belong to your session, and nothing was done: reload the page",
         ))
     }
 

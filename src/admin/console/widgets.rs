@@ -156,7 +156,7 @@ pub(super) fn bounded_table<T>(
 
 /// Renders the hint below a truncated list, which says that `command` shows the full list.
 pub(super) fn more(command: &str) -> Markup {
-    html! { p.hint { "There are more. " code { (command) } " lists them all." } }
+    html! { p.hint { "The list is truncated. " code { (command) } " shows the full list." } }
 }
 
 /// Renders one page of `rows` as a table with pagination links, starting at the row index in the

@@ -36,14 +36,14 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
             get,
             "A bucket, its usage and its access keys",
         )
-        .accepts("id", "The full id; or give `search`")
+        .accepts("id", "The full id; an alternative to `search`")
         .accepts(
             "globalAlias",
-            "An exact global alias; or give `id` or `search`",
+            "An exact global alias; an alternative to `id` and `search`",
         )
         .accepts(
             "search",
-            "A name, or the beginning of an id; or give `id` or `globalAlias`",
+            "A name or an id prefix; an alternative to `id` and `globalAlias`",
         ),
         Endpoint::post::<GetBucketInfoResponse>("CreateBucket", create, "Create a bucket")
             .may_take::<CreateBucketRequest>(),
@@ -54,13 +54,13 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         Endpoint::get::<Vec<DeletedBucketResp>>(
             "ListDeletedBuckets",
             list_deleted,
-            "The buckets that were deleted within a day",
+            "The buckets that were deleted within the last day",
         )
         .extension(),
         Endpoint::post::<GetBucketInfoResponse>(
             "UndeleteBucket",
             undelete,
-            "Bring back a deleted bucket, with its names and permissions",
+            "Restore a deleted bucket, with its names and permissions",
         )
         .extension()
         .by_id()

@@ -46,7 +46,7 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         Endpoint::get::<GetClusterHealthResponse>(
             "GetClusterHealth",
             health,
-            "How many nodes are up and how many shards are served",
+            "How many nodes are up and how many shards are available",
         ),
         Endpoint::get::<GetClusterStatisticsResponse>(
             "GetClusterStatistics",
@@ -62,13 +62,13 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         Endpoint::get::<GetUpgradeStatusResponse>(
             "GetUpgradeStatus",
             upgrade_status,
-            "The format version of the cluster, and those that its nodes support",
+            "The format version of the cluster, and the versions that its nodes support",
         )
         .extension(),
         Endpoint::post::<GetUpgradeStatusResponse>(
             "FinalizeUpgrade",
             finalize,
-            "Raise the format version; no node can go back afterwards",
+            "Raise the format version; nodes cannot be downgraded afterwards",
         )
         .takes::<FinalizeUpgradeRequest>()
         .extension(),

@@ -38,12 +38,12 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         .by_id()
         .accepts(
             "scan",
-            "How many partitions to scan at most: 1 to 1,000,000, the default",
+            "The maximum number of partitions to scan, from 1 to 1,000,000 (the default)",
         ),
         Endpoint::get::<GetShardMapResponse>(
             "GetShardMap",
             shard_map,
-            "Which nodes hold which shards",
+            "Which nodes store which shards",
         )
         .extension(),
     ]

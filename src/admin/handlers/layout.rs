@@ -64,7 +64,7 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         Endpoint::post::<ApplyClusterLayoutResponse>(
             "CancelClusterLayout",
             cancel,
-            "Withdraw a layout version that reads do not use yet",
+            "Cancel a layout version that reads do not use yet",
         )
         .extension()
         .takes::<CancelClusterLayoutRequest>(),

@@ -17,9 +17,11 @@ const NODE_MEANING: &str = "The nodes to address: an id, `*` for all, or `self` 
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
-        get::<LocalGetNodeInfoResponse>("GetNodeInfo", "The versions and features of nodes", |_| {
-            Ok(LocalCall::GetNodeInfo)
-        }),
+        get::<LocalGetNodeInfoResponse>(
+            "GetNodeInfo",
+            "The versions and features of nodes",
+            |_| Ok(LocalCall::GetNodeInfo),
+        ),
         get::<LocalGetNodeStatisticsResponse>("GetNodeStatistics", "Statistics of nodes", |_| {
             Ok(LocalCall::GetNodeStatistics)
         }),
@@ -28,9 +30,11 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         })
         .read_only()
         .may_take::<LocalListWorkersRequest>(),
-        post::<WorkerInfoResp>("GetWorkerInfo", "One of the workers", |call| {
-            call.body().map(LocalCall::GetWorkerInfo)
-        })
+        post::<WorkerInfoResp>(
+            "GetWorkerInfo",
+            "The details of one background worker",
+            |call| call.body().map(LocalCall::GetWorkerInfo),
+        )
         .read_only()
         .takes::<LocalGetWorkerInfoRequest>(),
         post::<BTreeMap<String, String>>(
@@ -40,32 +44,48 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         )
         .read_only()
         .may_take::<LocalGetWorkerVariableRequest>(),
-        post::<WorkerVariable>("SetWorkerVariable", "Set a worker variable persistently", |call| {
-            call.body().map(LocalCall::SetWorkerVariable)
-        })
+        post::<WorkerVariable>(
+            "SetWorkerVariable",
+            "Set a worker variable persistently",
+            |call| call.body().map(LocalCall::SetWorkerVariable),
+        )
         .takes::<WorkerVariable>(),
         post::<String>(
             "CreateMetadataSnapshot",
             "Take snapshots of running nodes; returns their paths",
             |_| Ok(LocalCall::CreateMetadataSnapshot),
         ),
-        post::<()>("LaunchRepairOperation", "Start, pause or cancel a repair", repair)
-            .takes::<LocalLaunchRepairOperationRequest>(),
+        post::<()>(
+            "LaunchRepairOperation",
+            "Start, pause or cancel a repair",
+            repair,
+        )
+        .takes::<LocalLaunchRepairOperationRequest>(),
         Endpoint::get::<MultiResponse<Vec<Value>>>(
             "ListBlockErrors",
             block_errors,
-            "None: there are no blocks",
+            "Always empty, because Troupe stores no blocks",
         )
         .accepts("node", NODE_MEANING),
-        get::<PollersResp>("GetPollers", "How many polls wait at nodes", |_| Ok(LocalCall::GetPollers))
-            .extension(),
+        get::<PollersResp>("GetPollers", "The number of waiting polls, by node", |_| {
+            Ok(LocalCall::GetPollers)
+        })
+        .extension(),
         get::<TopResp>(
             "GetTop",
-            "Count operations for some seconds: the busiest partitions, buckets, access keys and users",
-            |call| Ok(LocalCall::GetTop { seconds: traffic::seconds(call)? }),
+            "Sample operations for a few seconds, and return the busiest partitions, buckets, \
+             access keys and users",
+            |call| {
+                Ok(LocalCall::GetTop {
+                    seconds: traffic::seconds(call)?,
+                })
+            },
         )
         .extension()
-        .accepts("seconds", "The length of the sample in seconds: 1 to 30; default 3"),
+        .accepts(
+            "seconds",
+            "The length of the sample in seconds: 1 to 30; default 3",
+        ),
         get::<Vec<AlarmResp>>(
             "ListAlarms",
             "Conditions that need an operator's attention, by node",
@@ -74,13 +94,13 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         .extension(),
         get::<TrafficResp>(
             "GetTraffic",
-            "The K2V requests, refusals and latencies of the last hour, by node and minute",
+            "The K2V requests, errors and latencies of the last hour, by node and minute",
             |_| Ok(LocalCall::GetTraffic),
         )
         .extension(),
         get::<RecentRequestsResp>(
             "ListRecentRequests",
-            "The last refused and slow K2V requests with their reasons, by node",
+            "The most recent failed and slow K2V requests with their reasons, by node",
             |_| Ok(LocalCall::ListRecentRequests),
         )
         .extension(),

@@ -79,7 +79,7 @@ fn not_offered() -> Vec<Endpoint> {
             name,
             method,
             summary,
-            "Troupe keeps K2V items, no objects and no blocks",
+            "Troupe stores only K2V items, not objects or blocks",
         )
     };
     let about_domains = "Whether a website is served under a domain";

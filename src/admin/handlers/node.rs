@@ -15,26 +15,44 @@ use troupe_gateway::metrics::Exposition;
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
-        Endpoint::get::<()>("Health", health, "Whether every shard can be read and written; 503 if not")
-            .at("/health", Audience::Probes)
-            .responds(SuccessResponse::Text),
-        Endpoint::get::<()>("Live", live, "Whether the process answers")
+        Endpoint::get::<()>(
+            "Health",
+            health,
+            "Whether every shard can be read and written; 503 if not",
+        )
+        .at("/health", Audience::Probes)
+        .responds(SuccessResponse::Text),
+        Endpoint::get::<()>("Live", live, "Whether the process responds")
             .at("/livez", Audience::Probes)
             .responds(SuccessResponse::Text),
-        Endpoint::get::<()>("Ready", ready, "Whether this node can serve reads and writes; 503 if not")
-            .at("/readyz", Audience::Probes)
-            .accepts("readOnly", "`true` to ask about reads alone")
-            .responds(SuccessResponse::Text),
-        Endpoint::get::<()>("Metrics", metrics, "The node's numbers, for Prometheus")
-            .at("/metrics", Audience::Scrapers)
-            .responds(SuccessResponse::Text),
-        Endpoint::get::<Value>("OpenApi", description, "This description").at("/openapi.json", Audience::Public),
-        Endpoint::get::<Value>("K2vOpenApi", k2v_description, "The description of the K2V API")
-            .at("/k2v-openapi.json", Audience::Public),
+        Endpoint::get::<()>(
+            "Ready",
+            ready,
+            "Whether this node can serve reads and writes; 503 if not",
+        )
+        .at("/readyz", Audience::Probes)
+        .accepts("readOnly", "`true` to check only reads")
+        .responds(SuccessResponse::Text),
+        Endpoint::get::<()>(
+            "Metrics",
+            metrics,
+            "The node's metrics, in Prometheus format",
+        )
+        .at("/metrics", Audience::Scrapers)
+        .responds(SuccessResponse::Text),
+        Endpoint::get::<Value>("OpenApi", description, "This description")
+            .at("/openapi.json", Audience::Public),
+        Endpoint::get::<Value>(
+            "K2vOpenApi",
+            k2v_description,
+            "The description of the K2V API",
+        )
+        .at("/k2v-openapi.json", Audience::Public),
         Endpoint::post::<AcceptDataLossResponse>(
             "AcceptDataLoss",
             accept_data_loss,
-            "Let this node take part in reads again after a data loss, although it was not compared with all replicas",
+            "Let this node serve reads again after a data loss, although it has not synced with \
+             all other replicas",
         )
         .extension(),
     ]
@@ -123,12 +141,12 @@ fn write_cluster_gauges(health: &GetClusterHealthResponse, out: &mut Exposition)
 
     cluster(
         "cluster_known_nodes",
-        "Nodes known to this one.",
+        "Nodes that this node knows.",
         health.known_nodes,
     );
     cluster(
         "cluster_connected_nodes",
-        "Nodes that are up, this one included.",
+        "Nodes that are up, including this node.",
         health.connected_nodes,
     );
     cluster(
@@ -173,7 +191,7 @@ fn write_node_gauges(
     );
     gauge(
         "layout_version",
-        "Number of the layout in force.",
+        "The current layout version.",
         snapshot.layout.version().number as f64,
     );
     gauge(
@@ -195,7 +213,7 @@ fn write_node_gauges(
         );
         gauge(
             "disk_size_bytes",
-            "The size of that disk.",
+            "The size of the disk of metadata_dir.",
             space.total as f64,
         );
     }
@@ -212,7 +230,7 @@ fn write_node_gauges(
         .unwrap_or(0);
     gauge(
         "clock_skew_seconds",
-        "The largest distance to the clock of another node.",
+        "The largest difference between this node's clock and another node's clock.",
         skew_ms as f64 / 1000.0,
     );
 }

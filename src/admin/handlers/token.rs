@@ -48,12 +48,13 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
             .by_id()
             .accepts(
                 "withDescendants",
-                "`true` to also delete the tokens that it created, and theirs",
+                "`true` to also delete the tokens that this token created, directly or indirectly",
             ),
         Endpoint::post::<CreateConsoleLinkResponse>(
             "CreateConsoleLink",
             create_link,
-            "A link that signs one browser in to this node's console, with the caller's rights",
+            "Create a link that signs one browser in to this node's console, with the caller's \
+             permissions",
         )
         .extension(),
     ]

@@ -518,19 +518,19 @@ pub fn in_words(parameters: &LayoutParameters) -> String {
     let writes = copies.saturating_sub(consistency.write_quorum(copies));
 
     let goes_on = match (reads, writes) {
-        _ if copies <= 1 => "while its node is down, it can be neither read nor written".to_owned(),
-        (reads, 0) => format!("reads go on without {reads} of them, writes need all"),
+        _ if copies <= 1 => "an item cannot be read or written while its node is down".to_owned(),
+        (reads, 0) => format!("reads tolerate {reads} unavailable, writes need all copies"),
         (reads, writes) if reads == writes => {
-            format!("reads and writes go on without {reads} of them")
+            format!("reads and writes tolerate {reads} unavailable")
         }
-        (reads, writes) => format!("reads go on without {reads} of them, writes without {writes}"),
+        (reads, writes) => format!("reads tolerate {reads} unavailable, writes tolerate {writes}"),
     };
     let misses = match consistency {
         _ if copies <= 1 => "",
         Consistency::Consistent => "",
         Consistency::Degraded => "; a read may miss a write that was acknowledged",
         Consistency::Dangerous => {
-            "; a write that was acknowledged may be missed, and is lost with one disk"
+            "; a write that was acknowledged may be missed, and is lost if one disk fails"
         }
     };
 
@@ -559,8 +559,9 @@ pub fn are_weaker(before: &LayoutParameters, after: &LayoutParameters) -> bool {
 /// Returns the advice to rotate the secrets that `node` still knows after it loses its role.
 pub fn rotation_advice(node: &str) -> String {
     format!(
-        "Node {node} still knows `rpc_secret` and the present access keys. Unless you erase its disk and its configuration, rotate \
-         them once it has handed over its shards: see docs/how-to/rotate-secrets.md."
+        "Node {node} still knows `rpc_secret` and the current access keys. Unless you erase its \
+         disk and its configuration, rotate them once it has handed over its shards: see \
+         docs/how-to/rotate-secrets.md."
     )
 }
 
@@ -583,34 +584,34 @@ mod tests {
         check(
             1,
             consistent,
-            "1 copy of each item (consistent): while its node is down, it can be neither read nor written",
+            "1 copy of each item (consistent): an item cannot be read or written while its node is down",
         );
         check(
             2,
             consistent,
-            "2 copies of each item (consistent): reads go on without 1 of them, writes need all",
+            "2 copies of each item (consistent): reads tolerate 1 unavailable, writes need all copies",
         );
         check(
             3,
             consistent,
-            "3 copies of each item (consistent): reads and writes go on without 1 of them",
+            "3 copies of each item (consistent): reads and writes tolerate 1 unavailable",
         );
         check(
             4,
             consistent,
-            "4 copies of each item (consistent): reads go on without 2 of them, writes without 1",
+            "4 copies of each item (consistent): reads tolerate 2 unavailable, writes tolerate 1",
         );
         check(
             3,
             Consistency::Degraded,
-            "3 copies of each item (degraded): reads go on without 2 of them, writes without 1; a read may miss a write that was \
+            "3 copies of each item (degraded): reads tolerate 2 unavailable, writes tolerate 1; a read may miss a write that was \
              acknowledged",
         );
         check(
             3,
             Consistency::Dangerous,
-            "3 copies of each item (dangerous): reads and writes go on without 2 of them; a write that was acknowledged may be \
-             missed, and is lost with one disk",
+            "3 copies of each item (dangerous): reads and writes tolerate 2 unavailable; a write that was acknowledged may be \
+             missed, and is lost if one disk fails",
         );
     }
 

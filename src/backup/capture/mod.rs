@@ -51,6 +51,7 @@ use troupe_base::ids::{BucketId, ClusterId, NodeId};
 use troupe_base::limits::CLOCK_CORRECTION_MS_MAX;
 use troupe_data_plane::ClusterHistory;
 
+/// The options of a one-off or continuous backup.
 #[derive(Clone, Default)]
 pub struct BackupOptions {
     /// The names or ids of the buckets to back up. If empty, all buckets are backed up.
@@ -74,6 +75,7 @@ impl BackupOptions {
     }
 }
 
+/// A summary of a completed backup.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CreatedBackup {
@@ -592,7 +594,7 @@ impl RunState<'_> {
         // If the clock moved backwards during this iteration, the two times are not comparable.
         if time <= complete_until {
             return Err(BackupError::Refused(
-                "the cluster's time has gone back: try again".to_owned(),
+                "the cluster's time has moved backwards: try again".to_owned(),
             ));
         }
 

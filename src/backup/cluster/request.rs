@@ -184,6 +184,7 @@ pub struct ChangedItem {
 }
 
 impl RestoreCounts {
+    /// Returns the number of items that are added, overwritten or deleted.
     pub fn written(&self) -> u64 {
         self.added + self.changed + self.deleted
     }

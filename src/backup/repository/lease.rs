@@ -146,7 +146,10 @@ impl<'r> Leases<'r> {
         if held.remove(&purpose)
             && let Err(error) = self.remove(self.run, purpose).await
         {
-            log::warn!("a lease stays until it expires: {error}");
+            log::warn!(
+                "cannot remove a lease from the repository, so it remains until it expires: \
+                 {error}"
+            );
         }
     }
 

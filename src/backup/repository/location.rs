@@ -19,6 +19,7 @@ const CREDENTIAL_SOURCES: [AmazonS3ConfigKey; 5] = [
     AmazonS3ConfigKey::MetadataEndpoint,
 ];
 
+/// Where a backup repository is stored: in a local directory or in an S3 object store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RepositoryLocation {
     Folder(PathBuf),

@@ -79,7 +79,7 @@ impl Repository {
 
         if content.len().max(object.len()) as u64 >= OBJECT_BYTES_MAX {
             return Err(io::Error::other(
-                "it has an item of more than 100 MiB, which could not be restored",
+                "it contains an item of more than 100 MiB, which could not be restored",
             ));
         }
         Ok(object)

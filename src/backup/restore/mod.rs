@@ -52,9 +52,9 @@ use troupe_data_plane::{BackupHistory, ClusterHistory};
 const NEWER_BUCKETS: &str =
     "Some buckets have newer backups. Restore each afterwards with `--bucket NAME --mode exact`.";
 
-const NO_MARKER_KEYS: &str = "The backup holds no secrets or was made with --bucket, so all local \
-    copies will take this restore for a loss, and write back what was deleted since their last \
-    sync. For a planned move, back up all buckets, encrypted or with --plaintext-secrets.";
+const NO_MARKER_KEYS: &str = "The backup holds no secrets or was made with --bucket, so all local copies will mistake this \
+     restore for a loss of data, and write back what was deleted since their last sync. For a \
+     planned move, back up all buckets, encrypted or with --plaintext-secrets.";
 
 const SIGNED_OUT: &str = "Temporary credentials from before the restore are refused, in all buckets \
     of the keys that it restores.";
@@ -65,8 +65,10 @@ const NO_REVOKED_ACCESS: &str = "--restore-revoked-access has no effect: only a 
 const FORKED: &str = "Two copies of the cluster have used this repository, and this backup may be of either. Check that \
                       it is the right one, with --dry-run or --into.";
 
-const FOREIGN: &str = "This cluster does not remember the backup: a copy of it has made that, or it was set back to an earlier state.";
+const FOREIGN: &str = "This cluster does not remember the backup: either a clone of the cluster made it, or the \
+     cluster was rolled back to an earlier state.";
 
+/// Selects the backup and the data to restore, and how existing data is treated.
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
     /// The bucket to restore, given by its id, its name in the backup, or otherwise its current
@@ -89,6 +91,7 @@ pub struct RestoreOptions {
     pub skips_damaged: bool,
 }
 
+/// The time to restore to, either absolute or relative to the current cluster time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RestoreTime {
     At(BackupTime),
@@ -124,6 +127,7 @@ pub struct RestoreReport {
     pub missing: Vec<MissingPart>,
 }
 
+/// What a restore plans to do, or has done, to one bucket.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoredBucket {

@@ -70,8 +70,8 @@ impl Target {
         });
         if is_given_by_id && named.is_some_and(|named| target.ids().all(|id| id != named.id)) {
             return Err(BackupError::Refused(format!(
-                "the name `{0}` of this bucket now belongs to another one: restore it beside that with --into, \
-                 or into it with `--bucket {0}`",
+                "the name `{0}` of this bucket now belongs to another one: restore into a new \
+                 bucket with --into, or into the other bucket with `--bucket {0}`",
                 source.name()
             )));
         }

@@ -59,7 +59,7 @@ async fn no_backup_is_written_after_the_node_has_changed_its_cluster_or_the_time
         description.now_ms += 60_000;
     });
     let error = world.create().await.unwrap_err().to_string();
-    assert!(error.contains("time has gone back"), "{error}");
+    assert!(error.contains("time has moved backwards"), "{error}");
     assert!(world.times().await.is_empty());
 }
 

@@ -164,8 +164,9 @@ fn advice(errors: &[ObjectFault]) -> Vec<&'static str> {
         advice.push(
             "Then restart the node that ships the continuous backup, or run `troupe backup \
              create`: either uploads again what the cluster still holds. A backup that still \
-             lacks an object then is lost in part. --since with a time after the last such backup \
-             accepts that, and `troupe backup restore --skip-damaged` restores the rest of it.",
+             lacks an object after that is partly lost. To accept the loss, give --since with a \
+             time after the last such backup. `troupe backup restore --skip-damaged` restores the \
+             rest of such a backup.",
         );
     }
     advice

@@ -57,6 +57,7 @@ pub(super) enum Pass {
     /// Copies nothing, and prints the items that would still differ after the import, except those
     /// that are newer in Troupe.
     Plan,
+    /// Copies the items.
     Copy,
 }
 

@@ -52,7 +52,10 @@ impl<'a> TemporaryKey<'a> {
         loop {
             tokio::time::sleep(IMPORT_KEY_LIFE / 6).await;
             if let Err(error) = self.renew().await {
-                note!("The import's key in Troupe was not renewed, which is tried again: {error}");
+                note!(
+                    "The import's key in Troupe was not renewed, and the renewal will be retried: \
+                     {error}"
+                );
             }
         }
     }

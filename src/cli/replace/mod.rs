@@ -448,7 +448,8 @@ impl Replacement {
                 rotation_advice(&old)
             ),
             left => format!(
-                "Node {new} takes the place of node {old}. What is left:\n{}\nThis waits for it:\n\n    {command}",
+                "Node {new} takes the place of node {old}. What is left:\n{}\nTo wait for the \
+                 rest, run:\n\n    {command}",
                 left.join("\n")
             ),
         };

@@ -36,7 +36,7 @@ pub enum CertificateError {
     #[error("{}: {}", .path.display(), describe_pem(.source, "private key"))]
     Key { path: PathBuf, source: pem::Error },
     /// The certificate has expired or is not valid yet.
-    #[error("{}: the certificate is valid from {from} to {to}, and not now", .path.display())]
+    #[error("{}: the certificate is not valid at present: it is valid from {from} to {to}", .path.display())]
     OutOfDate {
         path: PathBuf,
         from: Timestamp,

@@ -155,7 +155,8 @@ pub enum ApiError {
     /// A deletion has a causality token that Garage issued. Such a token covers no value in this
     /// cluster, so nothing would be deleted.
     #[error(
-        "the causality token is Garage's, so nothing was deleted: read the item, and delete it with the token of that read"
+        "the causality token is Garage's, so nothing was deleted: read the item again, and delete \
+         it with the token from that response"
     )]
     DeletionWithGarageToken,
     /// The seen marker was not issued by this cluster.
@@ -173,12 +174,13 @@ pub enum ApiError {
     Element { at: usize, cause: Box<ApiError> },
     #[error("the value is not base64 (standard alphabet, with padding)")]
     Base64,
-    #[error("a list may have at most {elements_max} elements: send several")]
+    #[error("a list may have at most {elements_max} elements: send several requests")]
     TooManyElements { elements_max: usize },
     #[error("a request body may have at most {bytes_max} bytes")]
     BodyTooLarge { bytes_max: usize },
     #[error(
-        "at the rate of these credentials, a request body may have at most {bytes_max} bytes: send several"
+        "with the rate limit of these credentials, a request body may have at most {bytes_max} \
+         bytes: split the request"
     )]
     BodyBeyondRate { bytes_max: usize },
     #[error("a value may have at most {bytes_max} bytes")]
@@ -188,23 +190,24 @@ pub enum ApiError {
     #[error("the body ended before it was complete, or is badly framed: nothing was stored")]
     BodyIncomplete,
     /// The memory budget for request bodies is exhausted.
-    #[error("too many large requests are under way: nothing was stored, try again")]
+    #[error("too many large requests are in flight: nothing was stored, try again")]
     BodiesBusy,
     /// The memory budget for bodies that must be read before their signature can be verified is
     /// exhausted.
     #[error(
-        "too many large requests without x-amz-content-sha256 are under way: nothing was stored, try again, or send \
-         that header"
+        "too many large requests without x-amz-content-sha256 are in flight: nothing was stored, \
+         try again, or send that header"
     )]
     UnprovenBodiesBusy,
     #[error(
-        "this access key or user has its whole share of the node's `connections_max`: nothing was stored, try again with fewer \
-         requests or polls at a time"
+        "this access key or user is using its whole share of the node's `connections_max`: \
+         nothing was stored, try again with fewer requests or polls at a time"
     )]
     ShareUsedUp,
     /// The memory budget for responses is exhausted by responses that clients have not read yet.
     #[error(
-        "too many large answers wait for their clients to take them: take yours, and try again"
+        "too many large responses are waiting to be read by their clients: finish reading your \
+         pending responses, and try again"
     )]
     AnswersBusy,
     /// The background thread that hashes or parses a large body failed.
@@ -248,7 +251,8 @@ pub enum ApiError {
     /// A transaction, a `Take` or a conditional write was not acknowledged, and may or may not have
     /// taken effect.
     #[error(
-        "the request may or may not have taken effect: if it has an id, send it again to get its outcome"
+        "the request may or may not have taken effect: if it has an id, send it again to get its \
+         result"
     )]
     TransactionUnknown(WriteError),
     #[error("a transaction must {rule}")]
@@ -283,7 +287,8 @@ pub enum ApiError {
     /// The timestamp in the idempotency key is too far in the future, so its idempotency record
     /// would have to be kept for too long.
     #[error(
-        "the time in 'id' is too far ahead of the node's, which the header 'date' has: nothing was done"
+        "the time in 'id' is too far ahead of the node's time, which is in the response header \
+         'date': nothing was done"
     )]
     IdempotencyKeyTooNew,
     /// A write without a condition has an idempotency key. Such writes store no idempotency record,
@@ -292,9 +297,9 @@ pub enum ApiError {
         "'id' needs a condition, because a plain write takes effect each time it is sent: use Transact"
     )]
     IdWithoutCondition,
-    #[error("part of the batch may have been stored, and part not: send it again")]
+    #[error("only part of the batch may have been stored: send it again")]
     PartlyWritten,
-    #[error("part of the items was deleted, and part not: send it again")]
+    #[error("only some of the items were deleted: send the request again")]
     PartlyDeleted,
     /// The node lost contact with the cluster during a batch write, so the batch cannot be
     /// acknowledged. See [`troupe_data_plane::Replicas::was_cut_off`].

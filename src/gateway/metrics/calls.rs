@@ -141,7 +141,7 @@ impl CallMetrics {
         });
         out.family(
             "api_k2v_error_counter",
-            "Requests to the K2V API that were refused or failed.",
+            "Requests to the K2V API that were rejected or failed.",
             errors,
         );
         self.denials.write(out);
@@ -149,7 +149,7 @@ impl CallMetrics {
         let took = kinds().map(|(call, kind)| ([call], kind.took.read()));
         out.family(
             "api_k2v_request_duration",
-            "Seconds until the head of the answer.",
+            "Seconds until the response headers were ready.",
             took,
         );
 

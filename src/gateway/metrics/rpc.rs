@@ -61,17 +61,17 @@ impl CountedPeers {
         let counters: [(&str, &str, Count); 3] = [
             (
                 "rpc_request_counter",
-                "Requests to other nodes, and messages without an answer.",
+                "Requests to other nodes, including one-way messages.",
                 |counts| &counts.requests,
             ),
             (
                 "rpc_netapp_error_counter",
-                "Requests to other nodes that were not sent, refused or lost.",
+                "Requests to other nodes that could not be sent, were rejected or were lost.",
                 |counts| &counts.errors,
             ),
             (
                 "rpc_timeout_counter",
-                "Requests to other nodes without an answer in time.",
+                "Requests to other nodes that timed out.",
                 |counts| &counts.timeouts,
             ),
         ];

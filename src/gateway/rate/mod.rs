@@ -45,7 +45,10 @@ impl RateLimiter {
     /// [`Usage::Refused`] or [`Usage::Rewritten`].
     pub(crate) fn charge(&self, allowance: &Allowance, usage: Usage) {
         let charged = self.admit(allowance, usage);
-        debug_assert!(charged.is_ok(), "what is spent never waits");
+        debug_assert!(
+            charged.is_ok(),
+            "usage that has already happened is never rejected"
+        );
     }
 
     /// Checks whether [`RateLimiter::admit`] would admit `usage`, without charging it.

@@ -24,7 +24,7 @@ pub(super) fn rounds(progress: &AntiEntropyProgress) -> JobReport {
     worker.consecutive_errors = progress.consecutive_failures;
     worker.last_error = progress.last_failure.map(|failure| WorkerLastError {
         message: format!(
-            "the round of shard {} with node {} was aborted and will be retried",
+            "the repair of shard {} with node {} was aborted and will be retried",
             failure.shard,
             short(failure.peer)
         ),
@@ -32,11 +32,11 @@ pub(super) fn rounds(progress: &AntiEntropyProgress) -> JobReport {
     });
     worker.freeform = vec![
         format!(
-            "{} rounds running, {} shards waiting",
+            "{} repairs running, {} shards waiting",
             progress.running, progress.waiting
         ),
         format!(
-            "since the start: {} comparisons, {} rounds",
+            "since the start: {} comparisons, {} repairs",
             progress.comparisons, progress.repairs
         ),
         format!(
@@ -52,21 +52,21 @@ pub(super) fn rounds(progress: &AntiEntropyProgress) -> JobReport {
 
     let mut report = of_worker(worker);
     let mut count = |name, help, value: u64| report.statistic(name, help, value as f64);
-    let help = "Comparisons that ended with equal replicas.";
+    let help = "Digest comparisons that found the replicas equal.";
     count("anti_entropy_comparisons_total", help, progress.comparisons);
     count(
         "anti_entropy_rounds_total",
-        "Rounds that repaired a shard.",
+        "Completed repairs of a shard with a peer.",
         progress.repairs,
     );
     count(
         "anti_entropy_failures_total",
-        "Rounds that were aborted.",
+        "Repairs that were aborted.",
         progress.failures,
     );
     count(
         "anti_entropy_items_total",
-        "Items that rounds of this node repaired.",
+        "Items that were fixed by this node's repairs.",
         progress.items,
     );
     count(
@@ -76,12 +76,12 @@ pub(super) fn rounds(progress: &AntiEntropyProgress) -> JobReport {
     );
     count(
         "anti_entropy_waiting",
-        "Shards that differ and wait for their round.",
+        "Shards that differ from a peer and are waiting for repair.",
         progress.waiting as u64,
     );
     count(
         "anti_entropy_running",
-        "Rounds that are running.",
+        "Repairs that are running.",
         progress.running as u64,
     );
     report
@@ -103,7 +103,7 @@ pub(super) fn comparisons(progress: &AntiEntropyProgress, last_worker: WorkerId)
         report.workers.push(worker);
     }
 
-    let help = "Shards and peers not compared since the start.";
+    let help = "Pairs of a shard and a peer that have not been compared since the start.";
     report.statistic(
         "anti_entropy_never_compared",
         help,
@@ -182,7 +182,7 @@ fn filled(fill: &FillProgress) -> String {
     match fill.seconds_left() {
         Some(left) => {
             format!(
-                ", {stored}/{items} items, {items_per_s} a second, about {} left",
+                ", {stored}/{items} items, {items_per_s} per second, about {} left",
                 duration(left)
             )
         }

@@ -72,7 +72,7 @@ pub(super) fn stopped(stopped: BackupStopped) -> JobReport {
         BackupStopped::NodesDown(nodes) => {
             let nodes: Vec<String> = nodes.into_iter().map(short).collect();
             format!(
-                "the nodes with a repository are away ({})",
+                "the nodes with a repository are down ({})",
                 nodes.join(", ")
             )
         }

@@ -53,7 +53,7 @@ pub(super) fn expiry(progress: ExpiryProgress) -> JobReport {
     let mut report = of_worker(worker);
     let help = "Items whose expired values were deleted since the start.";
     report.statistic("expiry_items_total", help, progress.expired as f64);
-    let help = "Deletions of expired values that failed and are repeated.";
+    let help = "Deletions of expired values that failed and are retried.";
     report.statistic("expiry_failures_total", help, progress.failures as f64);
     let help = "How long the values that are being deleted have been due.";
     report.statistic("expiry_lag_seconds", help, progress.lag_ms as f64 / 1000.0);

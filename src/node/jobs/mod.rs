@@ -142,9 +142,9 @@ fn garage(FollowerStatus { age, problem }: FollowerStatus, has_role: bool) -> Jo
         )));
     }
     if has_role && let Some(problem) = problem {
-        report.alarms.push(
-            AlarmKind::GarageFailed.raise(format!("Garage is not followed fully: {problem}")),
-        );
+        report.alarms.push(AlarmKind::GarageFailed.raise(format!(
+            "the keys and buckets of Garage are not fully mirrored: {problem}"
+        )));
     }
     report
 }
@@ -154,7 +154,7 @@ fn log() -> JobReport {
     let lost = LOST_LOG_LINES.load(Ordering::Relaxed);
     report.statistic(
         "log_lost_lines_total",
-        "Lines of the log, audit lines among them, that were lost.",
+        "Log lines that were lost, including audit lines.",
         lost as f64,
     );
     if IS_LOG_FAILING.load(Ordering::Relaxed) {

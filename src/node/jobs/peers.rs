@@ -16,19 +16,19 @@ pub(super) fn links(peering: &Peering) -> JobReport {
     let mut count = |name, help, value: u64| report.statistic(name, help, value as f64);
     count(
         "peers_known",
-        "Other nodes known to this one.",
+        "Other nodes that this node knows.",
         links.len() as u64,
     );
     count(
         "peers_connected",
-        "Other nodes that it is connected to.",
+        "Other nodes that this node is connected to.",
         up as u64,
     );
     let help = "Frames sent to other nodes. A long message takes several.";
     count("rpc_sent_frames_total", help, traffic.frames_sent);
     count(
         "rpc_sent_bytes_total",
-        "Bytes of messages to other nodes.",
+        "Bytes of messages sent to other nodes.",
         traffic.bytes_sent,
     );
     count(
@@ -40,7 +40,7 @@ pub(super) fn links(peering: &Peering) -> JobReport {
     count("rpc_received_frames_total", help, traffic.frames_received);
     count(
         "rpc_received_bytes_total",
-        "Bytes of messages of other nodes.",
+        "Bytes of messages received from other nodes.",
         traffic.bytes_received,
     );
 
@@ -74,7 +74,7 @@ pub(super) fn control(control: &Control) -> JobReport {
     let foreign = status
         .foreign
         .iter()
-        .map(|node| format!("node {} is of another cluster", short(*node)));
+        .map(|node| format!("node {} belongs to another cluster", short(*node)));
     worker.freeform.extend(foreign);
     of_worker(worker)
 }

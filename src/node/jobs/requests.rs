@@ -66,7 +66,7 @@ pub(super) fn counts(shards: &Shards, counts: ReplicaCounts) -> JobReport {
     );
     count(
         "conditions_failed_total",
-        "Conditional writes that were refused with 412.",
+        "Conditional writes that were rejected with 412.",
         conditions_failed,
     );
     report
@@ -96,7 +96,7 @@ pub(super) fn leaders(engine: &Engine) -> JobReport {
     );
     count(
         "leader_handovers_total",
-        "Proposals that this node asked another leader to settle.",
+        "In-doubt proposals that this node asked another leader to resolve.",
         counts.handovers,
     );
     count(
@@ -106,7 +106,8 @@ pub(super) fn leaders(engine: &Engine) -> JobReport {
     );
     count(
         "leader_changes_total",
-        "Transactions of this node that had another leader than the last one of their shard.",
+        "Transactions of this node whose leader differed from that of the previous transaction on \
+         the same shard.",
         counts.leader_changes,
     );
 
@@ -145,7 +146,7 @@ pub(super) fn quotas(engine: &Engine) -> JobReport {
     let snapshot = control.snapshot();
 
     let mut report = JobReport::default();
-    let help = "Bytes of the stored outcomes that this node has recorded as a leader.";
+    let help = "Bytes of the idempotency records that this node has stored as a leader.";
     report.statistic(
         "idempotency_bytes",
         help,
@@ -157,8 +158,9 @@ pub(super) fn quotas(engine: &Engine) -> JobReport {
         .and_then(|id| Some(snapshot.bucket(id)?.name()))
     {
         let text = format!(
-            "requests with an id were refused in bucket {name}, because their outcomes had no room: `troupe top` shows who \
-             sends them. A larger quota, or more free space, gives them more"
+            "requests with an idempotency key were rejected in bucket {name}, because there was \
+             no room for their idempotency records: `troupe top` shows who sends them. A larger \
+             quota or more free disk space makes more room"
         );
         report
             .alarms

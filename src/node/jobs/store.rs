@@ -116,7 +116,7 @@ pub(super) fn journal(journal: &JournalStats) -> JobReport {
     );
     report.metric(
         "commit_rows_total",
-        "Rows in these groups.",
+        "Rows in the groups of writes that became durable.",
         commits.rows as f64,
     );
     report

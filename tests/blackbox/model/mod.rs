@@ -273,7 +273,7 @@ fn random_calls_see_what_the_contract_says() {
     let node = shared_node();
     let first: u64 = std::env::var("TROUPE_TEST_SEED").map_or(0, |seed| seed.parse().unwrap());
     for seed in (first..).take(rounds("MODEL_RUNS", 20)) {
-        println!("a game with TROUPE_TEST_SEED={seed}");
+        println!("a random run with TROUPE_TEST_SEED={seed}");
         let client = in_own_bucket(&node, "model");
         let random = StdRng::seed_from_u64(seed);
         let mut player = Player {

@@ -31,7 +31,7 @@ main() {
         enter "$story"
         "$story"
         remove_clusters
-        echo "compose: $story holds"
+        echo "compose: $story passed"
     done
 }
 

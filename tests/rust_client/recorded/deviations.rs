@@ -13,10 +13,10 @@ pub(super) struct Deviation {
     pub(super) undone_by: Option<&'static [&'static str]>,
 }
 
-const MORE_CODES: &str = "Where it ended with 1, the exit code says what was wrong";
-const MORE_ACCEPTED: &str = "What it refused for want of an option is done";
-const PREFIX: &str = "`poll-range --prefix` finds what begins with the prefix";
-const OWN_NAME: &str = "`--help` and `--version` speak of this program";
+const MORE_CODES: &str = "Specific exit codes replace exit code 1";
+const MORE_ACCEPTED: &str = "Some options that were required are now optional";
+const PREFIX: &str = "`poll-range --prefix` finds the keys that begin with the prefix";
+const OWN_NAME: &str = "`--help` and `--version` describe this implementation";
 const UNEXPLAINED: &str = "The last recorded `read` failed for a reason that was not recorded";
 
 type Args = &'static [&'static str];

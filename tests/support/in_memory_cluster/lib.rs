@@ -62,7 +62,7 @@ pub fn with_cluster(scenario: impl AsyncFnOnce(Cluster)) {
     with_nodes(3, 4, async |cluster| {
         tokio::time::timeout(TIME_LIMIT * 15, scenario(cluster))
             .await
-            .expect("the story ends");
+            .expect("the scenario ends");
     });
 }
 

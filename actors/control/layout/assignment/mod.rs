@@ -54,7 +54,8 @@ pub enum AssignmentError {
     },
     /// The zone redundancy exceeds the number of zones or the replication factor.
     #[error(
-        "replicas are to lie in at least {zones_wanted} zones, but {zones} are possible: change the zone redundancy"
+        "replicas must be in at least {zones_wanted} zones, but only {zones} are possible: change \
+         the zone redundancy"
     )]
     TooFewZones {
         /// The requested minimum number of zones per shard.

@@ -111,7 +111,7 @@ fn more_zones_than_there_are_is_refused() {
         ZoneRedundancy::AtLeast(2),
         1,
         Err(
-            "replicas are to lie in at least 2 zones, but 1 are possible: change the zone redundancy",
+            "replicas must be in at least 2 zones, but only 1 are possible: change the zone redundancy",
         ),
     );
 }

@@ -147,6 +147,6 @@ async fn a_damaged_file_keeps_a_node_from_starting() {
     assert!(
         refused
             .to_string()
-            .ends_with("until its data was compared with its peers'")
+            .ends_with("until its data has been compared with its peers")
     );
 }

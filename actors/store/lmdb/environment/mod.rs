@@ -404,7 +404,7 @@ impl Environment {
         // blocks too.
         if let Err(error) = self.file.extend_to(self.sealed().file_bytes()) {
             log::warn!(
-                "{}: the file cannot be made longer: {error}",
+                "{}: the data file cannot be extended: {error}",
                 self.dir.display()
             );
         }

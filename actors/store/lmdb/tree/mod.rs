@@ -107,7 +107,7 @@ impl LmdbTree {
         sync_dir(dir).map_err(io)?;
         if !env.reserve().take() {
             log::warn!(
-                "{}: the disk is almost full: writes that grow may be refused",
+                "{}: the disk is almost full: writes that grow the store may be rejected",
                 dir.display()
             );
         }

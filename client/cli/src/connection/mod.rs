@@ -162,7 +162,7 @@ fn contradiction(names: Names, other: &'static str, what: &'static str) -> Failu
 fn refuse_secret(setting: &str, names: Names) -> Result<(), Failure> {
     if ConnectionUrl::is_secret_in(setting) {
         return Err(Failure::Settings(format!(
-            "a setting holds a URL with a secret: only {} may",
+            "a setting contains a URL with a secret: such a URL is only allowed in {}",
             names.url
         )));
     }
@@ -309,7 +309,8 @@ fn profiles(
     let Some(path) = profile::path(env) else {
         return match name {
             Some(name) => Err(Failure::Settings(format!(
-                "there is no profile {name:?}: this user has no home folder, and XDG_CONFIG_HOME is not set"
+                "there is no profile {name:?}: this user has no home directory, and \
+                 XDG_CONFIG_HOME is not set"
             ))),
             None => Ok(Default::default()),
         };

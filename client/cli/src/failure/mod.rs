@@ -295,7 +295,8 @@ pub(crate) enum CallKind {
 const CHECK_ENDPOINT: &str =
     "Check the endpoint (--endpoint, K2V_URL or K2V_ENDPOINT), and that the server runs.";
 
-const FOREIGN: &str = "Check any proxy, and whether the network wants a login. The S3 and admin APIs have other ports than K2V.";
+const FOREIGN: &str = "Check any proxy, and whether the network wants a login. The S3 and admin APIs use different \
+     ports than K2V.";
 
 const SHORTEN_KEYS: &str = "Shorten the keys: the server's limits are in its manual.";
 

@@ -100,7 +100,9 @@ impl Profiles {
     pub(crate) fn run(self, session: &mut Session) -> Result<(), Failure> {
         let path = connection::profile_path(&connection::environment).ok_or_else(|| {
             Failure::Settings(
-                "there is no place for profiles: this user has no home folder, so set XDG_CONFIG_HOME".into(),
+                "there is no place for profiles: this user has no home directory, so set \
+                 XDG_CONFIG_HOME"
+                    .into(),
             )
         })?;
         match self.command {

@@ -523,7 +523,8 @@ impl Buffer {
         };
         let Some(comment) = COMMENTS.into_iter().find(|comment| !begins_a_line(comment)) else {
             return Err(Failure::usage(
-                "the values hold lines like every mark for comments: use --keep, --value or --merge",
+                "the values contain lines that begin with every available comment prefix, so they \
+                 cannot be edited: use --keep, --value or --merge",
             ));
         };
 

@@ -134,7 +134,8 @@ impl Rm {
                 .confirm(&format!("Delete {items} of {}?", key(pk)))?;
         } else if self.all && !self.yes {
             return Err(Failure::usage(
-                "there is no terminal to ask at: `rm PK --all` deletes the whole partition only with --yes",
+                "there is no terminal to ask for confirmation: `rm PK --all` deletes the whole \
+                 partition only with --yes",
             ));
         }
 
@@ -161,7 +162,8 @@ impl Rm {
         if !self.yes {
             if !session.terminal.is_interactive() {
                 return Err(Failure::usage(
-                    "there is no terminal to ask at: --partition-prefix deletes only with --yes",
+                    "there is no terminal to ask for confirmation: --partition-prefix deletes \
+                     only with --yes",
                 ));
             }
             let (partitions, items) = count_all(listing).await?;
@@ -176,7 +178,7 @@ impl Rm {
         let deleted = bucket.delete_partitions(prefix).await.map_err(|error| {
             session
                 .terminal
-                .remark("a part may be deleted; the command can be repeated");
+                .remark("some items may already be deleted; the command can be run again");
             Failure::write(error)
         })?;
         report(session, deleted)
@@ -258,7 +260,8 @@ pub(super) async fn run(
     if !is_granted {
         if !session.terminal.is_interactive() {
             return Err(Failure::usage(
-                "there is no terminal to ask at: --all-partitions empties the bucket only with --yes",
+                "there is no terminal to ask for confirmation: --all-partitions empties the \
+                 bucket only with --yes",
             ));
         }
         let (partitions, items) = count_all(bucket.partitions()).await?;

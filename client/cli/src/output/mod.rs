@@ -170,7 +170,7 @@ pub(crate) fn describe(out: &mut Out, item: &Item) -> Result<(), Failure> {
 
     if several {
         let warning = format!(
-            "{} concurrent values: `k2v-cli resolve` makes one of them",
+            "{} concurrent values: `k2v-cli resolve` merges them into one",
             values.len()
         );
         out.line(&out.styled(style::ODD, &warning))?;

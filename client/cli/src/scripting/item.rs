@@ -226,7 +226,8 @@ fn print_raw(out: &mut Out, values: &[Value]) -> Result<(), Failure> {
                 "the item holds {} concurrent values, not one",
                 several.len()
             ),
-            hint: "Print them all with --json, or make one of them with `k2v-cli resolve`.".into(),
+            hint: "Print them all with --json, or merge them into one with `k2v-cli resolve`."
+                .into(),
         }),
     }
 }

@@ -79,6 +79,6 @@ export async function removeReceipts(partition, unusedSeconds, signal) {
  */
 function stampOf({ headers }) {
   const stamp = headers.get('x-troupe-stamp')
-  if (!stamp) throw new TypeError('it has no stamp')
+  if (!stamp) throw new TypeError('the header x-troupe-stamp is missing')
   return stamp
 }

@@ -32,7 +32,7 @@ const REFUSALS_OF_ANY_ITEM = ['AccessDenied', 'InsufficientStorage']
 const UNDELIVERABLE = {
   name: 'Unavailable',
   code: 'Undeliverable',
-  message: 'requests with this item break off while small ones pass: ' +
+  message: 'uploads of this item are interrupted while small requests succeed: ' +
     "check the proxy's limit on the size of a body",
 }
 

@@ -51,7 +51,7 @@ export function checkSent(copies) {
     .map(({ partitionKey, unsent }) => `${unsent} in ${JSON.stringify(partitionKey)}`)
   if (!counts.length) return
 
-  const why = `only this device has the edits of some items (${counts.join(', ')})`
+  const why = `some items have unsent edits that exist only on this device (${counts.join(', ')})`
   throw new Conflict(`${why}: sync, or pass \`discardUnsent\``, { code: 'Unsent' })
 }
 

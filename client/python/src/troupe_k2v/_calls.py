@@ -238,7 +238,7 @@ class Reporter:
     """Reports the errors that a queue or a lock handles without raising: to `callback`, or else as a logged warning."""
 
     def __init__(self, callback: Callable[[K2VError], object] | None) -> None:
-        self.report = callback or partial(logging.getLogger("troupe_k2v").warning, "going on after an error: %s")
+        self.report = callback or partial(logging.getLogger("troupe_k2v").warning, "continuing after error: %s")
         arguments.function("on_interruption", self.report)
 
     def outlast(self, until: float, in_doubt: InDoubt, attempt: Callable[[], Steps[T]]) -> Steps[T]:
@@ -352,7 +352,7 @@ class Attempts:
         else:
             has_given_up = yield Admit(line, time_left)
         if has_given_up:
-            raise Unavailable("no node has answered in time, and the call was still in line behind others")
+            raise Unavailable("no node has responded in time, and the call was still queued behind other calls")
 
         seconds = excused()
         self._ends_at += seconds
@@ -458,7 +458,7 @@ class Caller:
         self.credentials = CredentialSource(credentials, self._timeout)
         self._deadline = arguments.seconds("deadline", deadline)
         if self._deadline > limits.DEADLINE_MAX:
-            raise InvalidRequest("deadline must be at most ten minutes: a cluster forgets a request id after that")
+            raise InvalidRequest("deadline must be at most ten minutes: idempotency keys expire after that")
         # Once any node has responded, a refused connection indicates an outage rather than a wrong address.
         self._knows_cluster = False
         self._progress = LineProgress()
@@ -825,7 +825,7 @@ class Caller:
         """
         credentials = self.credentials.held or (yield from self.credentials.get(min(self._timeout, timeout)))
         if call.is_bound_to_key and credentials.access_key_id != call.access_key_id:
-            raise Denied("the write cannot be repeated, because its access key was replaced", code="KeyReplaced")
+            raise Denied("the write cannot be retried, because its access key was replaced", code="KeyReplaced")
         call.access_key_id = credentials.access_key_id
 
         target, headers, body = self.sign(endpoint, call, credentials)
@@ -919,7 +919,7 @@ def in_answer(headers: Mapping[str, str], error: K2VError) -> K2VError:
 def garbled(call: Call, headers: Mapping[str, str], error: Exception) -> K2VError:
     """Converts a response parsing error to `Unavailable` for a read, or to `OutcomeUnknown` for a write."""
     reraise_if_from_handler(error)
-    return in_answer(headers, _lost(call, f"the answer is not what a Troupe node sends: {error!r}", FOREIGN))
+    return in_answer(headers, _lost(call, f"the response is not a valid Troupe response: {error!r}", FOREIGN))
 
 
 def read_answer(call: Call, connection: Connection, progress: LineProgress | None = None) -> Steps[Answer]:
@@ -937,13 +937,13 @@ def read_answer(call: Call, connection: Connection, progress: LineProgress | Non
                     yield Progress()
             body += chunk
             if len(body) > limits.RESPONSE_BYTES_MAX:
-                message = f"the answer exceeds {limits.RESPONSE_BYTES_MAX} bytes"
+                message = f"the response exceeds {limits.RESPONSE_BYTES_MAX} bytes"
                 raise in_answer(headers, _lost(call, message, "ResponseTooLarge"))
     except OSError as error:
         reraise_if_from_handler(error)
         # A TLS port rejects plaintext HTTP with a 400 before reading the whole request, which resets the connection.
         if connection.response.status != 400:
-            raise in_answer(headers, _lost(call, f"the answer broke off: {error!r}")) from error
+            raise in_answer(headers, _lost(call, f"the response was cut off: {error!r}")) from error
     return Answer(connection.response.status, headers, bytes(body), connection.response.head_at)
 
 
@@ -986,11 +986,11 @@ def _unsent(endpoint: Endpoint, error: OSError) -> Unavailable:
     if isinstance(error, TlsExpected):
         advice = "the port seems to expect TLS, so use https:// or k2vs://"
     elif isinstance(error, ssl.SSLCertVerificationError):
-        advice = "its certificate is not trusted. Check the host name, and give an authority of your own in `tls`"
+        advice = "its certificate is not trusted. Check the host name, or pass your own CA in `tls`"
     elif getattr(error, "reason", None) in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
         advice = "the port does not speak TLS, so use http:// or k2v://"
     elif error.errno == errno.EMFILE:
-        advice = "this program has too many open files: raise `ulimit -n`, or make fewer calls at once"
+        advice = "this process has too many open files: raise `ulimit -n`, or make fewer calls at once"
     else:
         advice = "check the host and the port, and that the node runs"
     return Unavailable(f"nothing was sent to {endpoint.origin}: {advice} ({error!r})")
@@ -1022,7 +1022,7 @@ def _classify(call: Call, answer: Answer) -> K2VError:
             return refusal
     except (ValueError, LookupError, TypeError, RecursionError) as error:
         reraise_if_from_handler(error)
-        code, message = FOREIGN, f"{status} from something that is no node: check any proxy, and the network's login"
+        code, message = FOREIGN, f"{status} not from a Troupe node: check any proxy, and the network's login page"
         if status == 400:
             message += ". If the port expects TLS, use https:// or k2vs://"
     if status == 429:

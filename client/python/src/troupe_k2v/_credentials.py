@@ -60,7 +60,7 @@ class CredentialSource:
             raise
         except Exception as error:
             reraise_if_from_handler(error)
-            raise Unavailable(f"the function for credentials has failed: {error!r}", code="NoCredentials") from error
+            raise Unavailable(f"the credentials function has failed: {error!r}", code="NoCredentials") from error
 
     def get_now(self) -> Credentials:
         """Returns the credentials, calling the credentials function synchronously if there are none.
@@ -144,6 +144,6 @@ class CredentialSource:
         if inspect.iscoroutine(result):
             result.close()
             raise InvalidRequest(
-                "only a request of an AsyncBucket can await the function for credentials: make one first"
+                "an async credentials function needs an AsyncBucket, and a request before presign or delegate"
             )
-        return arguments.check("the result of the function for credentials", result, Credentials)
+        return arguments.check("the result of the credentials function", result, Credentials)

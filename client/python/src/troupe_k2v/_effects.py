@@ -223,7 +223,7 @@ def bounded(
                     result = yield effect
                 except OSError as error:
                     if isinstance(effect, Admit):
-                        failure = failure or TimeoutError("it stood in line behind other calls of this bucket")
+                        failure = failure or TimeoutError("it was queued behind other calls of this bucket")
                         break
                     # A timeout caused by the deadline itself is less informative than the previous failure, so keep
                     # that failure.
@@ -234,4 +234,4 @@ def bounded(
                     effect = steps.send(result)
         except StopIteration as end:
             return cast(T, end.value)
-    raise overdue(str(failure or "") or "no answer") from failure
+    raise overdue(str(failure or "") or "no response") from failure

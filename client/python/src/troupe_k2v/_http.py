@@ -193,7 +193,7 @@ class Connection:
         # A response that a proxy generates itself has no echo header.
         if self.response.headers.get(ECHO, echo) != echo:
             self.response.keeps_alive = False
-            raise ConnectionError("the answer belongs to another request")
+            raise ConnectionError("the response belongs to another request")
 
     def read(self) -> Steps[bytes]:
         """Returns the next chunk of the response body, or empty bytes at the end of the body."""
@@ -253,7 +253,7 @@ class Connection:
         data = yield Receive(self._socket, self._timeout, self.is_frozen)
         is_first_plain_answer = not self._tls and not self._used_at
         if is_first_plain_answer and data.startswith(TLS_ALERT):
-            raise TlsExpected("the answer is a TLS alert")
+            raise TlsExpected("the response is a TLS alert")
         self._used_at = time.monotonic()
         if not data:
             self.response.feed_end()
@@ -289,11 +289,11 @@ class Response:
             if isinstance(error, httptools.HttpParserCallbackError) and error.__context__:
                 # httptools wraps whatever is raised while an `on_` method runs, even `KeyboardInterrupt`.
                 raise error.__context__ from None
-            raise ConnectionError(f"the answer is not HTTP/1.1: {error}") from error
+            raise ConnectionError(f"the response is not HTTP/1.1: {error}") from error
         if not self.status:
             self._head_bytes += len(data)
             if self._head_bytes > limits.HEAD_BYTES_MAX:
-                raise ConnectionError(f"the head of the answer exceeds {limits.HEAD_BYTES_MAX} bytes")
+                raise ConnectionError(f"the response headers exceed {limits.HEAD_BYTES_MAX} bytes")
 
     def feed_end(self) -> None:
         """Handles the peer closing the connection, which completes a response body that has no declared length.
@@ -306,7 +306,7 @@ class Response:
 
     def on_message_begin(self) -> None:
         if self.is_complete:
-            raise ConnectionError("a second answer follows the first")
+            raise ConnectionError("the peer sent two responses to one request")
         self.headers = {}
 
     def on_header(self, raw_name: bytes, raw_value: bytes) -> None:

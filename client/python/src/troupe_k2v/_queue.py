@@ -171,7 +171,7 @@ class Take(Generic[J]):
     def close(self) -> Steps[J | None]:
         def overdue(why: str) -> K2VError:
             return OutcomeUnknown(
-                f"the worker stops without the answer to its take, so a job may lose an attempt: {why}"
+                f"the worker stopped before its take got a response, so a job may lose an attempt: {why}"
             )
 
         if not (idempotency_key := self._in_doubt.idempotency_key):

@@ -156,7 +156,7 @@ def send(caller: Caller, partition_key: str, ops: Iterable[Op]) -> Steps[list[Op
     if not fields:
         return []
     if len(fields) > limits.OPERATIONS_MAX:
-        raise InvalidRequest(f"one step takes at most {limits.OPERATIONS_MAX} items, not {len(fields)}: split them")
+        raise InvalidRequest(f"a transaction takes at most {limits.OPERATIONS_MAX} items, not {len(fields)}: split it")
     safety = Safety.READ if all(op.keys() <= {"sk", "if", "get"} for op in fields) else Safety.IDENTIFIED_WRITE
     return (yield from caller.call(_call(partition_key, fields, safety), parse))
 

@@ -132,7 +132,7 @@ impl K2vClient {
 
         let endpoints = &self.inner.endpoints;
         let Some(Ok(result)) = task.join_next().await else {
-            let error = Error::Disconnected("the runtime has ended the call's task".into(), None);
+            let error = Error::Disconnected("the runtime has stopped the call's task".into(), None);
             return Ok(Attempted {
                 chosen: endpoints.choose(),
                 signer: None,

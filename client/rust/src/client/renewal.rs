@@ -67,7 +67,7 @@ impl K2vClient {
                 .as_ref()
                 .is_some_and(|id| id != signer.key_id())
             {
-                let cause = "the write cannot be repeated, because its access key was replaced";
+                let cause = "the write cannot be retried, because its access key was replaced";
                 return Err(Error::CredentialsDenied(cause.into()));
             }
             call.signer = Some(Arc::clone(&signer));

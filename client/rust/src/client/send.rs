@@ -174,7 +174,7 @@ impl K2vClient {
             }
             self.until_silent(chosen, call).await;
             if call.may_be_sent.load(Ordering::Relaxed) {
-                Error::Disconnected("the server has fallen silent".into(), None)
+                Error::Disconnected("the server stopped responding".into(), None)
             } else {
                 unconnected(chosen.endpoint)
             }

@@ -268,7 +268,7 @@ pub enum Error {
     #[error("there is no such item")]
     NotFound,
     /// The call timed out.
-    #[error("no answer within the time allowed")]
+    #[error("no response within the timeout")]
     Timeout,
     /// The response is not a valid K2V response.
     #[error("invalid response")]

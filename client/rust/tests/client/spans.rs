@@ -77,11 +77,11 @@ async fn a_call_has_a_span_and_each_retry_an_event() {
 
     let expected = [
         r#"k2v operation="ReadItem" bucket="my-bucket""#,
-        "inside message=repeating the request error=the server is not available",
-        "inside message=repeating the request error=the connection broke",
+        "inside message=retrying the request error=the server is not available",
+        "inside message=retrying the request error=the connection broke",
         "ended error=there is no such item",
         r#"k2v operation="Transact" bucket="my-bucket""#,
-        "inside message=repeating the request error=the connection broke",
+        "inside message=retrying the request error=the connection broke",
         "ended error=the condition does not hold",
     ];
     let lines = recorder.0.lock().unwrap().lines.clone();

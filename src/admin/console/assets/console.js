@@ -135,7 +135,7 @@ document.addEventListener("submit", async (event) => {
   event.preventDefault();
   if (form.ariaBusy) return;
   form.ariaBusy = "true";
-  let error = "The node did not answer. The change may or may not have been made.";
+  let error = "The node did not respond. The change may or may not have been made.";
   try {
     const action = event.submitter?.getAttribute("formaction") ?? form.action;
     const body = new URLSearchParams(new FormData(form));

@@ -36,8 +36,8 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
             ("Reason", ""),
             ("Request", "wide"),
             ("Key and user", "caller"),
-            ("Last", "num wide"),
-            ("Change", "end"),
+            ("Last seen", "num wide"),
+            ("Actions", "end"),
         ];
         match requests.is_empty() {
             true => when_empty,
@@ -53,15 +53,15 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let refused = list(
         |node| &node.errors,
         empty(
-            "No refused requests",
-            "Each 403 and each other error appears here with its cause.",
+            "No failed requests",
+            "Requests that fail with 403 or another error appear here, with the cause.",
         ),
     );
     let slow = list(
         |node| &node.slow,
         empty(
             "No slow requests",
-            "A slow request appears here with what it waited for.",
+            "Slow requests appear here, with a breakdown of their waiting time.",
         ),
     );
 
@@ -69,10 +69,10 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         (filter(&url("/activity", &[]), &[], &field("Reason, status, call, bucket, key, user or request id", "q", visit.query.text("q"), "any")))
         div.sections id="list" data-live {
             @if !recent.error.is_empty() {
-                p.note.warning { "The requests of " (counted(recent.error.len() as u64, "node")) " are missing: no answer came." }
+                p.note.warning { "Requests from " (counted(recent.error.len() as u64, "node")) " are missing, because no response arrived." }
             }
-            (card("Refused", &refused))
-            (card("Slow", &slow))
+            (card("Failed requests", &refused))
+            (card("Slow requests", &slow))
         }
     };
     Ok(Page {
@@ -99,7 +99,7 @@ pub(super) async fn sign_out(visit: &Visit<'_>) -> Result<Done, CallFailure> {
         .await?;
     Ok(Done::new(
         query.url("/activity", &["q"], &[]),
-        "The user is signed out. The application can still issue new credentials.",
+        "The user has been signed out. The application can still issue new credentials.",
     ))
 }
 
@@ -172,15 +172,16 @@ fn sign_out_form(visit: &Visit<'_>, request: &RecentRequest) -> Option<Markup> {
     let (user_field, whose) = match (request.subject.as_deref(), request.prefix.as_deref()) {
         (Some(subject), _) => (
             ("subject", subject),
-            html! { "for the subject " code { (line(subject)) } ", whatever their prefix." },
+            html! { "for the subject " code { (line(subject)) } ", regardless of their prefix." },
         ),
         (None, Some("")) => (
             ("all_partitions", "1"),
-            html! { "for all partitions, also those with a subject. Credentials with a prefix stay valid." },
+            html! { "for all partitions, including credentials with a subject. Credentials with a \
+            prefix stay valid." },
         ),
         (None, Some(prefix)) => (
             ("prefix", prefix),
-            html! { "for exactly the prefix " code { (line(prefix)) } ", also those with a subject." },
+            html! { "for exactly the prefix " code { (line(prefix)) } ", including credentials with a subject." },
         ),
         (None, None) => return None,
     };
@@ -191,12 +192,14 @@ fn sign_out_form(visit: &Visit<'_>, request: &RecentRequest) -> Option<Markup> {
         &[("key", key), ("bucket", bucket), user_field],
     );
     let warning = html! {
-        p { "This ends the temporary credentials that this key has issued so far, in their bucket, " (whose) }
-        p.hint { "The application can issue new ones. To keep the user out, remove the user there first." }
+        p { "This revokes the temporary credentials that this key has issued so far for the \
+             user's bucket and " (whose) }
+        p.hint { "The application can issue new credentials. To keep the user out, first remove the \
+             user from the application." }
     };
     Some(confirmed(
         visit,
-        ("Sign out", "Sign this user out"),
+        ("Sign out", "Sign out user"),
         &action,
         &warning,
     ))

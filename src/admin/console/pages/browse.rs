@@ -49,7 +49,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let bucket = items.bucket(name)?;
 
     let actions = html! {
-        @if visit.may("GetBucketInfo") { a.button href=(url("/bucket", &[("id", &bucket.to_string())])) { "About the bucket" } }
+        @if visit.may("GetBucketInfo") { a.button href=(url("/bucket", &[("id", &bucket.to_string())])) { "Bucket details" } }
         @if visit.may(WRITE_ITEMS) { a.button.primary href=(visit.query.url("/item/new", &["bucket", "pk"], &[])) { "New item" } }
     };
     let (title, (body, updates)) = match visit.query.get("pk") {
@@ -241,8 +241,8 @@ async fn partition(
     let jobs = queue::summary(visit, &partition).await?;
 
     let rows = item_list(visit, page);
-    let options = html! { (checkbox("Conflicts only", "conflicts", conflicts_only)) (checkbox("Deleted too", "deleted", with_deleted)) };
-    let dead_letters = html! { @if jobs.is_some() { (field("Dead letters", "dead", query.text("dead"), "partition key")) } };
+    let options = html! { (checkbox("Conflicts only", "conflicts", conflicts_only)) (checkbox("Include deleted", "deleted", with_deleted)) };
+    let dead_letters = html! { @if jobs.is_some() { (field("Dead-letter partition", "dead", query.text("dead"), "partition key")) } };
     let body = html! {
         div id="queue" data-live { @if let Some(jobs) = &jobs { (jobs) } }
         section.card { (range_filter(visit, &dead_letters, &options)) div id="list" data-live { (rows) } }
@@ -291,7 +291,7 @@ fn range_filter(visit: &Visit<'_>, more_fields: &Markup, options: &Markup) -> Ma
     let fields = html! {
         (field("Prefix", "prefix", query.text("prefix"), "any"))
         (field("Start", "start", query.text("start"), "first"))
-        (field("End, exclusive", "end", query.text("end"), "last"))
+        (field("End (exclusive)", "end", query.text("end"), "last"))
         (more_fields)
         div.buttons { (checkbox("Reverse", "reverse", query.has("reverse"))) (options) }
     };
@@ -331,8 +331,8 @@ fn rows<T>(
 
     html! {
         @if !is_empty { (into_table(&markup)) }
-        @else if next.is_some() { (empty("Nothing so far", "No item matches in this part of the range. The next page continues the search.")) }
-        @else { (empty("Nothing here", "No item is in this range.")) }
+        @else if next.is_some() { (empty("No matches so far", "No item matches in this part of the range. The next page continues the search.")) }
+        @else { (empty("No items", "This range contains no items.")) }
         (pager("", visit.query.has("resume").then(|| ("First", link(""))), next))
     }
 }

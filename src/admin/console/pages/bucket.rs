@@ -49,14 +49,14 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         dl.stats {
             (stat("Stored bytes", &size(bucket.stored_bytes), &quota(bucket.stored_bytes, bucket.quotas.max_size, size)))
             (stat("Value bytes", &size(bucket.bytes), &html! { "without keys and overhead" }))
-            (stat("Tombstone bytes", &size(bucket.tombstone_bytes), &html! { "beside the quota, as are " (size(bucket.idempotency_bytes)) " of outcomes" }))
+            (stat("Tombstone bytes", &size(bucket.tombstone_bytes), &html! { "not counted in the quota, nor are " (size(bucket.idempotency_bytes)) " of idempotency records" }))
             (stat("Items", &count(bucket.objects), &quota(bucket.objects, bucket.quotas.max_objects, count)))
-            (stat("Partitions", &count(bucket.partitions), &html! { "that hold an item" }))
+            (stat("Partitions", &count(bucket.partitions), &html! { "with at least one item" }))
             (stat("Conflicts", &conflicts, &html! { "items with siblings" }))
         }
         (grants)
         div.columns { (or_reason("Largest partitions", largest)) (or_reason("Busiest partitions", busiest)) }
-        (card("About", &html! {
+        (card("Details", &html! {
             dl.facts {
                 dt { "Id" } dd { code { (bucket.id) } }
                 dt { "Names" } dd { (cell(&bucket.global_aliases.join(", "))) }
@@ -86,14 +86,14 @@ fn actions(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Markup {
         }
         @if visit.may("UpdateBucket") {
             (popup(visit, ("Quotas", ""), &url("/bucket/quotas", &id), &html! {
-                (field("Stored bytes at most", "size", &max_size.map(exact_size).unwrap_or_default(), "no limit, or 10 GB"))
-                (field("Items at most", "items", &max_objects.map(|max| max.to_string()).unwrap_or_default(), "no limit"))
-                button.primary { "Set the quotas" }
+                (field("Maximum stored bytes", "size", &max_size.map(exact_size).unwrap_or_default(), "no limit, or e.g. 10 GB"))
+                (field("Maximum items", "items", &max_objects.map(|max| max.to_string()).unwrap_or_default(), "no limit"))
+                button.primary { "Save quotas" }
             }))
         }
         @if visit.may("DeleteBucket") {
-            (confirmed(visit, ("Delete", "Delete the bucket"), &url("/bucket/delete", &id), &html! {
-                p { "Only an empty bucket can be deleted. Its names become free at once." }
+            (confirmed(visit, ("Delete", "Delete bucket"), &url("/bucket/delete", &id), &html! {
+                p { "Only an empty bucket can be deleted. Its names can be reused immediately." }
             }))
         }
     }
@@ -158,7 +158,7 @@ async fn largest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ma
         @if !found.complete {
             p.hint {
                 "Among the first " (count(found.scanned)) " partitions. "
-                @if !scan.is_empty() { a href=(visit.query.url("/bucket", &["id"], &[("scan", "1")])) { "Scan up to a million" } }
+                @if !scan.is_empty() { a href=(visit.query.url("/bucket", &["id"], &[("scan", "1")])) { "Scan up to a million partitions" } }
             }
         }
     };
@@ -199,7 +199,7 @@ async fn busiest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ma
     let user_columns = [
         ("Temporary credentials for", ""),
         ("Operations/s", "num"),
-        ("Refused/s", "num"),
+        ("Errors/s", "num"),
     ];
     let content = html! {
         @if !rows.is_empty() {
@@ -244,7 +244,7 @@ pub(super) async fn set_quotas(visit: &Visit<'_>, form: &Fields) -> Result<Done,
             },
         )
         .await?;
-    Ok(Done::new(url("/bucket", &id), "The quotas are set."))
+    Ok(Done::new(url("/bucket", &id), "Quotas saved."))
 }
 
 pub(super) async fn delete(visit: &Visit<'_>) -> Result<Done, CallFailure> {
@@ -252,5 +252,5 @@ pub(super) async fn delete(visit: &Visit<'_>) -> Result<Done, CallFailure> {
         .api
         .get::<()>("DeleteBucket", &[("id", visit.query.text("id"))])
         .await?;
-    Ok(Done::new(url("/buckets", &[]), "The bucket is deleted."))
+    Ok(Done::new(url("/buckets", &[]), "Bucket deleted."))
 }

@@ -19,7 +19,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         @if visit.may("CreateBucket") {
             (popup(visit, ("New bucket", "primary"), &url("/bucket/create", &[]), &html! {
                 (field("Name", "name", "", "my-app"))
-                button.primary { "Create the bucket" }
+                button.primary { "Create bucket" }
             }))
         }
     };
@@ -99,12 +99,12 @@ pub(super) async fn list(
         section.card {
             (filter(&url(path, &[]), &[], &html! {
                 (field("Name or id", "q", visit.query.text("q"), "any"))
-                label { "Order" select name="order" {
+                label { "Sort" select name="order" {
                     @for name in ["name", "stored bytes", "items", "conflicts"] { option value=(name) selected[name == order] { "by " (name) } }
                 } }
             }))
             div id="list" data-live {
-                @if buckets.is_empty() { (empty("No bucket matches", "Change the filter.")) }
+                @if buckets.is_empty() { (empty("No matching buckets", "Change the filter.")) }
                 @else { (paged_table(visit, (&columns, LIST_BYTES_MAX), &buckets, |bucket| row(visit, bucket, &link(bucket)), page_link)) }
             }
         }
@@ -149,6 +149,6 @@ pub(super) async fn create(visit: &Visit<'_>, form: &Fields) -> Result<Done, Cal
     let bucket: GetBucketInfoResponse = visit.api.post("CreateBucket", &[], &request).await?;
     Ok(Done::new(
         url("/bucket", &[("id", &bucket.id)]),
-        "The bucket is created. Grant a key access to use it.",
+        "Bucket created. To use it, grant a key access.",
     ))
 }

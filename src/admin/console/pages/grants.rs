@@ -108,7 +108,7 @@ fn section<'n>(
             .url(path, &["id"], &[("page", side.path()), ("other", other)])
     };
     let may_deny = visit.may("DenyBucketKey");
-    let columns = [(noun, ""), ("May", ""), ("Change", "end")];
+    let columns = [(noun, ""), ("Permissions", ""), ("Actions", "end")];
 
     let row = |row: &GrantRow<'_>| {
         let ApiBucketKeyPerm { read, write, owner } = row.permissions;
@@ -126,7 +126,7 @@ fn section<'n>(
                 } }
                 @if may_deny { td.end { (popup(visit, ("Revoke", "danger"), &action("/grant/deny", row.id), &html! {
                     div.buttons { @for (name, _, _) in held { (checkbox(name, name, true)) } }
-                    button.destroy { "Revoke these" }
+                    button.destroy { "Revoke selected" }
                 })) } }
             }
         }
@@ -136,8 +136,8 @@ fn section<'n>(
         label { (noun) " name or id" input name="other" list="names" required autocomplete="off"; }
         datalist id="names" { @for name in names.take(SUGGESTIONS_MAX).filter(|name| plain(name) == *name) { option value=(name) {} } }
         div.buttons { (checkbox("read", "read", true)) (checkbox("write", "write", true)) (checkbox("owner", "owner", false)) }
-        (field("Only partition keys that begin with", "prefix", "", "unchanged, or all for a new grant"))
-        (checkbox("Lift a restriction to a prefix", "whole_bucket", false))
+        (field("Only partition keys that begin with", "prefix", "", "keep the current prefix, if any"))
+        (checkbox("Remove the prefix restriction", "whole_bucket", false))
         button.primary { "Grant" }
     };
 
@@ -149,7 +149,7 @@ fn section<'n>(
                 @if visit.may("AllowBucketKey") && visit.may(lookup) { (popup(visit, ("Grant or restrict", ""), &action("/grant/allow", ""), &form)) }
             }
             @if rows.is_empty() {
-                p.hint { @if side == Side::Bucket { "No key may use this bucket." } @else { "This key may use no bucket." } }
+                p.hint { @if side == Side::Bucket { "No key has access to this bucket." } @else { "This key has no access to any bucket." } }
             } @else {
                 (paged_table(visit, (&columns[..2 + usize::from(may_deny)], LIST_BYTES_MAX), rows, row, link))
             }
@@ -224,6 +224,6 @@ async fn change(
     visit.api.post::<IgnoredAny>(call, &[], &request).await?;
     Ok(Done::new(
         url(side.path(), &[("id", own)]),
-        "The permissions are changed.",
+        "Permissions updated.",
     ))
 }

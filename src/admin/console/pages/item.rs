@@ -90,7 +90,7 @@ pub(super) fn new_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         (field("Sort key", "sk", "", ""))
         (etag_field(ETag::ABSENT))
         (editor_fields(&[], None, 0))
-        p.hint { "If the item has a value already, nothing is saved." }
+        p.hint { "If the item already has a value, nothing is saved." }
         div.buttons { button.primary { "Save" } }
     };
     let body = html! { section.card { (post_form(visit, &query.url("/item/save", &["bucket", "pk"], &[]), &form)) } };
@@ -167,7 +167,7 @@ fn chosen<'i>(
     value.ok_or_else(|| {
         failure(
             StatusCode::NOT_FOUND,
-            "the item no longer holds this value: reload its page",
+            "the item no longer has this value: reload the item's page",
         )
     })
 }
@@ -214,13 +214,13 @@ fn values(visit: &Visit<'_>, item: &ItemView) -> Markup {
         @if siblings > 1 {
             p.note.warning {
                 strong { (count(siblings as u64)) " concurrent values. " }
-                "Their writers had not seen each other's writes, so all were kept."
-                @if visit.may(WRITE_ITEMS) { " Merge them into one, starting from any of them." }
+                "These values were written without seeing each other, so all of them were kept."
+                @if visit.may(WRITE_ITEMS) { " To merge them into one value, start from any of them." }
             }
         }
         (toolbar(visit, item, is_live))
         @if is_live { div.values { (cards) } }
-        @else if siblings > 0 { section.card { (empty("Deleted or expired", "The item holds no value.")) } }
+        @else if siblings > 0 { section.card { (empty("Deleted or expired", "The item has no value.")) } }
         @else { section.card { (empty("No such item", "It was never written, or was deleted more than a day ago.")) } }
         (pager(&format!("{} to {} of {siblings}", from + 1, next.unwrap_or(siblings)), (from > 0).then(|| ("First", link(0))), next.map(link)))
     }
@@ -238,7 +238,7 @@ fn toolbar(visit: &Visit<'_>, item: &ItemView, is_live: bool) -> Markup {
                 }
             }
             @if visit.may(WRITE_ITEMS) && is_live {
-                (confirmed(visit, ("Delete", "Delete the item"), &query.url("/item/delete", ITEM, &[]), &html! {
+                (confirmed(visit, ("Delete", "Delete item"), &query.url("/item/delete", ITEM, &[]), &html! {
                     (etag_field(item.etag))
                     p { "This deletes the values that this page shows. If the item has changed since, nothing is deleted." }
                 }))
@@ -303,7 +303,7 @@ fn editor_of(visit: &Visit<'_>, item: &ItemView, bytes_max: usize) -> Markup {
 
     let form = html! {
         (etag_field(item.etag))
-        @if value.is_err() && visit.query.text("edit") != "new" { p.note.warning { "The item has changed. Its present values are below." } }
+        @if value.is_err() && visit.query.text("edit") != "new" { p.note.warning { "The item has changed. Its current values are shown below." } }
         (editor_fields(bytes, latest_expiry(item), bytes_max))
         @if holds_json(item) { (checkbox(NOT_JSON_LABEL, "allow_invalid_json", false)) }
         div.buttons {
@@ -384,8 +384,8 @@ fn editor_fields(bytes: &[u8], expires: Option<u64>, bytes_max: usize) -> Markup
         // Start with a newline, because browsers drop the first newline of a text area.
         label { "Value" textarea name="value" rows=(rows) dir="auto" spellcheck="false" { "\n" (text) } }
         div.pair {
-            label { "Written as" select name="encoding" { option value="text" { "text" } option value="hex" selected[is_hex] { "hex" } } }
-            (field("Expires", "expires", &expires.map(rfc3339).unwrap_or_default(), "never, or 12h, or 2030-01-31T12:00:00Z"))
+            label { "Encoding" select name="encoding" { option value="text" { "text" } option value="hex" selected[is_hex] { "hex" } } }
+            (field("Expires", "expires", &expires.map(rfc3339).unwrap_or_default(), "never, or e.g. 12h or 2030-01-31T12:00:00Z"))
         }
     }
 }
@@ -433,7 +433,7 @@ pub(super) async fn save(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallF
             bytes: Some(bytes),
             expires,
         },
-        "The value is saved.",
+        "Value saved.",
     )
     .await
 }
@@ -487,7 +487,7 @@ pub(super) async fn delete(visit: &Visit<'_>, form: &Fields) -> Result<Done, Cal
             bytes: None,
             expires: None,
         },
-        "The deletion is saved.",
+        "Item deleted.",
     )
     .await
 }
@@ -528,7 +528,7 @@ fn etag_of(form: &Fields) -> Result<ETag, CallFailure> {
 }
 
 fn item_has_changed() -> CallFailure {
-    let message = "the item is not as this form expects, because it was written or has expired meanwhile. \
-                   Nothing was changed: copy what you typed, and open the item again";
+    let message = "the item was modified or has expired since this form was loaded. Nothing was changed: \
+         copy what you typed, and open the item again";
     failure(StatusCode::PRECONDITION_FAILED, message)
 }

@@ -54,14 +54,14 @@ pub(super) async fn list_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
             @if has_keys { (filter(&url("/keys", &[]), &[], &field("Name or id", "q", visit.query.text("q"), "any"))) }
             div id="list" data-live {
                 @if !has_keys { (empty("No keys yet", "An application signs its requests with an access key. `troupe key create NAME` creates one.")) }
-                @else if keys.is_empty() { (empty("No key matches", "Change the filter.")) }
+                @else if keys.is_empty() { (empty("No matching keys", "Change the filter.")) }
                 @else { (paged_table(visit, (&columns, LIST_BYTES_MAX), &keys, row, link)) }
             }
         }
     };
 
     let actions = html! {
-        @if visit.may("CreateKey") { (popup(visit, ("New key", "primary"), &url("/key/create", &[]), &key_form("", "", "Create the key"))) }
+        @if visit.may("CreateKey") { (popup(visit, ("New key", "primary"), &url("/key/create", &[]), &key_form("", "", "Create key"))) }
     };
     Ok(Page {
         actions,
@@ -76,13 +76,13 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let limits = key.limits.unwrap_or_default();
 
     let body = html! {
-        (card("About", &html! {
+        (card("Details", &html! {
             dl.facts {
                 dt { "Id" } dd { code { (key.access_key_id) } }
                 dt { "Created" } dd { (when(key.created.as_deref().unwrap_or_default())) }
                 dt { "Expires" } dd { (expiry(key.expiration.as_deref(), key.expired)) }
-                dt { "Requests a second" } dd { (limit(limits.requests_per_second, count)) }
-                dt { "Bytes a second" } dd { (limit(limits.bytes_per_second, size)) }
+                dt { "Requests per second" } dd { (limit(limits.requests_per_second, count)) }
+                dt { "Bytes per second" } dd { (limit(limits.bytes_per_second, size)) }
                 dt { "Stored bytes" } dd { @if let Some(used) = key.stored_bytes { (size(used)) " of " } (limit(limits.stored_bytes, size)) }
             }
         }))
@@ -91,12 +91,13 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
 
     let actions = html! {
         @if visit.may("UpdateKey") {
-            (popup(visit, ("Rename or expire", ""), &url("/key/update", &id), &key_form(&key.name, key.expiration.as_deref().unwrap_or_default(), "Save")))
+            (popup(visit, ("Edit name or expiry", ""), &url("/key/update", &id), &key_form(&key.name, key.expiration.as_deref().unwrap_or_default(), "Save")))
             (popup(visit, ("Limits", ""), &url("/key/limits", &id), &limits_form(limits)))
         }
         @if visit.may("DeleteKey") {
-            (confirmed(visit, ("Delete", "Delete the key"), &url("/key/delete", &id), &html! {
-                p { "Its requests are refused from now on, also those under way. This cannot be undone." }
+            (confirmed(visit, ("Delete", "Delete key"), &url("/key/delete", &id), &html! {
+                p { "Requests with this key will be rejected immediately, including requests in \
+                     flight. This cannot be undone." }
             }))
         }
     };
@@ -121,17 +122,17 @@ fn limit(max: Option<NonZeroU64>, unit: fn(u64) -> String) -> Markup {
 fn limits_form(limits: ApiKeyLimits) -> Markup {
     let text = |max: Option<NonZeroU64>| max.map(|max| max.to_string()).unwrap_or_default();
     html! {
-        (field("Requests a second, at each node", "requests", &text(limits.requests_per_second), "no limit, or 1000"))
-        (field("Bytes a second, at each node", "bytes", &text(limits.bytes_per_second), "no limit, or 10MiB"))
-        (field("Stored bytes", "stored", &text(limits.stored_bytes), "no limit, or 10GiB"))
-        button.primary { "Set the limits" }
+        (field("Requests per second, per node", "requests", &text(limits.requests_per_second), "no limit, or e.g. 1000"))
+        (field("Bytes per second, per node", "bytes", &text(limits.bytes_per_second), "no limit, or e.g. 10MiB"))
+        (field("Stored bytes", "stored", &text(limits.stored_bytes), "no limit, or e.g. 10GiB"))
+        button.primary { "Save limits" }
     }
 }
 
 fn key_form(name: &str, expires: &str, button: &str) -> Markup {
     html! {
         (field("Name", "name", name, "my-app"))
-        (field("Expires", "expires", expires, "never, or 30d, or 2030-01-31T12:00:00Z"))
+        (field("Expires", "expires", expires, "never, or e.g. 30d or 2030-01-31T12:00:00Z"))
         button.primary { (button) }
     }
 }
@@ -196,7 +197,7 @@ fn creation_notice(visit: &Visit<'_>, key: &GetKeyInfoResponse) -> Notice {
 
     Notice {
         text: format!(
-            "The key is created. Copy its secret now: the console shows it only this once.{advice}"
+            "Key created. Copy its secret now, because the console shows it only once.{advice}"
         ),
         exports: Some(lines.join("\n")),
     }
@@ -208,7 +209,7 @@ pub(super) async fn update(visit: &Visit<'_>, form: &Fields) -> Result<Done, Cal
         .api
         .post::<IgnoredAny>("UpdateKey", &id, &request_of(form)?)
         .await?;
-    Ok(Done::new(url("/key", &id), "The key is changed."))
+    Ok(Done::new(url("/key", &id), "Key updated."))
 }
 
 pub(super) async fn set_limits(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
@@ -238,7 +239,7 @@ pub(super) async fn set_limits(visit: &Visit<'_>, form: &Fields) -> Result<Done,
             },
         )
         .await?;
-    Ok(Done::new(url("/key", &id), "The limits are set."))
+    Ok(Done::new(url("/key", &id), "Limits saved."))
 }
 
 pub(super) async fn delete(visit: &Visit<'_>) -> Result<Done, CallFailure> {
@@ -246,5 +247,5 @@ pub(super) async fn delete(visit: &Visit<'_>) -> Result<Done, CallFailure> {
         .api
         .get::<()>("DeleteKey", &[("id", visit.query.text("id"))])
         .await?;
-    Ok(Done::new(url("/keys", &[]), "The key is deleted."))
+    Ok(Done::new(url("/keys", &[]), "Key deleted."))
 }

@@ -59,7 +59,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         dl.stats {
             (stat("Version", &count(layout.version), &html! { (counted(layout.roles.len() as u64, "node")) " in " (counted(zones, "zone")) }))
             (stat("Usable capacity", &capacity, &html! { "in " (count(SHARD_COUNT as u64)) " shards" }))
-            (stat("Copies of each item", &layout.parameters.replication_factor.to_string(), &sentence(&in_words(&layout.parameters.clone().into()))))
+            (stat("Replication factor", &layout.parameters.replication_factor.to_string(), &sentence(&in_words(&layout.parameters.clone().into()))))
         }
         @if let Some(preview) = &preview { (staged(visit, &layout, preview)) }
         (roles(visit, &layout, next, &nodes))
@@ -73,8 +73,8 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         .replication_factor;
     let actions = html! {
         @if visit.may("UpdateClusterLayout") {
-            (popup(visit, ("Change copies", ""), &url("/layout/copies", &[]), &html! {
-                (field("Copies of each item", "copies", &copies.to_string(), ""))
+            (popup(visit, ("Change replication", ""), &url("/layout/copies", &[]), &html! {
+                (field("Replication factor", "copies", &copies.to_string(), ""))
                 button.primary { "Stage" }
             }))
         }
@@ -121,15 +121,15 @@ fn staged(
                         @if !down_nodes.is_empty() {
                             p.note.warning {
                                 "Down: " (counted(down_nodes.len() as u64, "storage node")) " of this version. The change cannot finish until they are back, and "
-                                (counted(*unserved_partitions, "shard")) " would take no writes meanwhile."
+                                (counted(*unserved_partitions, "shard")) " would reject writes until then."
                             }
-                            (checkbox("Apply it although nodes are down", "allow_down_nodes", false))
+                            (checkbox("Apply even though nodes are down", "allow_down_nodes", false))
                         }
                         button.primary { "Apply version " (version) }
                     }))
                 }
                 @if visit.may("RevertClusterLayout") {
-                    (post_form(visit, &url("/layout/revert", &[]), &html! { button { "Discard the changes" } }))
+                    (post_form(visit, &url("/layout/revert", &[]), &html! { button { "Discard changes" } }))
                 }
             }
         }
@@ -141,7 +141,7 @@ fn lines(message: &[String]) -> Markup {
     let (items, left_out) = fit(message, (usize::MAX, SIDE_LIST_BYTES_MAX / 2), |text| {
         html! { li { (sentence(&with_short_ids(text))) } }
     });
-    html! { ul.lines { (items) @if left_out.is_some() { li { code { "troupe layout show" } " has the rest." } } } }
+    html! { ul.lines { (items) @if left_out.is_some() { li { code { "troupe layout show" } " shows the rest." } } } }
 }
 
 fn roles(
@@ -163,7 +163,7 @@ fn roles(
         ("Node", ""),
         ("Role", ""),
         ("Shards", "wide"),
-        ("Change", "end"),
+        ("Actions", "end"),
     ];
     let row = |id: &&String| {
         let role = layout.role(id);
@@ -192,7 +192,7 @@ fn roles(
                     @if let Some(role) = role { (role_words(&role.zone, role.capacity, &role.tags)) } @else { span.faint { "none" } }
                     @match change {
                         Some(NodeRoleAction::Assign(role)) => small { (badge(Tone::Warning, "staged")) " " (role_words(&role.zone, role.capacity, &role.tags)) },
-                        Some(NodeRoleAction::Remove { .. }) => small { (badge(Tone::Bad, "leaves")) },
+                        Some(NodeRoleAction::Remove { .. }) => small { (badge(Tone::Bad, "removal staged")) },
                         None => {},
                     }
                 }
@@ -238,12 +238,12 @@ fn role_form(
     let content = html! {
         (field("Zone", "zone", &zone, "paris"))
         (field("Capacity", "capacity", &capacity.map(super::bucket::exact_size).unwrap_or_default(), "500 GB"))
-        (checkbox("Gateway: it stores nothing", "gateway", role.is_some() && capacity.is_none()))
+        (checkbox("Gateway (stores no data)", "gateway", role.is_some() && capacity.is_none()))
         (field("Tags", "tags", &tags, "separated by commas"))
         div.buttons {
             button.primary { "Stage" }
             @if role.is_some() || is_staged {
-                button.danger formaction=(url("/layout/remove", &[("node", id)])) { "Stage its removal" }
+                button.danger formaction=(url("/layout/remove", &[("node", id)])) { "Stage removal" }
             }
         }
     };
@@ -279,11 +279,12 @@ async fn history(visit: &Visit<'_>) -> Result<Markup, CallFailure> {
         let version = history.current_version.to_string();
         in_progress = html! {
             section.card.staged {
-                h2 { "Version " (version) " is under way" }
-                p { "Shards are moving to their new nodes. Until reads use the new version, it can be taken back." }
+                h2 { "Version " (version) " is in progress" }
+                p { "Shards are moving to their new nodes. The change can be cancelled until \
+                     reads use the new version." }
                 @if let Ok(cancellation) = cancellation {
                     div.buttons {
-                        (confirmed(visit, ("Take it back", "Withdraw this version"), &url("/layout/cancel", &[("version", &version)]), &lines(&cancellation.message)))
+                        (confirmed(visit, ("Cancel change", "Cancel this version"), &url("/layout/cancel", &[("version", &version)]), &lines(&cancellation.message)))
                     }
                 }
             }
@@ -382,7 +383,7 @@ async fn stage(
         .await?;
     Ok(Done::new(
         url("/layout", &[]),
-        "The change is staged. Nothing moves until you apply it.",
+        "Change staged. No data moves until you apply it.",
     ))
 }
 
@@ -394,7 +395,8 @@ pub(super) async fn apply(visit: &Visit<'_>, form: &Fields) -> Result<Done, Call
         && let Preview::Success { down_nodes, .. } = visit.api.get(PREVIEW, &[]).await?
         && !down_nodes.is_empty()
     {
-        let advice = "storage nodes of this version are down: start them, or reload the page and confirm that you accept it";
+        let advice = "storage nodes of this version are down: start them, or reload the page and confirm \
+             that you want to apply it anyway";
         return Err(failure(StatusCode::CONFLICT, advice));
     }
     visit
@@ -407,7 +409,7 @@ pub(super) async fn apply(visit: &Visit<'_>, form: &Fields) -> Result<Done, Call
         .await?;
     Ok(Done::new(
         url("/layout", &[]),
-        format!("Version {version} is applied."),
+        format!("Version {version} applied."),
     ))
 }
 
@@ -416,10 +418,7 @@ pub(super) async fn revert(visit: &Visit<'_>) -> Result<Done, CallFailure> {
         .api
         .get::<IgnoredAny>("RevertClusterLayout", &[])
         .await?;
-    Ok(Done::new(
-        url("/layout", &[]),
-        "The staged changes are discarded.",
-    ))
+    Ok(Done::new(url("/layout", &[]), "Staged changes discarded."))
 }
 
 pub(super) async fn cancel(visit: &Visit<'_>) -> Result<Done, CallFailure> {
@@ -433,7 +432,7 @@ pub(super) async fn cancel(visit: &Visit<'_>) -> Result<Done, CallFailure> {
         .await?;
     Ok(Done::new(
         url("/layout", &[]),
-        format!("Version {} is withdrawn.", request.version),
+        format!("Version {} cancelled.", request.version),
     ))
 }
 

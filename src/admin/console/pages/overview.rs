@@ -72,10 +72,11 @@ fn backup(workers: &MultiResponse<Vec<WorkerInfoResp>>) -> Markup {
 
 fn decision(health: &GetClusterHealthResponse) -> Markup {
     let (tone, title) = match health.status.as_str() {
-        "healthy" if health.not_ready.is_none() => (Tone::Good, "Everything is served"),
-        "degraded" if health.not_ready.is_none() => {
-            (Tone::Warning, "Everything is served, with fewer copies")
-        }
+        "healthy" if health.not_ready.is_none() => (Tone::Good, "All data is available"),
+        "degraded" if health.not_ready.is_none() => (
+            Tone::Warning,
+            "All data is available, with reduced redundancy",
+        ),
         _ => (Tone::Bad, "Some requests fail"),
     };
 
@@ -87,14 +88,15 @@ fn decision(health: &GetClusterHealthResponse) -> Markup {
                 h2 { (title) }
                 p {
                     @if let Some(reason) = &health.not_ready { (sentence(reason)) }
-                    @else if tone == Tone::Good { "Every item can be read and written, and all its copies are available." }
-                    @else { "Every item can be read and written, but another failure may interrupt that." }
+                    @else if tone == Tone::Good { "Every item can be read and written, and all its replicas are available." }
+                    @else { "Every item can be read and written, but another failure may make some \
+                         items unavailable." }
                 }
             }
             dl {
                 div { dt { "Storage nodes up" } dd { (of(health.storage_nodes_up, health.storage_nodes)) } }
-                div { dt { "Shards served" } dd { (of(health.partitions_quorum, health.partitions)) } }
-                div { dt { "With all copies" } dd { (of(health.partitions_all_ok, health.partitions)) } }
+                div { dt { "Shards available" } dd { (of(health.partitions_quorum, health.partitions)) } }
+                div { dt { "Fully replicated" } dd { (of(health.partitions_all_ok, health.partitions)) } }
             }
         }
     }
@@ -149,7 +151,7 @@ fn alarms(
     Ok(if reporters.is_empty() {
         html! {}
     } else {
-        card("Alarms, and what to do", &list)
+        card("Alarms", &list)
     })
 }
 
@@ -189,7 +191,7 @@ fn node_tile(node: &NodeResp) -> Markup {
         Some(role) => role.capacity.map_or("Gateway".to_owned(), |bytes| {
             format!("Capacity: {}", size(bytes))
         }),
-        None if node.draining => "Hands over its data".to_owned(),
+        None if node.draining => "Handing over its data".to_owned(),
         None => "No role".to_owned(),
     };
 
@@ -205,7 +207,7 @@ fn node_tile(node: &NodeResp) -> Markup {
                 p { small { "Store: " (size(memory.store_bytes)) } small { "Memory: " (size(memory.limit_bytes)) } }
             }
             @if let Some(link) = node.link {
-                p { small { "Round trip from here: " (latency(link.round_trip_micros as f64)) } }
+                p { small { "Round-trip time: " (latency(link.round_trip_micros as f64)) } }
                 p { small { "Sent: " (size(link.sent_bytes)) } small { "Received: " (size(link.received_bytes)) } }
             }
             p { small { (role) } small { (cell(node.garage_version.as_deref().unwrap_or_default())) } }
@@ -235,11 +237,11 @@ pub(super) fn repairs(workers: &MultiResponse<Vec<WorkerInfoResp>>) -> Markup {
     if busy.is_empty() {
         return card(
             "Repairs",
-            &html! { p.hint { "No node that answers is repairing or moving data." } },
+            &html! { p.hint { "No reachable node is repairing or moving data." } },
         );
     }
 
-    let columns = [("Work", ""), ("Node", "wide"), ("Progress", "")];
+    let columns = [("Task", ""), ("Node", "wide"), ("Progress", "")];
     let table = bounded_table(
         &columns,
         busy,
@@ -287,13 +289,13 @@ fn traffic_plot(nodes: &MultiResponse<TrafficResp>) -> Markup {
         .next()
         .map_or(&[][..], |node| &node.latency_bounds_us);
     let series = |of: &dyn Fn(&TrafficMinute) -> f64| minutes.iter().map(of).collect::<Vec<_>>();
-    let per_minute = |value: f64| format!("{} a minute", count(value as u64));
+    let per_minute = |value: f64| format!("{} per minute", count(value as u64));
     let quantile = |fraction| {
         hour.latency_us(fraction, bounds)
             .map_or("–".to_owned(), latency)
     };
     let share = format!(
-        "{:.1} % of all",
+        "{:.1} % of requests",
         100.0 * hour.errors as f64 / hour.requests.max(1) as f64
     );
     let slowest = series(&|minute| minute.latency_us(0.99, bounds).unwrap_or(0.0));
@@ -302,7 +304,7 @@ fn traffic_plot(nodes: &MultiResponse<TrafficResp>) -> Markup {
         div.plots {
             (plot(("Requests", "neutral"), (&count(hour.requests), "in the last hour"), &series(&|m| m.requests as f64), &per_minute))
             (plot(("Latency, 99th percentile", "violet"), (&quantile(0.99), &format!("median {}", quantile(0.5))), &slowest, &latency))
-            (plot(("Refused", "bad"), (&count(hour.errors), &share), &series(&|m| m.errors as f64), &per_minute))
+            (plot(("Errors", "bad"), (&count(hour.errors), &share), &series(&|m| m.errors as f64), &per_minute))
         }
     }
 }

@@ -42,10 +42,10 @@ pub(super) async fn summary(
         dl.stats {
             (stat("Due", &number("due"), &html! { @if let Some(job) = oldest { "the oldest " (when(&rfc3339(job.due_ms))) } }))
             (stat("Delayed", &number("delayed"), &html! { "not yet due" }))
-            (stat("Leased", &number("leased"), &html! { "with a worker" }))
-            (stat("Dead", dead.as_deref().unwrap_or("unknown"), &html! { "in the partition under Dead letters" }))
+            (stat("Leased", &number("leased"), &html! { "held by a worker" }))
+            (stat("Dead", dead.as_deref().unwrap_or("unknown"), &html! { "in the dead-letter partition" }))
         }
-        @if is_cut { p.hint { "There are more. " code { "k2v-cli queue" } " counts them all." } }
+        @if is_cut { p.hint { "The counts are incomplete. " code { "k2v-cli queue" } " counts all jobs." } }
     }))
 }
 

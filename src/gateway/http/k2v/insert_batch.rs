@@ -341,7 +341,8 @@ fn check_conditional(items: &[InsertItem<'_>]) -> Result<(), ApiError> {
         })
     } else if items.iter().any(|item| item.pk != items[0].pk) {
         Err(ApiError::ConditionalBatch {
-            rule: "name a single partition: only there can it happen as a whole",
+            rule: "name a single partition, because conditional writes are atomic only within one \
+                 partition",
         })
     } else if !items.iter().all(|item| sort_keys.insert(&item.sk.0)) {
         Err(ApiError::ConditionalBatch {

@@ -53,7 +53,7 @@ pub fn parse_revoke(body: &[u8], now: WallMs) -> Result<(User, u64), ApiError> {
     if up_to_ms - now.0 > ISSUED_AHEAD_MS_MAX {
         return Err(ApiError::Field {
             name: "now",
-            rule: "is far ahead of the node's clock: it counts Unix milliseconds",
+            rule: "is far ahead of the node's clock: send the current time in Unix milliseconds",
         });
     }
     Ok((user, up_to_ms))

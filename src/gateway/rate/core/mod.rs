@@ -79,7 +79,8 @@ pub(crate) struct Allowance {
 /// The error for a caller that has exceeded a rate limit and must wait before it retries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "the limit of {per_second} {} a second for {}{} is reached: nothing was done, try again in {} s",
+    "the limit of {per_second} {} per second for {}{} is reached: nothing was done, try again in \
+     {} s",
     self.unit(), self.calls(), self.holder(), self.retry_after_s()
 )]
 pub struct RateExceeded {

@@ -398,7 +398,7 @@ fn a_small_request_of_a_debtor_is_told_to_wait_only_for_the_reserve() {
         core.admit(Duration::ZERO, &debtor, Usage::Request(Some(250)))
             .unwrap_err()
             .to_string(),
-        "the limit of 1000 bytes a second for this access key is reached: nothing was done, try again in 1 s"
+        "the limit of 1000 bytes per second for this access key is reached: nothing was done, try again in 1 s"
     );
 }
 

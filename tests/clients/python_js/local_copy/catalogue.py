@@ -72,7 +72,7 @@ def check() -> None:
         languages = {language for cast in scenario.casts for language in cast}
         gaps = [f"Only {LANGUAGES[language]}" for language in languages if languages != {*LANGUAGES}]
         if SIMULATED not in scenario.worlds and name not in SAMPLE:
-            gaps.append("Only in the long tier")
+            gaps.append("Only in long CI")
         for gap in gaps:
             assert re.search(rf"{gap}: \S", listed[name]), f"{PAGE} must give `{name}` a reason, after `{gap}:`"
 

@@ -236,9 +236,10 @@ fn lock(path: &Path) -> Result<File, Failure> {
 /// description is invalid, or if its source and selection differ from `subject`.
 fn same_run(file: &mut File, partial: &Path, subject: &ExportSource) -> Result<Run, Failure> {
     let mut text = String::new();
-    file.read_to_string(&mut text)
-        .map_err(Failure::io("read what an interrupted export is of"))?;
-    let ways = "finish that one with its own command, or drop it with --restart";
+    file.read_to_string(&mut text).map_err(Failure::io(
+        "read the description of the interrupted export",
+    ))?;
+    let ways = "finish that export with its original command, or discard it with --restart";
     let partial = partial.display();
     match serde_json::from_str::<Run>(&text) {
         Ok(run) if run.subject == *subject => Ok(run),
@@ -248,7 +249,8 @@ fn same_run(file: &mut File, partial: &Path, subject: &ExportSource) -> Result<R
             subject.describe()
         ))),
         Err(_) => Err(Failure::usage(format!(
-            "{partial} does not say which export it is of: drop it with --restart, or choose another file"
+            "{partial} does not say which export it belongs to: discard it with --restart, or \
+             choose another file"
         ))),
     }
 }

@@ -81,7 +81,7 @@ impl Advice {
     pub(super) fn remedy(&self, fault: &Fault, imported: Imported) -> Option<String> {
         let has_items = imported != Imported::Nothing;
         Some(match fault {
-            Fault::Packed { filter, .. } => self.piped(filter).offer("Convert it on the way"),
+            Fault::Packed { filter, .. } => self.piped(filter).offer("Convert it while importing"),
             Fault::UnmarkedUtf16(encoding) => {
                 self.decoded(Some(encoding)).offer("Name its encoding")
             }

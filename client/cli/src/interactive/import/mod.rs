@@ -270,7 +270,7 @@ impl Run<'_> {
 
         let mut hints = Vec::from_iter(self.remedy(&fault));
         if place.line == 1 && !self.import.records.are_given() {
-            let purpose = "If the file holds ordinary records, and is no export";
+            let purpose = "If the file holds ordinary records, and is not an export";
             hints.push(self.advice.numbered().offer(purpose));
         }
         // If no record has been imported yet, these errors probably affect every record, so do not

@@ -73,7 +73,10 @@ impl RecordOptions {
 fn delimiter(text: &str) -> Result<u8, &'static str> {
     match text.as_bytes() {
         [byte] if byte.is_ascii_punctuation() && *byte != b'"' => Ok(*byte),
-        _ => Err("it must be one ASCII sign; for tabs, use --format tsv-plain or tsv-quoted"),
+        _ => Err(
+            "it must be one ASCII punctuation character; for tabs, use --format tsv-plain or \
+             tsv-quoted",
+        ),
     }
 }
 

@@ -154,9 +154,11 @@ class LocalCopy:
 
     @property
     def status(self) -> SyncStatus:
+        """The current sync status, including the number of unsent edits and the last error."""
         return self._disk.status()
 
     def get(self, sort_key: str) -> LocalItem:
+        """Reads an item from the local copy. A missing item is returned with no values."""
         return self.get_many([sort_key])[0]
 
     def get_many(self, sort_keys: Iterable[str]) -> list[LocalItem]:
@@ -205,6 +207,7 @@ class LocalCopy:
         self.set_many({_key(sort_key): value})
 
     def delete(self, sort_key: str) -> None:
+        """Deletes all values that the item has in the local copy."""
         self.set_many({_key(sort_key): DELETE})
 
     def set_many(self, values: Mapping[str, Value | Delete], **options: Never) -> None:
@@ -340,7 +343,7 @@ def _key(sort_key: str) -> str:
 def _editable(sort_key: str) -> str:
     sort_key = _key(sort_key)
     if sort_key.startswith(RECEIPTS):
-        raise InvalidRequest(f"keys that begin with {RECEIPTS} are LocalCopy's own")
+        raise InvalidRequest(f"keys that begin with {RECEIPTS} are reserved for LocalCopy")
     return sort_key
 
 

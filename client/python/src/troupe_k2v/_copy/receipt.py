@@ -20,6 +20,8 @@ RECEIPTS = "~copy/"
 
 @dataclass(frozen=True)
 class Receipt:
+    """The content of a device's receipt item, which records the device's last applied batch on the server."""
+
     batch: str = ""
     """The id of the batch that wrote this receipt. Empty if the receipt was written to cancel a batch."""
     number: int = 0

@@ -80,6 +80,8 @@ class RemoteItem(NamedTuple):
 
 @dataclass(frozen=True)
 class Record:
+    """The stored state of one item in a local copy: its local values, its merge base, and its sync flags."""
+
     key: str
     local: Values = field(default_factory=list)
     """The values that the application sees, including unsent local edits."""

@@ -28,6 +28,8 @@ class SyncProgress:
 
 @dataclass(frozen=True)
 class SyncStatus:
+    """The sync status of a local copy, as returned by `LocalCopy.status`."""
+
     live: bool
     """Whether the local copy has caught up with the server, is receiving its changes, and is sending edits
     successfully.

@@ -29,10 +29,10 @@ SCHEMA = [
 ]
 
 MAYBE_SENT = SyncError(
-    "Conflict", "MaybeSent", "the store may already have an edit of this item: check it, and then set or revert it"
+    "Conflict", "MaybeSent", "the server may already have an edit of this item: check it, and then set or revert it"
 )
 NEEDS_MERGE = SyncError(
-    "Conflict", "NeedsMerge", "this edit conflicts with a change in the store: open the copy with its `merge`"
+    "Conflict", "NeedsMerge", "this edit conflicts with a change on the server: open the copy with its `merge`"
 )
 
 

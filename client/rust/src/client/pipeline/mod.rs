@@ -257,7 +257,7 @@ impl K2vClient {
             tokio::spawn(self.clone().gather(route, queue));
         }
         result.await.unwrap_or_else(|_| {
-            let cause = "the runtime has ended the pipeline's task";
+            let cause = "the runtime has stopped the pipeline's task";
             Some(Err(Error::Disconnected(cause.into(), None)))
         })
     }

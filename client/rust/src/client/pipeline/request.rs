@@ -79,7 +79,7 @@ impl Pipeline {
             };
             self.read_lines(&answer, body).await
         } else {
-            Err("the answer has not the content type of a pipeline's".into())
+            Err("the response does not have the content type of a pipeline response".into())
         };
         if let Err(cause) = read {
             self.fail_rest(Error::Disconnected(cause, request_id(&head.headers)));
@@ -97,7 +97,7 @@ impl Pipeline {
             let Some(frame) = self.while_awaited(Duration::ZERO, body.frame()).await else {
                 return Ok(());
             };
-            let frame = frame.ok_or("the pipeline's answer has no line for this call")??;
+            let frame = frame.ok_or("the pipeline response has no line for this call")??;
             let chunk = frame.into_data().unwrap_or_default();
             let endpoints = &answer.client.inner.endpoints;
             endpoints.record_activity(&answer.chosen);
@@ -105,7 +105,7 @@ impl Pipeline {
             for piece in chunk.split_inclusive(|byte| *byte == b'\n') {
                 line.extend_from_slice(piece);
                 if line.len() > limits::PIPELINE_LINE_BYTES_MAX {
-                    return Err("a line of the pipeline's answer has no end".into());
+                    return Err("a line of the pipeline response is too long".into());
                 }
                 if line.ends_with(b"\n") {
                     self.complete_line(answer, &line)?;
@@ -130,7 +130,9 @@ impl Pipeline {
             }
             Some(Slot::TimedOut) => Ok(()),
             // After a wrong index, no later line can be trusted.
-            Some(Slot::Answered) | None => Err("a line has a foreign or repeated index".into()),
+            Some(Slot::Answered) | None => {
+                Err("a line of the pipeline response has an unknown or duplicate index".into())
+            }
         }
     }
 

@@ -76,9 +76,14 @@ pub(super) fn parse_line(line: &[u8]) -> Result<(usize, Option<CallResponse>), S
     for (name, value) in line.headers {
         headers.try_insert(HeaderName::try_from(name)?, value.try_into()?)?;
     }
-    let body = line.body.ok_or("a line has no body")?;
+    let body = line
+        .body
+        .ok_or("a line of the pipeline response has no body")?;
     let response = CallResponse {
-        status: StatusCode::from_u16(line.status.ok_or("a line has no status")?)?,
+        status: StatusCode::from_u16(
+            line.status
+                .ok_or("a line of the pipeline response has no status")?,
+        )?,
         headers,
         body: Bytes::copy_from_slice(body.get().as_bytes()),
     };

@@ -195,7 +195,7 @@ impl<P: Pages> MessageBody for PageBody<P> {
                         }
                     }
                     Poll::Ready(Err(error)) => {
-                        error.log("an answer breaks off");
+                        error.log("a streamed response was aborted");
                         return Poll::Ready(Some(Err(error)));
                     }
                 },

@@ -47,7 +47,7 @@ def unsent_claim_is_unavailable(stage) -> None:
 
     lock = Lock(gated, "lock")
     message = fails("Unavailable", lock.acquire, wait=0).message
-    assert "in line" in message, message
+    assert "queued" in message, message
     equal(proxy.writes(), 100)
 
     proxy.set_script("pass")
