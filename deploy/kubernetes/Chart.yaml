@@ -1,6 +1,6 @@
 apiVersion: v2
 name: troupe
 description: A replicated store for many small values, with Garage's K2V API
-# deploy/release.sh sets both to the version of Cargo.toml.
+# deploy/release.sh sets `version` and `appVersion` to the version in Cargo.toml.
 version: 0.1.0
 appVersion: 0.1.0
