@@ -27,7 +27,7 @@ tower_sessions() {
 # bytes.
 simulator() {
     export TROUPE_TEST_WHOLE=1 PROPTEST_CASES=256
-    "${searches[@]}" --test simulator --test exhaustive --test replicas --test crash --test faults -- --include-ignored --skip fresh_seeds
+    "${searches[@]}" --test simulator --test exhaustive --test replicas --test crash --test faults -- --include-ignored --skip random_seeds
     cargo test --profile checked --package troupe-control --package troupe-membership --lib
 }
 
@@ -48,7 +48,7 @@ mutations() {
 simulator_random() {
     draw_seed TROUPE_TEST_SEED
     export TROUPE_TEST_WHOLE=1 PROPTEST_CASES=256 PROPTEST_RNG_SEED=$TROUPE_TEST_SEED
-    TROUPE_SIM_SECONDS=30 "${searches[@]}" --test simulator -- --include-ignored --nocapture fresh_seeds
+    TROUPE_SIM_SECONDS=30 "${searches[@]}" --test simulator -- --include-ignored --nocapture random_seeds
     cargo test --workspace --exclude troupe-control --exclude troupe-membership --lib
     PROPTEST_CASES=2000 cargo test --package troupe-causality --lib
     PROPTEST_CASES=2000 cargo test --package troupe-store --lib journal::recovery
@@ -73,11 +73,11 @@ torture() {
     while IFS= read -r why; do
         skip "a fault of the torture suite" "$why"
     done < <(sed -n 's/^not done: //p' "$scratch/torture")
-    TROUPE_TORTURE_MODE=race TROUPE_TORTURE_SECONDS=20 run_torture "races under faults" keeps_its_promises
-    TROUPE_TORTURE_MODE=backups TROUPE_TORTURE_SECONDS=45 run_torture "backups under faults" keeps_its_promises
+    TROUPE_TORTURE_MODE=race TROUPE_TORTURE_SECONDS=20 run_torture "races under faults" keeps_its_guarantees
+    TROUPE_TORTURE_MODE=backups TROUPE_TORTURE_SECONDS=45 run_torture "backups under faults" keeps_its_guarantees
     local condition
     for condition in "${conditions[@]}"; do
-        TROUPE_TORTURE_CONDITION=$condition TROUPE_TORTURE_SECONDS=30 run_torture "faults under $condition" keeps_its_promises
+        TROUPE_TORTURE_CONDITION=$condition TROUPE_TORTURE_SECONDS=30 run_torture "faults under $condition" keeps_its_guarantees
     done
 }
 
@@ -88,7 +88,7 @@ takeovers() {
     draw_seed TROUPE_TORTURE_SEED
     for condition in "${conditions[@]}"; do
         TROUPE_TORTURE_CONDITION=$condition TROUPE_TORTURE_MODE=takeover TROUPE_TEST_TIMED=1 \
-            run_torture "takeovers under $condition" keeps_its_promises
+            run_torture "takeovers under $condition" keeps_its_guarantees
     done
 }
 

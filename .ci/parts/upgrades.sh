@@ -40,5 +40,5 @@ build_next_version() (
 
 upgrade_under_load() { # MODE OLD_BINARY NEW_BINARY
     TROUPE_TORTURE_MODE=$1 TROUPE_TEST_BINARY=$2 TROUPE_TORTURE_NEW_BINARY=$3 \
-        run_torture "an upgrade under load" keeps_its_promises
+        run_torture "an upgrade under load" keeps_its_guarantees
 }

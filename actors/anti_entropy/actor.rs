@@ -303,8 +303,8 @@ impl AntiEntropyActor {
         self.tick_core();
 
         let layout = (self.parts.layout)();
-        let is_settled = layout.is_assigned() && layout.live_versions().count() == 1;
-        let is_idle = is_settled
+        let is_layout_stable = layout.is_assigned() && layout.live_versions().count() == 1;
+        let is_idle = is_layout_stable
             && self
                 .core
                 .is_idle_until(self.last_tick_ms + ANTI_ENTROPY_IDLE_TICK_MS);

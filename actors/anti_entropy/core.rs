@@ -19,7 +19,7 @@ use crate::repair::{Repair, RepairInput, RepairOutput};
 use crate::replica::LocalReplica;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, ShardIndex};
-use troupe_base::limits::{ANTI_ENTROPY_COPY_PAGES, ANTI_ENTROPY_PUSHES_MAX};
+use troupe_base::limits::{ANTI_ENTROPY_PAGES_IN_FLIGHT, ANTI_ENTROPY_PUSHES_MAX};
 use troupe_causality::Context;
 use troupe_shard::{PeerSide, Register, RepairEnd, ReplicaStatus, States};
 use troupe_store::StoreError;
@@ -309,7 +309,7 @@ impl AntiEntropyCore {
             })
         };
         self.schedule
-            .compare_now(|pair| what != CompareNow::Incomplete || is_catching_up(pair.shard));
+            .compare_now(|pair| what != CompareNow::OutOfSync || is_catching_up(pair.shard));
     }
 
     fn removed(
@@ -1114,8 +1114,8 @@ impl AntiEntropyCore {
     }
 
     /// Sends a repair's next request if it was waiting for copied pages to be merged. A request for
-    /// another page is sent if fewer than `ANTI_ENTROPY_COPY_PAGES` pages are being merged. Any
-    /// other request is sent only when all pages are durable.
+    /// another page is sent if fewer than `ANTI_ENTROPY_PAGES_IN_FLIGHT` pages are being merged.
+    /// Any other request is sent only when all pages are durable.
     fn ask_after_pages(&mut self, now_ms: u64, pair: ReplicaPair, effects: &mut Vec<Effect>) {
         let Some(RunningRepair {
             waiting: RepairWait::Pages(next),
@@ -1129,7 +1129,7 @@ impl AntiEntropyCore {
             **next,
             AntiEntropyRequest::Copy(..) | AntiEntropyRequest::IdempotencyRecords(..)
         );
-        if pages.is_empty() || (is_copy && pages.len() < ANTI_ENTROPY_COPY_PAGES) {
+        if pages.is_empty() || (is_copy && pages.len() < ANTI_ENTROPY_PAGES_IN_FLIGHT) {
             self.run_output(now_ms, pair, RepairOutput::Ask((**next).clone()), effects);
         }
     }

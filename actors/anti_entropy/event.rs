@@ -152,7 +152,7 @@ pub enum CompareNow {
     All,
     /// Compare only the shards that are out of sync: newly gained in a layout change, or recovering
     /// from data loss.
-    Incomplete,
+    OutOfSync,
     /// Abort the running repairs, and compare every shard.
     Restart,
 }

@@ -24,27 +24,27 @@ use tokio::time::{sleep, sleep_until};
 
 /// The longest time that a [`Pace`] sleeps before it checks again whether the background task was
 /// cancelled.
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+const SLEEP_MAX: Duration = Duration::from_millis(100);
 
 /// Calls `pass` in a loop, sleeping after each call for the delay that the call returns, until
 /// `pass` returns `None`. Yields to other tasks between calls, even if the delay is zero.
 pub async fn repeat(mut pass: impl AsyncFnMut() -> Option<Duration>) {
-    while let Some(pause) = pass().await {
+    while let Some(interval) = pass().await {
         // Tokio's timer would round a zero delay up to the next millisecond.
-        if pause.is_zero() {
+        if interval.is_zero() {
             yield_now().await;
         } else {
-            sleep(pause).await;
+            sleep(interval).await;
         }
     }
 }
 
-/// Calls `pass` forever, sleeping for `pause` before each call.
-pub async fn every(pause: Duration, mut pass: impl AsyncFnMut()) {
-    sleep(pause).await;
+/// Calls `pass` forever, sleeping for `interval` before each call.
+pub async fn every(interval: Duration, mut pass: impl AsyncFnMut()) {
+    sleep(interval).await;
     repeat(async move || {
         pass().await;
-        Some(pause)
+        Some(interval)
     })
     .await;
 }
@@ -164,14 +164,14 @@ impl Pace {
             let owed =
                 delay_for_rate(self.bytes, bytes_per_s()).saturating_sub(self.began.elapsed());
             // A very short sleep would take longer than requested, so let the delay accumulate.
-            if owed < PAUSE_MAX / 10 {
+            if owed < SLEEP_MAX / 10 {
                 return ControlFlow::Continue(());
             }
             if !is_wanted() {
                 return ControlFlow::Break(());
             }
-            std::thread::sleep(owed.min(PAUSE_MAX));
-            if owed <= PAUSE_MAX {
+            std::thread::sleep(owed.min(SLEEP_MAX));
+            if owed <= SLEEP_MAX {
                 *self = Pace::default();
             }
         }

@@ -5,7 +5,7 @@ use super::item::{Item, Value};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::{ClusterTime, TimeUnknown};
-use troupe_base::limits::{CLOCK_JUMP_MS_MIN, CLOCK_OFF_MS, EXPIRY_UNIX_MS_MAX};
+use troupe_base::limits::{CLOCK_JUMP_MS_MIN, CLOCK_SKEW_MS, EXPIRY_UNIX_MS_MAX};
 
 /// The number of low bits in an encoded [`Expiry`] that contain the expiry time in Unix
 /// milliseconds.
@@ -58,18 +58,18 @@ impl Expiry {
     }
 
     /// Returns an expiry with the same time to live, but starting at `now`. Returns `None` unless
-    /// this expiry is a time to live whose start is more than [`CLOCK_OFF_MS`] after `now`.
+    /// this expiry is a time to live whose start is more than [`CLOCK_SKEW_MS`] after `now`.
     fn restarted(self, now: WallMs) -> Option<Expiry> {
         let restarted = Expiry::after(now.into(), u64::from(self.ttl_s) * 1000)?;
-        let starts_ahead = restarted.unix_ms + CLOCK_OFF_MS < self.unix_ms;
+        let starts_ahead = restarted.unix_ms + CLOCK_SKEW_MS < self.unix_ms;
         (self.ttl_s > 0 && starts_ahead).then_some(restarted)
     }
 
     /// Returns whether this expiry was given as a time to live that started more than
-    /// [`CLOCK_OFF_MS`] before `now`.
+    /// [`CLOCK_SKEW_MS`] before `now`.
     pub fn began_long_before(self, now: WallMs) -> bool {
         let start_ms = self.unix_ms.saturating_sub(u64::from(self.ttl_s) * 1000);
-        self.ttl_s > 0 && start_ms + CLOCK_OFF_MS < now.0
+        self.ttl_s > 0 && start_ms + CLOCK_SKEW_MS < now.0
     }
 
     /// Returns the expiry time in milliseconds since the Unix epoch.
@@ -415,7 +415,7 @@ mod tests {
         let end_ms = |item, now_ms| restarted(item, now_ms).next_expiry().unwrap().unix_ms();
         assert_eq!(end_ms(session(), 5000), 7000);
         assert_eq!(end_ms(restarted(session(), 5000), 6000), 7000);
-        assert_eq!(end_ms(session(), 100_000 - CLOCK_OFF_MS), 101_500);
+        assert_eq!(end_ms(session(), 100_000 - CLOCK_SKEW_MS), 101_500);
         assert_eq!(end_ms(item(&[("a date", Some(101_500))]), 5000), 101_500);
     }
 

@@ -93,12 +93,12 @@ impl Frontier {
         self.change_of(NodeTag::of(node))
     }
 
-    /// Returns by how many commits the frontier falls short of `needed`. `is_covered` tells whether
-    /// a commit is confirmed to have survived. A result of 0 means that the replicas still contain
-    /// the frontier.
-    pub fn missing(&self, is_covered: impl Fn(StoreChange) -> bool) -> usize {
-        let covered = self.changes.iter().filter(|(_, it)| is_covered(*it));
-        usize::from(self.needed).saturating_sub(covered.count())
+    /// Returns by how many commits the frontier falls short of `needed`. `is_confirmed` tells
+    /// whether a commit is confirmed to have survived. A result of 0 means that the replicas still
+    /// contain the frontier.
+    pub fn missing(&self, is_confirmed: impl Fn(StoreChange) -> bool) -> usize {
+        let confirmed = self.changes.iter().filter(|(_, it)| is_confirmed(*it));
+        usize::from(self.needed).saturating_sub(confirmed.count())
     }
 
     /// Returns whether this frontier is certainly at or after `earlier`: for each node in

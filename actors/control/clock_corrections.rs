@@ -9,7 +9,7 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use troupe_base::clock::WallMs;
-use troupe_base::limits::{CLOCK_OFF_MS, ISSUED_AHEAD_MS_MAX};
+use troupe_base::limits::{CLOCK_SKEW_MS, ISSUED_AHEAD_MS_MAX};
 
 /// A flag bit in a revocation's time, which means that the clocks seemed to be behind when the
 /// revocation was made. The remaining bits are the *mark*, a time that is known to have passed by
@@ -72,12 +72,12 @@ impl ClockCorrections {
         self.0.len() as u64
     }
 
-    /// Returns whether a correction to within `CLOCK_OFF_MS` of `now_ms` is already recorded,
+    /// Returns whether a correction to within `CLOCK_SKEW_MS` of `now_ms` is already recorded,
     /// ignoring the first `known` corrections.
     pub fn has_recorded(&self, known: u64, now_ms: u64) -> bool {
         self.0
             .range(known..)
-            .any(|(_, ms)| ms.abs_diff(now_ms) <= CLOCK_OFF_MS)
+            .any(|(_, ms)| ms.abs_diff(now_ms) <= CLOCK_SKEW_MS)
     }
 
     /// Returns the date for a new revocation: the current time `unix_ms`, together with the number
@@ -125,7 +125,7 @@ impl ClockCorrections {
     /// follow within `AMENDMENT_MS_MAX`, returns the latest of their times.
     fn correction_of(&self, date: RevocationDate, now: WallMs) -> Option<u64> {
         let refutes_the_date = |corrected_ms: &u64| {
-            let has_come = *corrected_ms <= now.0 + CLOCK_OFF_MS;
+            let has_come = *corrected_ms <= now.0 + CLOCK_SKEW_MS;
             // An application backend with a fast clock may legitimately date a revocation this far
             // ahead.
             has_come && corrected_ms + ISSUED_AHEAD_MS_MAX < date.unix_ms

@@ -18,7 +18,7 @@ use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::{ClusterTime, majority_time};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{
-    CLOCK_OFF_MS, CLOCK_PULL_MAX_MS, TIMESTAMP_AHEAD_MS_MAX, TIMESTAMP_CEILING_MS, WALL_MS_MAX,
+    CLOCK_PULL_MAX_MS, CLOCK_SKEW_MS, TIMESTAMP_AHEAD_MS_MAX, TIMESTAMP_CEILING_MS, WALL_MS_MAX,
 };
 
 /// The hybrid logical clock that generates this node's timestamps. The `state` parameter of its
@@ -139,7 +139,7 @@ impl HybridClock {
 
     /// Returns the time to base timestamps on, capped at [`WALL_MS_MAX`]. This is the local wall
     /// clock, unless the time of a majority of the voters is known and differs from it by more than
-    /// `CLOCK_OFF_MS`.
+    /// `CLOCK_SKEW_MS`.
     fn time_ms(&self, state: &ControlState) -> u64 {
         let voters = state.voters();
         let peers = voters.iter().filter(|voter| **voter != self.node);
@@ -153,7 +153,7 @@ impl HybridClock {
             &peers_ms,
             voters.contains(&self.node).then_some(self.wall.0),
         )
-        .filter(|cluster_ms| cluster_ms.abs_diff(self.wall.0) > CLOCK_OFF_MS)
+        .filter(|cluster_ms| cluster_ms.abs_diff(self.wall.0) > CLOCK_SKEW_MS)
         .unwrap_or(self.wall.0)
         .min(WALL_MS_MAX)
     }

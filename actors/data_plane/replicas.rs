@@ -404,7 +404,7 @@ impl Replicas {
         self.operations
             .transactions
             .leaders
-            .idempotency_records()
+            .idempotency_budget()
             .bytes(pool)
     }
 
@@ -422,7 +422,7 @@ impl Replicas {
         self.operations
             .transactions
             .leaders
-            .idempotency_records()
+            .idempotency_budget()
             .short_bucket()
     }
 
@@ -562,7 +562,7 @@ impl Replicas {
     /// this before the first write of the batch.
     ///
     /// If a backup has paused the bucket's batch writes, this waits for at most
-    /// [`troupe_transactions::batch_gate::BATCH_PAUSE`].
+    /// [`troupe_transactions::batch_gate::BATCH_PAUSE_MAX`].
     pub async fn begin_batch(&self, bucket: BucketId) -> RunningBatch {
         self.operations.transactions.batch_gate.enter(bucket).await
     }
@@ -577,32 +577,22 @@ impl Replicas {
     /// Pauses new batch writes to `bucket` on the reachable nodes among `nodes`, and returns
     /// whether the batches in flight have finished.
     ///
-    /// `batch_pause` is a random number that identifies the pause. Call
+    /// `pause_id` is a random number that identifies the pause. Call
     /// [`Replicas::release_batches`] afterwards, even if this returned `false`.
-    pub async fn pause_batches(
-        &self,
-        nodes: &[NodeId],
-        bucket: BucketId,
-        batch_pause: u64,
-    ) -> bool {
+    pub async fn pause_batches(&self, nodes: &[NodeId], bucket: BucketId, pause_id: u64) -> bool {
         self.operations
             .transactions
-            .set_pause(nodes, bucket, batch_pause, true)
+            .set_pause(nodes, bucket, pause_id, true)
             .await
     }
 
-    /// Ends the pause of batch writes that `batch_pause` identifies. Returns whether the pause
+    /// Ends the pause of batch writes that `pause_id` identifies. Returns whether the pause
     /// stayed in effect on all reachable nodes among `nodes`, and none of their links changed in
     /// the meantime.
-    pub async fn release_batches(
-        &self,
-        nodes: &[NodeId],
-        bucket: BucketId,
-        batch_pause: u64,
-    ) -> bool {
+    pub async fn release_batches(&self, nodes: &[NodeId], bucket: BucketId, pause_id: u64) -> bool {
         self.operations
             .transactions
-            .set_pause(nodes, bucket, batch_pause, false)
+            .set_pause(nodes, bucket, pause_id, false)
             .await
     }
 

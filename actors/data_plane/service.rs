@@ -175,7 +175,7 @@ impl Inner {
             }
             Message::CommitHistory(query) => Ok(encode(&self.router.own_history(&query).await)),
             Message::IdempotencyBytes { pool } => Ok(encode(
-                &self.transactions.leaders.idempotency_records().bytes(pool),
+                &self.transactions.leaders.idempotency_budget().bytes(pool),
             )),
 
             Message::Subscribe { poll, watched } => {

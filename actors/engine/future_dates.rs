@@ -19,7 +19,7 @@ use troupe_base::clock::{WallMs, monotonic_now, wall_now};
 use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey};
 use troupe_base::job;
 use troupe_base::limits::{
-    CLOCK_OFF_MS, DECREE_STAGGER_MS, EXPIRY_UNIX_MS_MAX, JOB_DELAY_MS_MAX, SORT_KEY_BYTES_MAX,
+    CLOCK_SKEW_MS, DECREE_STAGGER_MS, EXPIRY_UNIX_MS_MAX, JOB_DELAY_MS_MAX, SORT_KEY_BYTES_MAX,
 };
 use troupe_causality::Context;
 use troupe_control::{Command, ControlError};
@@ -35,11 +35,11 @@ use troupe_store::{Snapshot, StoreError, StoreSnapshot};
 /// The time that a node allows each voter with a lower node id to record a clock correction before
 /// the node tries itself, in units of [`DECREE_STAGGER_MS`]. The Paxos decree takes three commits,
 /// and each commit may take a second on a slow disk.
-const PAUSES_PER_TURN: usize = 3;
+const STAGGERS_PER_TURN: usize = 3;
 
 /// The longest time that a node waits before it proposes a clock correction itself, in units of
 /// [`DECREE_STAGGER_MS`].
-const PAUSES_MAX: usize = 10;
+const STAGGERS_MAX: usize = 10;
 
 /// The maximum number of partitions or jobs that are read from one store snapshot.
 const PAGE_ROWS: usize = 512;
@@ -71,7 +71,7 @@ impl Engine {
         // other. They therefore take turns in node id order, and most find that the correction is
         // already recorded.
         let rank = self.control.snapshot().voters.range(..self.node).count();
-        for _ in 0..PAUSES_MAX.min(rank * PAUSES_PER_TURN) {
+        for _ in 0..STAGGERS_MAX.min(rank * STAGGERS_PER_TURN) {
             sleep(Duration::from_millis(DECREE_STAGGER_MS)).await;
             if is_recorded() {
                 return Ok(());
@@ -119,7 +119,7 @@ struct FutureDateSearch {
 #[derive(Debug, thiserror::Error)]
 enum FutureDateError {
     #[error("the cluster time differs from the time that the operator confirmed")]
-    OtherTime,
+    TimeMismatch,
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
@@ -265,7 +265,7 @@ impl FutureDateSearch {
         let now = self.now()?;
         let mut new_keys = results.iter().filter_map(|result| result.sort_key.as_ref());
         if new_keys.any(|key| requeue_if_ahead(key, now).is_some()) {
-            return Err(FutureDateError::OtherTime);
+            return Err(FutureDateError::TimeMismatch);
         }
         self.restarted += 1;
         Ok(())
@@ -274,18 +274,18 @@ impl FutureDateSearch {
     /// Returns an upper bound on the current time: the later of the cluster time's upper bound and
     /// the confirmed time plus the time elapsed since.
     ///
-    /// Fails with `OtherTime` if the cluster time is unknown or the two differ by more than
-    /// `CLOCK_OFF_MS`, which happens if the other nodes' clocks outvote the confirmed clock or if
+    /// Fails with `TimeMismatch` if the cluster time is unknown or the two differ by more than
+    /// `CLOCK_SKEW_MS`, which happens if the other nodes' clocks outvote the confirmed clock or if
     /// the clock has jumped.
     fn now(&self) -> Result<WallMs, FutureDateError> {
         let elapsed = monotonic_now().saturating_duration_since(self.began);
         let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
         let confirmed = WallMs(self.confirmed.0.saturating_add(elapsed_ms));
         match self.engine.shards.time().now().latest {
-            Ok(latest) if latest.0.abs_diff(confirmed.0) <= CLOCK_OFF_MS => {
+            Ok(latest) if latest.0.abs_diff(confirmed.0) <= CLOCK_SKEW_MS => {
                 Ok(latest.max(confirmed))
             }
-            Ok(_) | Err(_) => Err(FutureDateError::OtherTime),
+            Ok(_) | Err(_) => Err(FutureDateError::TimeMismatch),
         }
     }
 

@@ -47,13 +47,13 @@ struct LastRefresh {
     /// The usage of each bucket in this node's replicas at the last refresh.
     own: BTreeMap<BucketId, Growth>,
     /// The number of shards of which this node was a replica at the last refresh.
-    own_copies: usize,
+    own_replicas: usize,
 }
 
 impl QuotaTracker {
     pub(super) fn new(node: NodeId, control: Control, store: Arc<dyn Store>) -> QuotaTracker {
         let last_refresh = LastRefresh {
-            own_copies: copies(node, &control),
+            own_replicas: copies(node, &control),
             ..LastRefresh::default()
         };
         QuotaTracker {
@@ -134,7 +134,7 @@ impl QuotaTracker {
                 self.last_refresh.store(Arc::new(LastRefresh {
                     held,
                     own,
-                    own_copies: copies(self.node, &self.control),
+                    own_replicas: copies(self.node, &self.control),
                 }));
             }
 
@@ -153,7 +153,7 @@ impl LastRefresh {
         let before = self.own.get(&bucket).copied().unwrap_or_default();
         held.and(extrapolate(
             own.combine(before, i64::saturating_sub),
-            self.own_copies,
+            self.own_replicas,
         ))
     }
 }
@@ -223,7 +223,7 @@ mod tests {
         let last_refresh = LastRefresh {
             held: BTreeMap::from([(bucket, total(100, 1000))]),
             own: BTreeMap::from([(bucket, total(50, 500))]),
-            own_copies: SHARD_COUNT / 2,
+            own_replicas: SHARD_COUNT / 2,
         };
         assert_eq!(
             last_refresh.estimate(bucket, total(50, 500)),

@@ -24,7 +24,9 @@ pub(crate) async fn run(store: Arc<NodeStore>, stop: Stop) {
                 return log::error!("the verification of the store's pages has failed: {error}");
             }
             Err(error) => {
-                return log::warn!("the verification of the store's pages was interrupted: {error}");
+                return log::warn!(
+                    "the verification of the store's pages was interrupted: {error}"
+                );
             }
         };
 

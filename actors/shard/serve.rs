@@ -66,15 +66,14 @@ impl PeerService for MergeServer {
 
             // Replace the `None` entries with the shards' results, so that the responses are in the
             // order of the merges.
-            let idempotency_records = shards.merge_all(taken).await;
-            let mut idempotency_records =
-                idempotency_records.into_iter().map(|result| match result {
-                    Ok(()) => MergeAnswer::Stored,
-                    Err(error) => MergeAnswer::Refused(error),
-                });
+            let results = shards.merge_all(taken).await;
+            let mut results = results.into_iter().map(|result| match result {
+                Ok(()) => MergeAnswer::Stored,
+                Err(error) => MergeAnswer::Refused(error),
+            });
             let answers: Vec<_> = refusals
                 .into_iter()
-                .filter_map(|refusal| refusal.or_else(|| idempotency_records.next()))
+                .filter_map(|refusal| refusal.or_else(|| results.next()))
                 .collect();
 
             for ((shard, proposal), answer) in proposals.into_iter().zip(&answers) {

@@ -195,7 +195,7 @@ pub enum FailureCause {
     #[error(
         "the disk has not answered for {DISK_READ_TIMEOUT_S} s: check the disk's health and load"
     )]
-    DiskSilent,
+    DiskStalled,
     /// A read panicked on a thread of the reader pool.
     #[error("a read panicked: see the log")]
     ReaderPanicked,

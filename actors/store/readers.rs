@@ -183,7 +183,7 @@ impl Readers {
             self.run(job).await
         };
         let waited = timeout(Duration::from_secs(DISK_READ_TIMEOUT_S), run).await;
-        waited.map_err(|_| StoreError::Unreadable(FailureCause::DiskSilent.into()))?
+        waited.map_err(|_| StoreError::Unreadable(FailureCause::DiskStalled.into()))?
     }
 
     /// Returns the pool's statistics since the node started.
@@ -256,7 +256,7 @@ impl Fetch {
         RequestContext::waited_for_disk(began.elapsed());
         waited
             .map(drop)
-            .map_err(|_| StoreError::Unreadable(FailureCause::DiskSilent.into()))
+            .map_err(|_| StoreError::Unreadable(FailureCause::DiskStalled.into()))
     }
 }
 

@@ -125,14 +125,14 @@ impl SummaryChange {
 /// # Errors
 /// [`StoreError`].
 pub(crate) fn is_complete(view: &impl RowView) -> Result<bool, StoreError> {
-    let row = view.row(Keyspace::Environment, layout::IN_SYNC_KEY)?;
+    let row = view.row(Keyspace::Environment, layout::COMPLETE_KEY)?;
     Ok(row.is_some())
 }
 
 /// Returns the row that makes [`is_complete`] true.
 pub(crate) fn completion_row() -> OwnedRow {
     OwnedRow {
-        key: layout::IN_SYNC_KEY.to_vec(),
+        key: layout::COMPLETE_KEY.to_vec(),
         value: Some(vec![1]),
     }
 }

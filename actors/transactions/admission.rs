@@ -38,7 +38,7 @@ pub struct AdmittedWrite {
     /// For a large write, the shared start time of the next large write, and the delay to set there
     /// on drop. The delay starts when this write ends, so that a slow machine also gets a gap
     /// between large writes.
-    backoff: Option<(NextLarge, Duration)>,
+    delay: Option<(NextLarge, Duration)>,
 }
 
 /// The error for a write that has waited too long for admission, at most [`ADMISSION_TIMEOUT_S`].
@@ -86,7 +86,7 @@ impl WriteAdmission {
                 if cost() < LARGE_WRITE_COST_MIN {
                     return AdmittedWrite {
                         _permit: permit,
-                        backoff: None,
+                        delay: None,
                     };
                 }
             }
@@ -94,10 +94,10 @@ impl WriteAdmission {
             let expected = cost();
             let permit = self.large.acquire(tenant, 1, expected as u64).await;
             self.pace(requests).await;
-            let backoff = Duration::from_millis((expected / LARGE_WRITE_COST_PER_MS) as u64);
+            let delay = Duration::from_millis((expected / LARGE_WRITE_COST_PER_MS) as u64);
             AdmittedWrite {
                 _permit: permit,
-                backoff: Some((Arc::clone(&self.next_large), backoff)),
+                delay: Some((Arc::clone(&self.next_large), delay)),
             }
         };
 
@@ -131,8 +131,8 @@ impl WriteAdmission {
 
 impl Drop for AdmittedWrite {
     fn drop(&mut self) {
-        if let Some((next_large, backoff)) = &self.backoff {
-            *lock(next_large) = Some(now() + *backoff);
+        if let Some((next_large, delay)) = &self.delay {
+            *lock(next_large) = Some(now() + *delay);
         }
     }
 }

@@ -38,7 +38,7 @@ use troupe_shard::{Register, Shards, WriteError};
 
 /// How long a pause of batch writes lasts unless it is released earlier. This is shorter than the
 /// timeout of a request between nodes. If the pause expires, the backup tries again later.
-pub const BATCH_PAUSE: Duration = Duration::from_secs(3);
+pub const BATCH_PAUSE_MAX: Duration = Duration::from_secs(3);
 
 /// How long after a transaction ended with an unknown outcome a pause still waits for it to be
 /// decided. The limit keeps a shard that cannot decide from blocking backups forever.
@@ -65,7 +65,7 @@ struct State {
     /// For each connected peer, the sequence number at which its link came up.
     links: BTreeMap<NodeId, u64>,
     /// The expiry time of each active pause, by bucket and pause id.
-    holds: BTreeMap<(BucketId, u64), Instant>,
+    pauses: BTreeMap<(BucketId, u64), Instant>,
     /// For each shard, the sequence number and time of the last transaction that ended with an
     /// unknown outcome.
     undecided: BTreeMap<ShardIndex, (u64, Instant)>,
@@ -86,25 +86,23 @@ pub struct RunningBatch {
 impl BatchGate {
     /// Waits until batch writes to `bucket` are not paused, and registers a running batch.
     ///
-    /// Waits for at most [`BATCH_PAUSE`]. Any pauses that are still active then are cancelled, so
-    /// that consecutive pauses cannot block the batch for longer.
+    /// Waits for at most [`BATCH_PAUSE_MAX`]. Any pauses that are still active then are cancelled,
+    /// so that consecutive pauses cannot block the batch for longer.
     pub async fn enter(self: &Arc<BatchGate>, bucket: BucketId) -> RunningBatch {
         let of_bucket = (bucket, 0)..=(bucket, u64::MAX);
-        let deadline = now() + BATCH_PAUSE;
+        let deadline = now() + BATCH_PAUSE_MAX;
 
         loop {
             // Subscribe before the check, so that no release is missed.
             let changed = self.changed.notified();
             let expires = {
                 let mut state = self.state();
-                match state.holds.range(of_bucket.clone()).next() {
+                match state.pauses.range(of_bucket.clone()).next() {
                     Some((_, expires)) if now() < deadline => deadline.min(*expires),
                     Some(_) | None => {
                         // Remove any remaining pauses, so that releasing them reports that they
                         // were interrupted.
-                        state
-                            .holds
-                            .retain(|batch_pause, _| !of_bucket.contains(batch_pause));
+                        state.pauses.retain(|key, _| !of_bucket.contains(key));
                         let number = state.next_number();
                         state.running.insert((bucket, number), now());
                         let gate = Arc::clone(self);
@@ -124,26 +122,29 @@ impl BatchGate {
 
     /// Returns whether batch writes to `bucket` are currently paused.
     pub(crate) fn is_held(&self, bucket: BucketId) -> bool {
-        self.state().holds.keys().any(|(held, _)| *held == bucket)
+        self.state()
+            .pauses
+            .keys()
+            .any(|(paused, _)| *paused == bucket)
     }
 
-    /// Starts or ends the pause with the id `batch_pause` on this node.
+    /// Starts or ends the pause with the id `pause_id` on this node.
     ///
     /// If `is_held` is true, starts the pause and returns whether the bucket's running batches
     /// ended in time. Otherwise ends the pause and returns whether it was still active, that is,
     /// neither expired nor cancelled.
-    async fn set(&self, bucket: BucketId, batch_pause: u64, is_held: bool) -> bool {
+    async fn set(&self, bucket: BucketId, pause_id: u64, is_held: bool) -> bool {
         if !is_held {
-            let has_lasted = self.state().holds.remove(&(bucket, batch_pause)).is_some();
+            let has_lasted = self.state().pauses.remove(&(bucket, pause_id)).is_some();
             self.changed.notify_waiters();
             return has_lasted;
         }
 
         let expires = *self
             .state()
-            .holds
-            .entry((bucket, batch_pause))
-            .or_insert(now() + BATCH_PAUSE);
+            .pauses
+            .entry((bucket, pause_id))
+            .or_insert(now() + BATCH_PAUSE_MAX);
 
         loop {
             let changed = self.changed.notified();
@@ -153,7 +154,7 @@ impl BatchGate {
 
             // Deleting a range can take minutes. Fail at once if a batch is that old, so that
             // repeated pauses do not keep blocking other batches.
-            if timeout_at(expires.min(oldest + BATCH_PAUSE), changed)
+            if timeout_at(expires.min(oldest + BATCH_PAUSE_MAX), changed)
                 .await
                 .is_err()
             {
@@ -187,14 +188,14 @@ impl BatchGate {
 
     /// Sends a read through the leader of each shard that may have a transaction with an unknown
     /// outcome, which forces a decision. Returns whether all reads succeeded within
-    /// [`BATCH_PAUSE`].
+    /// [`BATCH_PAUSE_MAX`].
     async fn await_undecided<F: Future<Output = RequestResult>>(
         &self,
         shards: &Shards,
         bucket: BucketId,
         transact: &impl Fn(Transaction) -> F,
     ) -> bool {
-        let deadline = now() + BATCH_PAUSE;
+        let deadline = now() + BATCH_PAUSE_MAX;
         let mut undecided = self.undecided(shards);
         let count = undecided.len();
 
@@ -206,11 +207,11 @@ impl BatchGate {
             .filter_map(|partition| Some((undecided.remove(&partition.shard())?, partition)));
         let reads = one_of_each
             .take(count)
-            .map(|(noted, partition)| async move {
+            .map(|(recorded, partition)| async move {
                 let shard = partition.shard();
                 let is_decided = transact(any_read(partition)).await.is_ok();
                 let mut state = self.state();
-                if is_decided && state.undecided.get(&shard) == Some(&noted) {
+                if is_decided && state.undecided.get(&shard) == Some(&recorded) {
                     state.undecided.remove(&shard);
                 }
                 is_decided
@@ -234,13 +235,13 @@ impl BatchGate {
         transact: impl Fn(Transaction) -> F,
         nodes: &[NodeId],
         bucket: BucketId,
-        batch_pause: u64,
+        pause_id: u64,
         is_held: bool,
     ) -> bool {
         let reached = router.nearest(nodes);
         let set = reached.iter().map(async |&node| {
             if node == router.node() {
-                return self.set(bucket, batch_pause, is_held).await
+                return self.set(bucket, pause_id, is_held).await
                     && (!is_held
                         || self
                             .await_undecided(router.shards(), bucket, &transact)
@@ -255,14 +256,14 @@ impl BatchGate {
                 .collect();
             // A node that is reached over several paths gets a separate pause id for each path,
             // because each path releases its own pause.
-            let batch_pause = batch_pause.rotate_left(1)
-                ^ u64::from_be_bytes(std::array::from_fn(|at| node.0[at]));
+            let pause_id =
+                pause_id.rotate_left(1) ^ u64::from_be_bytes(std::array::from_fn(|at| node.0[at]));
             let answer = router
                 .ask(
                     node,
                     &Message::PauseBatches {
                         bucket,
-                        batch_pause,
+                        batch_pause: pause_id,
                         is_held,
                         nodes,
                     },
@@ -280,7 +281,7 @@ impl BatchGate {
         state.links.remove(&peer);
         state.links.extend(is_up.then_some((peer, number)));
         state.relinked = Some((number, now()));
-        state.holds.clear();
+        state.pauses.clear();
         drop(state);
         self.changed.notify_waiters();
     }
@@ -296,7 +297,7 @@ impl BatchGate {
     /// Locks the state, and removes the pauses that have expired.
     fn state(&self) -> MutexGuard<'_, State> {
         let mut state = lock(&self.state);
-        state.holds.retain(|_, expires| now() < *expires);
+        state.pauses.retain(|_, expires| now() < *expires);
         state
     }
 }
@@ -401,7 +402,7 @@ mod tests {
     use std::pin::pin;
     use troupe_base::clock::{WallMs, simulate_clocks};
 
-    const HELD: BucketId = BucketId([1; 32]);
+    const PAUSED: BucketId = BucketId([1; 32]);
 
     fn gate() -> Arc<BatchGate> {
         simulate_clocks(WallMs(0));
@@ -409,38 +410,40 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_hold_waits_for_running_batches_and_new_ones_of_its_bucket_wait_for_its_release() {
+    async fn a_pause_waits_for_running_batches_and_new_ones_of_its_bucket_wait_for_its_release() {
         let gate = gate();
-        let running = [gate.enter(HELD).await, gate.enter(HELD).await];
-        let mut batch_pause = pin!(gate.set(HELD, 7, true));
-        let mut later = pin!(gate.enter(HELD));
+        let running = [gate.enter(PAUSED).await, gate.enter(PAUSED).await];
+        let mut pause = pin!(gate.set(PAUSED, 7, true));
+        let mut later = pin!(gate.enter(PAUSED));
         for batch in running {
-            assert_eq!(batch_pause.as_mut().now_or_never(), None);
+            assert_eq!(pause.as_mut().now_or_never(), None);
             drop(batch);
         }
-        assert_eq!(batch_pause.now_or_never(), Some(true));
+        assert_eq!(pause.now_or_never(), Some(true));
         assert!(later.as_mut().now_or_never().is_none());
         assert!(gate.enter(BucketId([2; 32])).now_or_never().is_some());
-        assert!(gate.set(HELD, 7, false).await);
+        assert!(gate.set(PAUSED, 7, false).await);
         assert!(later.now_or_never().is_some());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_batch_outwaits_forgotten_and_overlapping_holds_and_their_release_reports_that() {
         let gate = gate();
-        assert!(gate.set(HELD, 1, true).await);
-        let mut batch = pin!(gate.enter(HELD));
+        assert!(gate.set(PAUSED, 1, true).await);
+        let mut batch = pin!(gate.enter(PAUSED));
         assert!(
-            tokio::time::timeout(BATCH_PAUSE * 2 / 3, &mut batch)
+            tokio::time::timeout(BATCH_PAUSE_MAX * 2 / 3, &mut batch)
                 .await
                 .is_err()
         );
-        assert!(gate.set(HELD, 2, true).await);
-        let _running = tokio::time::timeout(BATCH_PAUSE / 2, batch).await.unwrap();
-        assert!(!gate.set(HELD, 1, false).await && !gate.set(HELD, 2, false).await);
-        assert!(!gate.set(HELD, 3, true).await, "the batch still runs");
+        assert!(gate.set(PAUSED, 2, true).await);
+        let _running = tokio::time::timeout(BATCH_PAUSE_MAX / 2, batch)
+            .await
+            .unwrap();
+        assert!(!gate.set(PAUSED, 1, false).await && !gate.set(PAUSED, 2, false).await);
+        assert!(!gate.set(PAUSED, 3, true).await, "the batch still runs");
         assert_eq!(
-            gate.set(HELD, 4, true).now_or_never(),
+            gate.set(PAUSED, 4, true).now_or_never(),
             Some(false),
             "no hold waits for a long batch"
         );

@@ -326,7 +326,7 @@ impl MergedItems {
     /// Returns the highest logical time that a proposal has assigned to a dot of these items or to
     /// one of these idempotency records.
     fn newest_time(&self) -> u64 {
-        let of_result = |known: &IdempotencyState| match known {
+        let of_record = |known: &IdempotencyState| match known {
             IdempotencyState::Recorded(record) => postcard::from_bytes(record).unwrap_or(0),
             IdempotencyState::Unseen | IdempotencyState::Forgotten => 0,
         };
@@ -335,7 +335,7 @@ impl MergedItems {
             .iter()
             .map(|item| item.state.newest_time_of(WriterId::REGISTER));
         of_items
-            .chain(self.idempotency_records.iter().map(of_result))
+            .chain(self.idempotency_records.iter().map(of_record))
             .max()
             .unwrap_or(0)
     }

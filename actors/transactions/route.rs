@@ -10,7 +10,7 @@ use crate::shell::changes::LeaderChanges;
 use crate::shell::resolution::finish_idle_proposals;
 use crate::shell::{LeaderQueues, enqueue, wait_at_most};
 use crate::take::TakeQueues;
-use crate::take_waiter::{TakeWaiter, WaiterLines};
+use crate::take_waiter::{TakeWaiter, WaitQueues};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -37,7 +37,7 @@ pub struct Transactions {
     pub forwarded: ForwardedCalls,
     changes: LeaderChanges,
     takes: TakeQueues,
-    waiters: WaiterLines,
+    waiters: WaitQueues,
     admission: WriteAdmission,
     pub batch_gate: Arc<BatchGate>,
 }
@@ -57,7 +57,7 @@ impl Transactions {
             forwarded: ForwardedCalls::default(),
             changes: LeaderChanges::default(),
             takes: TakeQueues::default(),
-            waiters: WaiterLines::default(),
+            waiters: WaitQueues::default(),
             admission: WriteAdmission::default(),
             batch_gate: Arc::default(),
         }
@@ -92,12 +92,12 @@ impl Transactions {
         &self,
         nodes: &[NodeId],
         bucket: BucketId,
-        hold: u64,
+        pause_id: u64,
         is_held: bool,
     ) -> bool {
         let transact = move |read| async move { self.run(&Arc::new(read)).await };
         self.batch_gate
-            .set_at(&self.router, transact, nodes, bucket, hold, is_held)
+            .set_at(&self.router, transact, nodes, bucket, pause_id, is_held)
             .await
     }
 
@@ -234,7 +234,7 @@ impl Transactions {
     async fn admit(&self, transaction: &Transaction) -> Result<Option<AdmittedWrite>, NotAdmitted> {
         let cost = || self.leaders.cost(transaction);
         let requests = || self.router.shards().client_requests();
-        let time_limit = async {
+        let timed_out = async {
             for _ in 0..TRANSACTION_ADMISSION_MS.end / TRANSACTION_ADMISSION_MS.start {
                 sleep(Duration::from_millis(TRANSACTION_ADMISSION_MS.start)).await;
                 if self.batch_gate.is_held(transaction.partition.bucket) {
@@ -245,7 +245,7 @@ impl Transactions {
         tokio::select! {
             biased;
             admitted = self.admission.enter(current_tenant(), cost, requests) => admitted,
-            () = time_limit => Err(NotAdmitted),
+            () = timed_out => Err(NotAdmitted),
         }
     }
 
@@ -285,7 +285,7 @@ impl Transactions {
 
             let attempt = match self.ask(leader, layout, transaction, waits_for_disk).await {
                 Ok(decided @ (Ok(_) | Err(WriteError::ConditionFailed(_)))) => {
-                    self.changes.note(router, shard, leader, &leader_ranking);
+                    self.changes.record(router, shard, leader, &leader_ranking);
                     return decided;
                 }
                 // The preferred leader may belong to a newer read set than the one in `layout`.

@@ -149,8 +149,8 @@ impl TakeQueues {
         waits_for_disk: bool,
     ) -> Result<oneshot::Receiver<RequestResult>, WriteError> {
         let source = TakeSource::new(&transaction.partition, &query.kind);
-        let mut lines = lock(&self.0);
-        let line = lines.entry(source.key()).or_insert_with(|| {
+        let mut queues = lock(&self.0);
+        let queue = queues.entry(source.key()).or_insert_with(|| {
             let task = self
                 .clone()
                 .serve(Arc::clone(router), leaders.clone(), source);
@@ -159,13 +159,13 @@ impl TakeQueues {
                 .spawn_beside(transaction.partition.shard(), task);
             VecDeque::new()
         });
-        if line.len() >= CONDITIONAL_QUEUE_MAX {
+        if queue.len() >= CONDITIONAL_QUEUE_MAX {
             return Err(WriteError::QueueFull);
         }
 
         let (answer, answered) = oneshot::channel();
         let transaction = Arc::clone(transaction);
-        line.push_back(WaitingTake {
+        queue.push_back(WaitingTake {
             origin: RequestOrigin::current(),
             transaction,
             items_max: query.items_max,
@@ -232,13 +232,13 @@ impl TakeQueues {
     /// wants in total, at most [`TAKE_ITEMS_MAX`]. If there are no takes, removes the queue and
     /// returns `None`, and the queue's task must end.
     fn fill(&self, key: &SourceKey, batch: &mut Vec<WaitingTake>) -> Option<usize> {
-        let mut lines = lock(&self.0);
-        let line = lines.get_mut(key)?;
-        line.retain(|take| !take.answer.is_closed());
-        batch.extend(line.drain(..line.len().min(TAKE_ITEMS_MAX - batch.len())));
+        let mut queues = lock(&self.0);
+        let queue = queues.get_mut(key)?;
+        queue.retain(|take| !take.answer.is_closed());
+        batch.extend(queue.drain(..queue.len().min(TAKE_ITEMS_MAX - batch.len())));
 
         let Some(first) = batch.first_mut() else {
-            lines.remove(key);
+            queues.remove(key);
             return None;
         };
         first.attempts += 1;

@@ -12,7 +12,7 @@ use tokio::sync::{Mutex as FairMutex, OwnedMutexGuard};
 use tokio::time::timeout;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::Partition;
-use troupe_base::limits::TAKE_BACKOFF_MS;
+use troupe_base::limits::TAKE_WAIT_MS;
 use troupe_base::lock;
 use troupe_quorum::ReadError;
 use troupe_quorum::message::transaction::{JobKey, TakeKind};
@@ -26,21 +26,21 @@ type WaitQueue = Arc<FairMutex<Option<QuorumSubscription>>>;
 /// The queues of waiting takes on one node: one queue per range, each with its number of waiters.
 /// Clones share the queues.
 #[derive(Clone, Default)]
-pub(crate) struct WaiterLines(Arc<Mutex<BTreeMap<SourceKey, (usize, WaitQueue)>>>);
+pub(crate) struct WaitQueues(Arc<Mutex<BTreeMap<SourceKey, (usize, WaitQueue)>>>);
 
 /// A take that has found no item and waits for one. Dropping the waiter removes it from the range's
 /// queue, and lets the next waiter move up.
 pub struct TakeWaiter {
     router: Arc<Router>,
     leaders: LeaderQueues,
-    lines: WaiterLines,
+    queues: WaitQueues,
     source: TakeSource,
-    line: WaitQueue,
+    queue: WaitQueue,
     /// The queue's lock, which guards the subscription. Set once this waiter is first in the queue.
     front: Option<OwnedMutexGuard<Option<QuorumSubscription>>>,
 }
 
-impl WaiterLines {
+impl WaitQueues {
     pub(crate) fn waiter(
         &self,
         router: Arc<Router>,
@@ -49,15 +49,15 @@ impl WaiterLines {
         kind: &TakeKind,
     ) -> TakeWaiter {
         let source = TakeSource::new(partition, kind);
-        let mut lines = lock(&self.0);
-        let (waiters, line) = lines.entry(source.key()).or_default();
+        let mut queues = lock(&self.0);
+        let (waiters, queue) = queues.entry(source.key()).or_default();
         *waiters += 1;
         TakeWaiter {
             router,
             leaders,
-            lines: self.clone(),
+            queues: self.clone(),
             source,
-            line: Arc::clone(line),
+            queue: Arc::clone(queue),
             front: None,
         }
     }
@@ -73,13 +73,13 @@ impl TakeWaiter {
         let was_first = self.front.is_some();
         let subscription = match &mut self.front {
             Some(front) => &mut **front,
-            front => &mut **front.insert(Arc::clone(&self.line).lock_owned().await),
+            front => &mut **front.insert(Arc::clone(&self.queue).lock_owned().await),
         };
         // A waiter that has just become first tries immediately, because the previous waiter may
         // have left items.
         if let Some(subscribed) = subscription.as_mut().filter(|_| was_first) {
-            let backoff = Box::pin(until_due(&self.router, &self.leaders, &self.source)).await?;
-            if timeout(backoff, subscribed.wait()).await == Ok(WakeReason::Lost) {
+            let delay = Box::pin(until_due(&self.router, &self.leaders, &self.source)).await?;
+            if timeout(delay, subscribed.wait()).await == Ok(WakeReason::Lost) {
                 *subscription = None;
             }
         }
@@ -94,23 +94,23 @@ impl TakeWaiter {
 impl Drop for TakeWaiter {
     fn drop(&mut self) {
         let key = self.source.key();
-        let mut lines = lock(&self.lines.0);
-        match lines.get_mut(&key) {
+        let mut queues = lock(&self.queues.0);
+        match queues.get_mut(&key) {
             Some((waiters @ 2.., _)) => *waiters -= 1,
-            Some(_) | None => _ = lines.remove(&key),
+            Some(_) | None => _ = queues.remove(&key),
         }
     }
 }
 
 /// Returns how long a waiting take should sleep: the time until the next job is due, clamped to the
-/// bounds in [`TAKE_BACKOFF_MS`]. Returns the upper bound if the take does not lease jobs.
+/// bounds in [`TAKE_WAIT_MS`]. Returns the upper bound if the take does not lease jobs.
 async fn until_due(
     router: &Router,
     leaders: &LeaderQueues,
     source: &TakeSource,
 ) -> Result<Duration, ReadError> {
     let now = leaders.job_time(router);
-    let [shortest_ms, mut delay_ms] = TAKE_BACKOFF_MS;
+    let [shortest_ms, mut delay_ms] = TAKE_WAIT_MS;
     if source.is_of_jobs() {
         let (next, _) = source.read(router, WallMs(now.0 + delay_ms), 1).await?;
         if let Some(job) = next.first().and_then(|key| JobKey::parse(key.as_str())) {

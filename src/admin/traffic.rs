@@ -43,31 +43,35 @@ pub(super) fn traffic(admin: &Admin) -> TrafficResp {
 pub(super) fn recent_requests(admin: &Admin) -> RecentRequestsResp {
     let control = admin.control.snapshot();
     let activity = &admin.activity;
-    let named = |noted: RecordedRequest| RecentRequest {
-        time: rfc3339(noted.at.0),
-        count: noted.count,
-        call: noted.call.to_owned(),
-        status: noted.status,
-        reason: noted.reason.to_owned(),
-        detail: noted.detail,
-        bucket: noted
+    let named = |recorded: RecordedRequest| RecentRequest {
+        time: rfc3339(recorded.at.0),
+        count: recorded.count,
+        call: recorded.call.to_owned(),
+        status: recorded.status,
+        reason: recorded.reason.to_owned(),
+        detail: recorded.detail,
+        bucket: recorded
             .bucket
             .and_then(|id| control.bucket(id))
             .map(Bucket::name),
-        access_key_id: noted.key.map(|id| id.to_string()),
-        key_name: noted
+        access_key_id: recorded.key.map(|id| id.to_string()),
+        key_name: recorded
             .key
             .and_then(|id| control.key_by_id(id))
             .map(|key| key.name.to_string()),
-        prefix: noted.user.as_ref().and_then(User::prefix).map(String::from),
-        subject: noted
+        prefix: recorded
+            .user
+            .as_ref()
+            .and_then(User::prefix)
+            .map(String::from),
+        subject: recorded
             .user
             .as_ref()
             .and_then(User::subject)
             .map(String::from),
-        user_bucket_id: noted.user_bucket.map(|id| id.to_string()),
-        request_id: noted.id.map(|id| id.to_string()),
-        milliseconds: noted
+        user_bucket_id: recorded.user_bucket.map(|id| id.to_string()),
+        request_id: recorded.id.map(|id| id.to_string()),
+        milliseconds: recorded
             .took
             .map(|took| u64::try_from(took.as_millis()).unwrap_or(u64::MAX)),
     };

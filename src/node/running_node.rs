@@ -135,7 +135,7 @@ impl RunningNode for NodeParts {
         };
         match repair {
             RepairType::Tables => self.engine.entropy.compare_now(CompareNow::All),
-            RepairType::Rebalance => self.engine.entropy.compare_now(CompareNow::Incomplete),
+            RepairType::Rebalance => self.engine.entropy.compare_now(CompareNow::OutOfSync),
             RepairType::ClearResyncQueue => self.engine.entropy.compare_now(CompareNow::Restart),
             RepairType::Scrub(command) => order(RepairKind::Scrub, command)?,
             RepairType::Recount(command) => order(RepairKind::Recount, command)?,

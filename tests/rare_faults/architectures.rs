@@ -12,7 +12,7 @@ use troupe_harness::{Client, Cluster, Home, Item, Node, binary};
 
 const WRITERS: usize = 4;
 
-fn build_mismatch() -> PathBuf {
+fn other_binary() -> PathBuf {
     std::env::var_os("TROUPE_TEST_OTHER_ARCHITECTURE")
         .expect("`.ci/run arm64` sets TROUPE_TEST_OTHER_ARCHITECTURE")
         .into()
@@ -49,7 +49,7 @@ fn check_and_change(client: &Client, items: &mut BTreeMap<String, Item>, turn: u
 #[test]
 #[ignore = "needs another architecture"]
 fn a_data_folder_moves_in_both_directions_after_a_stop_and_after_a_crash() {
-    for binaries in [[binary(), build_mismatch()], [build_mismatch(), binary()]] {
+    for binaries in [[binary(), other_binary()], [other_binary(), binary()]] {
         let mut home = Home::new();
         let mut items = BTreeMap::new();
         // A stop leaves the items in the tree, and a crash leaves them in the journal.
@@ -69,7 +69,7 @@ fn a_mixed_cluster_loses_no_write_whichever_kind_of_node_is_killed() {
     const OTHER: usize = 2;
     let mut cluster = Cluster::start(3);
     cluster.stop(OTHER);
-    cluster.start_node_as(OTHER, &build_mismatch());
+    cluster.start_node_as(OTHER, &other_binary());
     cluster.wait_until_served(OTHER);
 
     let load = Load::start(WRITERS, &cluster.k2v_addrs(), &cluster.credentials, 1);

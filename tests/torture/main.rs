@@ -70,10 +70,10 @@ fn number(name: &str, default: u64) -> u64 {
 }
 
 /// The name of the test below, for the modes that run it in another process.
-const TEST_NAME: &str = "whatever_is_done_to_a_cluster_it_keeps_its_promises";
+const TEST_NAME: &str = "whatever_is_done_to_a_cluster_it_keeps_its_guarantees";
 
 #[test]
-fn whatever_is_done_to_a_cluster_it_keeps_its_promises() {
+fn whatever_is_done_to_a_cluster_it_keeps_its_guarantees() {
     let mode = set("MODE").unwrap_or_default();
     if mode == "table" {
         println!(

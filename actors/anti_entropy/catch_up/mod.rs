@@ -164,7 +164,9 @@ impl CatchUp {
             transition = match self.task {
                 // The shard must stay `Clockless`. In the state `Receiving`, it would be considered
                 // in sync without any comparison once the older versions retired.
-                ShardTask::Receive if self.is_clockless && view.witnesses(me).is_empty() => None,
+                ShardTask::Receive if self.is_clockless && view.recovery_peers(me).is_empty() => {
+                    None
+                }
                 ShardTask::Receive => Some(Transition::Gained),
                 ShardTask::Maintain(_) => self.has_row.then_some(Transition::CaughtUp(self.losses)),
                 // The removal itself notifies the shard when it begins.
@@ -322,7 +324,7 @@ impl CatchUp {
     /// `None` if no catch-up is in progress.
     fn awaited(&self, me: NodeId, view: &ShardView) -> Option<(BTreeSet<NodeId>, u64)> {
         match self.task {
-            ShardTask::Recover(version) => Some((view.witnesses(me), version)),
+            ShardTask::Recover(version) => Some((view.recovery_peers(me), version)),
             ShardTask::Receive => self
                 .target
                 .map(|target| (view.sources(me, target, None), target)),
@@ -477,7 +479,7 @@ impl ShardView {
     /// Returns the peers that `me` must compare with after it has lost data: the other replicas in
     /// the oldest live layout version that includes `me`. All of them are needed, because any one
     /// of them may have formed a write quorum together with `me`.
-    fn witnesses(&self, me: NodeId) -> BTreeSet<NodeId> {
+    fn recovery_peers(&self, me: NodeId) -> BTreeSet<NodeId> {
         let others = self.first_with(me).into_iter().flat_map(|(_, nodes)| nodes);
         others.copied().filter(|node| *node != me).collect()
     }

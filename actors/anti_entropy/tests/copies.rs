@@ -9,7 +9,7 @@ use crate::{
 };
 use std::sync::LazyLock;
 use troupe_base::ids::Partition;
-use troupe_base::limits::ANTI_ENTROPY_COPY_PAGES;
+use troupe_base::limits::ANTI_ENTROPY_PAGES_IN_FLIGHT;
 use troupe_causality::Value;
 use troupe_shard::Transition;
 
@@ -93,7 +93,7 @@ fn the_next_page_is_fetched_while_one_is_stored_and_no_more() {
         world.pass(5);
         most = most.max(world.nodes[2].merges.len());
     }
-    assert_eq!(most, ANTI_ENTROPY_COPY_PAGES);
+    assert_eq!(most, ANTI_ENTROPY_PAGES_IN_FLIGHT);
 }
 
 /// Clients' writes reach every segment of a large store long before its turn.
@@ -122,7 +122,7 @@ fn a_fill_resumes_after_restarts_of_the_receiver_and_of_both_sources() {
         }
         until_complete(&mut world);
         let merged = world.nodes[2].merged;
-        let again_max = 3 * (ANTI_ENTROPY_COPY_PAGES + 1) * PAGE;
+        let again_max = 3 * (ANTI_ENTROPY_PAGES_IN_FLIGHT + 1) * PAGE;
         assert!(merged <= ITEMS + again_max, "seed {seed}: {merged} states");
     }
 }

@@ -312,7 +312,7 @@ fn equal_replicas_are_idle_until_the_next_comparison_unless_an_operator_asks_for
         }
     );
     for (what, next) in [
-        (CompareNow::Incomplete, "990 Compare"),
+        (CompareNow::OutOfSync, "990 Compare"),
         (CompareNow::All, "0 Compare"),
     ] {
         scene.step(Event::CompareNow(what));
@@ -888,7 +888,7 @@ fn a_gained_shard_is_compared_again_once_all_nodes_write_to_it() {
         [scene.wait(), scene.answer()],
         ["1000 Compare", "RepairStored"]
     );
-    scene.step(Event::CompareNow(CompareNow::Incomplete));
+    scene.step(Event::CompareNow(CompareNow::OutOfSync));
     assert_eq!(
         [scene.wait(), scene.answer()],
         ["0 Compare", "RepairStored"]

@@ -256,7 +256,7 @@ fn seeds(usually: u64) -> u64 {
 }
 
 #[test]
-fn replicas_become_equal_and_promises_are_kept() {
+fn replicas_become_equal_and_invariants_hold() {
     for seed in 0..seeds(tried(40, 10)) {
         run(seed, 120).unwrap_or_else(|broken| panic!("{broken}"));
     }

@@ -2,7 +2,7 @@
 //! purpose.
 
 use crate::clock::WallMs;
-use crate::limits::{CLOCK_CORRECTION_MS_MAX, CLOCK_OFF_MS};
+use crate::limits::{CLOCK_CORRECTION_MS_MAX, CLOCK_SKEW_MS};
 
 /// A reading of the cluster time: lower and upper bounds for the true time, and a best estimate.
 /// The time fields from `deletes_upto` to `latest` are in ascending order.
@@ -30,7 +30,7 @@ pub struct ClusterTime {
     pub untrusted_ms: u64,
     /// The best estimate of the time, which clients see. It is this node's wall clock, unless that
     /// clock is known to be behind, or differs from the median of the clocks by more than
-    /// [`CLOCK_OFF_MS`].
+    /// [`CLOCK_SKEW_MS`].
     pub estimate: WallMs,
     /// The highest value that `estimate` has had since the last recorded clock correction. It is
     /// preserved across restarts.
@@ -63,12 +63,12 @@ impl ClusterTime {
 
     /// Returns `estimate` if it is reliable, and otherwise fails with `TimeUnknown`.
     ///
-    /// The estimate is reliable if it is at most [`CLOCK_OFF_MS`] before the upper bound `latest`.
+    /// The estimate is reliable if it is at most [`CLOCK_SKEW_MS`] before the upper bound `latest`.
     /// The tolerance grows by the size of a recent clock correction (`untrusted_ms`, up to ten
     /// minutes).
     pub fn current(&self) -> Result<WallMs, TimeUnknown> {
         let corrected_ms = self.untrusted_ms.min(CLOCK_CORRECTION_MS_MAX);
-        let is_near = self.latest?.0 <= self.estimate.0 + corrected_ms + CLOCK_OFF_MS;
+        let is_near = self.latest?.0 <= self.estimate.0 + corrected_ms + CLOCK_SKEW_MS;
         is_near.then_some(self.estimate).ok_or(TimeUnknown)
     }
 
@@ -96,7 +96,7 @@ impl ClusterTime {
     /// Returns whether the time is known and has moved backwards to more than
     /// [`CLOCK_CORRECTION_MS_MAX`] before `then`. Values that had expired at `then` may now be
     /// visible again, without any write to them.
-    pub fn is_rolled_back_from(&self, then: WallMs) -> bool {
+    pub fn has_moved_backwards_from(&self, then: WallMs) -> bool {
         self.latest.is_ok() && self.earliest.0 + CLOCK_CORRECTION_MS_MAX < then.0
     }
 

@@ -13,7 +13,7 @@
 //! | the wall clock jumps forward | `MayHaveSlept`; each further jump restarts the wait for a report | `Wakefulness::at` |
 //! | the wall clock jumps back again | `Awake` | `Wakefulness::at` |
 //! | a report arrives at least [`PEER_CLOCK_BACKWARD_STEP_MS`] after the jump | `Awake` | `report` |
-//! | a peer's monotonic clock has advanced more than this node's | a pause: the estimates of the other peers' clocks lag | `record_interval` |
+//! | a peer's monotonic clock has advanced more than this node's | a pause: the estimates of the other peers' clocks lag | `record_pause` |
 //! | most peers trust the time that this clock moved back to | the clock is trusted, and `Awake` | `tick` |
 //! | most peers trust a time at least as late as this clock's | the downtime and forward jumps are confirmed | `tick` |
 //! | an operator confirms the clock | the clock is trusted, and `Awake` | `trust` |
@@ -149,7 +149,7 @@ impl ClockCore {
         // If this clock moved back from 12:30 to 12:00 and the peers trust 12:00, the step was a
         // correction.
         let wall = offset(now.wall, now);
-        if self.own.is_rolled_back() && self.is_confirmed(|peer| peer.confirms(wall)) {
+        if self.own.has_moved_backwards() && self.is_confirmed(|peer| peer.confirms(wall)) {
             self.trust(now);
         }
 
@@ -159,7 +159,7 @@ impl ClockCore {
         let earliest = self.own.earliest();
         let has_reached =
             |peer: &PeerClock| peer.vote().is_some_and(|vote| !is_ahead(earliest, vote));
-        if !self.own.is_rolled_back() && self.is_confirmed(has_reached) {
+        if !self.own.has_moved_backwards() && self.is_confirmed(has_reached) {
             self.own.confirm_gaps();
         }
         self.assert_invariants(now);
@@ -190,7 +190,7 @@ impl ClockCore {
                 return;
             }
             if counts && let Some(pause) = clock.pause_since(known) {
-                self.record_interval(now, pause);
+                self.record_pause(now, pause);
             }
         }
         self.clocks.insert(source.peer, clock);
@@ -241,7 +241,7 @@ impl ClockCore {
     /// second.
     ///
     /// The lower bounds do not change, so a single peer's report cannot make values expire.
-    fn record_interval(&mut self, now: ClockReading, pause: Pause) {
+    fn record_pause(&mut self, now: ClockReading, pause: Pause) {
         let before = self.estimate().at(now).latest;
         for clock in self.clocks.values_mut() {
             clock.allow_for(pause);

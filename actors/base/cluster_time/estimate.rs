@@ -15,7 +15,7 @@ use super::bounds::{ClusterTime, TimeUnknown};
 use super::own::{ClockReading, OwnClock, UntrustedClock, is_ahead, is_behind, offset, time};
 use super::peer::ClockReport;
 use crate::clock::WallMs;
-use crate::limits::{CLOCK_CORRECTION_MS_MAX, CLOCK_OFF_MS};
+use crate::limits::{CLOCK_CORRECTION_MS_MAX, CLOCK_SKEW_MS};
 
 /// An immutable snapshot of a [`ClockCore`](super::ClockCore), from which the cluster time can be
 /// computed cheaply.
@@ -61,7 +61,7 @@ impl ClockEstimate {
         let estimate = match wall.clamp(earliest, median) {
             _ if own.latest().is_none() => latest.unwrap_or(earliest),
             _ if self.is_just_corrected(wall, median) => wall,
-            nearest if nearest.abs_diff(wall) > CLOCK_OFF_MS => nearest,
+            nearest if nearest.abs_diff(wall) > CLOCK_SKEW_MS => nearest,
             _ => wall,
         };
 
@@ -243,7 +243,7 @@ mod tests {
             }
             core.estimate().at(at(own)).estimate.0
         };
-        let fast = RIGHT + CLOCK_OFF_MS + 1;
+        let fast = RIGHT + CLOCK_SKEW_MS + 1;
         assert_eq!(corrected(fast, fast, &[RIGHT, RIGHT]), RIGHT);
         assert_eq!(
             corrected(RIGHT, fast, &[RIGHT, RIGHT]),
@@ -266,7 +266,7 @@ mod tests {
             RIGHT,
             "a single node's clock was set right"
         );
-        assert_eq!(corrected(RIGHT, RIGHT, &[RIGHT - CLOCK_OFF_MS; 2]), RIGHT);
+        assert_eq!(corrected(RIGHT, RIGHT, &[RIGHT - CLOCK_SKEW_MS; 2]), RIGHT);
     }
 
     proptest! {

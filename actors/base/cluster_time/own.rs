@@ -8,7 +8,7 @@
 
 use crate::clock::WallMs;
 use crate::limits::{
-    CLOCK_CORRECTION_MS_MAX, CLOCK_JUMP_MS_MIN, CLOCK_OFF_MS, CLOCK_START_GAP_MS_MAX,
+    CLOCK_CORRECTION_MS_MAX, CLOCK_JUMP_MS_MIN, CLOCK_SKEW_MS, CLOCK_START_GAP_MS_MAX,
     CLOCK_UNTRUSTED_MS, WALL_MS_MAX,
 };
 
@@ -51,7 +51,7 @@ impl SavedTime {
     /// `before`. If so, this state should be saved immediately instead of at the next regular save.
     pub fn has_jumped_since(&self, before: &SavedTime) -> bool {
         (before.waited_ms == 0 && self.waited_ms > 0)
-            || before.trusted.0.saturating_sub(self.trusted.0) > CLOCK_OFF_MS
+            || before.trusted.0.saturating_sub(self.trusted.0) > CLOCK_SKEW_MS
             || self.highest.0.abs_diff(before.highest.0) > CLOCK_CORRECTION_MS_MAX
     }
 }
@@ -63,7 +63,7 @@ pub(super) struct OwnClock {
     /// The wall clock's offset from the monotonic clock at the last reading.
     wall: i64,
     /// The offset that the wall clock would have if it had not moved backwards.
-    without_moved_back: i64,
+    without_backward_jumps: i64,
     /// The offset that the wall clock would have if no time had passed during downtime and forward
     /// jumps. `None` if there are no such unconfirmed gaps.
     without_gaps: Option<i64>,
@@ -101,14 +101,14 @@ enum ClockState {
     Behind(Behind),
     /// The clock had jumped far ahead, for example by a year, and is now corrected to 12:20. This
     /// does not count as moving backwards by a year, because the wrong time was never trusted.
-    LeapUndone,
+    JumpUndone,
     /// The clock has moved backwards by at most ten minutes, for example to 11:58. Either time may
     /// be correct, so the node tracks both.
     MovedBack,
     /// The clock has jumped forward, for example to 20:00. The machine has probably slept, so the
     /// node serves requests using 20:00. But the clock may be wrong, so the node deletes only
     /// values that had expired by 12:00.
-    LeaptAhead,
+    JumpedAhead,
     /// The clock is running normally after earlier downtime or a forward jump that is not confirmed
     /// yet.
     RunningOn,
@@ -120,8 +120,8 @@ enum Distance {
     FarBeforeProven,
     /// The clock is within a second of `OwnClock::proven`.
     AtProven,
-    /// Any other position. The field is the clock's distance from [`OwnClock::without_moved_back`]
-    /// in milliseconds, negative if the clock is earlier.
+    /// Any other position. The field is the clock's distance from
+    /// [`OwnClock::without_backward_jumps`] in milliseconds, negative if the clock is earlier.
     FromShown(i64),
 }
 
@@ -135,7 +135,7 @@ impl OwnClock {
         let wall = offset(now.wall, now);
         OwnClock {
             wall,
-            without_moved_back: wall,
+            without_backward_jumps: wall,
             without_gaps: None,
             trusted_from_ms: 0,
             behind: None,
@@ -149,7 +149,7 @@ impl OwnClock {
         let mut clock = OwnClock::trusted(now);
         let before = offset(saved.trusted, now);
         if is_behind(clock.wall, before) {
-            clock.without_moved_back = before;
+            clock.without_backward_jumps = before;
             clock.behind = Some(Behind {
                 mark: saved.trusted,
                 since_start: true,
@@ -194,9 +194,9 @@ impl OwnClock {
             }
             ClockState::Trusted => self = OwnClock::trusted(now),
             ClockState::Behind(behind) => self.behind = Some(behind),
-            ClockState::LeapUndone => self.go_on_from(self.wall.max(self.proven())),
-            ClockState::MovedBack => self.go_on_from(self.without_moved_back),
-            ClockState::LeaptAhead => {
+            ClockState::JumpUndone => self.go_on_from(self.wall.max(self.proven())),
+            ClockState::MovedBack => self.go_on_from(self.without_backward_jumps),
+            ClockState::JumpedAhead => {
                 self.without_gaps = Some(self.proven());
                 self.go_on_from(self.wall);
             }
@@ -204,7 +204,7 @@ impl OwnClock {
         }
 
         debug_assert!(
-            self.wall <= self.without_moved_back,
+            self.wall <= self.without_backward_jumps,
             "moving backwards only makes a clock earlier"
         );
         self
@@ -215,9 +215,9 @@ impl OwnClock {
         self.without_gaps = None;
     }
 
-    /// Returns whether the wall clock has moved backwards by more than [`CLOCK_OFF_MS`].
-    pub(super) fn is_rolled_back(&self) -> bool {
-        is_behind(self.wall, self.without_moved_back)
+    /// Returns whether the wall clock has moved backwards by more than [`CLOCK_SKEW_MS`].
+    pub(super) fn has_moved_backwards(&self) -> bool {
+        is_behind(self.wall, self.without_backward_jumps)
     }
 
     /// Returns the time that has certainly been reached, even if the wall clock's jumps were wrong,
@@ -238,11 +238,11 @@ impl OwnClock {
     /// Returns an upper bound for the time, as an offset from the monotonic clock. Returns `None`
     /// if the wall clock is behind, because any amount of time may then have passed.
     pub(super) fn latest(&self) -> Option<i64> {
-        self.behind.is_none().then_some(self.without_moved_back)
+        self.behind.is_none().then_some(self.without_backward_jumps)
     }
 
     pub(super) fn untrusted(&self) -> UntrustedClock {
-        let moved_back_ms = self.without_moved_back.abs_diff(self.wall);
+        let moved_back_ms = self.without_backward_jumps.abs_diff(self.wall);
         let gap_ms = self.earliest().abs_diff(self.certain());
         UntrustedClock {
             moved_back_ms: (moved_back_ms > 0).then_some(moved_back_ms),
@@ -273,7 +273,7 @@ impl OwnClock {
         // A time server may step a drifting clock by 2 s every ten minutes. If each step restarted
         // the hour, the clock would never be trusted. So steps of up to a minute do not restart it.
         let is_untrusted = is_jump(self.proven(), self.wall);
-        let hour_goes_on = is_untrusted && self.wall.abs_diff(wall) <= CLOCK_OFF_MS;
+        let hour_goes_on = is_untrusted && self.wall.abs_diff(wall) <= CLOCK_SKEW_MS;
         if is_jump(self.wall, wall) && !hour_goes_on {
             self.trusted_from_ms = now.monotonic_ms + CLOCK_UNTRUSTED_MS;
         }
@@ -298,10 +298,10 @@ impl OwnClock {
             (false, Distance::FarBeforeProven) => ClockState::Behind(behind),
             (false, Distance::AtProven) => ClockState::Trusted,
             (false, Distance::FromShown(ms)) => match ms {
-                ..FAR_BACK_MS => ClockState::LeapUndone,
+                ..FAR_BACK_MS => ClockState::JumpUndone,
                 FAR_BACK_MS..JUMP_BACK_MS => ClockState::MovedBack,
                 JUMP_BACK_MS..=JUMP_AHEAD_MS => ClockState::RunningOn,
-                _ => ClockState::LeaptAhead,
+                _ => ClockState::JumpedAhead,
             },
         }
     }
@@ -310,21 +310,21 @@ impl OwnClock {
         match self.wall.saturating_sub(self.proven()) {
             ..FAR_BACK_MS => Distance::FarBeforeProven,
             JUMP_BACK_MS..=JUMP_AHEAD_MS => Distance::AtProven,
-            _ => Distance::FromShown(self.wall.saturating_sub(self.without_moved_back)),
+            _ => Distance::FromShown(self.wall.saturating_sub(self.without_backward_jumps)),
         }
     }
 
     /// Marks the clock as not behind, and stores the offset that the clock would have if it had not
     /// moved backwards.
-    fn go_on_from(&mut self, without_moved_back: i64) {
-        self.without_moved_back = without_moved_back;
+    fn go_on_from(&mut self, without_backward_jumps: i64) {
+        self.without_backward_jumps = without_backward_jumps;
         self.behind = None;
     }
 
     /// Returns the last trusted time plus the time for which the node has run since, as an offset
     /// from the monotonic clock.
     fn proven(&self) -> i64 {
-        self.without_moved_back
+        self.without_backward_jumps
             .min(self.without_gaps.unwrap_or(i64::MAX))
     }
 }
@@ -350,8 +350,8 @@ pub(super) fn is_ahead(offset: i64, other: i64) -> bool {
     offset > other.saturating_add_unsigned(CLOCK_JUMP_MS_MIN)
 }
 
-/// Returns whether `offset` is earlier than `other` by more than `CLOCK_OFF_MS`, which means that
+/// Returns whether `offset` is earlier than `other` by more than `CLOCK_SKEW_MS`, which means that
 /// one of the two clocks is wrong.
 pub(super) fn is_behind(offset: i64, other: i64) -> bool {
-    offset.saturating_add_unsigned(CLOCK_OFF_MS) < other
+    offset.saturating_add_unsigned(CLOCK_SKEW_MS) < other
 }

@@ -16,7 +16,7 @@ use super::own::{ClockReading, is_behind, offset};
 use crate::clock::WallMs;
 use crate::ids::NodeId;
 use crate::limits::{
-    CLOCK_JUMP_MS_MIN, CLOCK_OFF_MS, CLOCK_UNTRUSTED_MS, PEER_CLOCK_BACKWARD_STEP_MS,
+    CLOCK_JUMP_MS_MIN, CLOCK_SKEW_MS, CLOCK_UNTRUSTED_MS, PEER_CLOCK_BACKWARD_STEP_MS,
     PEER_CLOCK_DELAY_MS_MAX, WALL_MS_MAX,
 };
 
@@ -138,10 +138,10 @@ impl PeerClock {
         }
     }
 
-    /// Returns whether the peer trusts its own clock, and that clock is within `CLOCK_OFF_MS` of
+    /// Returns whether the peer trusts its own clock, and that clock is within `CLOCK_SKEW_MS` of
     /// the local wall clock, whose offset is `wall`.
     pub(super) fn confirms(&self, wall: i64) -> bool {
-        self.trust == Trust::Trusted && self.shown.abs_diff(wall) <= CLOCK_OFF_MS
+        self.trust == Trust::Trusted && self.shown.abs_diff(wall) <= CLOCK_SKEW_MS
     }
 
     /// Returns whether the report `next` should replace this report.

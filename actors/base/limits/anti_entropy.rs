@@ -26,7 +26,7 @@ pub const ANTI_ENTROPY_RECHECK_MS: u64 = 100;
 pub const ANTI_ENTROPY_ASK_MS: u64 = 30_000;
 
 /// The maximum number of shards that this node repairs concurrently. Each repair keeps up to
-/// [`ANTI_ENTROPY_COPY_PAGES`] pages of items in memory.
+/// [`ANTI_ENTROPY_PAGES_IN_FLIGHT`] pages of items in memory.
 pub const ANTI_ENTROPY_REPAIRS_MAX: usize = 8;
 
 /// The maximum number of repairs in progress, including repairs that are only waiting to recheck a
@@ -58,7 +58,7 @@ pub const ANTI_ENTROPY_STATES_BYTES_MAX: usize = 1 << 20;
 
 /// The number of pages of items that one repair may have in flight or being merged. With two, the
 /// next page is read while the previous page is stored.
-pub const ANTI_ENTROPY_COPY_PAGES: usize = 2;
+pub const ANTI_ENTROPY_PAGES_IN_FLIGHT: usize = 2;
 
 /// The maximum number of concurrent disk reads by anti-entropy, each of which builds a page of
 /// items. Further reads wait, so that most reader threads stay available for clients.

@@ -20,7 +20,7 @@ pub const CLOCK_PULL_MAX_MS: u64 = 60_000;
 /// The clock skew above which a peer's wall clock is reported in the log and in `status`, in
 /// milliseconds. If a node's own clock differs from the cluster time by more than this, the node
 /// uses the cluster time for timestamps and for serving requests.
-pub const CLOCK_OFF_MS: u64 = 60_000;
+pub const CLOCK_SKEW_MS: u64 = 60_000;
 
 /// The maximum number of keys that a cluster keeps for sealing causality tokens. Each node that
 /// started before it joined the cluster contributes one key. If exceeded, tokens sealed with the

@@ -40,7 +40,7 @@ pub const HEAD_SCAN_COST_MAX: usize = 4 << 20;
 ///
 /// The minimum is needed because a job may be due by this node's clock but not yet by the leader's
 /// clock. The maximum is needed because a clock may be set during the wait.
-pub const TAKE_BACKOFF_MS: [u64; 2] = [10, 10_000];
+pub const TAKE_WAIT_MS: [u64; 2] = [10, 10_000];
 
 /// The maximum delay or lease duration of a queue job, in milliseconds: ten years. A larger value
 /// is probably a timestamp sent by mistake, and is rejected with 400.

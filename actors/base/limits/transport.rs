@@ -103,7 +103,7 @@ pub const PING_INTERVAL_BUSY_MS: u64 = 500;
 
 /// The interval between pings of an idle bulk link, in milliseconds. The request link already
 /// monitors the peer, so these pings only keep the connection open at routers and firewalls.
-pub const PING_INTERVAL_RESTING_MS: u64 = 30_000;
+pub const PING_INTERVAL_IDLE_MS: u64 = 30_000;
 
 /// Of two linked nodes, the node with the smaller id pings this many milliseconds early, so that
 /// the other node can send its own ping in the same packet as its pong. Latency delays all pings
@@ -166,7 +166,7 @@ pub const HANDSHAKE_MS_MAX: u64 = 5000;
 /// This is a constant, so that a machine that restarts after a power failure is admitted within
 /// [`HANDSHAKE_MS_MAX`]. A process that answers too late only loses its link: it reconnects, and is
 /// kept if it is the older process.
-pub const COMPETITOR_ANSWER_MS_MAX: u64 = 1500;
+pub const DUPLICATE_ANSWER_MS_MAX: u64 = 1500;
 
 /// How long a duplicate node id (two processes with the same node key) stays reported, in
 /// milliseconds. If a service manager keeps restarting the duplicate, each restart renews the

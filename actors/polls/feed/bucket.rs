@@ -292,7 +292,7 @@ impl BucketFeed {
             .shards()
             .time()
             .now()
-            .is_rolled_back_from(issued)
+            .has_moved_backwards_from(issued)
     }
 
     /// Discards the feed's log positions and pending reads, so that the next event is a reset.

@@ -426,8 +426,14 @@ impl ChangePages {
 /// time has since moved backwards. The client may then lack values that were hidden as expired too
 /// early, and the sequence numbers cannot tell which.
 pub(crate) fn is_from_the_future(router: &Router, marker: &SeenMarker) -> bool {
-    let is_rolled_back = |issued| router.shards().time().now().is_rolled_back_from(issued);
-    marker.issued().is_some_and(is_rolled_back)
+    let has_moved_backwards = |issued| {
+        router
+            .shards()
+            .time()
+            .now()
+            .has_moved_backwards_from(issued)
+    };
+    marker.issued().is_some_and(has_moved_backwards)
 }
 
 /// Asks every reachable replica what has changed since `seen`, and builds a read from the

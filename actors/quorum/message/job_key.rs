@@ -10,7 +10,7 @@
 use std::fmt;
 use std::ops::Bound;
 use troupe_base::clock::WallMs;
-use troupe_base::limits::{CLOCK_OFF_MS, SORT_KEY_BYTES_MAX};
+use troupe_base::limits::{CLOCK_SKEW_MS, SORT_KEY_BYTES_MAX};
 use troupe_store::range::KeyRange;
 
 const PREFIX: &str = "~job/";
@@ -71,10 +71,10 @@ impl<'k> JobKey<'k> {
         })
     }
 
-    /// Returns whether the job's delay or lease starts more than `CLOCK_OFF_MS` after `now`, which
+    /// Returns whether the job's delay or lease starts more than `CLOCK_SKEW_MS` after `now`, which
     /// means that the key was created with a wrong clock.
     pub fn starts_ahead_of(&self, now: WallMs) -> bool {
-        self.due_ms.saturating_sub(self.delay_ms) > now.0 + CLOCK_OFF_MS
+        self.due_ms.saturating_sub(self.delay_ms) > now.0 + CLOCK_SKEW_MS
     }
 
     /// Returns the key range of the jobs that become due at `now` or later.

@@ -54,7 +54,7 @@ fn round_now(clock: &mut ShardClock, side: PeerSide) {
 }
 
 #[test]
-fn a_round_raises_the_clock_to_what_the_peer_had_committed() {
+fn a_repair_raises_the_clock_to_what_the_peer_had_committed() {
     let mut clock = clock();
     round_now(&mut clock, side(B, OF_B, 7));
     assert!(clock.is_dirty());
@@ -113,7 +113,7 @@ fn a_writer_that_a_replica_still_uses_is_never_closed() {
 }
 
 #[test]
-fn a_round_that_began_before_the_end_of_a_writer_does_not_count() {
+fn a_repair_that_began_before_the_end_of_a_writer_does_not_count() {
     let mut clock = ShardClock::open(Context::empty(), OWN, 5, &[]);
     let early = clock.moment();
     clock.writer_begins(WriterId(4));
@@ -126,7 +126,7 @@ fn a_round_that_began_before_the_end_of_a_writer_does_not_count() {
 }
 
 #[test]
-fn a_round_with_an_incomplete_replica_closes_no_writer() {
+fn a_repair_with_an_incomplete_replica_closes_no_writer() {
     let mut clock = ShardClock::open(Context::empty(), OWN, 0, &[ENDED]);
     round_now(
         &mut clock,
@@ -190,7 +190,7 @@ fn a_sole_replica_closes_what_has_ended() {
 /// The rows were removed with the copy. If the next copy's clock covered them, it would declare the
 /// other replicas' values dead.
 #[test]
-fn a_round_with_a_removed_copy_does_not_count_for_the_next_copy() {
+fn a_repair_with_a_removed_copy_does_not_count_for_the_next_copy() {
     let mut clock = clock();
     round_now(&mut clock, side(B, OF_B, 7));
     let began = clock.moment();
@@ -238,7 +238,7 @@ fn neither_the_own_writer_nor_the_register_nor_one_too_many_is_tracked() {
 
 /// The replica may have begun to mint under the writer id after that round.
 #[test]
-fn a_round_that_began_before_a_writer_was_seen_does_not_show_its_end() {
+fn a_repair_that_began_before_a_writer_was_seen_does_not_show_its_end() {
     let mut clock = clock();
     let early = clock.moment();
     clock.observe(ENDED);
@@ -335,7 +335,7 @@ fn overdue_tombstones_are_covered_as_far_as_a_majority_of_complete_replicas_has_
 
 /// Anti-entropy relies on that when it does not report such a round.
 #[test]
-fn a_round_that_is_repeated_at_the_same_moment_changes_nothing() {
+fn a_repair_that_is_repeated_at_the_same_moment_changes_nothing() {
     let mut clock = clock();
     clock.observe(ENDED);
     let mut moments = BTreeMap::new();

@@ -30,7 +30,7 @@ pub(crate) const TOTALS: &[u8] = b"totals";
 pub(crate) const CHANGE_KEY: &[u8] = b"summary";
 /// The key of the row which records that the tree has a complete summary for all shards. If this
 /// row is absent, a missing segment sum or bucket total means "unknown" instead of zero.
-pub(crate) const IN_SYNC_KEY: &[u8] = b"has-summary";
+pub(crate) const COMPLETE_KEY: &[u8] = b"has-summary";
 
 type ChangeRow = (
     Vec<(u16, u8, SegmentSum)>,

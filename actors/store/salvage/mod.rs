@@ -29,7 +29,7 @@ use crate::journal::log::{ReplayStart, read_unapplied};
 use crate::journal::{JournalError, JournalFile, JournalHeader};
 use crate::journalled::{JournalledSnapshot, marks};
 use crate::keys::environment::{self, APPLIED_KEY, FORMAT_KEY, JOURNAL_KEY, OPENING_KEY};
-use crate::keys::summary::IN_SYNC_KEY;
+use crate::keys::summary::COMPLETE_KEY;
 use crate::keys::{idempotency, shards};
 use crate::lmdb::OpenError;
 use crate::memtable::Memtable;
@@ -155,7 +155,7 @@ pub fn copy(
 /// The existence of a journal does not prove this: when an on-disk snapshot is first opened, it
 /// records its journal before it computes the summary.
 fn has_summary(view: &impl RowView, gaps: &[Gap]) -> Result<bool, StoreError> {
-    let hides_row = |gap: &Gap| gap.contains(Keyspace::Environment, IN_SYNC_KEY);
+    let hides_row = |gap: &Gap| gap.contains(Keyspace::Environment, COMPLETE_KEY);
     Ok(!gaps.iter().any(hides_row) && summary::is_complete(view)?)
 }
 

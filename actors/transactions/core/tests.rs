@@ -974,7 +974,7 @@ fn resolving_finishes_or_outranks_a_proposal_and_tells_all_replicas() {
             [leader.promise(1), leader.promise(2)],
             ["prepare 2, prepare 3", "done"]
         );
-        assert_eq!(leader.decision.status(), Some(status));
+        assert_eq!(leader.decision.proposal_status(), Some(status));
     }
 
     for (lineage, status) in [
@@ -989,7 +989,7 @@ fn resolving_finishes_or_outranks_a_proposal_and_tells_all_replicas() {
             [leader.promised(), leader.promised()],
             ["prepare 1", "done"]
         );
-        assert_eq!(leader.decision.status(), status);
+        assert_eq!(leader.decision.proposal_status(), status);
     }
 }
 

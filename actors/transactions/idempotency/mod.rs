@@ -46,7 +46,7 @@ pub struct IdempotencyBudget {
 /// is released on drop.
 pub(super) struct IdempotencyReservation {
     budget: IdempotencyBudget,
-    tenant: IdempotencyTenant,
+    tenant: BudgetKey,
     bytes: u64,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct IdempotencyReservation {
 struct Pools {
     /// The start time of each accounting period, and the bytes recorded per tenant in that period.
     /// The oldest period comes first.
-    periods: VecDeque<(u64, BTreeMap<IdempotencyTenant, u64>)>,
+    periods: VecDeque<(u64, BTreeMap<BudgetKey, u64>)>,
     /// The recorded and reserved bytes, per pool and kind of record.
     ledgers: BTreeMap<(IdempotencyPool, IdempotencyKind), Ledger>,
     /// The time and the bucket of the last reservation that failed because a pool was full.
@@ -75,7 +75,7 @@ enum IdempotencyKind {
 /// The unit to which idempotency records are charged: one tenant, in one bucket, for one kind of
 /// record.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-struct IdempotencyTenant {
+struct BudgetKey {
     bucket: BucketId,
     owner: Tenant,
     kind: IdempotencyKind,
@@ -105,7 +105,7 @@ impl IdempotencyBudget {
         stored_bytes: u64,
     ) -> Option<IdempotencyReservation> {
         transaction.once?;
-        let tenant = IdempotencyTenant {
+        let tenant = BudgetKey {
             bucket: transaction.partition.bucket,
             owner: owner.unwrap_or(Tenant::of_key([0; 12])),
             kind: IdempotencyKind::of(transaction),
@@ -231,7 +231,7 @@ fn size(parts: impl Iterator<Item = usize>) -> u64 {
     }) as u64
 }
 
-impl IdempotencyTenant {
+impl BudgetKey {
     fn pools(self) -> [(IdempotencyPool, IdempotencyKind); 3] {
         [
             IdempotencyPool::Node,
@@ -248,7 +248,7 @@ impl Pools {
     fn reserve(
         &mut self,
         now_ms: u64,
-        tenant: IdempotencyTenant,
+        tenant: BudgetKey,
         bytes: u64,
         limits: IdempotencyLimits,
         free_bytes: u64,
@@ -299,7 +299,7 @@ impl Pools {
         ledger.fits(owner, bytes) || (is_small && ledger.total() < size)
     }
 
-    fn record(&mut self, now_ms: u64, tenant: IdempotencyTenant, bytes: u64) {
+    fn record(&mut self, now_ms: u64, tenant: BudgetKey, bytes: u64) {
         self.charge(tenant, bytes);
         match self
             .periods
@@ -330,7 +330,7 @@ impl Pools {
         }
     }
 
-    fn charge(&mut self, tenant: IdempotencyTenant, bytes: u64) {
+    fn charge(&mut self, tenant: BudgetKey, bytes: u64) {
         for pool in tenant.pools() {
             let ledger = self
                 .ledgers
@@ -341,7 +341,7 @@ impl Pools {
         self.assert_invariants(tenant);
     }
 
-    fn release(&mut self, tenant: IdempotencyTenant, bytes: u64) {
+    fn release(&mut self, tenant: BudgetKey, bytes: u64) {
         for pool in tenant.pools() {
             let Some(ledger) = self.ledgers.get_mut(&pool) else {
                 debug_assert_eq!(bytes, 0, "a pool stays until all its bytes are released");
@@ -355,7 +355,7 @@ impl Pools {
         self.assert_invariants(tenant);
     }
 
-    fn assert_invariants(&self, tenant: IdempotencyTenant) {
+    fn assert_invariants(&self, tenant: BudgetKey) {
         if !cfg!(debug_assertions) {
             return;
         }

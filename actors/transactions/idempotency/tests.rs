@@ -15,9 +15,9 @@ const LIMITS: IdempotencyLimits = IdempotencyLimits {
     user: Some(QUOTA_USER_ALLOWANCE_BYTES_MIN),
 };
 
-fn user(key: u8, number: u8) -> IdempotencyTenant {
+fn user(key: u8, number: u8) -> BudgetKey {
     let owner = Tenant::of_key([key; 12]).user("bucket", &number.to_string());
-    IdempotencyTenant {
+    BudgetKey {
         bucket: BUCKET,
         owner,
         kind: IdempotencyKind::Values,
@@ -48,7 +48,7 @@ fn take(kind: TakeKind) -> Transaction {
 fn add(
     pools: &mut Pools,
     now_ms: u64,
-    tenant: IdempotencyTenant,
+    tenant: BudgetKey,
     bytes: u64,
     limits: IdempotencyLimits,
 ) -> bool {
@@ -63,7 +63,7 @@ fn add(
 
 #[test]
 fn a_steady_user_always_has_room_and_one_without_room_can_delete() {
-    let writes = IdempotencyTenant {
+    let writes = BudgetKey {
         kind: IdempotencyKind::Rest,
         ..user(1, 0)
     };
@@ -91,7 +91,7 @@ fn a_steady_user_always_has_room_and_one_without_room_can_delete() {
     assert!(add(
         pools,
         end_ms,
-        IdempotencyTenant {
+        BudgetKey {
             kind: IdempotencyKind::Deletions,
             ..writes
         },
@@ -125,11 +125,11 @@ fn greedy_users_stay_within_their_key_and_their_bucket_and_leave_room_for_others
         assert_eq!(pools.last_refusal, Some((1, BUCKET)));
 
         // Another user, the key itself and another bucket still have room.
-        let backend = IdempotencyTenant {
+        let backend = BudgetKey {
             owner: user(0, 0).owner.key(),
             ..user(0, 0)
         };
-        let unknown_peer = IdempotencyTenant {
+        let unknown_peer = BudgetKey {
             bucket: BucketId([2; 32]),
             ..user(99, 0)
         };

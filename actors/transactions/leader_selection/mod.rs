@@ -28,7 +28,7 @@ pub enum HealthRank {
     /// The replica works, but its disk was recently slow and is still on probation.
     WasSlow,
     /// The replica works, but most of its links failed recently and are still on probation.
-    WasCutOff,
+    WasIsolated,
     /// A majority of the replicas commits much faster than this replica. The comparison is
     /// relative, so the leader does not change if all disks are slow.
     SlowDisk,
@@ -45,7 +45,7 @@ pub enum HealthRank {
 /// The health of this node's link to a replica.
 ///
 /// ```text
-/// Steady ─▶ Silent ─▶ Down ─▶ Untried ─(a large packet passes)─▶ Healed ─(probation ends)─▶ Steady
+/// Steady ─▶ Silent ─▶ Down ─▶ Unprobed ─(large packet passes)─▶ Healed ─(probation ends)─▶ Steady
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LinkTrust {
@@ -53,7 +53,7 @@ pub(crate) enum LinkTrust {
     Healed,
     /// The link is up again, but has not yet carried a large packet. A link with a wrong MTU stays
     /// in this state, because pings get through but large packets are lost.
-    Untried,
+    Unprobed,
     Silent,
     Down,
 }
@@ -71,7 +71,7 @@ impl LinkTrust {
             // The link may be flapping. Using a relay does not change any rank, so the nodes need
             // not agree on it.
             LinkTrust::Healed => to_relay == LinkTrust::Steady,
-            LinkTrust::Untried | LinkTrust::Silent | LinkTrust::Down => to_relay.works(),
+            LinkTrust::Unprobed | LinkTrust::Silent | LinkTrust::Down => to_relay.works(),
         }
     }
 }
@@ -145,7 +145,7 @@ impl LeaderRanking {
         best.map(|(node, _)| node)
     }
 
-    pub(crate) fn is_own_first(&self) -> bool {
+    pub(crate) fn is_self_preferred(&self) -> bool {
         self.first() == Some(self.own)
     }
 
@@ -159,9 +159,9 @@ impl LeaderRanking {
         match (replica_view.link, replica_view.relay) {
             (LinkTrust::Down, None) => HealthRank::Unreachable,
             (LinkTrust::Silent, None) => HealthRank::Silent,
-            (LinkTrust::Untried, None) => HealthRank::LinksInDoubt,
+            (LinkTrust::Unprobed, None) => HealthRank::LinksInDoubt,
             _ if self.is_slow(replica_view) => HealthRank::SlowDisk,
-            _ if replica_view.health.was_cut_off => HealthRank::WasCutOff,
+            _ if replica_view.health.was_cut_off => HealthRank::WasIsolated,
             _ if replica_view.health.was_slow => HealthRank::WasSlow,
             _ => HealthRank::Healthy,
         }
@@ -175,7 +175,7 @@ impl LeaderRanking {
 
         if is_unhealthy {
             LeaderRole::Unhealthy
-        } else if self.is_own_first() {
+        } else if self.is_self_preferred() {
             LeaderRole::Preferred
         } else {
             LeaderRole::Fallback
@@ -454,7 +454,7 @@ impl fmt::Display for HealthRank {
         formatter.write_str(match self {
             HealthRank::Healthy => "is healthy",
             HealthRank::WasSlow => "recently had a slow disk",
-            HealthRank::WasCutOff => "recently lost most of its links",
+            HealthRank::WasIsolated => "recently lost most of its links",
             HealthRank::SlowDisk => "has a much slower disk than the other replicas",
             HealthRank::LinksInDoubt => {
                 "has links that are down or have not carried a large packet"

@@ -1,7 +1,7 @@
 //! Tests of leader selection. Replicas 0, 1 and 2 are preferred as leader in that order. Node 3 is
 //! a gateway.
 
-use super::LinkTrust::{Down, Healed, Silent, Steady, Untried};
+use super::LinkTrust::{Down, Healed, Silent, Steady, Unprobed};
 use super::*;
 
 const WELL: RecentHealth = RecentHealth {
@@ -71,7 +71,7 @@ fn a_present_fault_ranks_behind_a_past_one() {
         [2, 1, 0].map(node)
     );
     assert_eq!(
-        ranking([Silent, Untried, Healed], [WELL, WELL, WAS_CUT_OFF]),
+        ranking([Silent, Unprobed, Healed], [WELL, WELL, WAS_CUT_OFF]),
         [2, 1, 0].map(node)
     );
     assert_eq!(
@@ -103,7 +103,7 @@ fn a_slow_leader_steps_down_only_for_a_quick_majority_and_a_stalled_one_always()
 
 #[test]
 fn a_node_whose_links_are_all_untried_does_not_put_itself_first() {
-    assert_eq!(seen_by(1, [Untried; 3], [WELL; 3]).first(), Some(node(0)));
+    assert_eq!(seen_by(1, [Unprobed; 3], [WELL; 3]).first(), Some(node(0)));
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn a_leader_grants_a_whole_takeover_only_to_a_competitor_that_outlasts_the_pings
 
 #[test]
 fn a_proposal_is_handed_over_only_on_a_link_that_carries_large_packets() {
-    for link in [Steady, Healed, Untried, Silent, Down] {
+    for link in [Steady, Healed, Unprobed, Silent, Down] {
         for relay in [None, Some(node(2))] {
             let mut other = seen_by(0, [link; 3], [WELL; 3]).replica_views[1];
             other.relay = relay;

@@ -38,7 +38,7 @@ impl Default for LeaderChanges {
 impl LeaderChanges {
     /// Records that `leader` has decided a transaction that was routed with `leader_ranking`. If
     /// the shard's leader has changed, counts the change and schedules a log line.
-    pub(crate) fn note(
+    pub(crate) fn record(
         &self,
         router: &Router,
         shard: ShardIndex,

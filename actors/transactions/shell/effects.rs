@@ -140,7 +140,7 @@ impl<'r> EffectRunner<'r> {
         router.counts().leader_backoffs += 1;
 
         let finder = queues.finder();
-        let was_first = finder.is_first(router, shard);
+        let was_first = finder.is_preferred(router, shard);
         let random = router.shards().random();
         let wait_ms =
             queues
@@ -152,7 +152,7 @@ impl<'r> EffectRunner<'r> {
         Box::pin(async move {
             // End the backoff early if this node moves up to first place, because the competing
             // leader is then gone.
-            wait_while(end, || was_first || !finder.is_first(router, shard)).await;
+            wait_while(end, || was_first || !finder.is_preferred(router, shard)).await;
             Event::Resumed(finder.acceptors(router, layout, shard))
         })
     }

@@ -29,7 +29,7 @@ type Links = BTreeMap<NodeId, LinkState>;
 pub struct LeaderFinder {
     /// For each connected peer, whether the current link has carried a large probe packet. Each new
     /// link gets a new flag, so that a late response on an old link cannot confirm a newer link.
-    probes: Mutex<BTreeMap<NodeId, Arc<AtomicBool>>>,
+    link_probes: Mutex<BTreeMap<NodeId, Arc<AtomicBool>>>,
     /// The state of the search for a relay, for each leader that needs one.
     relays: Arc<Mutex<BTreeMap<NodeId, RelaySearch>>>,
     /// Notified whenever a relay probe completes.
@@ -59,17 +59,17 @@ impl LeaderFinder {
     /// down.
     pub fn link_changed(&self, router: &Router, peer: NodeId, is_up: bool) {
         if !is_up {
-            lock(&self.probes).remove(&peer);
+            lock(&self.link_probes).remove(&peer);
             return;
         }
 
         let has_passed = Arc::new(AtomicBool::new(false));
-        let probe = try_link(
+        let probe = probe_link(
             Arc::clone(router.peers()),
             peer,
             Arc::downgrade(&has_passed),
         );
-        lock(&self.probes).insert(peer, has_passed);
+        lock(&self.link_probes).insert(peer, has_passed);
         router.spawn(probe);
     }
 
@@ -143,9 +143,9 @@ impl LeaderFinder {
         }
     }
 
-    pub(crate) fn is_first(&self, router: &Router, shard: ShardIndex) -> bool {
+    pub(crate) fn is_preferred(&self, router: &Router, shard: ShardIndex) -> bool {
         self.leader_ranking(router, &router.layout(), shard)
-            .is_own_first()
+            .is_self_preferred()
     }
 
     pub(crate) fn leader_role(&self, router: &Router, shard: ShardIndex) -> LeaderRole {
@@ -247,14 +247,14 @@ impl LeaderFinder {
             None => LinkTrust::Down,
             Some(link) if link.is_suspected => LinkTrust::Silent,
             Some(link) if link.is_steady(now) => LinkTrust::Steady,
-            Some(_) if self.has_passed_probe(peer) => LinkTrust::Healed,
-            Some(_) => LinkTrust::Untried,
+            Some(_) if self.has_passed_link_probe(peer) => LinkTrust::Healed,
+            Some(_) => LinkTrust::Unprobed,
         }
     }
 
-    fn has_passed_probe(&self, peer: NodeId) -> bool {
-        let probes = lock(&self.probes);
-        probes
+    fn has_passed_link_probe(&self, peer: NodeId) -> bool {
+        let link_probes = lock(&self.link_probes);
+        link_probes
             .get(&peer)
             .is_some_and(|has_passed| has_passed.load(Ordering::Relaxed))
     }
@@ -352,7 +352,7 @@ impl LeaderFinder {
 ///
 /// The packet is sent on the bulk link. If the MTU is wrong, only that link fails, which extends
 /// the probation without blocking any request.
-async fn try_link(peers: Peers, peer: NodeId, has_passed: Weak<AtomicBool>) {
+async fn probe_link(peers: Peers, peer: NodeId, has_passed: Weak<AtomicBool>) {
     let is_on_probation = |link: &LinkState| link.probation.failures(monotonic_now()) > 0;
     let deadline = Duration::from_secs(REPLICA_READ_TIMEOUT_S);
 

@@ -189,12 +189,12 @@ impl Leader {
         Some(LeaderWork::Group(group))
     }
 
-    /// Runs one decision to completion. Resolves the proposal in `resolved` if that is set, and
+    /// Runs one decision to completion. Resolves the proposal in `to_resolve` if that is set, and
     /// otherwise decides `group`. Returns the results of the requests and the resolution.
     async fn decide(
         &mut self,
         group: &[Waiting],
-        resolved: Option<&QueuedResolution>,
+        to_resolve: Option<&QueuedResolution>,
     ) -> Result<(Vec<RequestResult>, Resolution), WriteError> {
         let now_ms = self.queues.now_ms();
         let mut term = self.term.unwrap_or_default();
@@ -209,7 +209,7 @@ impl Leader {
         // than a read does.
         let hedge_delay = 3 * self.router.hedge_delay(&plan.peers);
         let peer_losses = self.router.shards().peer_losses(self.shard);
-        let (decision, effects) = match resolved {
+        let (decision, effects) = match to_resolve {
             Some(queued) => Decision::resolve(term, plan, queued.register.clone()),
             None => Decision::start(term, plan, self.requests(group, term).await),
         };
@@ -217,7 +217,7 @@ impl Leader {
         let mut running = Running {
             decision,
             group,
-            resolution_terms: resolved.map(|queued| queued.terms),
+            resolution_terms: to_resolve.map(|queued| queued.terms),
             hedge_delay,
             waits_since_ms: now_ms,
             peer_losses,
@@ -263,8 +263,8 @@ impl Leader {
                         node,
                         request,
                     } => {
-                        let time_limit = running.hedge_delay + sending_time(&request);
-                        hedge.as_mut().reset(Instant::now() + time_limit);
+                        let hedge_delay = running.hedge_delay + sending_time(&request);
+                        hedge.as_mut().reset(Instant::now() + hedge_delay);
                         awaits_peer = true;
                         runner.ask_peer(phase, node, request)
                     }
@@ -364,7 +364,7 @@ impl Leader {
             _ => false,
         };
         if has_succeeded {
-            self.pace.note(now_ms - running.waits_since_ms);
+            self.pace.record(now_ms - running.waits_since_ms);
         }
         running.waits_since_ms = now_ms;
 

@@ -47,7 +47,7 @@ struct Leadership {
     /// The queue of each shard, by shard index.
     queues: Vec<Mutex<LeaderQueue>>,
     finder: LeaderFinder,
-    idempotency_records: IdempotencyBudget,
+    idempotency_budget: IdempotencyBudget,
     started: Instant,
     /// The last result of [`LeaderQueues::job_time`].
     job_time: Mutex<WallMs>,
@@ -72,7 +72,7 @@ struct Pace {
 }
 
 impl Pace {
-    fn note(&mut self, wait_ms: u64) {
+    fn record(&mut self, wait_ms: u64) {
         self.waits_ms.rotate_right(1);
         self.waits_ms[0] = u16::try_from(wait_ms).unwrap_or(u16::MAX);
     }
@@ -201,7 +201,7 @@ impl Default for LeaderQueues {
         LeaderQueues(Arc::new(Leadership {
             queues,
             finder: LeaderFinder::default(),
-            idempotency_records: IdempotencyBudget::default(),
+            idempotency_budget: IdempotencyBudget::default(),
             started,
             job_time: Mutex::new(WallMs(0)),
             leading: RwLock::default(),
@@ -289,8 +289,8 @@ impl LeaderQueues {
         &self.0.finder
     }
 
-    pub fn idempotency_records(&self) -> &IdempotencyBudget {
-        &self.0.idempotency_records
+    pub fn idempotency_budget(&self) -> &IdempotencyBudget {
+        &self.0.idempotency_budget
     }
 
     fn now_ms(&self) -> u64 {
@@ -309,7 +309,7 @@ impl LeaderQueues {
     /// also charges the record to the budget. A retry is charged again.
     fn answer(&self, waiting: Waiting, result: RequestResult) {
         if let Some(room) = waiting.client.idempotency_room {
-            self.idempotency_records()
+            self.idempotency_budget()
                 .record(room, &waiting.request.transaction, &result);
         }
         // The client may have disconnected.
@@ -338,7 +338,7 @@ pub(super) fn enqueue(
     // A request is queued even if there is no space for its idempotency record, because it may be a
     // retry whose record already exists.
     let store = router.shards().store();
-    let idempotency_room = queues.idempotency_records().reserve(
+    let idempotency_room = queues.idempotency_budget().reserve(
         tenant,
         transaction,
         quota,
@@ -355,11 +355,11 @@ pub(super) fn enqueue(
 
     let (answer, answered) = oneshot::channel();
     let shard = transaction.partition.shard();
-    let is_first = queues.finder().is_first(router, shard);
+    let is_preferred = queues.finder().is_preferred(router, shard);
     submit(router, queues, shard, |queue| {
         let client = Client {
             ids,
-            terms: queue.yield_policy.admit(is_first, waits_for_disk),
+            terms: queue.yield_policy.admit(is_preferred, waits_for_disk),
             forwarder,
             candidates,
             idempotency_room,
@@ -437,8 +437,8 @@ mod tests {
             ended_ms: 5000,
             ..Pace::default()
         };
-        pace.note(800);
-        pace.note(800);
+        pace.record(800);
+        pace.record(800);
 
         pace.forget_old_waits(6000);
         assert_eq!(pace.takeover_ms(), TAKEOVER_MS_MAX);

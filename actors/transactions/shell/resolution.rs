@@ -54,10 +54,10 @@ pub async fn resolve(
     }
 
     let (answer, answered) = oneshot::channel();
-    let is_first = queues.finder().is_first(router, shard);
+    let is_preferred = queues.finder().is_preferred(router, shard);
     submit(router, queues, shard, |queue| {
         if queue.takes_resolution() {
-            let terms = queue.yield_policy.admit(is_first, false);
+            let terms = queue.yield_policy.admit(is_preferred, false);
             queue.resolutions.push_back(QueuedResolution {
                 register,
                 terms,
@@ -191,12 +191,12 @@ fn resolve_if_due(
     // proposal.
     let finder = queues.finder();
     let is_leader = leader == Some(router.node());
-    let time_limit = if is_leader {
+    let grace_ticks = if is_leader {
         0
     } else {
         PROPOSAL_REMINDER_TICKS
     };
-    if ticks <= time_limit {
+    if ticks <= grace_ticks {
         return false;
     }
 

@@ -27,8 +27,8 @@ use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::{
     LINK_ANSWER_BYTES_MAX, LINK_BACKLOG_MS, LINK_ROUND_TRIP_MS_MAX, LINK_ROUND_TRIPS,
     LINK_SERVED_BYTES_MAX, LINK_SERVED_MAX, LINK_SUSPECT_MS, LINK_TICK_MS, MESSAGE_BYTES_MAX,
-    MESSAGE_HEAD_BYTES_MAX, PIECE_BYTES_MAX, PING_INTERVAL_BUSY_MS, PING_INTERVAL_MS,
-    PING_INTERVAL_RESTING_MS, PING_LEAD_MS,
+    MESSAGE_HEAD_BYTES_MAX, PIECE_BYTES_MAX, PING_INTERVAL_BUSY_MS, PING_INTERVAL_IDLE_MS,
+    PING_INTERVAL_MS, PING_LEAD_MS,
 };
 use troupe_base::request_context::RequestOrigin;
 
@@ -431,7 +431,7 @@ impl<A> LinkProtocol<A> {
 
     fn until_ping(&self, now: Instant) -> Duration {
         let idle_ms = if self.is_resting() {
-            PING_INTERVAL_RESTING_MS
+            PING_INTERVAL_IDLE_MS
         } else {
             PING_INTERVAL_MS
         };

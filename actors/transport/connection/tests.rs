@@ -492,7 +492,7 @@ fn resting() -> Linked {
 fn an_idle_bulk_link_pings_twice_a_minute() {
     assert_eq!(
         resting().run(60_000, false),
-        Err(PING_INTERVAL_RESTING_MS - 20_000 + PING_TIMEOUT_MS)
+        Err(PING_INTERVAL_IDLE_MS - 20_000 + PING_TIMEOUT_MS)
     );
 }
 

@@ -21,7 +21,7 @@ use tokio_rustls::TlsStream;
 use troupe_base::blocking;
 use troupe_base::clock;
 use troupe_base::ids::NodeId;
-use troupe_base::limits::{COMPETITOR_ANSWER_MS_MAX, DIAL_HEAD_START_MS, HANDSHAKE_MS_MAX};
+use troupe_base::limits::{DIAL_HEAD_START_MS, DUPLICATE_ANSWER_MS_MAX, HANDSHAKE_MS_MAX};
 
 /// Why a handshake failed.
 #[derive(Debug, thiserror::Error)]
@@ -343,7 +343,7 @@ impl Handshake {
             // If the previously connected process does not respond, assume that it died and that
             // the sender is the restarted node.
             if !handle
-                .is_answered_within(Duration::from_millis(COMPETITOR_ANSWER_MS_MAX))
+                .is_answered_within(Duration::from_millis(DUPLICATE_ANSWER_MS_MAX))
                 .await
             {
                 hub.end_links(peer, Some(hello.run));

@@ -4,7 +4,7 @@
 use std::process::Command;
 
 #[test]
-fn the_program_prints_its_name_its_version_and_the_commit_of_its_clone() {
+fn the_binary_prints_its_name_its_version_and_the_commit_of_its_clone() {
     let ran = Command::new(env!("CARGO_BIN_EXE_k2v-cli"))
         .arg("--version")
         .output()

@@ -77,13 +77,13 @@ export class Attempts {
   }
 
   /**
-   * Waits until the `CallQueue` `line` admits the call. Returns false if the deadline passes first.
-   * Time during which other calls make progress does not count against the deadline.
+   * Waits until the `CallQueue` `queue` admits the call. Returns false if the deadline passes
+   * first. Time during which other calls make progress does not count against the deadline.
    */
-  async enter(line, progress, isRetry, queuedAt = performance.now()) {
+  async enter(queue, progress, isRetry, queuedAt = performance.now()) {
     const excusedMs = () => Math.max(0, progress.latest() - queuedAt)
     const timeLeftMs = () => this.#end + excusedMs() - performance.now()
-    if (!await line.enter(this.#call, { signal: this.#call.signal, isRetry, timeLeftMs })) {
+    if (!await queue.enter(this.#call, { signal: this.#call.signal, isRetry, timeLeftMs })) {
       this.#end = -Infinity
       return false
     }

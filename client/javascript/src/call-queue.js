@@ -10,7 +10,7 @@ import { CALLS_MAX, UPLOAD_TARGET_MS, UPLOAD_WINDOW_BYTES_MIN } from './limits.j
 export class CallQueue {
   #admitted = new Set()
   #retries = new Set()
-  #newcomers = new Set()
+  #newCalls = new Set()
   #window
 
   /** Creates an empty queue. With an `UploadWindow`, the queue also limits the bytes in flight. */
@@ -31,7 +31,7 @@ export class CallQueue {
    * the function is called again when the time has passed.
    */
   enter(ticket, { signal, isRetry, timeLeftMs }) {
-    const waiters = isRetry ? this.#retries : this.#newcomers
+    const waiters = isRetry ? this.#retries : this.#newCalls
     return new Promise((resolve, reject) => {
       signal?.throwIfAborted()
       if (this.tryEnter(ticket)) return resolve(true)
@@ -78,7 +78,7 @@ export class CallQueue {
 
     // Loop, because a waiting call whose time has run out does not take the slot.
     while (this.#hasRoom()) {
-      const [admitNext] = this.#retries.size ? this.#retries : this.#newcomers
+      const [admitNext] = this.#retries.size ? this.#retries : this.#newCalls
       if (!admitNext) return
       admitNext()
     }
@@ -86,7 +86,7 @@ export class CallQueue {
 
   /** Returns whether the call `ticket` occupies a slot while other calls are waiting for one. */
   isBlockedBy(ticket) {
-    return this.#admitted.has(ticket) && this.#retries.size + this.#newcomers.size > 0
+    return this.#admitted.has(ticket) && this.#retries.size + this.#newCalls.size > 0
   }
 
   #hasRoom() {
@@ -143,7 +143,7 @@ export class UploadWindow {
  * Tracks when any call of a bucket last made progress. The time that a call spent queued before
  * that moment does not count against its deadline.
  */
-export class LineProgress {
+export class QueueProgress {
   #servedAt = -Infinity
   #uploadsUntil = -Infinity
 

@@ -39,7 +39,7 @@ import {
   WAITED_MIN_MS,
   WATCH_SILENCE_MAX_MS,
 } from './limits.js'
-import { CallQueue, LineProgress, UploadWindow } from './call-queue.js'
+import { CallQueue, QueueProgress, UploadWindow } from './call-queue.js'
 import { waits } from './outage.js'
 import { Pipeliner } from './pipeline.js'
 import { canonicalQuery, Signer } from './signer.js'
@@ -76,8 +76,8 @@ export class Caller {
    * rather than a wrong address.
    */
   #knowsCluster = false
-  #progress = new LineProgress()
-  #line = new CallQueue()
+  #progress = new QueueProgress()
+  #queue = new CallQueue()
   /**
    * A separate queue for calls that renew or end a lease, so that the lease does not expire while
    * they wait behind a burst of other calls.
@@ -262,22 +262,22 @@ export class Caller {
 
     // The choice of queue depends on the size of the body, which contains the idempotency key.
     this.#identify(call)
-    const line = this.#lineOf(call)
+    const queue = this.#queueOf(call)
     const deadlineMs = (call.deadlineSeconds ?? this.#deadlineSeconds) * 1000
     const attempts = new Attempts(call, this.#timeoutMs, deadlineMs)
     try {
-      const mustWait = line && !line.tryEnter(call)
-      if (mustWait && !await attempts.enter(line, this.#progress, false)) throw stillInQueue()
+      const mustWait = queue && !queue.tryEnter(call)
+      if (mustWait && !await attempts.enter(queue, this.#progress, false)) throw stillInQueue()
       // Use a new idempotency key, because one that aged in the queue could expire before the
       // call's deadline.
       if (mustWait) this.#identify(call)
       wait?.recordAdmission()
-      const result = await this.#repeat(call, attempt, attempts, wait, line)
-      line?.leave(call, true)
-      wait?.recordOutcome()
+      const result = await this.#retry(call, attempt, attempts, wait, queue)
+      queue?.leave(call, true)
+      wait?.recordResult()
       return result
     } finally {
-      line?.leave(call)
+      queue?.leave(call)
     }
   }
 
@@ -285,10 +285,10 @@ export class Caller {
    * Returns the `CallQueue` that must admit `call`. Returns undefined for a call that waits for a
    * change, because it would occupy a slot for too long.
    */
-  #lineOf(call) {
+  #queueOf(call) {
     if (call.waitMs) return undefined
     if (call.isOnLease) return this.#leaseQueue
-    return uploadMs(call) ? this.#uploadQueue : this.#line
+    return uploadMs(call) ? this.#uploadQueue : this.#queue
   }
 
   /** Gives the call a new idempotency key, if it is a write that uses one. */
@@ -298,13 +298,13 @@ export class Caller {
     Object.assign(call, call.withId(call.id))
   }
 
-  async #repeat(call, attempt, attempts, wait, line) {
-    const reenter = () => line && attempts.enter(line, this.#progress, true)
+  async #retry(call, attempt, attempts, wait, queue) {
+    const reenter = () => queue && attempts.enter(queue, this.#progress, true)
     const begin = () => {
       attempts.begin()
       wait?.prolong(uploadMs(call))
     }
-    const isUpload = line === this.#uploadQueue
+    const isUpload = queue === this.#uploadQueue
     if (!isUpload) begin()
     if (this.#isSurveyDue()) await this.#survey(call.signal, attempts.allow(PROBE_TIMEOUT_MS))
 
@@ -342,7 +342,7 @@ export class Caller {
         if (isTransient(error)) this.avoid(endpoint)
 
         // Release the slot, so that other calls can run during the backoff.
-        line?.leave(call, error instanceof PreconditionFailed)
+        queue?.leave(call, error instanceof PreconditionFailed)
         if (await attempts.throttle.waitOut(error, call.signal)) {
           await reenter()
           attempts.checkDeadline(error)

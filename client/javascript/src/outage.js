@@ -91,7 +91,7 @@ class Wait {
 
   recordCall(call) {
     if (this.inDoubtWrite) this.#wasEarlierCallInDoubt = true
-    this.recordOutcome()
+    this.recordResult()
     this.#call = call
     this.#isInQueue = true
   }
@@ -105,13 +105,13 @@ class Wait {
   }
 
   recordFailure(error) {
-    if (RECORDED_REFUSALS.includes(error.code)) return this.recordOutcome()
+    if (RECORDED_REFUSALS.includes(error.code)) return this.recordResult()
     this.#lastError = error
     this.#exchange = undefined
     if (error instanceof OutcomeUnknown) this.#isInDoubt = true
   }
 
-  recordOutcome() {
+  recordResult() {
     this.#exchange = undefined
     this.#isInDoubt = false
   }

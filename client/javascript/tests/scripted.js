@@ -283,7 +283,7 @@ function stepsOn(bucket, { lease, max_attempts: maxAttempts }) {
   }
 }
 
-async function runProbe({ tasks, options }) {
+async function runPlan({ tasks, options }) {
   const key = { accessKeyId: 'id', secretAccessKey: 'secret' }
   let serial = 0
   const renew = async () => {
@@ -350,5 +350,5 @@ for (;;) {
   // Backoffs are random, but a failing run must be reproducible, so use a seeded Lehmer generator.
   let state = JSON.stringify(plan).length * 7919
   Math.random = () => (state = (state * 48_271) % 0x7fff_ffff) / 0x7fff_ffff
-  await runProbe(plan)
+  await runPlan(plan)
 }

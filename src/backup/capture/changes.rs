@@ -213,7 +213,7 @@ impl ChangeReader {
         self.next_pause = Instant::now()
             + began
                 .elapsed()
-                .min(troupe_transactions::batch_gate::BATCH_PAUSE)
+                .min(troupe_transactions::batch_gate::BATCH_PAUSE_MAX)
                 * REST_FACTOR;
         Ok(self.is_consistent)
     }

@@ -186,7 +186,7 @@ struct RunState<'a> {
     /// ordered after it.
     predecessor: Option<Manifest>,
     /// The last manifest sequence number that this run has asked the cluster to record.
-    notes: u64,
+    sequence_number: u64,
     /// When the cluster last confirmed that it had recorded a manifest sequence number.
     recorded: Option<Instant>,
     /// The UTC day ([`BackupTime::day`]) of the cluster time in the latest iteration of the run.
@@ -244,7 +244,7 @@ impl<'a> BackupRun<'a> {
             buckets,
             written: None,
             predecessor: None,
-            notes: 0,
+            sequence_number: 0,
             recorded: None,
             day: 0,
             hidden_upto_ms,
@@ -757,13 +757,13 @@ impl RunState<'_> {
                 .recorded
                 .is_none_or(|at| at.elapsed() > IDLE_SEQUENCE_NUMBER_INTERVAL)
         {
-            self.notes += 1;
+            self.sequence_number += 1;
             let note = Request::RecordSequenceNumber {
                 run: manifest.run,
-                number: self.notes,
+                number: self.sequence_number,
             };
             if cluster.ask(note).await? {
-                body.recorded = self.notes;
+                body.recorded = self.sequence_number;
                 self.recorded = Some(Instant::now());
             }
         }

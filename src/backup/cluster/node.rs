@@ -184,7 +184,11 @@ impl BackupService {
             Request::FormerGrants(bucket) => encode(&former_grants(control, bucket)),
             Request::Denied(bucket, target) => encode(&denied(control, bucket, *target)),
             Request::RecordSequenceNumber { run, number } => encode(&matches!(
-                timeout(SEQUENCE_NUMBER_TIMEOUT, self.note(*run, *number)).await,
+                timeout(
+                    SEQUENCE_NUMBER_TIMEOUT,
+                    self.record_sequence_number(*run, *number)
+                )
+                .await,
                 Ok(Ok(()))
             )),
             Request::History => encode(&replicas.history().await?),
@@ -196,7 +200,7 @@ impl BackupService {
         })
     }
 
-    async fn note(&self, run: RunId, number: u64) -> Result<(), BackupError> {
+    async fn record_sequence_number(&self, run: RunId, number: u64) -> Result<(), BackupError> {
         let (partition, sort_key) = sequence_number_key(run).ok_or(BackupError::Protocol)?;
         let values = vec![Some(RecordValue {
             bytes: encode(&number),

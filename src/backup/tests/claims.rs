@@ -65,7 +65,7 @@ async fn the_key_of_a_repository_changes_only_when_that_is_asked_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_first_encrypted_backup_that_fails_lets_no_plain_one_follow() {
+async fn a_first_encrypted_backup_that_fails_lets_no_plaintext_one_follow() {
     for has_plaintext_backup in [false, true] {
         let mut world = filled(1);
         let folder = TempDir::new().unwrap();

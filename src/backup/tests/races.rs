@@ -107,7 +107,7 @@ async fn every_backup_restores_a_state_of_its_time_with_whole_batches() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_flaw_breaks_the_promise() {
+async fn each_flaw_breaks_the_guarantee() {
     'flaws: for flaw in [
         Flaw::PauseIgnored,
         Flaw::ExpiredPauseConfirmed,

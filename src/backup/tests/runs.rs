@@ -64,7 +64,7 @@ async fn no_backup_is_written_after_the_node_has_changed_its_cluster_or_the_time
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_hold_is_released_and_holds_that_fail_end_a_single_backup_after_minutes() {
+async fn every_pause_is_released_and_pauses_that_fail_end_a_single_backup_after_minutes() {
     for failure in ["not granted", "not lasting", "refused"] {
         let world = filled(1);
         let open = Rc::new(Cell::new(0));

@@ -126,10 +126,10 @@ impl RequestLog {
             .and_then(|requester| requester.policy.as_deref())
             .and_then(|policy| policy.bucket_id(&control, key?));
         if let (Some(key), Some(user), Some(bucket)) = (key, user, user_bucket.or(bucket)) {
-            self.top.count_refusal(&key.id, user, bucket);
+            self.top.count_error(&key.id, user, bucket);
         }
 
-        self.metrics.activity.record_refusal(RecordedRequest {
+        self.metrics.activity.record_error(RecordedRequest {
             at: wall_now(),
             id: current_correlation_id(),
             call,

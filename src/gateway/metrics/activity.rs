@@ -92,15 +92,15 @@ impl Activity {
     /// Counts and records a failed request. The record is merged with an earlier record that has
     /// the same caller, status, call, reason and bucket, so that a flood of one error does not
     /// displace all other records.
-    pub(crate) fn record_refusal(&self, mut new: RecordedRequest) {
+    pub(crate) fn record_error(&self, mut new: RecordedRequest) {
         self.errors.fetch_add(1, Ordering::Relaxed);
-        let kind = |noted: &RecordedRequest| {
+        let kind = |recorded: &RecordedRequest| {
             (
-                noted.tenant,
-                noted.status,
-                noted.call,
-                noted.reason,
-                noted.bucket,
+                recorded.tenant,
+                recorded.status,
+                recorded.call,
+                recorded.reason,
+                recorded.bucket,
             )
         };
         let mut refusals = lock(&self.refusals);
@@ -249,7 +249,7 @@ mod tests {
         let key = Tenant::of_key([1; 12]);
         let other_key = Tenant::of_key([2; 12]);
         let note = |tenant, status| {
-            activity.record_refusal(RecordedRequest {
+            activity.record_error(RecordedRequest {
                 tenant: Some(tenant),
                 ..refusal(status)
             });
@@ -261,7 +261,7 @@ mod tests {
         let is_kept = |tenant| {
             [activity.refusals(), activity.slow()]
                 .iter()
-                .all(|list| list.iter().any(|noted| noted.tenant == Some(tenant)))
+                .all(|list| list.iter().any(|recorded| recorded.tenant == Some(tenant)))
         };
         note(other_key, 429);
         note(key.user("app", "ann"), 429);
@@ -275,15 +275,15 @@ mod tests {
     #[test]
     fn a_flood_of_one_refusal_displaces_no_other_and_the_list_is_bounded() {
         let activity = Activity::default();
-        activity.record_refusal(refusal(400));
-        (0..1000).for_each(|_| activity.record_refusal(refusal(403)));
+        activity.record_error(refusal(400));
+        (0..1000).for_each(|_| activity.record_error(refusal(403)));
         let kept: Vec<_> = activity
             .refusals()
             .iter()
-            .map(|noted| (noted.status, noted.count))
+            .map(|recorded| (recorded.status, recorded.count))
             .collect();
         assert_eq!(kept, [(403, 1000), (400, 1)]);
-        (0..1000).for_each(|status| activity.record_refusal(refusal(status)));
+        (0..1000).for_each(|status| activity.record_error(refusal(status)));
         assert_eq!(activity.refusals().len(), RECENT_REQUESTS_MAX);
     }
 }

@@ -72,7 +72,7 @@ impl Top {
     /// Counts a failed request of a user with temporary credentials, in every sample in progress.
     /// Without this, a user that exceeds its rate limit could appear idle, because few of its
     /// operations run.
-    pub(crate) fn count_refusal(&self, key: &KeyId, user: &User, bucket: BucketId) {
+    pub(crate) fn count_error(&self, key: &KeyId, user: &User, bucket: BucketId) {
         self.each_sample(|sample| sample.users.hit((*key, bucket, user.clone())).errors += 1);
     }
 
@@ -223,7 +223,7 @@ mod tests {
                 Access::Read,
             );
             if user % 100 == 0 {
-                top.count_refusal(&key, &subject("eve"), bucket);
+                top.count_error(&key, &subject("eve"), bucket);
             }
         }
         let ((_, _, user), counted) = sampling.finish().users.busiest().next().unwrap();

@@ -115,7 +115,7 @@ pub(super) fn leaders(engine: &Engine) -> JobReport {
         let next_step = match health_rank {
             HealthRank::SlowDisk => "check its disk, and what else uses it",
             HealthRank::LinksInDoubt => "if that lasts, check the network and its MTU",
-            HealthRank::WasSlow | HealthRank::WasCutOff => {
+            HealthRank::WasSlow | HealthRank::WasIsolated => {
                 "it leads again by itself, within ten minutes"
             }
             // No alarm is needed: within seconds, such a node either responds again or triggers

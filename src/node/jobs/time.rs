@@ -3,7 +3,7 @@
 use troupe_admin::{AlarmKind, JobReport};
 use troupe_base::clock::wall_now;
 use troupe_base::cluster_time::ClusterClock;
-use troupe_base::limits::{CLOCK_OFF_MS, ISSUED_AHEAD_MS_MAX};
+use troupe_base::limits::{CLOCK_SKEW_MS, ISSUED_AHEAD_MS_MAX};
 use troupe_config::duration;
 use troupe_control::ControlSnapshot;
 
@@ -57,7 +57,7 @@ pub(super) fn revocations(control: &ControlSnapshot, clock: &ClusterClock) -> Jo
     let keys = control.keys().into_iter();
     let up_to_ms = keys.filter_map(|key| control.all_revoked_up_to_ms(key, now));
     let ahead_ms = up_to_ms.max().unwrap_or(0).saturating_sub(now.0);
-    if ahead_ms > CLOCK_OFF_MS {
+    if ahead_ms > CLOCK_SKEW_MS {
         // A clock correction affects only revocations that are more than `ISSUED_AHEAD_MS_MAX` in
         // the future.
         let next_step = if ahead_ms > ISSUED_AHEAD_MS_MAX {

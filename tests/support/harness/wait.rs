@@ -10,7 +10,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The longest interval between two checks. The interval grows, so that long waits leave the CPUs
 /// to the nodes.
-const PAUSE_MAX: Duration = Duration::from_millis(200);
+const INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 /// Returns the timeout for something that the documentation guarantees within `time`. Only an
 /// otherwise idle machine can meet that guarantee, so this returns [`TIMEOUT`] unless
@@ -74,6 +74,6 @@ pub(crate) fn poll<T>(
         if found.is_some() || waited >= timeout {
             return found;
         }
-        std::thread::sleep(pause.max(PAUSE_MAX.min(waited / 16)));
+        std::thread::sleep(pause.max(INTERVAL_MAX.min(waited / 16)));
     }
 }

@@ -155,7 +155,7 @@ fn a_node_does_not_take_two_turns_in_a_row_while_a_peer_waits() {
 }
 
 #[test]
-fn a_proposer_with_a_stalled_disk_leaves_the_line() {
+fn a_proposer_with_a_stalled_disk_leaves_the_queue() {
     let mut voter = Voter::busy();
     voter
         .command(create_key(KEY, "key"))

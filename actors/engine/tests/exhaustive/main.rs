@@ -162,7 +162,7 @@ fn selected<S>(scenarios: &[S], name_of: fn(&S) -> &str) -> &[S] {
 }
 
 #[test]
-fn every_interleaving_keeps_every_promise() {
+fn every_interleaving_keeps_every_invariant() {
     for scenario in selected(SCENARIOS, |scenario| scenario.name) {
         let found = search(scenario.copies, scenario.before, scenario.bounds.scaled());
         println!("{}: {} states", scenario.name, found.states);

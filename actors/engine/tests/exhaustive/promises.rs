@@ -31,7 +31,7 @@ impl Cluster {
     /// Checks that all replicas vote and store the same values once the cluster is quiescent.
     pub(crate) fn becomes_equal(&self) -> Result<(), String> {
         let mut rested = self.clone();
-        rested.comes_to_rest();
+        rested.becomes_quiescent();
         rested.check_invariants()?;
         let hashes: Vec<u64> = (0..self.copies())
             .map(|at| rested.view(at).state_hash())

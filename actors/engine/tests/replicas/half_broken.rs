@@ -41,7 +41,7 @@ struct Observed {
     gap: Duration,
     /// The duration, including retries, of the slowest request that began in the second half of the
     /// run.
-    converged: Duration,
+    late_latency: Duration,
     /// The most unknown outcomes at one client.
     unknown: usize,
     /// Whether the first leader has the shard at the end.
@@ -112,7 +112,7 @@ async fn play(cluster: &Cluster, trouble: Trouble, seed: u64) -> Observed {
             observed.gap = observed.gap.max(began.elapsed());
             observed.unknown = observed.unknown.max(unknown);
             if began > struck + FAULT / 2 {
-                observed.converged = observed.converged.max(began.elapsed());
+                observed.late_latency = observed.late_latency.max(began.elapsed());
             }
         }
     };
@@ -141,13 +141,13 @@ fn run(trouble: Trouble, seed: u64) -> Observed {
 fn is_kept(trouble: Trouble, seed: u64) -> bool {
     let Observed {
         gap,
-        converged,
+        late_latency,
         unknown,
         ..
     } = run(trouble, seed);
     let unknown_max = usize::from(matches!(trouble, Trouble::Tunnel | Trouble::TunnelToOne));
     gap <= GAP_MAX + Duration::from_millis(250)
-        && converged <= GAP_MAX / 10
+        && late_latency <= GAP_MAX / 10
         && unknown <= unknown_max
 }
 
@@ -193,7 +193,7 @@ fn a_leader_behind_a_tunnel_leads_last_even_if_all_links_are_on_probation() {
             play(&cluster, Trouble::Tunnel, seed).await
         });
         println!("seed {seed}: {observed:?}");
-        observed.converged <= GAP_MAX / 10 && observed.unknown <= 1
+        observed.late_latency <= GAP_MAX / 10 && observed.unknown <= 1
     };
     assert!((0..seeds(3)).all(is_kept));
 }

@@ -158,13 +158,13 @@ impl Scenario {
         let writes = writes.concat();
         let gap = writes.iter().map(|(_, took)| *took).max()?;
         let late = writes.iter().filter(|(began, _)| *began > converged_at);
-        let converged = late.map(|(_, took)| *took).max().unwrap_or(gap);
+        let late_latency = late.map(|(_, took)| *took).max().unwrap_or(gap);
         let ballots = round(&self.cluster) - converged_round;
         let observed = format!(
-            "{healed:?}, {fault:?}: gap {gap:?}, calm {calm:?}, then {converged:?} and {ballots} ballots"
+            "{healed:?}, {fault:?}: gap {gap:?}, calm {calm:?}, then {late_latency:?} and {ballots} ballots"
         );
         println!("{observed}");
-        let is_settled = converged <= GAP_MAX / 10 + 5 * calm && ballots == 0;
+        let is_settled = late_latency <= GAP_MAX / 10 + 5 * calm && ballots == 0;
         (gap > GAP_MAX + 5 * calm || !is_settled).then_some(observed)
     }
 }
@@ -261,7 +261,7 @@ fn a_node_that_was_cut_off_leads_again_only_after_its_probation() {
 
                 let replicas = &cluster.nodes[node].replicas;
                 let reason = replicas.demoted_leaders().remove(&cluster.nodes[first].id);
-                assert_eq!(reason, (!leads).then_some(HealthRank::WasCutOff));
+                assert_eq!(reason, (!leads).then_some(HealthRank::WasIsolated));
                 assert_eq!(replicas.counts().leader_changes, 1 + u64::from(leads));
             }
         }

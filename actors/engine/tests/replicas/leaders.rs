@@ -46,7 +46,7 @@ struct Observed {
     gap: Duration,
     unknown: usize,
     /// The slowest transaction long after the change.
-    converged: Duration,
+    late_latency: Duration,
 }
 
 async fn add(cluster: &Cluster, node: usize) -> RequestResult {
@@ -109,7 +109,7 @@ async fn play(
                 observed.gap = observed.gap.max(succeeded.elapsed());
                 observed.unknown += usize::from(matches!(result, Err(WriteError::Unknown(_))));
                 if Instant::now() > end - 5 * calm {
-                    observed.converged = observed.converged.max(began.elapsed());
+                    observed.late_latency = observed.late_latency.max(began.elapsed());
                 }
             }
             if result.is_ok() {
@@ -156,7 +156,7 @@ fn broken(change: Change) -> Vec<String> {
                 calm,
                 gap,
                 unknown,
-                converged,
+                late_latency,
             } = observed;
             println!("{change:?} {condition:?} {percent}: {observed:?}");
             // A link that is lost leaves the requests on it unknown: those of one node's two
@@ -167,9 +167,10 @@ fn broken(change: Change) -> Vec<String> {
                 0
             };
             // In a triangle, the next leader may be farther from every client.
-            let converged_max = 4 * calm.max(Duration::from_millis(4 * condition.1[3]));
-            let holds =
-                unknown <= unknown_max && gap <= GAP_MAX + 5 * calm && converged <= converged_max;
+            let late_latency_max = 4 * calm.max(Duration::from_millis(4 * condition.1[3]));
+            let holds = unknown <= unknown_max
+                && gap <= GAP_MAX + 5 * calm
+                && late_latency <= late_latency_max;
             (!holds).then(|| format!("{condition:?}, {percent} % into a transaction: {observed:?}"))
         });
     broken.collect()

@@ -14,7 +14,7 @@ use troupe_quorum::message::transaction::TransactionBody;
 use troupe_shard::{Condition, UnknownCause, WriteError};
 
 #[test]
-fn a_hold_reaches_a_node_through_the_others() {
+fn a_pause_reaches_a_node_through_the_others() {
     simulate(3, async |cluster| {
         let ids: Vec<NodeId> = cluster.nodes.iter().map(|node| node.id).collect();
         let backup = &cluster.nodes[0].replicas;
@@ -38,7 +38,7 @@ fn a_hold_reaches_a_node_through_the_others() {
 }
 
 #[test]
-fn a_hold_passes_over_an_isolated_node_which_then_does_not_acknowledge_its_batch() {
+fn a_pause_passes_over_an_isolated_node_which_then_does_not_acknowledge_its_batch() {
     simulate(3, async |cluster| {
         let ids: Vec<NodeId> = cluster.nodes.iter().map(|node| node.id).collect();
         let backup = &cluster.nodes[0].replicas;
@@ -83,7 +83,7 @@ fn a_node_that_was_cut_off_together_with_another_does_not_acknowledge_its_batch(
 }
 
 #[test]
-fn a_hold_has_not_lasted_if_a_node_has_died_or_was_back_for_a_moment() {
+fn a_pause_has_not_lasted_if_a_node_has_died_or_was_back_for_a_moment() {
     simulate(3, async |cluster| {
         let ids: Vec<NodeId> = cluster.nodes.iter().map(|node| node.id).collect();
         let backup = &cluster.nodes[0].replicas;

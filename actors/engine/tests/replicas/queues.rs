@@ -84,7 +84,7 @@ pub(crate) fn simulate_with_limits<T: Send + 'static>(
             scenario(Cluster::start_with_limits(replicas, replicas + 1, limits).await).await
         })
     };
-    std::thread::spawn(run).join().expect("the story ends")
+    std::thread::spawn(run).join().expect("the test ends")
 }
 
 /// Returns the promise that the run breaks.

@@ -61,7 +61,7 @@ async fn keys(replicas: &Replicas, range: KeyRange) -> Option<Vec<String>> {
     Some(keys)
 }
 
-fn replica_nodes(cluster: &Cluster, sort_key: &str, value: &str) -> usize {
+fn replica_count(cluster: &Cluster, sort_key: &str, value: &str) -> usize {
     (0..cluster.nodes.len())
         .filter(|at| cluster.held(*at, sort_key) == [value])
         .count()
@@ -105,7 +105,7 @@ fn a_write_quorum_holds_what_a_range_read_returns() {
                 ["key"]
             );
             assert!(
-                replica_nodes(&cluster, "key", "new") >= write_quorum,
+                replica_count(&cluster, "key", "new") >= write_quorum,
                 "of {copies}"
             );
         });
@@ -144,8 +144,8 @@ fn the_next_layout_version_holds_what_a_range_read_returns() {
                 .expect("a quorum"),
             ["key"]
         );
-        let replica_nodes = (3..6).filter(|at| cluster.held(*at, "key") == ["new"]);
-        assert!(replica_nodes.count() >= 2);
+        let replicas = (3..6).filter(|at| cluster.held(*at, "key") == ["new"]);
+        assert!(replicas.count() >= 2);
     });
 }
 
@@ -307,7 +307,7 @@ fn a_non_monotonic_read_of_an_item_does_not_wait_for_its_repair() {
         assert_eq!(
             (
                 read.expect("a quorum").0,
-                replica_nodes(&cluster, "key", "new")
+                replica_count(&cluster, "key", "new")
             ),
             (1, 1)
         );

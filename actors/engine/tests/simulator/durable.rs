@@ -48,7 +48,7 @@ pub(crate) fn require(run: &Run, what: impl Display, holds: impl Fn(&DiskStore) 
 pub(crate) fn check_read(run: &Run, key: Key, item: &Item<'_>) -> bool {
     let is_durable = |(dot, _)| is_on_quorum(run, |store| has_seen(store, key, dot));
     let binds = item.siblings().all(is_durable);
-    let may_be_alone = run.plan.copies() == 2 && !run.is_settled();
+    let may_be_alone = run.plan.copies() == 2 && !run.is_converged();
     if !binds && !may_be_alone {
         run.fail(
             Promise::AnswersAreDurable,
@@ -86,7 +86,7 @@ pub(crate) fn check_transaction(run: &Run, transaction: &Transaction, result: &R
 /// Checks, once the cluster is idle, that enough replicas have the idempotency record of each
 /// answered transaction. No digest covers these records, so replicas that look equal may still have
 /// lost them when a shard was moved or refilled.
-pub(crate) fn check_results(run: &Run, layout: &Layout) {
+pub(crate) fn check_idempotency_records(run: &Run, layout: &Layout) {
     for answered in run.oracles.answered.borrow().iter() {
         let shard = partition(&answered.name).shard();
         let mut lacking = run.stores.borrow().clone();

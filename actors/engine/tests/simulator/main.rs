@@ -133,7 +133,7 @@ fn a_seed_gives_the_same_trace_of_real_nodes() {
 }
 
 #[test]
-fn real_nodes_keep_their_promises_under_faults() {
+fn real_nodes_keep_their_invariants_under_faults() {
     assert_all_hold(tried(
         "--search 24",
         "--nodes 3 --episodes 3 --pace usual --seed 1",
@@ -150,7 +150,7 @@ fn real_nodes_refill_and_move_all_their_shards() {
 
 #[test]
 #[ignore = "long: run `.ci/run simulator`"]
-fn real_nodes_keep_their_promises_with_all_their_shards() {
+fn real_nodes_keep_their_invariants_with_all_their_shards() {
     for scenario in ["Faults", "Days", "Rollbacks"] {
         assert_all_hold(&format!(
             "--shards all --nodes 3 --episodes 4 --limits usual --scenario {scenario}"
@@ -201,7 +201,7 @@ fn subscribers_are_told_of_each_rollback_and_of_nothing_else() {
 /// Begins at `TROUPE_TEST_SEED`, and goes on for `TROUPE_SIM_SECONDS`.
 #[test]
 #[ignore = "long: run `.ci/run simulator`"]
-fn fresh_seeds_of_real_nodes() {
+fn random_seeds_of_real_nodes() {
     let number = |name| Some(std::env::var(name).ok()?.parse::<u64>().expect("a number"));
     let mut seed = number("TROUPE_TEST_SEED").unwrap_or(wall_now().0);
     let end = monotonic_now() + Duration::from_secs(number("TROUPE_SIM_SECONDS").unwrap_or(30));

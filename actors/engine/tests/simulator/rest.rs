@@ -2,7 +2,7 @@
 
 use crate::clients::{items, locks, partitions};
 use crate::disk::DiskStore;
-use crate::durable::check_results;
+use crate::durable::check_idempotency_records;
 use crate::node::id_of;
 use crate::plan::Workload;
 use crate::replica::{recount, state, stored};
@@ -97,7 +97,7 @@ pub(crate) fn check(run: &Run, layout: &Layout) {
             recount(run, &store, name);
         }
     }
-    check_results(run, layout);
+    check_idempotency_records(run, layout);
 }
 
 fn replicas(run: &Run, layout: &Layout, name: &str) -> Vec<Arc<DiskStore>> {

@@ -165,7 +165,7 @@ impl Run {
         trace::set_time(self.now_ms());
     }
 
-    pub(crate) fn is_settled(&self) -> bool {
+    pub(crate) fn is_converged(&self) -> bool {
         self.phase.get() == Phase::Converged
     }
 

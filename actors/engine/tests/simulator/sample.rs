@@ -47,7 +47,7 @@ const SAMPLE: &[&str] = &[
 
 #[test]
 #[ignore = "long: run `.ci/run simulator_sample`"]
-fn the_gates_seeds_keep_every_promise() {
+fn the_ci_seeds_keep_every_invariant() {
     // Equal seeds would draw equal conditions and limits in all lines.
     for (line, options) in (1..).zip(SAMPLE) {
         assert_all_hold(&format!("{options} --seed {}", line * 1000));

@@ -76,17 +76,17 @@ impl Dialect {
             return dialect(best.delimiter, Quotes::Unknown);
         }
 
-        let competitors = fits.iter().filter(|fit| fit.rank() == best.rank());
-        let competitors: Vec<_> = competitors.map(|fit| char::from(fit.delimiter)).collect();
-        if best.columns > 1 && competitors.contains(&'\t') {
+        let tied = fits.iter().filter(|fit| fit.rank() == best.rank());
+        let tied: Vec<_> = tied.map(|fit| char::from(fit.delimiter)).collect();
+        if best.columns > 1 && tied.contains(&'\t') {
             return dialect(b'\t', Quotes::Unknown);
         }
 
         // If no delimiter yields a header with the key fields, let the caller report the missing
         // field instead of an ambiguous delimiter.
         let has_keys = best.names_keys || options.key_fields.is_empty();
-        if best.columns > 1 && competitors.len() > 1 && has_keys {
-            return Err(Fault::UnclearDelimiter(competitors));
+        if best.columns > 1 && tied.len() > 1 && has_keys {
+            return Err(Fault::UnclearDelimiter(tied));
         }
         dialect(best.delimiter, Quotes::Enclose)
     }

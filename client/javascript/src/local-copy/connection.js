@@ -126,7 +126,7 @@ export class Connection {
         // Storage may fail for as long as a page is hidden, and no user is waiting then.
         const isHidden = globalThis.document?.hidden
         if (!isHidden && ++failures === RECONNECTION.attempts) this.giveUp(error)
-        else await pause(isHidden ? RECONNECTION.hiddenPauseMs : BACKOFF_MS.base * 2 ** failures)
+        else await pause(isHidden ? RECONNECTION.hiddenDelayMs : BACKOFF_MS.base * 2 ** failures)
       }
     }
     throw this.#endReason

@@ -20,9 +20,9 @@ export const STEP_WAIT_MAX_MS = 1_000
 /**
  * The limits for reopening a dropped IndexedDB connection. Safari may never answer an open request,
  * so each attempt has a timeout. After `attempts` failures in a visible page, the local copy closes
- * with `StorageUnavailable`. A hidden page keeps trying, with `hiddenPauseMs` between attempts.
+ * with `StorageUnavailable`. A hidden page keeps trying, with `hiddenDelayMs` between attempts.
  */
-export const RECONNECTION = { timeoutMs: 10_000, attempts: 6, hiddenPauseMs: 2_000 }
+export const RECONNECTION = { timeoutMs: 10_000, attempts: 6, hiddenDelayMs: 2_000 }
 /**
  * How many times an IndexedDB transaction is tried if its connection fails, each time on a new
  * connection. After that, the call fails.

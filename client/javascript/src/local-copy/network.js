@@ -20,8 +20,8 @@ export class Network {
    * The queue of watches that need to catch up. The first entries have a turn and may connect, and
    * the rest are waiting.
    */
-  #line = []
-  #lineMoved = new Condition()
+  #queue = []
+  #queueMoved = new Condition()
   /**
    * The origins that answered a probe right after a request to them had failed, which suggests a
    * missing CORS rule.
@@ -62,15 +62,15 @@ export class Network {
   async takeTurn(signal) {
     const turn = { failure: undefined }
     const end = () => {
-      this.#line = this.#line.filter((other) => other !== turn)
-      this.#lineMoved.notify()
+      this.#queue = this.#queue.filter((other) => other !== turn)
+      this.#queueMoved.notify()
     }
     const { turns } = this.#limits()
-    this.#line.push(turn)
+    this.#queue.push(turn)
     signal.addEventListener('abort', end)
 
     try {
-      await this.#lineMoved.until(() => turn.failure || this.#line.indexOf(turn) < turns, signal)
+      await this.#queueMoved.until(() => turn.failure || this.#queue.indexOf(turn) < turns, signal)
       if (turn.failure) throw turn.failure
       return end
     } catch (error) {
@@ -80,7 +80,7 @@ export class Network {
   }
 
   get isTurnAwaited() {
-    return this.#line.length > this.#limits().turns
+    return this.#queue.length > this.#limits().turns
   }
 
   /**
@@ -111,8 +111,8 @@ export class Network {
 
       // Fail the queued copies too, so that they need not discover the outage one by one.
       const error = (await this.#corsError(cause)) ?? cause
-      for (const turn of this.#line) turn.failure = error
-      this.#lineMoved.notify()
+      for (const turn of this.#queue) turn.failure = error
+      this.#queueMoved.notify()
       throw error
     }
   }

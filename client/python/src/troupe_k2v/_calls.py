@@ -103,7 +103,7 @@ class Call:
     """
     deadline: float | None = None
     """The number of seconds that the call may continue without progress. Overrides the bucket's `deadline`."""
-    is_repeated: bool = True
+    is_retried: bool = True
     """Whether the call is retried after a transient failure. If false, the first such failure is raised."""
     line: CallQueue = CallQueue.USUAL
     idempotency_key: str | None = None
@@ -266,7 +266,7 @@ class Reporter:
             yield pause
 
 
-class LineProgress:
+class QueueProgress:
     """Tracks when any call of a bucket last made progress.
 
     The time that a call spends queued before that moment does not count against its deadline.
@@ -331,8 +331,10 @@ class Attempts:
         # Leave enough time for one last attempt, because a write that is cut short has an unknown outcome.
         self.throttle = Throttle(time.monotonic() + deadline - self._share)
 
-    def admit(self, line: CallQueue | Upload | None, progress: LineProgress, since: float | None = None) -> Steps[None]:
-        """Waits for a concurrency slot in the queue `line`. Raises `Unavailable` if the deadline passes first.
+    def admit(
+        self, queue: CallQueue | Upload | None, progress: QueueProgress, since: float | None = None
+    ) -> Steps[None]:
+        """Waits for a concurrency slot in the queue `queue`. Raises `Unavailable` if the deadline passes first.
 
         Queueing time during which other calls made progress is added to the deadline. The queueing time counts from the
         monotonic time `since`, or from now if `since` is `None`.
@@ -345,12 +347,12 @@ class Attempts:
         def time_left() -> float:
             return max(0, self._ends_at + excused() - time.monotonic())
 
-        if isinstance(line, Upload):
+        if isinstance(queue, Upload):
             # Release any slot that the operation still holds from an earlier call, such as the read of an `update`.
             yield Admit(None, time_left)
-            has_given_up = not (yield from line.enter(time_left))
+            has_given_up = not (yield from queue.enter(time_left))
         else:
-            has_given_up = yield Admit(line, time_left)
+            has_given_up = yield Admit(queue, time_left)
         if has_given_up:
             raise Unavailable("no node has responded in time, and the call was still queued behind other calls")
 
@@ -358,7 +360,7 @@ class Attempts:
         self._ends_at += seconds
         self.throttle.until += seconds
 
-    def start(self, progress: LineProgress) -> None:
+    def start(self, progress: QueueProgress) -> None:
         """Records that an attempt has its concurrency slot and credentials, and frees the time reserved for
         the upload.
         """
@@ -393,7 +395,7 @@ class Attempts:
             self._call.is_bound_to_key = self._has_id
         was_turned_away = error.code == FOREIGN and (error.status or 0) < 500
         self.was_received |= bool(self.unknown or (error.status and not was_turned_away))
-        if is_transient(error) and self._call.is_repeated and self._may_retry(knows_cluster):
+        if is_transient(error) and self._call.is_retried and self._may_retry(knows_cluster):
             return
         # A later rejection does not undo an earlier attempt that may have been applied, unless the rejection is that
         # attempt's own stored result.
@@ -461,7 +463,7 @@ class Caller:
             raise InvalidRequest("deadline must be at most ten minutes: idempotency keys expire after that")
         # Once any node has responded, a refused connection indicates an outage rather than a wrong address.
         self._knows_cluster = False
-        self._progress = LineProgress()
+        self._progress = QueueProgress()
         self._uploads = UploadQueue()
         self._clock_offset = 0.0
         # Separate from `_clock_offset`, so that the `Date` header of a proxy with a wrong clock cannot break
@@ -922,7 +924,7 @@ def garbled(call: Call, headers: Mapping[str, str], error: Exception) -> K2VErro
     return in_answer(headers, _lost(call, f"the response is not a valid Troupe response: {error!r}", FOREIGN))
 
 
-def read_answer(call: Call, connection: Connection, progress: LineProgress | None = None) -> Steps[Answer]:
+def read_answer(call: Call, connection: Connection, progress: QueueProgress | None = None) -> Steps[Answer]:
     headers, body = connection.response.headers, bytearray()
     # Only a successful JSON body counts as progress. Probes, rejections and captive portal pages may keep arriving
     # throughout an outage.

@@ -356,7 +356,7 @@ impl ClientBuilder {
                 response_bytes_max: self.response_bytes_max,
                 retry: self.retry,
                 lines: super::call_queue::Lines::new(),
-                progress: super::deadline::LineProgress::new(),
+                progress: super::deadline::QueueProgress::new(),
                 pipelines: Pipelines::new(self.pipelining),
                 was_answered: AtomicBool::new(false),
                 has_seen_etag: AtomicBool::new(false),

@@ -71,7 +71,7 @@ impl Deadline {
     /// Returns the deadline adjusted for a call that has been in the call queue since `queued_at`.
     /// The time from `queued_at` until the client's calls last made progress does not count against
     /// the deadline.
-    pub(super) fn in_queue(self, queued_at: Instant, progress: &LineProgress) -> Self {
+    pub(super) fn in_queue(self, queued_at: Instant, progress: &QueueProgress) -> Self {
         let excused = progress.latest().saturating_duration_since(queued_at);
         Self {
             excused: self.excused + excused,
@@ -83,7 +83,7 @@ impl Deadline {
 /// Tracks when any call of a client last made progress. Queued calls use this time to tell a busy
 /// cluster from an unresponsive cluster.
 #[derive(Debug)]
-pub(super) struct LineProgress(Mutex<Times>);
+pub(super) struct QueueProgress(Mutex<Times>);
 
 #[derive(Debug)]
 struct Times {
@@ -93,7 +93,7 @@ struct Times {
     uploads_until: Instant,
 }
 
-impl LineProgress {
+impl QueueProgress {
     pub(super) fn new() -> Self {
         let now = Instant::now();
         Self(Mutex::new(Times {

@@ -50,7 +50,7 @@ struct Inner {
     trace: Option<TraceSource>,
     http: HttpClient,
     lines: call_queue::Lines,
-    progress: deadline::LineProgress,
+    progress: deadline::QueueProgress,
     pipelines: pipeline::Pipelines,
     request_timeout: Duration,
     response_bytes_max: usize,

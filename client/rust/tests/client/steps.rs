@@ -140,7 +140,9 @@ impl Objects {
                 let lease = acquire(lock, step).await?;
                 lease.map(|lease| self.lease(lease)).into()
             }
-            (Object::Lease(lease), _) => call_lease(&mut *lease.lock().await, step).await?.into(),
+            (Object::Lease(lease), _) => {
+                call_held_lock(&mut *lease.lock().await, step).await?.into()
+            }
             (Object::Queue(queue, lease), _) => self.call_queue(queue, *lease, step).await?,
             (Object::Job(job, lease), _) => call_job(&mut *job.lock().await, *lease, step).await?,
             (Object::RateLimit(rate), "reset") => json!(rate.reset(step.text(0)).await?),
@@ -396,7 +398,7 @@ pub(crate) async fn acquire(lock: &Lock, step: &Step) -> Result<Option<HeldLock>
 }
 
 /// The compiler refuses a call on a released lease. Here it is false, as in the other clients.
-async fn call_lease(slot: &mut Option<HeldLock>, step: &Step) -> Result<bool, Error> {
+async fn call_held_lock(slot: &mut Option<HeldLock>, step: &Step) -> Result<bool, Error> {
     match (slot.as_mut(), step.call.as_str()) {
         (None, _) => Ok(false),
         (Some(lease), "is_held") => Ok(lease.is_held()),

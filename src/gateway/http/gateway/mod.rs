@@ -63,7 +63,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use troupe_base::clock::{monotonic_now, wall_now};
 use troupe_base::ids::Partition;
 use troupe_base::job::Stop;
-use troupe_base::limits::CLOCK_OFF_MS;
+use troupe_base::limits::CLOCK_SKEW_MS;
 use troupe_base::process::{PauseGuard, cluster_now, cluster_time};
 use troupe_base::request_context::set_current_tenant;
 use troupe_base::tenant::cpu::time_sliced;
@@ -889,7 +889,7 @@ fn echo_of(headers: &HeaderMap) -> Option<HeaderValue> {
 /// set from the local clock.
 fn correct_date(response: &mut HttpResponse) {
     let now = cluster_now();
-    if now.0.abs_diff(wall_now().0) > CLOCK_OFF_MS / 2
+    if now.0.abs_diff(wall_now().0) > CLOCK_SKEW_MS / 2
         && let Ok(date) = HttpDate::from(UNIX_EPOCH + Duration::from_millis(now.0)).try_into_value()
     {
         response.headers_mut().insert(DATE, date);

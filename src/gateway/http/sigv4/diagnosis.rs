@@ -113,7 +113,7 @@ pub fn diagnose<H: HeaderSource + ?Sized, K: SignerKey>(
         // Computed for an unknown key too, so that the time does not reveal which keys exist.
         let is_right = payload_hashes
             .iter()
-            .any(|hash| proof.holds_for(hash, &mut Vec::new()));
+            .any(|hash| proof.is_valid_for(hash, &mut Vec::new()));
         is_right && key.is_some()
     };
     let signing_key = key_for(session_token.as_deref());

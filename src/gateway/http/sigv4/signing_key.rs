@@ -83,7 +83,7 @@ struct CacheSlot {
 impl CacheSlot {
     /// Returns whether this slot caches the signing key for `signer`. The comparison need not take
     /// constant time, because both secrets come from the server's own data.
-    fn holds(&self, signer: &Signer<'_>) -> bool {
+    fn is_for(&self, signer: &Signer<'_>) -> bool {
         self.day == signer.day
             && *self.key_id == *signer.key_id
             && *self.region == *signer.region
@@ -94,7 +94,7 @@ impl CacheSlot {
 fn cached(slots: &mut [Option<CacheSlot>], signer: &Signer<'_>) -> SigningKey {
     let slot = &mut slots[slot_index(signer)];
     match slot {
-        Some(slot) if slot.holds(signer) => slot.key.clone(),
+        Some(slot) if slot.is_for(signer) => slot.key.clone(),
         Some(_) | None => {
             let key = SigningKey::derive(signer.secret, signer.day, signer.region, SERVICE);
             *slot = Some(CacheSlot {
@@ -159,7 +159,7 @@ pub(super) struct Proof<'a> {
 impl Proof<'_> {
     /// Returns whether the signature is valid for `payload_hash`, using a constant-time comparison.
     /// `buffer` is scratch space and is overwritten.
-    pub(super) fn holds_for(&self, payload_hash: &[u8], buffer: &mut Vec<u8>) -> bool {
+    pub(super) fn is_valid_for(&self, payload_hash: &[u8], buffer: &mut Vec<u8>) -> bool {
         let mut canonical = self.canonical.clone();
         canonical.update(payload_hash);
         write_string_to_sign(
@@ -231,7 +231,7 @@ impl<'a, K> Unproven<'a, K> {
         let mut payload_hash = Vec::with_capacity(64);
         let mut buffer = Vec::with_capacity(256);
         push_hex(&mut payload_hash, &body.0);
-        let is_right = self.proof.holds_for(&payload_hash, &mut buffer);
+        let is_right = self.proof.is_valid_for(&payload_hash, &mut buffer);
         let Unproven {
             key,
             session_token,

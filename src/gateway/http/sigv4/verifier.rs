@@ -103,7 +103,7 @@ fn verify<'a, H: HeaderSource + ?Sized, K: SignerKey>(
     let (payload, payload_hash) = stated.unwrap_or((PayloadCheck::Unsigned, UNSIGNED_PAYLOAD));
     let head_can_prove = stated.is_some() || claim.expires_s.is_some();
     // The canonical request is no longer needed, so its buffer is reused.
-    let is_right = proof.holds_for(payload_hash, &mut scratch.canonical);
+    let is_right = proof.is_valid_for(payload_hash, &mut scratch.canonical);
 
     let url_expires_s = claim.url_expires_s();
     match key {

@@ -47,7 +47,7 @@ impl Cluster {
 
     /// Delivers every message, commits every batch, and compares every pair of replicas, several
     /// times.
-    pub(crate) fn comes_to_rest(&mut self) {
+    pub(crate) fn becomes_quiescent(&mut self) {
         for message in 0..self.messages.len() {
             self.apply(Step::Arrive { message });
         }

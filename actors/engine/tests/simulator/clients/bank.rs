@@ -15,7 +15,7 @@ use troupe_store::idempotency::TransactionId;
 pub(crate) const LEDGERS: [&str; 2] = ["ledger/0", "ledger/1"];
 
 /// Clients repeat no request that is older.
-const REPEAT_MS_MAX: u64 = 60_000;
+const RETRY_MS_MAX: u64 = 60_000;
 
 #[derive(Default)]
 pub(crate) struct Bank {
@@ -55,7 +55,7 @@ impl Bank {
             .saturating_sub(run.pick(&[0, 0, 0, 0, 1, 5]));
         if let Some(old) = transfers
             .get(recent)
-            .filter(|it| time_ms < it.id.time_ms + REPEAT_MS_MAX)
+            .filter(|it| time_ms < it.id.time_ms + RETRY_MS_MAX)
         {
             return (recent, old.id);
         }
@@ -132,9 +132,9 @@ pub(super) async fn transfer(client: &Client, ledger: usize) -> Served {
         .waiting
         .insert((client.machine, ledger), run.now_ms());
     let result = loop {
-        let may_repeat = !run.is_settled() && run.true_wall().0 < id.time_ms + REPEAT_MS_MAX;
+        let may_retry = !run.is_converged() && run.true_wall().0 < id.time_ms + RETRY_MS_MAX;
         match client.transact(LEDGERS[ledger], once, body.clone()).await {
-            Err(error) if may_repeat => run.note(format_args!(
+            Err(error) if may_retry => run.note(format_args!(
                 "transfer {number} of ledger {ledger}: {error:?}"
             )),
             result => break result,

@@ -61,7 +61,7 @@ impl ControlOracle {
 /// Creates a key, and perhaps deletes it again.
 pub(super) async fn change_key(client: &Client) -> Served {
     let Client { run, engine, .. } = client;
-    let was_converged = run.is_settled();
+    let was_converged = run.is_converged();
 
     let bytes = [(); 12].map(|()| run.draw(256) as u8);
     let id = KeyId::from_random(bytes);

@@ -455,7 +455,7 @@ pub(super) async fn read_range(
 /// Polls an item while it is written. Soon afterwards, what the poll has read must be current.
 pub(super) async fn poll(client: &Client) -> Served {
     let run = &client.run;
-    let was_converged = run.is_settled();
+    let was_converged = run.is_converged();
     let was_moving = run.is_moving();
     let key = any_key(run, NOTES);
     let change = async {

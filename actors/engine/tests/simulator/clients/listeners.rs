@@ -33,7 +33,7 @@ const WRITING: Duration = Duration::from_secs(5);
 /// Follows items in one of four ways.
 pub(super) async fn listen(client: &Client) -> Served {
     let run = &client.run;
-    if run.is_settled() {
+    if run.is_converged() {
         return Ok(());
     }
 

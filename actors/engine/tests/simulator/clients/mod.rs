@@ -215,7 +215,7 @@ impl Client {
             let _open = Rc::clone(&run.oracles.calls);
             began_ms = run.now_ms();
             let call = run.pick(calls);
-            let must_succeed = run.is_settled();
+            let must_succeed = run.is_converged();
             match self.make(call).await {
                 Ok(()) => {}
                 Err(error) if must_succeed => {

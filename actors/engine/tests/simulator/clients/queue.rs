@@ -120,7 +120,7 @@ pub(super) async fn work(client: &Client) -> Served {
     };
 
     let began_ms = run.now_ms();
-    let was_converged = run.is_settled();
+    let was_converged = run.is_converged();
     let jobs = client
         .transact(JOBS, perhaps_once(run), TransactionBody::Take(take))
         .await?;

@@ -130,7 +130,7 @@ impl User<'_> {
         let client = self.client;
         let run = &client.run;
         // A deletion frees no room while some shard cannot be counted.
-        let counts_all_shards = run.is_settled() && !run.is_moving();
+        let counts_all_shards = run.is_converged() && !run.is_moving();
 
         let mut least = 0;
         let mut most = 0;

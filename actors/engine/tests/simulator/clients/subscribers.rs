@@ -110,7 +110,7 @@ impl<P: Clone + Send> Device<P> {
         name: &str,
         open: impl FnOnce(P) -> F,
     ) -> Served {
-        let was_converged = run.is_settled();
+        let was_converged = run.is_converged();
         if run.now_ms() < self.away_until_ms && !was_converged {
             return Ok(());
         }
@@ -277,7 +277,7 @@ impl<P: Clone + Send> Device<P> {
 
 /// Whether the writers may add pages about as fast as a watch reads them.
 fn may_be_outrun(run: &Run) -> bool {
-    let is_busy = run.plan.is_busy && !run.is_settled();
+    let is_busy = run.plan.is_busy && !run.is_converged();
     let knobs = [Knob::ChangeLogBytes, Knob::ChangeLogScan, Knob::PageItems];
     is_busy || knobs.into_iter().any(is_lowered)
 }

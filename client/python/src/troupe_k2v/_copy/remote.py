@@ -56,7 +56,7 @@ def write_batch(partition: BasePartition, writes: list[ItemWrite]) -> Steps[str]
         )
         for write in writes
     )
-    call = replace(call, query={"stamp": partition.key}, is_repeated=False)
+    call = replace(call, query={"stamp": partition.key}, is_retried=False)
     return partition._caller.call(call, lambda answer: answer.headers[STAMP])
 
 

@@ -740,7 +740,7 @@ impl Cluster {
                     let status = node
                         .deciding
                         .as_ref()
-                        .and_then(|(_, decision)| decision.status());
+                        .and_then(|(_, decision)| decision.proposal_status());
                     node.term = node
                         .deciding
                         .take()
