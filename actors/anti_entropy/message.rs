@@ -77,7 +77,10 @@ pub struct ComparisonSide {
     pub idempotency_records_upto_ms: Option<u64>,
     /// Whether the replica is probably returning from an outage: no comparison has found it equal
     /// to any other replica since the link to that replica came up. Never set while the replica's
-    /// disk is full. It is only a hint, which decides which replica starts the repair.
+    /// disk is full.
+    ///
+    /// The flag is only a scheduling hint: it affects which replica starts the repair, and which
+    /// peer a returning replica repairs from first.
     pub is_returning: bool,
 }
 

@@ -149,8 +149,8 @@ pub struct HistoryStamp {
     /// The replicas' last commits at the subscriber's last read. If the cluster no longer contains
     /// this frontier, the subscriber's cursor has expired.
     pub read: Frontier,
-    /// The replicas' last commits when the subscriber last received an item or a listing, or made a
-    /// write. Set only if the subscriber's later reads have returned nothing.
+    /// Each replica's latest commit at the time of the subscriber's last activity (receiving an
+    /// item or a listing, or writing). Set only while the subscriber's reads return nothing.
     pub idle_since: Option<Frontier>,
     /// When the stamp was issued. This time is never used to decide whether data was lost. It only
     /// tells whether a loss is newly discovered, and whether the subscriber was served by a node

@@ -149,10 +149,11 @@ impl FutureDateSearch {
         }
     }
 
-    /// Makes one pass over the store, and restarts first the jobs and then the times to live that
-    /// start in the future. A failure in one shard or queue does not stop the pass, and the first
-    /// such error is returned at the end. A failure to read the expiry schedule ends the pass
-    /// immediately.
+    /// Makes one pass over the store and restarts, at the current time, every duration that starts
+    /// in the future: first job delays and leases, then TTLs.
+    ///
+    /// A failure in one shard or queue does not stop the pass, and the first such error is returned
+    /// at the end. A failure to read the expiry schedule ends the pass immediately.
     async fn pass(&mut self) -> Result<(), FutureDateError> {
         // Handle jobs first, because a job that moves to a new key keeps its time to live.
         let mut result = Ok(());
@@ -271,12 +272,12 @@ impl FutureDateSearch {
         Ok(())
     }
 
-    /// Returns an upper bound on the current time: the later of the cluster time's upper bound and
-    /// the confirmed time plus the time elapsed since.
+    /// Returns an upper bound on the current time. Takes the later of two estimates: the latest
+    /// possible cluster time, and the operator-confirmed time advanced by the monotonic clock.
     ///
-    /// Fails with `TimeMismatch` if the cluster time is unknown or the two differ by more than
-    /// `CLOCK_SKEW_MS`, which happens if the other nodes' clocks outvote the confirmed clock or if
-    /// the clock has jumped.
+    /// Fails with `TimeMismatch` if the cluster time is unknown, or if the estimates differ by more
+    /// than `CLOCK_SKEW_MS`. They can differ if the other nodes' clocks outvote the confirmed
+    /// clock, or if the clock has jumped.
     fn now(&self) -> Result<WallMs, FutureDateError> {
         let elapsed = monotonic_now().saturating_duration_since(self.began);
         let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);

@@ -48,8 +48,8 @@ pub struct DataLossStatus {
     router: Arc<Router>,
     incarnation: IncarnationHandle,
     former: Arc<Mutex<FormerShards>>,
-    /// The time at which the engine started. Any rows that a salvage has lost were lost before this
-    /// time.
+    /// The time at which the engine started. Rows that were dropped while salvaging a damaged store
+    /// were all written before this time.
     started: Instant,
 }
 
@@ -160,13 +160,11 @@ impl DataLossStatus {
         }
     }
 
-    /// Waits until the control plane's voters confirm that the layout from which `marked` was
-    /// computed is current. Then records the shards in `marked` as the shards that the data loss
-    /// may have affected.
+    /// Records `marked`, the shards that this node stores, as possibly affected by the data loss.
+    /// First waits for the control plane's voters to confirm that this node's layout is current.
     ///
-    /// Returns without recording if all shards recover before a confirmation arrives. Never returns
-    /// if the layout turns out to be outdated, because the caller is then cancelled and the
-    /// recovery starts over.
+    /// Returns without recording if all shards recover first. Waits forever if the node's shards no
+    /// longer match `marked`: the layout change cancels the caller and restarts the recovery.
     async fn confirm_former_shards(&self, incarnation: u64, marked: &HeldShards) {
         loop {
             // Read the readiness before the layout, so that the layout is at least as new as the

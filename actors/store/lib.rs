@@ -97,8 +97,8 @@ pub struct ShardMeta {
     /// Every writer id under which this replica of the shard has issued dots (the ids of writes),
     /// oldest first.
     pub writers: Vec<WriterId>,
-    /// For each entry of `writers` except the newest, the dot time that the writer id had reached
-    /// when the next writer id replaced it.
+    /// For each writer id in `writers` except the newest, the time that its dots had reached when
+    /// the next id replaced it.
     pub ends: Vec<u64>,
     /// An upper bound for the time of every dot issued under the newest writer id.
     pub watermark: u64,

@@ -205,8 +205,10 @@ export class LocalCopy extends EventTarget {
   update(sortKey: string, change: (item: LocalItem) => Edit): Promise<void>
   /**
    * Discards an item's unsent edits. If the edits turn out to have reached the server, they are
-   * undone there too. An item that the server has lost is still uploaded again, unless the server
-   * has rejected that upload.
+   * undone there too.
+   *
+   * If the server has lost the item, the local copy uploads the item to restore it. `revert`
+   * cancels that upload only if the server has rejected it.
    */
   revert(sortKey: string): Promise<void>
   /**

@@ -269,10 +269,11 @@ impl BucketEntry {
         self.aliases.is_empty() && self.local_aliases.is_empty()
     }
 
-    /// Returns whether the bucket may have been left behind by an interrupted restore.
+    /// Returns whether the bucket may have been left behind by an interrupted restore: it has no
+    /// alias and is not imported.
     ///
-    /// A restore adds the aliases last, and only an imported bucket can lose its last alias. So a
-    /// bucket that has no alias and is not imported has never had an alias.
+    /// Only an imported bucket can lose its last alias, so such a bucket never had an alias, and a
+    /// restore adds the aliases last.
     pub(crate) fn may_be_unfinished(&self) -> bool {
         self.is_nameless() && !self.is_imported
     }

@@ -440,8 +440,8 @@ pub struct GarageState {
     pub keys: BTreeMap<String, Option<GarageKey>>,
     /// The buckets that Garage listed, by id.
     pub buckets: BTreeMap<String, GarageBucket>,
-    /// The access keys that Garage listed, by id. Together with `grants`, these summaries update
-    /// the imported keys that are not in `keys`.
+    /// Summaries from Garage's list of access keys, by id. An already imported key that was not
+    /// read individually (into `keys`) is updated from its summary and from `grants`.
     pub(crate) listed_keys: BTreeMap<String, KeySummary>,
     /// The complete permissions on each bucket whose grants were read, by bucket id and then by
     /// access key id.

@@ -26,7 +26,7 @@ pub const MESSAGE_HEAD_BYTES_MAX: usize = (1 << 10) + 8 * CORRELATION_IDS_MAX;
 pub const CORRELATION_IDS_MAX: usize = MERGES_PER_MESSAGE_MAX;
 
 /// A node logs a peer's request as slow if serving it on behalf of a client takes longer than this
-/// many milliseconds. No such request waits intentionally.
+/// many milliseconds. Admin API calls are exempt, because they may wait intentionally.
 pub const PEER_REQUEST_SLOW_MS: u64 = 1000;
 
 /// The maximum body size of a request or response that may overtake larger messages in a link's

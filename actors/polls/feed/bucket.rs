@@ -41,8 +41,8 @@ pub struct BucketPosition {
     pub listed_upto: Option<(String, Option<SortKey>)>,
 }
 
-/// A feed of the changes in all partitions of a bucket whose keys start with a prefix. Each replica
-/// logs a write separately, so the feed may emit the same item state once per replica.
+/// A feed of the changes in a bucket, limited to the partition keys that start with a prefix. Each
+/// replica logs a write separately, so the feed may emit the same item state once per replica.
 pub struct BucketFeed {
     router: Arc<Router>,
     bucket: BucketId,

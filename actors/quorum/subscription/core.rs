@@ -57,13 +57,12 @@ pub(super) enum WaitStep {
     Listen,
 }
 
-/// The state of the subscriptions that a poller has added after a read, to cover the replicas that
-/// served the read.
+/// The state of a poller's additional subscriptions. After a read, the poller also subscribes at
+/// any replica that served the read and has no subscription yet.
 ///
-/// A local or remote failure to subscribe is reported only at `retry_at`. Suppose that replica c
-/// serves reads but rejects subscriptions. The poller would subscribe at a and b, read at a and c,
-/// fail to add c, and start again. The backoff limits this loop to one iteration per second,
-/// instead of one per round trip.
+/// If that fails, locally or remotely, the poller is told only at `retry_at`. Without this delay, a
+/// replica that serves reads but rejects subscriptions would make the poller start again once per
+/// round trip, instead of once per second.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Extension {
     /// No subscriptions were added, or they were confirmed and the poller has been woken since.

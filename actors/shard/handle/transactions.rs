@@ -82,9 +82,9 @@ impl Shards {
     /// The fast path for a `Prepare` that only reads, under a ballot that is already durably
     /// promised. Returns `None` if the request must go to the shard's actor instead.
     ///
-    /// Such a request changes nothing, so it is served from a snapshot like any read. This is safe
-    /// because this replica has not acknowledged any write that the snapshot lacks, and because a
-    /// higher promise that is still uncommitted will reject the leader's proposal later.
+    /// Such a request changes nothing, so it is served from a snapshot. This is safe because the
+    /// snapshot contains every write that this replica has acknowledged. If a higher promise is
+    /// still being written to disk, the replica will reject the leader's proposal later.
     fn standing_promise(
         &self,
         shard: ShardIndex,

@@ -29,7 +29,8 @@ pub(crate) fn encode(bucket: BucketId) -> Vec<u8> {
     [&bucket.0[..], &short_checksum(tag(&bucket), &bucket.0)].concat()
 }
 
-/// Decodes the bucket id from the row under `tag`. Returns `None` if the row is damaged.
+/// Decodes the full bucket id from `row`, whose key is `tag`. Returns `None` if the checksum or the
+/// length is wrong.
 pub(crate) fn decode(tag: &[u8], row: &[u8]) -> Option<BucketId> {
     verified(tag, row)?.try_into().ok().map(BucketId)
 }

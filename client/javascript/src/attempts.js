@@ -77,7 +77,7 @@ export class Attempts {
   }
 
   /**
-   * Waits until the `CallQueue` `queue` admits the call. Returns false if the deadline passes
+   * Waits until `queue`, a `CallQueue`, admits the call. Returns false if the deadline passes
    * first. Time during which other calls make progress does not count against the deadline.
    */
   async enter(queue, progress, isRetry, queuedAt = performance.now()) {

@@ -49,7 +49,8 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Creates the result of a poll that had a marker, for example in a test.
+    /// Creates an incremental result (`is_whole` is false), for example in a test. `marker` is the
+    /// marker for the next poll.
     #[must_use]
     pub fn new(items: Vec<Entry>, marker: SeenMarker) -> Self {
         Self {

@@ -250,9 +250,9 @@ function newId() {
 }
 
 /**
- * Merges the card's value `own` with the `stored` values, and reports whether any stored value was
- * unreadable. The values are added one at a time, so that an unreadable value does not hide its
- * siblings.
+ * Merges `own`, the note's value in this tab, with its `stored` values, and reports whether any
+ * stored value was unreadable. The values are added one at a time, so that an unreadable value does
+ * not prevent the other values from being merged.
  */
 async function mergeReadable(own, stored) {
   const readable = [own]

@@ -486,7 +486,8 @@ fn deleted_keys(control: &Control) -> Vec<String> {
 /// restriction. Returns `false` if the key does not exist.
 ///
 /// Also revokes the key's temporary credentials that were issued up to `up_to_ms`. If that time
-/// precedes `newest_backup_ms`, the clock may be behind, and the revocation is left undated.
+/// precedes `newest_backup_ms`, the clock may be behind, so all of the key's temporary credentials,
+/// even new ones, are rejected until the next clock correction (see [`Command::RevokeAllUndated`]).
 async fn restrict_key(
     control: &Control,
     key: &KeyEntry,

@@ -74,8 +74,8 @@ struct OpenRequest {
     number: RequestNumber,
     claim: Option<Claim>,
     is_answered: bool,
-    /// The number of periodic checks that found this request waiting for its client after its
-    /// credential had become invalid.
+    /// The number of periodic checks that have found this request stalled on the client with an
+    /// invalid credential. The request is aborted at [`REVOKED_SWEEPS_MAX`].
     revoked_sweeps: u8,
     progress: TransferProgress,
     /// Resets the request's HTTP/2 stream.

@@ -68,7 +68,7 @@ def check(found, expected):
 
 
 def items_one_by_one(partition):
-    """PutItem, ReadItem, a write with the token, DeleteItem with the token."""
+    """InsertItem, ReadItem, a write with the token, DeleteItem with the token."""
     partition.put("a", b"one")
     partition.put("a", b"two")
     values, token = partition.get("a")

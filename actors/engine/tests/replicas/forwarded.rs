@@ -153,7 +153,7 @@ fn an_early_result_is_discarded_if_the_forwarder_has_lost_data_since_its_commit(
     let trips = simulate(3, async |cluster| {
         let [leader, forwarder, _] = distant(&cluster).await;
 
-        // The forwarder stores after 220 ms, and has the early outcome after 240.
+        // The forwarder stores after 220 ms, and has the early result after 240.
         cluster.nodes[leader]
             .disk
             .set_flush(Duration::from_millis(20));

@@ -124,11 +124,11 @@ impl Record {
         paths
     }
 
-    /// Adds `key` as the record's first field, named `path`, unless the record already has the key
-    /// at that path. Fails if the record has a different value there.
+    /// Inserts a first field with the name `path` and the value `key`. Fails if the record has a
+    /// different value at `path`.
     ///
-    /// CSV and TSV have no nested fields, so in those formats a nested key is also added as a
-    /// separate column.
+    /// If the record has the same value at `path`, nothing is inserted, except that in CSV and TSV
+    /// a value in a nested field still gets its own column.
     pub(crate) fn add_key(
         &mut self,
         path: &str,

@@ -148,9 +148,9 @@ export class Intake {
   }
 
   /**
-   * Stores a Map of remote items. Items in conflict are stored in a later step, after `merge` has
-   * run for them. `endStep` is called at the end of each step, with the step and whether it is the
-   * last.
+   * Stores a Map of remote items in one or more `Step`s (atomic changes). Conflicting items are
+   * left for a later step, so that `merge` can run for them first. Calls `endStep(step, isLast)`
+   * before each step commits.
    */
   async #mergeAndStore(items, endStep) {
     const merges = new Merges(this.#session.partition.key, this.#merge)

@@ -18,8 +18,8 @@ export class OwnWatch {
   #quietTimer
 
   /**
-   * Creates an unopened watch. The caller must have a turn from `Network.takeTurn`, which the watch
-   * ends by calling `endTurn`.
+   * Creates an unopened watch. The caller must first wait for its turn to use a connection
+   * (`Network.takeTurn`). The watch calls `endTurn` when it no longer needs the turn.
    */
   constructor(network, endTurn, signal) {
     this.#network = network

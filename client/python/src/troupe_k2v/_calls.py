@@ -334,7 +334,7 @@ class Attempts:
     def admit(
         self, queue: CallQueue | Upload | None, progress: QueueProgress, since: float | None = None
     ) -> Steps[None]:
-        """Waits for a concurrency slot in the queue `queue`. Raises `Unavailable` if the deadline passes first.
+        """Waits for a concurrency slot in `queue`. Raises `Unavailable` if the deadline passes first.
 
         Queueing time during which other calls made progress is added to the deadline. The queueing time counts from the
         monotonic time `since`, or from now if `since` is `None`.

@@ -34,11 +34,11 @@ class Terminated(BaseException):
 
 
 class Termination:
-    """Defers SIGTERM until the queue workers in the main thread have stopped, unless the application has its own
-    handler.
+    """Defers SIGTERM until the queue workers in the main thread have stopped, and then raises it again.
 
-    A second SIGTERM is not deferred. PID 1 of a container is not killed by the re-raised signal, so it continues with
-    the code after its worker loops.
+    Does nothing if the application has its own handler. A second SIGTERM is not deferred. If the
+    process is PID 1 of a container, the re-raised signal does not kill it, and the code after the
+    worker loops runs.
     """
 
     def __init__(self) -> None:
