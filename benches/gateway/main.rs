@@ -238,7 +238,7 @@ fn workloads() -> PossibleValuesParser {
     let with_own_table = [
         (
             idle::NAME,
-            "Processor time and memory of each server before it gets any load",
+            "CPU time and memory of each server before it gets any load",
         ),
         (
             deletions::NAME,

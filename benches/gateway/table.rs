@@ -41,11 +41,9 @@ pub(crate) fn print(options: &Options, contestants: &[Contestant<'_>]) {
             threads += &format!("| {} | {} |\n", own.workload.name(), time.shares());
         }
     }
-    println!(
-        "\nRates and µs of processor time count calls, but items for `batch` and `scatter`.\n"
-    );
+    println!("\nRates and µs of CPU time count calls, but items for `batch` and `scatter`.\n");
     if options.shows_threads {
-        println!("| workload | Troupe's processor time by thread |\n|---|---|\n{threads}");
+        println!("| workload | Troupe's CPU time by thread |\n|---|---|\n{threads}");
     }
 }
 

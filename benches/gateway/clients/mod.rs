@@ -124,7 +124,7 @@ pub(crate) fn print(options: &Options, folder: &Path) {
             );
         }
     }
-    println!("\nµs are the application's processor time for one call or page.\n");
+    println!("\nµs are the application's CPU time for one call or page.\n");
 }
 
 /// The names of the applications that can do the task, each with a sample for each round.

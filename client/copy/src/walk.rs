@@ -283,7 +283,7 @@ impl<'a> Walk<'a> {
             };
             let transfer = transfers.remove(at);
             let (key, record) = &mut self.batch.rows[transfer.row];
-            *record = record.withdraw();
+            *record = record.cancel();
             self.report.rest -= 1;
             if !transfer.replaces.is_live()
                 && transfer
@@ -322,7 +322,7 @@ impl<'a> Walk<'a> {
             if position < writer.acknowledged {
                 *record = record.acknowledge(seen);
             } else if !is_open {
-                *record = record.observe(seen).withdraw();
+                *record = record.observe(seen).cancel();
             } else if seen == transfer.replaces {
                 self.batch.transfers.push(transfer);
             } else {

@@ -71,7 +71,7 @@ pub(super) async fn locate(
         }
         warnings.extend(matches.iter().skip(1).map(|other| {
             format!(
-                "A clock was set back, so the time that you gave may also mean the backup of {}. \
+                "A clock was moved backwards, so the time that you gave may also mean the backup of {}. \
                  `troupe backup list` shows their order.",
                 other.time
             )

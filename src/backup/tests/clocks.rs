@@ -177,7 +177,10 @@ async fn a_time_means_the_nearest_backup_that_was_the_newest_when_the_clock_pass
         let restore = world.restore(&target, Some(hour(at)), PartitionFilter::All);
         let (items, report) = restore.await.unwrap();
         assert_eq!(items[&key(0, 0)], [expected], "{hours:?} at {at}");
-        assert_eq!(report.warnings.concat().contains("set back"), is_ambiguous);
+        assert_eq!(
+            report.warnings.concat().contains("moved backwards"),
+            is_ambiguous
+        );
     }
 }
 

@@ -97,7 +97,7 @@ fn assert_all_hold(options: &str) {
 /// Runs what `TROUPE_SIM_REPLAY` names, or else a short sample.
 #[test]
 fn replay() {
-    let sample = "--nodes 1 --episodes 2 --only TornWrite".to_owned();
+    let sample = "--nodes 1 --faults 2 --only TornWrite".to_owned();
     let options = Options::parse(&std::env::var("TROUPE_SIM_REPLAY").unwrap_or(sample));
     let mut failures = 0;
     for options in options.seeds(options.search.unwrap_or(1)) {
@@ -136,7 +136,7 @@ fn a_seed_gives_the_same_trace_of_real_nodes() {
 fn real_nodes_keep_their_invariants_under_faults() {
     assert_all_hold(tried(
         "--search 24",
-        "--nodes 3 --episodes 3 --pace usual --seed 1",
+        "--nodes 3 --faults 3 --pace usual --seed 1",
     ));
 }
 
@@ -144,7 +144,7 @@ fn real_nodes_keep_their_invariants_under_faults() {
 #[ignore = "long: run `.ci/run simulator`"]
 fn real_nodes_refill_and_move_all_their_shards() {
     assert_all_hold(
-        "--shards all --nodes 4 --episodes 3 --limits usual --only LayoutChange,LostDisk",
+        "--shards all --nodes 4 --faults 3 --limits usual --only LayoutChange,LostDisk",
     );
 }
 
@@ -153,7 +153,7 @@ fn real_nodes_refill_and_move_all_their_shards() {
 fn real_nodes_keep_their_invariants_with_all_their_shards() {
     for scenario in ["Faults", "Days", "Rollbacks"] {
         assert_all_hold(&format!(
-            "--shards all --nodes 3 --episodes 4 --limits usual --scenario {scenario}"
+            "--shards all --nodes 3 --faults 4 --limits usual --scenario {scenario}"
         ));
     }
 }
@@ -162,7 +162,7 @@ fn real_nodes_keep_their_invariants_with_all_their_shards() {
 fn a_day_that_loses_nothing_costs_nothing() {
     assert_all_hold(tried(
         "--scenario Days --search 12",
-        "--scenario Days --nodes 1 --episodes 5 --pace usual",
+        "--scenario Days --nodes 1 --faults 5 --pace usual",
     ));
 }
 
@@ -178,7 +178,7 @@ fn a_leader_hands_its_proposal_over_to_a_new_replica() {
 fn real_nodes_take_over_quickly_after_each_fault() {
     assert_all_hold(tried(
         "--scenario Takeovers --search 10",
-        "--scenario Takeovers --episodes 1",
+        "--scenario Takeovers --faults 1",
     ));
 }
 
@@ -186,7 +186,7 @@ fn real_nodes_take_over_quickly_after_each_fault() {
 fn values_expire_on_time_under_wrong_clocks() {
     assert_all_hold(tried(
         "--scenario Clocks --search 8",
-        "--scenario Clocks --nodes 3 --episodes 2",
+        "--scenario Clocks --nodes 3 --faults 2",
     ));
 }
 
@@ -194,7 +194,7 @@ fn values_expire_on_time_under_wrong_clocks() {
 fn subscribers_are_told_of_each_rollback_and_of_nothing_else() {
     assert_all_hold(tried(
         "--scenario Rollbacks --search 24",
-        "--scenario Rollbacks --nodes 3 --episodes 6 --seed 3",
+        "--scenario Rollbacks --nodes 3 --faults 6 --seed 3",
     ));
 }
 

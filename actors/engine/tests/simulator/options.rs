@@ -9,7 +9,7 @@ const USAGE: &str = "the options are:
   --nodes NUMBER      1 to 5; by default the seed decides
   --only NAME,NAME    these events and no others
   --workload NAME     this kind of client and no other
-  --episodes NUMBER   how many happen; fewer make a failing run shorter
+  --faults NUMBER     how many faults are injected; fewer make a failing run shorter
   --limits NAME       tiny or usual; by default the seed decides
   --pace NAME         busy or usual; by default the seed decides
   --round-trip-us NUMBER, --flush-us NUMBER
@@ -62,7 +62,7 @@ impl Options {
             match (option, value.parse::<u64>()) {
                 ("--seed", Ok(seed)) => options.seed = seed,
                 ("--nodes", Ok(nodes @ 1..=5)) => options.nodes = Some(nodes as usize),
-                ("--episodes", Ok(count)) => options.injected_faults = count as usize,
+                ("--faults", Ok(count)) => options.injected_faults = count as usize,
                 ("--search", Ok(seeds)) => options.search = Some(seeds),
                 ("--round-trip-us", Ok(time_us @ 4..)) => options.round_trip_us = Some(time_us),
                 ("--flush-us", Ok(time_us)) => options.flush_us = Some(time_us),
@@ -98,7 +98,7 @@ impl fmt::Display for Options {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "--scenario {:?} --seed {} --episodes {}",
+            "--scenario {:?} --seed {} --faults {}",
             self.scenario, self.seed, self.injected_faults
         )?;
         if let Some(nodes) = self.nodes {

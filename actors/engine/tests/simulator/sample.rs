@@ -16,7 +16,7 @@ const SAMPLE: &[&str] = &[
     // Transactions and their outcomes.
     "--nodes 3 --workload Transfers --only Crash,OneWayCut --pace busy --search 2",
     "--nodes 3 --workload Transfers --only LostDisk --search 2",
-    "--nodes 5 --workload Transfers --only LayoutChange --episodes 4 --search 2",
+    "--nodes 5 --workload Transfers --only LayoutChange --faults 4 --search 2",
     "--nodes 3 --workload Counter --only LinkDropout,SlowDisk --pace busy --search 2",
     "--nodes 3 --workload Jobs --only NodeDropout,FullDisk --limits tiny --search 3",
     "--scenario Days --nodes 3 --workload Counter --only Restart --pace busy --search 2",
@@ -26,7 +26,7 @@ const SAMPLE: &[&str] = &[
     // Keys and users.
     "--nodes 3 --workload Access --search 2",
     // The others serve on.
-    "--scenario Takeovers --workload Notes --only Crash,NodeDropout --episodes 4",
+    "--scenario Takeovers --workload Notes --only Crash,NodeDropout --faults 4",
     // Whatever the seeds draw.
     "--scenario Faults --search 8",
     "--scenario Days --search 3",

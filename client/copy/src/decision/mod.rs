@@ -236,7 +236,7 @@ impl Record {
 
     /// Returns this record without its intended write. Used when the write is known not to have
     /// been applied.
-    pub(crate) fn withdraw(self) -> Self {
+    pub(crate) fn cancel(self) -> Self {
         Self {
             intent: None,
             ..self
