@@ -5,18 +5,24 @@
 ARG BUILD_IMAGE=rust:1.95-slim-bookworm
 ARG RUNTIME_IMAGE=debian:bookworm-slim
 
+# The skeleton changes only with a manifest or the list of targets, so Docker reuses the compiled dependencies after any
+# other change. A cache mount would be simpler, but Docker rejects cache mounts without the buildx plugin.
+FROM ${BUILD_IMAGE} AS skeleton
+WORKDIR /build
+COPY . .
+RUN sh deploy/image-build.sh skeleton /skeleton
+
 FROM ${BUILD_IMAGE} AS build
 # The build script of the jemalloc allocator needs `make`.
 RUN apt-get update && apt-get install --yes --no-install-recommends make && rm -rf /var/lib/apt/lists/*
 WORKDIR /build
+COPY --from=skeleton /skeleton .
+RUN sh deploy/image-build.sh compile
+
 COPY . .
 # The commit that `troupe --version` reports.
 ARG TROUPE_COMMIT=unknown
-# Run one compiler job per 2 GB of available memory. The `dist` profile is not used, because it would need 2.8 GB in a
-# single process. There are no cache mounts, because Docker rejects them without the buildx plugin.
-RUN jobs=$(awk '/^MemAvailable:/ { print int($2 / 2000000) }' /proc/meminfo) \
-    && jobs=$((jobs < 1 ? 1 : jobs > $(nproc) ? $(nproc) : jobs)) \
-    && cargo build --jobs "$jobs" --release --locked --no-default-features --features jemalloc \
+RUN sh deploy/image-build.sh compile \
     && install -D --strip target/release/troupe target/release/k2v-cli --target-directory=/out/bin \
     && install deploy/image-bin/* /out/bin \
     && install -m 644 deploy/image.toml /out/troupe.toml \
