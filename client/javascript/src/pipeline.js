@@ -5,9 +5,9 @@
 import { ENDED_CREDENTIALS, IDENTIFIED_WRITE, inAnswer, malformed, READ, refusal } from './call.js'
 import { K2VError } from './errors.js'
 import {
+  PIPELINE_BACKOFF_MS,
   PIPELINE_CHARACTERS_MAX,
   PIPELINE_ENTRIES,
-  PIPELINE_BACKOFF_MS,
   RESPONSE_BYTES_MAX,
 } from './limits.js'
 import { endOfTurn } from './runtime.js'

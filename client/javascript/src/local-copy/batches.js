@@ -104,7 +104,8 @@ export async function reviewDoubtful(step, receipt, stamp, now) {
   const applied = receiptOf(receipt).batch
   const { doubtful } = step.state
   for (const batch of doubtful) {
-    const isInvalidated = etagOf(receipt) !== batch.receiptEtag || now.getTime() > batch.doubtfulUntil
+    const isInvalidated = etagOf(receipt) !== batch.receiptEtag ||
+      now.getTime() > batch.doubtfulUntil
     if (batch.id === applied) await confirm(step, batch, stamp)
     else if (isInvalidated) await remove(step, batch)
   }

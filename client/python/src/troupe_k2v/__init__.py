@@ -1,8 +1,8 @@
 """A client for the K2V API of Troupe. Start with `Bucket.from_env()`, or `AsyncBucket.from_env()` for asyncio."""
 
 from ._arguments import DELETE, NEVER, Delete
-from ._asyncio import AsyncBucket, AsyncJob, AsyncHeldLock, AsyncLock, AsyncPartition, AsyncQueue, AsyncRateLimit
-from ._blocking import Bucket, Job, HeldLock, Lock, Partition, Queue, RateLimit
+from ._asyncio import AsyncBucket, AsyncHeldLock, AsyncJob, AsyncLock, AsyncPartition, AsyncQueue, AsyncRateLimit
+from ._blocking import Bucket, HeldLock, Job, Lock, Partition, Queue, RateLimit
 from ._copy.local_copy import LocalCopy, LocalItem
 from ._copy.receiver import MergeBase
 from ._copy.status import SyncError, SyncProgress, SyncStatus

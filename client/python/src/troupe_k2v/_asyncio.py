@@ -19,11 +19,11 @@ from ._calls import Caller, SharedAttempt
 from ._effects import (
     Admit,
     Ask,
+    CallQueue,
     Connect,
     Effect,
     Emit,
     Join,
-    CallQueue,
     Pause,
     Receive,
     Send,

@@ -10,7 +10,7 @@ from typing import Generic, TypeVar
 from . import _arguments as arguments
 from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
-from ._calls import Reporter, InDoubt, backoff
+from ._calls import InDoubt, Reporter, backoff
 from ._effects import CallQueue, Steps
 from ._errors import K2VError, LockLost, LockTimeout, PreconditionFailed, Unavailable
 from ._partition import BasePartition, poll
@@ -29,7 +29,9 @@ def _clocks() -> tuple[float, float]:
 class BaseHeldLock:
     """The common base class of `HeldLock` and `AsyncHeldLock`."""
 
-    def __init__(self, partition: BasePartition, claim: OpResult, seconds: float, asked_at: tuple[float, float]) -> None:
+    def __init__(
+        self, partition: BasePartition, claim: OpResult, seconds: float, asked_at: tuple[float, float]
+    ) -> None:
         self.fencing_token = claim.revision
         """A number higher than that of every earlier holder of the lock.
 

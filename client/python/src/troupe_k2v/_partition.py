@@ -10,8 +10,8 @@ from . import _arguments as arguments
 from . import _limits as limits
 from . import _wire as wire
 from ._arguments import DELETE, NEVER, OMITTED, Delete, Duration, ExpiresAt, ExpiresIn, Omitted
-from ._calls import TOKEN, Answer, Call, Caller, Safety, Throttle, InDoubt, backoff
-from ._effects import Emit, CallQueue, Steps, Stream
+from ._calls import TOKEN, Answer, Call, Caller, InDoubt, Safety, Throttle, backoff
+from ._effects import CallQueue, Emit, Steps, Stream
 from ._errors import Conflict, InvalidRequest, K2VError, PreconditionFailed, SlowDown
 from ._items import Change, Content, Item, Value, Version, Write, encode_value
 from ._paging import Pager

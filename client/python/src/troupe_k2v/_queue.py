@@ -15,7 +15,7 @@ from typing import Any, Generic, TypeVar
 from . import _arguments as arguments
 from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
-from ._calls import Reporter, InDoubt
+from ._calls import InDoubt, Reporter
 from ._effects import Pause, Steps, bounded
 from ._errors import InvalidRequest, K2VError, LeaseLost, OutcomeUnknown, PreconditionFailed, Unavailable
 from ._items import Value

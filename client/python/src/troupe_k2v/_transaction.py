@@ -13,7 +13,7 @@ from . import _arguments as arguments
 from . import _limits as limits
 from . import _wire as wire
 from ._arguments import OMITTED, Duration, ExpiresAt, ExpiresIn, Omitted
-from ._calls import Answer, Call, Caller, Safety, InDoubt
+from ._calls import Answer, Call, Caller, InDoubt, Safety
 from ._effects import CallQueue, Steps
 from ._errors import InvalidRequest
 from ._items import Content, Value, Version, encode_value
