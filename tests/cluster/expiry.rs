@@ -674,7 +674,7 @@ fn a_move_just_after_a_clock_was_moved_back_revives_no_credentials() {
             "expires": now_s() + 3600, "issued": issued, "bucket": "mail", "prefix": "u/", "read": true,
         });
         let backend = new.client(0).with_key(&key).in_bucket("mail");
-        backend.delegated(&policy).get("u/notes", "sk").converged()
+        backend.delegated(&policy).get("u/notes", "sk").settled()
     };
     read(issued).expect(403);
     read(now_ms() + 4 * 60_000).expect(404);
@@ -720,7 +720,7 @@ fn a_restore_with_a_clock_that_is_behind_revives_no_credentials() {
             "expires": now_s() + 3600, "issued": issued, "bucket": "mail", "prefix": "u/", "read": true,
         });
         let backend = new.cluster.client(0).with_key(&key).in_bucket("mail");
-        backend.delegated(&policy).get("u/notes", "sk").converged()
+        backend.delegated(&policy).get("u/notes", "sk").settled()
     };
     read(issued_after_the_backup).expect(403);
     wait_for_status("new credentials work", 404, || read(now_ms()));

@@ -8,7 +8,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Instant;
 use troupe_base::limits::{HANDSHAKES_MAX, HANDSHAKES_PER_SECOND_MAX};
-use troupe_harness::unknown_peer::{UnknownPeer, connect, is_let_go};
+use troupe_harness::raw_peer::{RawPeer, connect, is_let_go};
 use troupe_harness::{Cluster, RPC_SECRET, bystander};
 
 /// The first byte of a TLS record that continues a handshake.
@@ -35,7 +35,7 @@ fn handshakes_of_unknown_peers_are_cheap_and_rationed_and_keep_no_node_out() {
     );
 
     // A distant node is the oldest pending connection when the others arrive.
-    let mut distant = UnknownPeer::connect(addr, 9);
+    let mut distant = RawPeer::connect(addr, 9);
     let mut silent: Vec<_> = (0..HANDSHAKES_MAX).map(|_| connect(addr)).collect();
     assert!(is_let_go(&mut silent[0]));
     distant.greet(&hex::decode(RPC_SECRET).unwrap().try_into().unwrap(), None);

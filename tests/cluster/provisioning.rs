@@ -53,7 +53,7 @@ fn statuses(cluster: &Cluster, at: usize) -> BTreeMap<u16, usize> {
     let mut statuses = BTreeMap::new();
     for item in 0..ITEMS {
         *statuses
-            .entry(client.get(&format!("p{item}"), "sk").converged().status)
+            .entry(client.get(&format!("p{item}"), "sk").settled().status)
             .or_default() += 1;
     }
     statuses
@@ -125,7 +125,7 @@ fn what_was_revoked_stays_revoked_after_every_restart() {
         assert_eq!(
             client(&cluster, at)
                 .put("probe", "sk", None, "x")
-                .converged()
+                .settled()
                 .status,
             403,
             "at node {at}"

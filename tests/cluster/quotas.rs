@@ -34,7 +34,7 @@ fn nodes_that_write_together_stop_at_the_quota_and_agree_on_what_is_held() {
         cluster
             .client(at)
             .put(&format!("pk{n}"), "sk", None, "value")
-            .converged()
+            .settled()
     };
     // Each node refuses in the end, whichever node took the writes, and reports the usage that a
     // full count shows.

@@ -13,7 +13,7 @@ pub(crate) fn read_as_user(cluster: &Cluster, at: usize, issued: u64) -> Respons
         .client(at)
         .delegated(&policy)
         .get("u/ann/notes", "sk")
-        .converged()
+        .settled()
 }
 
 /// Replaces the folder of a stopped node with a copy, as a move to another disk does.
@@ -50,7 +50,7 @@ fn limits_and_revocations_reach_a_node_that_was_down_and_each_node_counts_by_its
                 .client(at)
                 .delegated(&policy)
                 .put(&prefix, "sk", None, [0; 10_000])
-                .converged()
+                .settled()
         };
         for name in ["ann", "bob", "cy", "dee"] {
             check_error(

@@ -5,7 +5,7 @@ use crate::caller::{Caller, bucket, entry};
 use crate::cluster::TestCluster;
 use crate::driver::{self, Options, Pace};
 use crate::faults::ALL;
-use crate::history::Result;
+use crate::history::Outcome;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
@@ -35,7 +35,7 @@ const LEFT_OUT: [&str; 2] = ["clock", "suspend"];
 struct Call {
     began: Timestamp,
     ended: Timestamp,
-    result: Result,
+    result: Outcome,
 }
 
 #[derive(Debug)]
@@ -150,9 +150,9 @@ fn write(mut caller: Caller, writer: u64, end: Instant) -> Vec<(String, Batch)> 
             began,
             ended: Timestamp::now(),
             result: if is_done {
-                Result::Done
+                Outcome::Done
             } else {
-                Result::Unknown
+                Outcome::Unknown
             },
         }
     };
@@ -174,7 +174,7 @@ fn write(mut caller: Caller, writer: u64, end: Instant) -> Vec<(String, Batch)> 
         let old = caller.rng.random_range(0..2 * batches.len());
         if let Some((key, batch)) = batches
             .get_mut(old)
-            .filter(|(_, old)| old.inserted.result == Result::Done && old.deleted.is_none())
+            .filter(|(_, old)| old.inserted.result == Outcome::Done && old.deleted.is_none())
         {
             let queries = PARTITIONS
                 .map(|pk| json!({ "partitionKey": pk, "start": key, "singleItem": true }));
@@ -273,7 +273,7 @@ fn check(
         at.duration_since(time),
         parts.len()
     ));
-    let is_certain = |call: &Call| call.result == Result::Done && call.ended < complete;
+    let is_certain = |call: &Call| call.result == Outcome::Done && call.ended < complete;
     for (key, batch @ Batch { inserted, deleted }) in history {
         let deleted = deleted.as_ref().filter(|call| call.began <= time);
         let found = parts.get(key).copied().unwrap_or(0);
@@ -282,7 +282,7 @@ fn check(
         } else if is_certain(inserted) && deleted.is_none() {
             found == PARTITIONS.len()
         } else {
-            found % PARTITIONS.len() == 0 || deleted.unwrap_or(inserted).result != Result::Done
+            found % PARTITIONS.len() == 0 || deleted.unwrap_or(inserted).result != Outcome::Done
         };
         if !is_right || time > at {
             return Err(format!(

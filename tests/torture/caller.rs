@@ -2,7 +2,7 @@
 //! write's result.
 
 use crate::cluster::K2V_PORT;
-use crate::history::{Result, Values};
+use crate::history::{Outcome, Values};
 use base64::Engine;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -166,41 +166,41 @@ impl Caller {
     }
 
     /// The outcome of a write, from its response.
-    pub(crate) fn result(&mut self, place: &str, answer: Option<&Response>) -> Result {
+    pub(crate) fn result(&mut self, place: &str, answer: Option<&Response>) -> Outcome {
         match answer.map(|answer| answer.status) {
             Some(200 | 204) => {
                 self.count.acknowledged += 1;
-                Result::Done
+                Outcome::Done
             }
             // Too many values, no free space, a clock that is far off, a revoked key, or a node
             // that stops.
-            Some(409 | 507 | 403 | 408) => Result::Refused,
+            Some(409 | 507 | 403 | 408) => Outcome::Refused,
             None | Some(503) if !self.allows_unknown => {
                 if !self.was_sent
                     || answer.is_some_and(|answer| answer.header("x-troupe-applied") == Some("no"))
                 {
-                    return Result::Refused;
+                    return Outcome::Refused;
                 }
                 self.count.unknown += 1;
                 self.violations.add(format!(
                     "{place}: an unknown outcome: {:?}",
                     answer.map(ToString::to_string)
                 ));
-                Result::Unknown
+                Outcome::Unknown
             }
             None | Some(503) => {
                 self.count.unknown += 1;
-                Result::Unknown
+                Outcome::Unknown
             }
             Some(500) if self.allows_damage => {
                 self.count.unknown += 1;
-                Result::Unknown
+                Outcome::Unknown
             }
             Some(_) => {
                 let answer = answer.map_or_else(String::new, ToString::to_string);
                 self.violations
                     .add(format!("{place}: no answer that a write may get: {answer}"));
-                Result::Unknown
+                Outcome::Unknown
             }
         }
     }

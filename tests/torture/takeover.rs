@@ -5,7 +5,7 @@ use crate::caller::{Caller, Violations, call};
 use crate::cluster::{Plan, TestCluster};
 use crate::driver::keep_logs;
 use crate::faults::named;
-use crate::history::Result;
+use crate::history::Outcome;
 use crate::number;
 use crate::service::Service;
 use crate::standing::StandingCondition;
@@ -165,7 +165,7 @@ fn count(
     let mut since = Instant::now();
     while !is_over.load(Ordering::Relaxed) {
         let answer = caller.call(caller.addrs[at], request.clone());
-        if caller.result(&format!("{partition} at node {at}"), answer.as_ref()) == Result::Done {
+        if caller.result(&format!("{partition} at node {at}"), answer.as_ref()) == Outcome::Done {
             gaps.push(since.elapsed());
             since = Instant::now() + CLIENT_REST;
         }

@@ -386,7 +386,8 @@ mod tests {
         ));
         let refused = check("garage", "GK1", "GK1\nhush").unwrap_err().to_string();
         assert!(
-            refused.starts_with("the secret of the access key contains") && !refused.contains("hush")
+            refused.starts_with("the secret of the access key contains")
+                && !refused.contains("hush")
         );
     }
 }

@@ -3,7 +3,7 @@
 
 mod deviations;
 
-use crate::program::Program;
+use crate::binary::Binary;
 use deviations::{DEVIATIONS, Deviation};
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -44,9 +44,9 @@ impl Call {
     }
 }
 
-/// The program, and the tokens that were needed so far.
+/// The binary, and the tokens that were needed so far.
 struct Script {
-    program: Program,
+    binary: Binary,
     tokens: BTreeMap<String, String>,
 }
 
@@ -54,7 +54,7 @@ impl Script {
     fn run(&mut self, args: &[String]) -> Ran {
         let args: Vec<_> = args.iter().map(|arg| self.resolved(arg)).collect();
         let args: Vec<_> = args.iter().map(String::as_str).collect();
-        self.program.run_with_input(&args, b"from stdin")
+        self.binary.run_with_input(&args, b"from stdin")
     }
 
     /// `<token of NAME>`: as the item's token was when it was first asked for.
@@ -74,11 +74,11 @@ impl Script {
 
     fn fetched(&self, name: &str) -> String {
         if name == "m" {
-            let all = self.program.ok("poll-range p1 -a -j").json();
+            let all = self.binary.ok("poll-range p1 -a -j").json();
             return all["seen_marker"].as_str().unwrap().to_owned();
         }
         let sk = name.strip_suffix("now").unwrap_or(name);
-        let ran = self.program.ok_args(&["read", "p1", sk, "-b"]);
+        let ran = self.binary.ok_args(&["read", "p1", sk, "-b"]);
         ran.text().lines().next().unwrap().to_owned()
     }
 
@@ -89,17 +89,17 @@ impl Script {
         };
         let args: Vec<_> = call.args.iter().map(|arg| self.resolved(arg)).collect();
         let args: Vec<_> = args.iter().map(String::as_str).collect();
-        let program = self.program.clone();
+        let binary = self.binary.clone();
         // Whether the poll or the write comes first makes no difference to what the poll prints.
         std::thread::scope(|scope| {
-            let poll = scope.spawn(|| program.run_args(&args));
+            let poll = scope.spawn(|| binary.run_args(&args));
             assert_eq!(self.run(meanwhile).code, 0);
             poll.join().unwrap()
         })
     }
 }
 
-/// The output with `<TOK>` for every token and marker, and `<COMMIT>` for the program's commit. No
+/// The output with `<TOK>` for every token and marker, and `<COMMIT>` for the binary's commit. No
 /// other word of the tokens' alphabet is that long.
 fn normalised(out: &[u8]) -> String {
     const TOKEN_LENGTH_MIN: usize = 32;
@@ -131,9 +131,9 @@ fn every_recorded_call_is_answered_as_it_was_or_deviates_as_listed() {
     let node = Node::dev();
     let home = Home::new();
     home.write("val", "from file\n");
-    let program = Program::at(&node, "recorded").inside(home.path());
+    let binary = Binary::at(&node, "recorded").inside(home.path());
     let mut script = Script {
-        program,
+        binary,
         tokens: BTreeMap::new(),
     };
     let calls = calls();
@@ -191,12 +191,12 @@ fn every_deviation_is_of_a_recorded_call_and_documented() {
 
 #[test]
 fn the_first_line_of_a_read_in_base64_is_the_token() {
-    let program = Program::shared("idiom");
+    let binary = Binary::shared("idiom");
     let script = "\
         k2v-cli insert pk sk -t one; k2v-cli insert pk sk -t two\n\
         ct=$(k2v-cli read pk sk -b | head -n1)\n\
         k2v-cli insert pk sk -c $ct -t three\n\
         k2v-cli read pk sk -r";
-    let ran = program.shell(script);
+    let ran = binary.shell(script);
     assert_eq!((ran.code, ran.text().as_str()), (0, "three"), "{ran:?}");
 }

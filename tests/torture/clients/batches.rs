@@ -3,7 +3,7 @@
 
 use super::Book;
 use crate::caller::{Caller, bucket, entry};
-use crate::history::{Batch, Result, Values};
+use crate::history::{Batch, Outcome, Values};
 use rand::RngExt;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -77,9 +77,9 @@ impl Writer {
                     "of batch {number}, {deleted} items were deleted at {node}"
                 ));
             }
-        } else if result == Result::Refused {
+        } else if result == Outcome::Refused {
             // DeleteBatch lists first and then deletes, item by item.
-            result = Result::Unknown;
+            result = Outcome::Unknown;
         }
         self.batches[number].end_deletion(result);
     }

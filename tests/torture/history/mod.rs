@@ -10,7 +10,7 @@ pub(crate) type Values = BTreeSet<String>;
 
 /// What became of a write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Result {
+pub(crate) enum Outcome {
     /// It was acknowledged: it is durable.
     Done,
     /// It was refused: nothing happened.
@@ -44,9 +44,9 @@ impl Item {
     }
 
     /// A write ended: a value, or a deletion without one, over the values that its token covers.
-    pub(crate) fn end(&mut self, value: Option<&str>, covered: &Values, result: Result) {
+    pub(crate) fn end(&mut self, value: Option<&str>, covered: &Values, result: Outcome) {
         match result {
-            Result::Done => {
+            Outcome::Done => {
                 if let Some(fate) = value.and_then(|value| self.fates.get_mut(value)) {
                     fate.is_acknowledged = true;
                 }
@@ -54,10 +54,10 @@ impl Item {
                     .iter()
                     .for_each(|old| self.fate(old).is_superseded = true);
             }
-            Result::Refused => {
+            Outcome::Refused => {
                 value.map(|value| self.fates.remove(value));
             }
-            Result::Unknown => covered
+            Outcome::Unknown => covered
                 .iter()
                 .for_each(|old| self.fate(old).is_in_doubt = true),
         }
@@ -104,8 +104,8 @@ impl Set {
         self.offered.insert(member.to_owned());
     }
 
-    pub(crate) fn end(&mut self, member: &str, result: Result) {
-        if result == Result::Done {
+    pub(crate) fn end(&mut self, member: &str, result: Outcome) {
+        if result == Outcome::Done {
             self.acknowledged.insert(member.to_owned());
         }
     }
@@ -133,35 +133,35 @@ impl Set {
 pub(crate) struct Batch {
     /// Sort keys and values.
     pub(crate) items: BTreeMap<String, String>,
-    inserted: Result,
-    deleted: Option<Result>,
+    inserted: Outcome,
+    deleted: Option<Outcome>,
 }
 
 impl Batch {
     pub(crate) fn new(items: BTreeMap<String, String>) -> Batch {
         Batch {
             items,
-            inserted: Result::Unknown,
+            inserted: Outcome::Unknown,
             deleted: None,
         }
     }
 
-    pub(crate) fn end(&mut self, result: Result) {
+    pub(crate) fn end(&mut self, result: Outcome) {
         self.inserted = result;
     }
 
     /// Whether it may be deleted as a whole: it is there for certain, and nobody has tried before.
     pub(crate) fn is_there(&self) -> bool {
-        self.inserted == Result::Done && self.deleted.is_none()
+        self.inserted == Outcome::Done && self.deleted.is_none()
     }
 
     /// Whether nothing is left of it for certain, so that another one may take its keys.
     pub(crate) fn is_deleted(&self) -> bool {
-        self.deleted == Some(Result::Done)
+        self.deleted == Some(Outcome::Done)
     }
 
-    pub(crate) fn end_deletion(&mut self, result: Result) {
-        if result != Result::Refused {
+    pub(crate) fn end_deletion(&mut self, result: Outcome) {
+        if result != Outcome::Refused {
             self.deleted = Some(result);
         }
     }
@@ -190,16 +190,16 @@ impl Batch {
         let some = held.len();
         let all = self.items.len();
         match (self.inserted, self.deleted) {
-            (_, Some(Result::Done)) if some > 0 => {
+            (_, Some(Outcome::Done)) if some > 0 => {
                 Err(format!("{some} items are back that were deleted"))
             }
-            (Result::Refused, _) if some > 0 => {
+            (Outcome::Refused, _) if some > 0 => {
                 Err(format!("{some} items of a batch that was refused"))
             }
-            (Result::Done, None) if some < all => {
+            (Outcome::Done, None) if some < all => {
                 Err(format!("{some} of {all} acknowledged items are left"))
             }
-            (Result::Unknown, None) if some > 0 && some < all && !may_be_torn => {
+            (Outcome::Unknown, None) if some > 0 && some < all && !may_be_torn => {
                 Err(format!("{some} of {all} items of a batch in one partition"))
             }
             _ => Ok(()),

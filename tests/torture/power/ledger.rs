@@ -4,7 +4,7 @@
 //! of a scenario causes nearly the same flushes.
 
 use crate::caller::{bucket, entry, values_of};
-use crate::history::{Batch, Result};
+use crate::history::{Batch, Outcome};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -38,7 +38,7 @@ impl Ledger {
             .collect();
         self.batches.push_front((pk, Batch::new(items)));
         send(node, bucket("POST", &[]).with_body(entries.to_string()))?;
-        self.batches[0].1.end(Result::Done);
+        self.batches[0].1.end(Outcome::Done);
         self.acknowledged += 1;
         self.batches.truncate(2 * BATCHES_LIVE);
         if let Some((pk, old)) = self
@@ -46,9 +46,9 @@ impl Ledger {
             .get_mut(BATCHES_LIVE)
             .filter(|(_, old)| old.is_there())
         {
-            old.end_deletion(Result::Unknown);
+            old.end_deletion(Outcome::Unknown);
             delete(node, pk)?;
-            old.end_deletion(Result::Done);
+            old.end_deletion(Outcome::Done);
             self.acknowledged += 1;
         }
         Ok(())

@@ -6,7 +6,7 @@ use super::record::{EARLY_US, Operation, RECORDS_MARK, Record, Step, now_us};
 use super::sender::{Sender, repeat};
 use super::{bank, decision};
 use crate::caller::{Caller, Violations, call, values_of};
-use crate::history::Result;
+use crate::history::Outcome;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -263,7 +263,7 @@ impl Racer {
                     (answer.status == 204, answer.etag())
                 }
                 answer => {
-                    if self.sender.result(pk, answer.as_ref()) != Result::Refused {
+                    if self.sender.result(pk, answer.as_ref()) != Outcome::Refused {
                         self.record(key, began_us, Step::Unknown { expected, value });
                     }
                     return None;
@@ -345,10 +345,10 @@ impl Racer {
             .sender
             .call(call("PUT", queue, &[("sort_key", &job)]).with_body(job.clone()));
         let result = self.sender.result(&job, answer.as_ref());
-        if result != Result::Refused {
+        if result != Outcome::Refused {
             self.sender.records.push(Record::Queued {
                 job,
-                is_acknowledged: result == Result::Done,
+                is_acknowledged: result == Outcome::Done,
             });
         }
     }
@@ -375,7 +375,7 @@ impl Racer {
                 &pk,
                 &[("expires", &seconds), ("sort_key", &sk)],
             ));
-            if self.sender.result(&pk, answer.as_ref()) == Result::Done {
+            if self.sender.result(&pk, answer.as_ref()) == Outcome::Done {
                 self.sessions.push_back((sk, expires));
             }
         }

@@ -5,7 +5,7 @@
 use super::record::{Delivery, Record, now_us};
 use crate::caller::{Caller, call};
 use crate::cluster::TIMEOUT;
-use crate::history::Result;
+use crate::history::Outcome;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use serde_json::{Value, json};
@@ -71,9 +71,9 @@ impl Sender {
 
     /// The outcome of a write without an id. A 503 that promises to have stored nothing is held to
     /// that.
-    pub(super) fn result(&mut self, place: &str, answer: Option<&Response>) -> Result {
+    pub(super) fn result(&mut self, place: &str, answer: Option<&Response>) -> Outcome {
         match answer.and_then(|answer| answer.header("x-troupe-applied")) {
-            Some("no") => Result::Refused,
+            Some("no") => Outcome::Refused,
             Some(_) | None => self.caller.result(place, answer),
         }
     }
