@@ -185,6 +185,13 @@ impl Add {
             ));
         }
 
+        // Like the path of the secret, this path must be valid in other working directories.
+        let ca_file = options
+            .ca_file
+            .map(std::path::absolute)
+            .transpose()
+            .map_err(Failure::io("find the file of the certificate authorities"))?;
+
         Ok(Profile {
             endpoint: Some(endpoint.ok_or_else(|| {
                 missing(
@@ -202,7 +209,7 @@ impl Add {
             secret,
             secret_file,
             bucket: options.bucket.or_else(|| env(NAMES.bucket)),
-            ca_file: options.ca_file,
+            ca_file,
             request_timeout: options.request_timeout,
         })
     }
@@ -250,4 +257,27 @@ fn list(session: &mut Session, path: &Path) -> Result<(), Failure> {
             .remark("there are no profiles; `k2v-cli profile add NAME` makes one");
     }
     listing.finish(out)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::session::Globals;
+
+    #[test]
+    fn a_profile_stores_absolute_paths() {
+        let mut globals = Globals::default();
+        globals.options.endpoint = Some("https://home".into());
+        globals.options.key_id = Some("GK1".into());
+        globals.options.ca_file = Some("ca.pem".into());
+        let add = Add {
+            name: "home".into(),
+            secret_file: Some("secret".into()),
+            replace: false,
+        };
+        let profile = add.profile(&Session::new(globals)).unwrap();
+        let here = std::env::current_dir().unwrap();
+        assert_eq!(profile.secret_file, Some(here.join("secret")));
+        assert_eq!(profile.ca_file, Some(here.join("ca.pem")));
+    }
 }
