@@ -12,6 +12,7 @@ use clap_complete::engine::{ArgValueCandidates, CompletionCandidate};
 use k2v_client::{ConnectionUrl, InvalidArgument, K2vClient, RetryPolicy, RetryWrites, limits};
 use std::collections::BTreeMap;
 use std::fs;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -417,6 +418,10 @@ impl Connection {
 /// about a minute of server downtime.
 const PERSISTENT_ATTEMPTS_MAX: u32 = 20;
 
+/// The valid request timeouts, in seconds. The upper limit of one day keeps the deadlines that are
+/// computed from a timeout from overflowing.
+const REQUEST_TIMEOUT_SECS: RangeInclusive<u64> = 1..=86_400;
+
 #[cfg(test)]
 mod tests;
 
@@ -449,7 +454,7 @@ pub(crate) struct ConnectionOptions {
     pub(crate) ca_file: Option<PathBuf>,
     /// How long to wait for an unresponsive server, in seconds [default: 30]; an exactly-once write
     /// or a rate-limited call is retried for four times as long [default: 60]
-    #[arg(long, global = true, value_name = "SECS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    #[arg(long, global = true, value_name = "SECS", value_parser = clap::value_parser!(u64).range(REQUEST_TIMEOUT_SECS))]
     pub(crate) request_timeout: Option<u64>,
 }
 

@@ -11,6 +11,7 @@
 //! bucket = "my-bucket"
 //! ```
 
+use super::REQUEST_TIMEOUT_SECS;
 use crate::encoding::read_text;
 use crate::failure::Failure;
 use etcetera::BaseStrategy;
@@ -111,6 +112,17 @@ impl ProfileFile {
             let message =
                 format!("the profile {name:?} gives both `secret` and `secret_file`: keep one");
             return Err(Failure::Settings(message));
+        }
+        if profile
+            .request_timeout
+            .is_some_and(|seconds| !REQUEST_TIMEOUT_SECS.contains(&seconds))
+        {
+            return Err(Failure::Settings(format!(
+                "`request_timeout` of the profile {name:?} in {} must be from {} to {} seconds",
+                path.display(),
+                REQUEST_TIMEOUT_SECS.start(),
+                REQUEST_TIMEOUT_SECS.end()
+            )));
         }
         Ok(profile.clone())
     }
@@ -318,6 +330,19 @@ mod tests {
                 .unwrap_err()
                 .to_string()
                 .contains("gives both")
+        );
+    }
+
+    #[test]
+    fn a_request_timeout_has_the_same_range_as_the_option() {
+        let is_accepted = |seconds: i64| {
+            let text = format!("[profile.a]\nrequest_timeout = {seconds}\n");
+            let file = parse(Path::new(FILE), &text).unwrap();
+            file.get("a", Path::new(FILE)).is_ok()
+        };
+        assert_eq!(
+            [0, 1, 86_400, 86_401, i64::MAX].map(is_accepted),
+            [false, true, true, false, false]
         );
     }
 
