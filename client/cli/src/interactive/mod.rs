@@ -105,16 +105,33 @@ fn parse_time(text: &str) -> Result<SystemTime, &'static str> {
         .ok_or("this time has passed: --ttl takes a duration, and `rm` deletes")
 }
 
+/// Formats a command line for one item, to be suggested in a hint. `options` is empty or starts
+/// with a space. If a key starts with `-`, the keys come last and follow `--`, so that they are not
+/// parsed as options.
+fn item_command(command: &str, pk: &str, sk: &str, options: &str) -> String {
+    let keys = format!("{} {}", quoted(pk), quoted(sk));
+    if pk.starts_with('-') || sk.starts_with('-') {
+        format!("k2v-cli {command}{options} -- {keys}")
+    } else {
+        format!("k2v-cli {command} {keys}{options}")
+    }
+}
+
 /// Builds the error for a command that needs a single value but found concurrent values in `item`.
 /// The message lists the values with the numbers that `resolve --keep` accepts.
 pub(crate) fn conflict(pk: &str, sk: &str, item: &Item) -> Failure {
     let siblings = sorted(item.values.clone());
-    let resolve = format!("k2v-cli resolve {} {}", quoted(pk), quoted(sk));
+    let resolve = |options| item_command("resolve", pk, sk, options);
     let hint = match siblings.as_slice() {
         [Value::Tombstone, Value::Data(_)] => format!(
-            "`{resolve} --keep 2` keeps the value, `{resolve} --delete` the deletion; `-o json` prints both."
+            "`{}` keeps the value, `{}` the deletion; `-o json` prints both.",
+            resolve(" --keep 2"),
+            resolve(" --delete")
         ),
-        _ => format!("`{resolve} --keep N` keeps one of them; `-o json` prints them whole."),
+        _ => format!(
+            "`{}` keeps one of them; `-o json` prints them whole.",
+            resolve(" --keep N")
+        ),
     };
     Failure::Conflict {
         message: explain(&siblings),
@@ -125,14 +142,15 @@ pub(crate) fn conflict(pk: &str, sk: &str, item: &Item) -> Failure {
 /// Builds the error for a write that was not performed because it would have replaced concurrent
 /// values that the user has not seen.
 fn refused_write(pk: &str, sk: &str, item: &Item) -> Failure {
-    let resolve = format!("k2v-cli resolve {} {}", quoted(pk), quoted(sk));
+    let resolve = |options| item_command("resolve", pk, sk, options);
     Failure::Conflict {
         message: format!(
             "nothing was written: {}",
             explain(&sorted(item.values.clone()))
         ),
         hint: format!(
-            "`put --force` or `{resolve} --value TEXT` replaces them all with one value; `put --blind` adds a concurrent one."
+            "`put --force` or `{}` replaces them all with one value; `put --blind` adds a concurrent one.",
+            resolve(" --value TEXT")
         ),
     }
 }
@@ -197,5 +215,16 @@ mod tests {
             .map(seconds),
             [None; 8]
         );
+    }
+
+    #[test]
+    fn a_suggested_command_separates_keys_that_look_like_options() {
+        for (pk, sk, expected) in [
+            ("p", "s", "k2v-cli resolve p s --delete"),
+            ("-p", "s", "k2v-cli resolve --delete -- '-p' s"),
+            ("p", "-s", "k2v-cli resolve --delete -- p '-s'"),
+        ] {
+            assert_eq!(item_command("resolve", pk, sk, " --delete"), expected);
+        }
     }
 }

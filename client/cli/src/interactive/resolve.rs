@@ -5,8 +5,7 @@ use super::{ExpiryOptions, conflict};
 use crate::encoding::read_text;
 use crate::failure::Failure;
 use crate::output::{
-    Cell, Column, Line, Row, conflict_preview, count, key, list, preview, quoted, short_key,
-    sorted, style,
+    Cell, Column, Line, Row, conflict_preview, count, key, list, preview, short_key, sorted, style,
 };
 use crate::session::Session;
 use crate::{connection, shell, terminal};
@@ -131,8 +130,6 @@ impl Resolve {
             _ => true,
         };
 
-        let pk = quoted(pk);
-        let sk = quoted(sk);
         let found = format!(
             "the item has no concurrent values, so there is nothing to resolve; it holds {}",
             preview(value)
@@ -143,8 +140,13 @@ impl Resolve {
         }
 
         let hint = match &self.choice {
-            Choice { delete: true, .. } => format!("`k2v-cli rm {pk} {sk}` deletes it."),
-            _ => format!("`k2v-cli put {pk} {sk} VALUE` writes another value."),
+            Choice { delete: true, .. } => {
+                format!("`{}` deletes it.", super::item_command("rm", pk, sk, ""))
+            }
+            _ => format!(
+                "`{} VALUE` writes another value.",
+                super::item_command("put", pk, sk, "")
+            ),
         };
         Err(Failure::other(format!("nothing was written: {found}")).with_hint(hint))
     }
