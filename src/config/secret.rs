@@ -37,7 +37,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// The maximum number of bytes that are read from a secret file. A larger file was probably
+/// The maximum size of a secret file in bytes. A larger file is rejected, because it was probably
 /// specified by mistake.
 const SECRET_FILE_BYTES_MAX: u64 = 64 << 10;
 
@@ -56,15 +56,25 @@ impl Secret {
     ///
     /// # Errors
     /// [`SecretFileError::Open`] if the group or other users have any access to the file, unless
-    /// `open_files_are_allowed`. [`SecretFileError::Unreadable`] if the file cannot be read.
+    /// `open_files_are_allowed`. [`SecretFileError::Unreadable`] if the file cannot be read, is
+    /// not UTF-8, or is larger than 64 KiB.
     pub fn read_file(path: &Path, open_files_are_allowed: bool) -> Result<Secret, SecretFileError> {
         let file = File::open(path).map_err(|error| with_owner(error, path))?;
         let mode = file.metadata()?.permissions().mode() & 0o7777;
         if mode & 0o077 != 0 && !open_files_are_allowed {
             return Err(SecretFileError::Open { mode });
         }
-        let mut text = String::new();
-        file.take(SECRET_FILE_BYTES_MAX).read_to_string(&mut text)?;
+        let mut bytes = Vec::new();
+        file.take(SECRET_FILE_BYTES_MAX + 1)
+            .read_to_end(&mut bytes)?;
+        if bytes.len() as u64 > SECRET_FILE_BYTES_MAX {
+            let message = format!(
+                "the file is larger than {} KiB, the limit for a secret: check the path",
+                SECRET_FILE_BYTES_MAX >> 10
+            );
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, message).into());
+        }
+        let text = io::read_to_string(bytes.as_slice())?;
         Ok(Secret(cleaned(&text).to_owned()))
     }
 }
@@ -127,5 +137,20 @@ mod tests {
             let error = with_owner(io::ErrorKind::PermissionDenied.into(), path);
             assert_eq!(error.to_string(), expected);
         }
+    }
+
+    #[test]
+    fn a_file_over_the_limit_is_rejected() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let longest = "s".repeat(usize::try_from(SECRET_FILE_BYTES_MAX).unwrap());
+        std::fs::write(&file, &longest).unwrap();
+        assert_eq!(
+            Secret::read_file(file.path(), false).unwrap().reveal(),
+            longest
+        );
+
+        std::fs::write(&file, longest + "é").unwrap();
+        let error = Secret::read_file(file.path(), false).unwrap_err();
+        assert!(error.to_string().contains("larger than 64 KiB"), "{error}");
     }
 }
