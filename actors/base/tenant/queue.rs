@@ -321,6 +321,12 @@ impl FairSemaphore {
         };
         // The new waiter may be first in fair order, and may fit immediately.
         self.release(0);
+        // If this future is cancelled, dropping this empty permit admits the waiters that were
+        // queued behind it and already fit. The await below drops `answered` before the permit.
+        let _admit_next = FairPermit {
+            semaphore: self.clone(),
+            size: 0,
+        };
         answered
             .await
             .expect("only a waiter that has gone gets no permit")
@@ -513,5 +519,17 @@ mod tests {
         drop(permit);
         assert!(last.now_or_never().is_some());
         assert_eq!(semaphore.state().taken, 0);
+    }
+
+    #[test]
+    fn cancelling_the_first_waiter_admits_a_later_waiter_that_fits() {
+        let semaphore = FairSemaphore::new(4);
+        let acquire = |size| Box::pin(semaphore.acquire(None, size, 1));
+        let _held = acquire(2).now_or_never().unwrap();
+        let [mut large, mut small] = [3, 1].map(acquire);
+        assert!(large.as_mut().now_or_never().is_none());
+        assert!(small.as_mut().now_or_never().is_none());
+        drop(large);
+        assert!(small.now_or_never().is_some());
     }
 }
