@@ -944,7 +944,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
 /// Loading the summary (segment digests and bucket totals).
 impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     /// Loads the segment digests and bucket totals into memory. Any that had to be recounted are
-    /// stored in the tree for the next start.
+    /// stored in the tree for the next start. A fatal error of that write marks the store as
+    /// broken.
     fn load_summary(&self) -> Result<(), StoreError> {
         let replayed = SummaryChange::of_records(self.tables.load().active.summaries())?;
         let counted = summary::load(&self.digests, &self.snapshot()?, &replayed)?;
@@ -959,6 +960,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             log::warn!(
                 "cannot store the summary, so the next start counts the partitions again: {error}"
             );
+            self.writer().record_error(&error);
         }
         Ok(())
     }

@@ -1,11 +1,12 @@
-//! Tests of flipped bits in the rows that are needed to open a store.
+//! Tests of opening a store: flipped bits in the rows that are needed for it, and failed writes.
 
 use super::{Durability, NodeStore, StoreOptions};
 use crate::error::DAMAGE_ADVICE;
 use crate::lmdb::OpenError;
 use crate::rows::{Keyspace, RowChange, RowView};
-use crate::tree::Tree;
-use crate::{Epoch, Store, Write};
+use crate::tests::{MemorySnapshot, MemoryTree, store_over};
+use crate::tree::{SpaceNeed, Tree};
+use crate::{CommitError, Epoch, FailureCause, Store, StoreError, Write, summary};
 use std::fs;
 use std::path::Path;
 
@@ -84,4 +85,57 @@ fn a_keyspace_whose_name_is_damaged_is_not_replaced_by_an_empty_one() {
     }
     fs::write(path, data).unwrap();
     check_refused(home.path(), "items");
+}
+
+/// A tree that reports `error` for the transaction that stores the summary.
+struct SummaryFails {
+    tree: MemoryTree,
+    error: CommitError,
+}
+
+impl Tree for SummaryFails {
+    type View<'t> = MemorySnapshot;
+
+    fn view(&self) -> Result<MemorySnapshot, StoreError> {
+        self.tree.view()
+    }
+
+    fn apply(&self, rows: &mut dyn Iterator<Item = RowChange<'_>>) -> Result<(), CommitError> {
+        let rows = Vec::from_iter(rows);
+        if rows
+            .iter()
+            .any(|row| row.key == summary::completion_row().key)
+        {
+            return Err(self.error.clone());
+        }
+        self.tree.apply(&mut rows.into_iter())
+    }
+
+    fn reserve_space(&self, _: SpaceNeed) -> Result<(), CommitError> {
+        Ok(())
+    }
+
+    fn epoch(&self) -> Epoch {
+        self.tree.epoch()
+    }
+
+    fn end_epoch(&self) {}
+}
+
+#[test]
+fn only_a_fatal_error_in_storing_the_summary_stops_later_writes() {
+    let commit_after = |error| {
+        let tree = MemoryTree::default();
+        let write = Write::PutControl {
+            key: "key".into(),
+            value: "value".into(),
+            grows: false,
+        };
+        store_over(SummaryFails { tree, error }).commit(&mut [write].iter())
+    };
+    let broken = CommitError::from(FailureCause::Io(std::io::Error::other(
+        "the disk is broken",
+    )));
+    assert_eq!(commit_after(broken.clone()), Err(broken));
+    assert_eq!(commit_after(CommitError::DiskFull), Ok(()));
 }
