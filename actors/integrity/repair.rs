@@ -227,6 +227,9 @@ struct RepairRun<'p> {
     /// The shard that was last marked as out of sync. It avoids marking a shard again for each of
     /// its partitions that lacks rows.
     marked_out_of_sync: Option<ShardIndex>,
+    /// The last shard without another replica for which missing rows were logged. It avoids a
+    /// warning for each of the shard's partitions.
+    reported_loss: Option<ShardIndex>,
 }
 
 impl RepairRun<'_> {
@@ -237,6 +240,7 @@ impl RepairRun<'_> {
             copied: 0,
             pace: Pace::default(),
             marked_out_of_sync: None,
+            reported_loss: None,
         }
     }
 
@@ -454,7 +458,8 @@ impl RepairRun<'_> {
     /// repaired from the other replicas. Otherwise the clock would cover the missing rows, and
     /// other replicas would treat them as deleted.
     ///
-    /// Does nothing if the shard has no other replica, or was just marked.
+    /// Only logs a warning if the shard has no other replica. Does nothing if the shard was just
+    /// marked.
     fn mark_out_of_sync(&mut self, shard: ShardIndex) -> Result<(), String> {
         let RepairParts {
             control,
@@ -462,9 +467,17 @@ impl RepairRun<'_> {
             runtime,
             ..
         } = &self.shared.parts;
-        if self.marked_out_of_sync == Some(shard)
-            || control.snapshot().layout.replica_nodes(shard).len() <= 1
-        {
+        if self.marked_out_of_sync == Some(shard) {
+            return Ok(());
+        }
+        if control.snapshot().layout.replica_nodes(shard).len() <= 1 {
+            if self.reported_loss.replace(shard) != Some(shard) {
+                log::warn!(
+                    "shard {} lacks rows, and has no other replica to fetch them from: items may \
+                     be lost, and only a backup can restore them",
+                    shard.index()
+                );
+            }
             return Ok(());
         }
         self.marked_out_of_sync = Some(shard);
