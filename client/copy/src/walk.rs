@@ -285,14 +285,16 @@ impl<'a> Walk<'a> {
             let (key, record) = &mut self.batch.rows[transfer.row];
             *record = record.cancel();
             self.report.rest -= 1;
-            if !transfer.replaces.is_live()
-                && transfer
-                    .writes
-                    .iter()
-                    .all(|write| write.value.is_tombstone())
+            if transfer
+                .writes
+                .iter()
+                .all(|write| write.value.is_tombstone())
             {
-                self.report.equal += 1;
-                continue;
+                if !transfer.replaces.is_live() {
+                    self.report.equal += 1;
+                    continue;
+                }
+                self.report.deleted -= 1;
             }
             let reason = refusal
                 .error
@@ -559,4 +561,67 @@ async fn read_alone(bucket: &Bucket, query: &BatchRead) -> Result<ReadResult, Er
         items,
         next_start: None,
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use k2v_client::{Item, K2vClient};
+    use std::io::{Read, Write};
+    use std::net::TcpListener;
+
+    /// Starts a server that rejects every request as invalid, and returns its endpoint.
+    fn rejecting_server() -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            let body = r#"{"code":"InvalidRequest","message":"rejected"}"#;
+            let response = format!(
+                "HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
+                body.len()
+            );
+            for mut stream in listener.incoming().flatten() {
+                stream.read_exact(&mut [0]).unwrap();
+                stream.write_all(response.as_bytes()).unwrap();
+                // Closing a socket with unread bytes would reset the connection.
+                let _ = stream.read_to_end(&mut Vec::new());
+            }
+        });
+        endpoint
+    }
+
+    #[tokio::test]
+    async fn a_rejected_deletion_is_not_counted() {
+        let endpoint = rejecting_server();
+        let client = K2vClient::builder("garage", &endpoint, "GK1", "secret");
+        let bucket = client.build().unwrap().bucket("bucket");
+        let copier = Copier {
+            source: &bucket,
+            from: Location::new(&endpoint, "source"),
+            to: Location::new(&endpoint, "target"),
+            limits: None,
+            prefix: "",
+            is_dedicated: false,
+            options: &Options {
+                overwrite: true,
+                delete: true,
+                ..Options::default()
+            },
+            started: Instant::now(),
+        };
+        let folder = tempfile::tempdir().unwrap();
+        let state = State::open(folder.path().into()).unwrap();
+        let progress = &mut |_: Progress<'_>| {};
+        let mut walk = Walk::new(&copier, &state, Some(&bucket), progress);
+
+        walk.compare(Triple {
+            key: ("p".into(), "s".into()),
+            source: None,
+            target: Some(Item::new("token".into(), vec![Value::Data("v".into())])),
+            record: Record::default(),
+        });
+        assert_eq!((walk.report.rest, walk.report.deleted), (1, 1));
+        assert!(walk.send(&bucket).await.unwrap().is_none());
+        assert_eq!((walk.report.rest, walk.report.deleted), (0, 0));
+    }
 }
