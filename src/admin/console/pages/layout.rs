@@ -25,6 +25,7 @@ use serde::de::IgnoredAny;
 use std::collections::BTreeSet;
 use troupe_base::limits::SHARD_COUNT;
 use troupe_config::Bytes;
+use troupe_control::layout::{LayoutParameters, ZoneRedundancy};
 
 const PREVIEW: &str = "PreviewClusterLayoutChanges";
 
@@ -94,17 +95,28 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     })
 }
 
+/// Returns whether `after` has fewer replicas or a weaker consistency mode than `before`, or
+/// requires the replicas to be in fewer zones. `zones` is the number of zones with storage nodes.
+fn protects_less(before: &LayoutParameters, after: &LayoutParameters, zones: usize) -> bool {
+    let required_zones = |parameters: &LayoutParameters| match parameters.zone_redundancy {
+        ZoneRedundancy::Maximum => zones.min(usize::from(parameters.replication_factor)),
+        ZoneRedundancy::AtLeast(wanted) => usize::from(wanted),
+    };
+    are_weaker(before, after) || required_zones(after) < required_zones(before)
+}
+
 fn staged(
     visit: &Visit<'_>,
     layout: &GetClusterLayoutResponse,
     preview: &Result<Preview, CallFailure>,
 ) -> Markup {
     let version = (layout.version + 1).to_string();
+    let storage_roles = layout.roles.iter().filter(|role| role.capacity.is_some());
+    let zones: BTreeSet<_> = storage_roles.map(|role| &role.zone).collect();
     let is_weaker = layout.version > 0
-        && layout
-            .staged_parameters
-            .clone()
-            .is_some_and(|next| are_weaker(&layout.parameters.clone().into(), &next.into()));
+        && layout.staged_parameters.clone().is_some_and(|next| {
+            protects_less(&layout.parameters.clone().into(), &next.into(), zones.len())
+        });
 
     html! {
         section.card.staged {
@@ -441,4 +453,31 @@ fn version(visit: &Visit<'_>) -> Result<u64, CallFailure> {
         .query
         .parsed("version", "a number")?
         .ok_or_else(|| invalid("the version is missing"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requiring_fewer_zones_protects_the_data_less() {
+        use ZoneRedundancy::{AtLeast, Maximum};
+        let of = |zone_redundancy| LayoutParameters {
+            zone_redundancy,
+            ..LayoutParameters::replicated(3)
+        };
+        for (before, after, zones, expected) in [
+            (AtLeast(3), AtLeast(2), 3, true),
+            (Maximum, AtLeast(2), 3, true),
+            (Maximum, AtLeast(2), 2, false),
+            (Maximum, AtLeast(3), 5, false),
+            (AtLeast(2), Maximum, 3, false),
+        ] {
+            assert_eq!(
+                protects_less(&of(before), &of(after), zones),
+                expected,
+                "{before:?} to {after:?} with {zones} zones"
+            );
+        }
+    }
 }
