@@ -185,6 +185,7 @@ impl CliError {
             CliError::Client(
                 ClientError::NotRunning { .. }
                 | ClientError::NotAllowed { .. }
+                | ClientError::Connect { .. }
                 | ClientError::Unreachable { .. }
                 | ClientError::NotHttp
                 | ClientError::Silent,
@@ -310,4 +311,18 @@ pub(super) enum ImportError {
         "do not switch yet: Garage's index lags behind its writes. Pause the writers, and import again"
     )]
     IndexLags,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_socket_that_cannot_be_reached_gives_exit_code_3() {
+        let error = ClientError::Connect {
+            socket: "admin.sock".into(),
+            cause: "not a directory".into(),
+        };
+        assert_eq!(CliError::Client(error).exit_code(), 3);
+    }
 }
