@@ -150,7 +150,7 @@ impl AntiEntropyCore {
             Event::Removed(shard) => self.removed(shard, replica, &mut effects),
             Event::StatusChanged => self.follow_shards(replica, &mut effects),
             Event::Invalidated { peer } => {
-                _ = self.invalidated_at.entry(peer).or_insert(self.moment)
+                _ = self.invalidated_at.entry(peer).or_insert(self.moment);
             }
             Event::Rate(rate) => self.throttle.set_rate(rate),
             Event::CompareNow(what) => self.compare_now(what),

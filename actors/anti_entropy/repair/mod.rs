@@ -255,7 +255,7 @@ impl Repair {
                 return self.fetched(FetchedStates { clock, states }, suspects, replica);
             }
             (AntiEntropyResponse::Pushed(_), RepairPhase::Push) => {
-                self.page = ANTI_ENTROPY_KEYS_MAX
+                self.page = ANTI_ENTROPY_KEYS_MAX;
             }
             (AntiEntropyResponse::DiskFull(_), RepairPhase::Push) => {
                 self.stop_pushing();

@@ -299,7 +299,7 @@ fn status(core: &IncarnationCore) -> IncarnationStatus {
 fn log_change(before: DataState, now: DataState) {
     match (before, now) {
         (_, DataState::Lost(_)) => {
-            log::warn!("this node {now}; until then it does not count towards read quorums")
+            log::warn!("this node {now}; until then it does not count towards read quorums");
         }
         (DataState::Lost(_), DataState::Intact) => {
             log::info!(

@@ -373,7 +373,7 @@ impl World {
             }),
             Event::Sleep | Event::PausedMachine => machine.pause(Pause::Asleep),
             Event::WrongClock | Event::ClockJump => {
-                machine.clock_error_ms = injected_fault.clock_error_ms
+                machine.clock_error_ms = injected_fault.clock_error_ms;
             }
             Event::ClockForward | Event::ClockBack => machine.clock_error_ms = 0,
             Event::Hour => {}
