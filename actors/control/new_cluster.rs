@@ -59,6 +59,12 @@ impl NewCluster {
         let state = ControlState::from_rows(rows).map_err(StartError::from)?;
         let position = read_position(rows).map_err(StartError::from)?;
         let current = state.current_layout();
+        // After an interrupted attempt, the stored layout may already contain the new id.
+        let old = if current.roles.contains_key(&node) {
+            node
+        } else {
+            old
+        };
         let role = current
             .roles
             .get(&old)
