@@ -6,7 +6,6 @@ use crate::keys::{environment, name_of};
 use crate::rows::Keyspace;
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Database, Env, EnvFlags, EnvOpenOptions, WithoutTls};
-use rustix::io::Errno;
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::path::Path;
@@ -115,11 +114,6 @@ pub(super) fn open_environment(dir: &Path, map_size: usize) -> Result<Env<Withou
             OpenError::AddressSpace {
                 dir: dir.to_path_buf(),
                 map_size,
-            }
-        }
-        heed::Error::Io(cause) if Errno::from_io_error(&cause) == Some(Errno::NODEV) => {
-            OpenError::NoMemoryMaps {
-                dir: dir.to_path_buf(),
             }
         }
         error => OpenError::lmdb(dir, error),

@@ -5,6 +5,7 @@ use crate::integrity::lost_files::FileLoss;
 use crate::journal::{JournalError, disk};
 use crate::salvage::SalvageError;
 use crate::{Damage, FailureCause};
+use rustix::io::Errno;
 use std::io;
 use std::path::{Path, PathBuf};
 use troupe_base::format::{FormatVersion, SUPPORTED};
@@ -162,11 +163,15 @@ impl OpenError {
     }
 
     /// Converts an I/O error on a file in `dir`. A permission error becomes [`OpenError::Denied`],
-    /// and any other error becomes [`OpenError::Io`].
+    /// an unsupported memory map becomes [`OpenError::NoMemoryMaps`], and any other error becomes
+    /// [`OpenError::Io`].
     pub fn io(dir: &Path, source: io::Error) -> OpenError {
         let dir = dir.to_path_buf();
         match source.kind() {
             io::ErrorKind::PermissionDenied => OpenError::Denied { dir },
+            _ if Errno::from_io_error(&source) == Some(Errno::NODEV) => {
+                OpenError::NoMemoryMaps { dir }
+            }
             _ => OpenError::Io { dir, source },
         }
     }
