@@ -57,7 +57,7 @@ export const calls = new Map([
   ['/api/share', share],
   ['/api/accept', accept],
   ['/api/leave', leave],
-  ['/api/withdraw', withdraw],
+  ['/api/unshare', unshare],
   ['/api/delete', deleteNotebook],
 ])
 
@@ -167,7 +167,7 @@ async function leave(user, { owner, title }) {
   await endShare(nameOf(owner, title), user)
 }
 
-async function withdraw(user, request) {
+async function unshare(user, request) {
   const { notebook, guest } = await checkShare(user, request)
   await endShare(notebook, guest)
 }

@@ -204,24 +204,24 @@ fn profiles_say_where_to_go_and_win_over_the_environment_when_named() {
 fn the_doctor_says_what_is_wrong() {
     let node = shared_node();
     let binary = Binary::at(&node, &unique("doctor"));
-    let findings = binary.ok("doctor -o json").json();
-    let checks: Vec<_> = findings
+    let results = binary.ok("doctor -o json").json();
+    let checks: Vec<_> = results
         .as_array()
         .unwrap()
         .iter()
-        .map(|finding| &finding["check"])
+        .map(|result| &result["check"])
         .collect();
     assert_eq!(
         checks,
         ["settings", "endpoint", "clock", "reading", "round trip"]
     );
     assert!(
-        findings
+        results
             .as_array()
             .unwrap()
             .iter()
-            .all(|finding| finding["verdict"] == "good"),
-        "{findings}"
+            .all(|result| result["result"] == "good"),
+        "{results}"
     );
     check(
         &binary,

@@ -177,7 +177,7 @@ fn settings_are_cleaned_alike_wherever_they_come_from() {
         refused.code == 2
             && refused
                 .err
-                .contains("the secret of the access key holds a line end"),
+                .contains("the secret of the access key contains a line end"),
         "{refused:?}"
     );
     let utf_16: Vec<u8> = secret.encode_utf16().flat_map(u16::to_le_bytes).collect();

@@ -155,7 +155,7 @@ function guestRow({ guest, state, mayWrite }) {
   const isInvited = state === 'invited'
   const text = `${guest} ${isInvited ? 'is invited to' : 'can'} ${mayWrite ? 'edit' : 'read'}`
   const label = isInvited ? 'Cancel' : 'Stop sharing'
-  return row(text, button(label, () => change('withdraw', selected(), { guest })))
+  return row(text, button(label, () => change('unshare', selected(), { guest })))
 }
 
 function invitationRow({ name, mayWrite }) {

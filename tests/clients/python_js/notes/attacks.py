@@ -38,8 +38,8 @@ def an_identity_cannot_be_forged(site: Site) -> None:
 def another_site_cannot_call(site: Site) -> None:
     cancellation = {"title": "Home", "guest": "bob"}
     for origin in ("https://evil.example", f"{site.url}.evil.example", "https://localhost", "null", None):
-        assert site.status("ann", "/api/withdraw", cancellation, {"origin": origin}) == 403, origin
-    assert site.status("ann", "/api/withdraw", cancellation, method="GET") == 403
+        assert site.status("ann", "/api/unshare", cancellation, {"origin": origin}) == 403, origin
+    assert site.status("ann", "/api/unshare", cancellation, method="GET") == 403
 
 
 def a_share_opens_nothing_else(site: Site, bob: Page) -> None:
@@ -49,7 +49,7 @@ def a_share_opens_nothing_else(site: Site, bob: Page) -> None:
         assert site.status("bob", "/api/credentials", {"owner": "ann", "title": title}) == 403, title
     for title in ("", "Home/", "../ann/Notes", "Home\n", "\ud800", ["Home"], None, "x" * 2000):
         assert site.status("bob", "/api/create", {"title": title}) == 400, title
-    for call in ("share", "cancel"):
+    for call in ("share", "unshare"):
         assert site.status("bob", f"/api/{call}", {**HOME, "guest": "an"}) == 403, call
         assert site.status("ann", f"/api/{call}", {**HOME, "guest": "ann"}) == 400, call
 
@@ -68,7 +68,7 @@ def a_share_opens_nothing_else(site: Site, bob: Page) -> None:
 
 def an_owner_cannot_revoke_a_stranger(site: Site, bob: Page) -> None:
     bob.evaluate(KEEP_CREDENTIALS, HOME)
-    for call in ("cancel", "share", "cancel"):
+    for call in ("unshare", "share", "unshare"):
         assert site.status("an", f"/api/{call}", {"title": "Notes", "guest": "bob", "mayWrite": True}) == 200, call
     assert bob.evaluate(READ, "notebooks/ann/Home/notes") == "allowed"
 
@@ -85,7 +85,7 @@ def a_default_restore_readmits_nobody(site: Site) -> None:
     repository = site.scratch / "backups"
     run("troupe", "backup", "create", repository, "--bucket", "notes")
 
-    endings = [("ann", "cancel"), ("ann", "delete"), ("an", "leave")]
+    endings = [("ann", "unshare"), ("ann", "delete"), ("an", "leave")]
     assert [call(*ending, title) for ending, title in zip(endings, titles)] == [200] * 3
     run("troupe", "backup", "restore", repository, "--bucket", "notes", "--yes")
 

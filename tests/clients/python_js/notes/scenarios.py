@@ -256,7 +256,7 @@ def a_reader_cannot_write(site: Site, ann: Page, bob: Page) -> None:
     assert bob.evaluate(WRITE, "notebooks/ann/Home/notes") == "AccessDenied"
 
     # The open page follows a change of rights.
-    assert site.status("ann", "/api/withdraw", {**HOME, "guest": "bob"}) == 200
+    assert site.status("ann", "/api/unshare", {**HOME, "guest": "bob"}) == 200
     assert site.status("ann", "/api/share", {**HOME, "guest": "bob", "mayWrite": True}) == 200
     answer_invitation(bob, "Accept")
     card(bob, 1).get_by_label("Title").fill("Porto")
@@ -357,7 +357,7 @@ def edits_arrive_once_a_share_returns(site: Site, ann: Page, bob: Page) -> None:
     answer_invitation(bob, "Accept")
     expect(text(bob, 1)).to_have_value("Only Ann's")
 
-    assert site.status("ann", "/api/withdraw", share) == 200
+    assert site.status("ann", "/api/unshare", share) == 200
     expect(status(bob)).to_contain_text("No longer shared")
     card(bob, 0).get_by_label("Title").fill("Shopping")
 
