@@ -19,8 +19,8 @@ ROOT = Path(__file__).parents[3]
 LINE_BYTES_MAX = 16 << 20
 IMPORTS = {"imports": {"troupe-k2v": "/node_modules/troupe-k2v/troupe-k2v.js"}}
 PREPARE = """async (variables) => {
-  const { particulars } = await import('/client/javascript/tests/javascript-only.js')
-  for (const test of Object.values(particulars(variables))) await test()
+  const { javascriptOnly } = await import('/client/javascript/tests/javascript-only.js')
+  for (const test of Object.values(javascriptOnly(variables))) await test()
 
   const { Driver } = await import('/client/javascript/tests/driver.js')
   globalThis.driver = new Driver(sendToScenarios)
