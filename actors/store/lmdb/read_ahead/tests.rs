@@ -14,6 +14,7 @@ use troupe_base::limits::{CHECKED_READS_AFTER_MISS, CHECKED_READS_ONE_IN};
 
 const ROWS: u32 = 12_000;
 const PAGE_BYTES: u64 = 4096;
+const TRIALS: usize = 5;
 
 /// Long, so that the tree has four levels.
 fn key(row: u32) -> Vec<u8> {
@@ -86,6 +87,19 @@ fn major_faults() -> u64 {
         .unwrap()
 }
 
+/// Runs `trial` until it passes, and fails if it has panicked [`TRIALS`] times.
+///
+/// The kernel may evict any page at any time, including the code of this binary, and proactive
+/// reclaim (DAMON) does so even while memory is free. A trial then counts disk reads that the store
+/// did not cause. A fault in the store's read-ahead makes every trial fail.
+fn passes_in_one_trial(trial: fn()) {
+    let has_passed = (0..TRIALS).any(|_| std::panic::catch_unwind(trial).is_ok());
+    assert!(
+        has_passed,
+        "all {TRIALS} trials have failed, as shown above"
+    );
+}
+
 /// Touches every page of a value.
 fn check(value: &[u8]) {
     assert!(
@@ -113,48 +127,45 @@ fn scan(view: &impl RowView, (low, high): (u32, u32), is_descending: bool, rows:
 #[test]
 #[ignore = "needs ext4 or XFS"]
 fn a_lookup_fetches_its_own_pages_and_a_short_range_few_more() {
-    let trial = || {
+    passes_in_one_trial(|| {
         let (tree, _dir) = cold_tree(|_| 200);
         let view = tree.view().unwrap();
         let before = pages_read();
         assert!(view.row(Keyspace::Items, &key(5000)).unwrap().is_some());
         let between = pages_read();
         assert_eq!(scan(&view, (9000, 9003), false, usize::MAX), 3);
-        (between - before, pages_read() - between)
-    };
-    // The first run may also page in the code of this binary.
-    trial();
-    let (lookup, range) = trial();
-    assert!(
-        (1..=4).contains(&lookup) && range <= 6,
-        "{lookup} and {range} pages"
-    );
+        let (lookup, range) = (between - before, pages_read() - between);
+        assert!(
+            (1..=4).contains(&lookup) && range <= 6,
+            "{lookup} and {range} pages"
+        );
+    });
 }
 
 #[test]
 #[ignore = "needs ext4 or XFS"]
 fn a_scan_has_fetched_the_rows_that_come_next_in_either_direction_and_with_large_values() {
-    for value_bytes in [(|_| 200) as fn(u32) -> usize, |_| 3000] {
-        let (tree, _dir) = cold_tree(value_bytes);
-        let view = tree.view().unwrap();
-        for (is_descending, next) in [(false, 400..420), (true, ROWS - 420..ROWS - 400)] {
-            assert_eq!(scan(&view, (0, ROWS), is_descending, 400), 400);
-            let before = pages_read();
-            next.for_each(|row| check(view.row(Keyspace::Items, &key(row)).unwrap().unwrap()));
-            assert_eq!(pages_read() - before, 0, "descending: {is_descending}");
+    passes_in_one_trial(|| {
+        for value_bytes in [(|_| 200) as fn(u32) -> usize, |_| 3000] {
+            let (tree, _dir) = cold_tree(value_bytes);
+            let view = tree.view().unwrap();
+            for (is_descending, next) in [(false, 400..420), (true, ROWS - 420..ROWS - 400)] {
+                assert_eq!(scan(&view, (0, ROWS), is_descending, 400), 400);
+                let before = pages_read();
+                next.for_each(|row| check(view.row(Keyspace::Items, &key(row)).unwrap().unwrap()));
+                assert_eq!(pages_read() - before, 0, "descending: {is_descending}");
+            }
         }
-    }
+    });
 }
 
 #[test]
 #[ignore = "needs ext4 or XFS"]
 fn neither_a_probe_nor_the_read_after_a_clean_probe_faults() {
-    // The kernel may evict any page at any time, and on some machines it evicts many at once. So
-    // one good run is enough: a read that the probe overlooks would fault in every run.
-    let mut trials = std::iter::repeat_with(faults_of_probed_reads)
-        .take(3)
-        .inspect(|faults| println!("{faults} faults"));
-    assert!(trials.any(|faults| faults <= 3), "each trial has faulted");
+    passes_in_one_trial(|| {
+        let faults = faults_of_probed_reads();
+        assert!(faults <= 3, "{faults} faults");
+    });
 }
 
 fn faults_of_probed_reads() -> u64 {
@@ -202,54 +213,58 @@ fn faults_of_probed_reads() -> u64 {
 #[test]
 #[ignore = "needs ext4 or XFS"]
 fn a_store_in_memory_checks_a_sample_of_its_reads_until_one_of_them_misses() {
-    let (tree, _dir) = cold_tree(|_| 200);
-    let has_missed = AtomicBool::new(false);
-    let probes = |reads| (0..reads).filter_map(|_| tree.probe(&has_missed)).count();
-    probes(CHECKED_READS_AFTER_MISS);
-    assert_eq!(probes(10 * CHECKED_READS_ONE_IN), 10);
-    // A disk may be quick enough to deliver a page at once.
-    let sampled = (0..ROWS).filter_map(|turn| {
-        Some(
-            tree.probe(&has_missed)?
-                .row(Keyspace::Items, &key(scattered(turn)))
-                .is_err(),
-        )
+    passes_in_one_trial(|| {
+        let (tree, _dir) = cold_tree(|_| 200);
+        let has_missed = AtomicBool::new(false);
+        let probes = |reads| (0..reads).filter_map(|_| tree.probe(&has_missed)).count();
+        probes(CHECKED_READS_AFTER_MISS);
+        assert_eq!(probes(10 * CHECKED_READS_ONE_IN), 10);
+        // A disk may be quick enough to deliver a page at once.
+        let sampled = (0..ROWS).filter_map(|turn| {
+            Some(
+                tree.probe(&has_missed)?
+                    .row(Keyspace::Items, &key(scattered(turn)))
+                    .is_err(),
+            )
+        });
+        assert!(sampled.take(100).any(|has_missed| has_missed));
+        assert_eq!(probes(1000), 1000);
     });
-    assert!(sampled.take(100).any(|has_missed| has_missed));
-    assert_eq!(probes(1000), 1000);
 }
 
 #[test]
 #[ignore = "needs ext4 or XFS"]
 fn probes_of_a_cold_store_leave_most_reads_to_the_readers_and_still_find_a_hot_row() {
-    let (tree, _dir) = cold_tree(|_| 200);
-    let has_missed = AtomicBool::new(false);
-    let finds = |row| {
-        tree.probe(&has_missed)
-            .unwrap()
-            .row(Keyspace::Items, &key(row))
-            .is_ok()
-    };
-    let read = |row| {
-        check(
-            tree.view()
+    passes_in_one_trial(|| {
+        let (tree, _dir) = cold_tree(|_| 200);
+        let has_missed = AtomicBool::new(false);
+        let finds = |row| {
+            tree.probe(&has_missed)
                 .unwrap()
                 .row(Keyspace::Items, &key(row))
-                .unwrap()
-                .unwrap(),
+                .is_ok()
+        };
+        let read = |row| {
+            check(
+                tree.view()
+                    .unwrap()
+                    .row(Keyspace::Items, &key(row))
+                    .unwrap()
+                    .unwrap(),
+            );
+        };
+        // These bring the branches into memory.
+        (0..ROWS).step_by(60).for_each(read);
+        assert!(finds(0));
+        let before = pages_read();
+        let misses = (30..ROWS).step_by(60).filter(|row| !finds(*row)).count() as u64;
+        // A disk may be quick enough to deliver a page at once.
+        let delivered = u64::from(ROWS / 60) - misses;
+        assert!(
+            pages_read() - before <= delivered + misses.div_ceil(2),
+            "{} pages",
+            pages_read() - before
         );
-    };
-    // These bring the branches into memory.
-    (0..ROWS).step_by(60).for_each(read);
-    assert!(finds(0));
-    let before = pages_read();
-    let misses = (30..ROWS).step_by(60).filter(|row| !finds(*row)).count() as u64;
-    // A disk may be quick enough to deliver a page at once.
-    let delivered = u64::from(ROWS / 60) - misses;
-    assert!(
-        pages_read() - before <= delivered + misses.div_ceil(2),
-        "{} pages",
-        pages_read() - before
-    );
-    assert!(finds(0));
+        assert!(finds(0));
+    });
 }
