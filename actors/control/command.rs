@@ -473,6 +473,13 @@ pub enum ControlError {
         /// The nodes that did not respond. Empty if the command was delayed by other commands.
         missing: Vec<NodeId>,
     },
+    /// The change was proposed, and a later change to the same rows was applied before this node
+    /// learned the result. The change may or may not have been made, and has no effect any more.
+    #[error(
+        "it is not known whether the change was made, because another command changed the same \
+         settings at about the same time. Check the state before you retry the command"
+    )]
+    Overwritten,
     /// The change was made, but fewer than a majority of the voters confirmed in time that they
     /// have stored it.
     #[error(

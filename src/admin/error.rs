@@ -231,6 +231,7 @@ fn control_kind(error: &ControlError) -> (StatusCode, &'static str) {
         | ControlError::NoRole
         | ControlError::Unacquainted
         | ControlError::Undecided { .. }
+        | ControlError::Overwritten
         | ControlError::Unconfirmed { .. }
         | ControlError::Busy
         | ControlError::Stopped

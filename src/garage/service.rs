@@ -178,6 +178,7 @@ impl GarageService {
                     Ok(()) => line.finish("ok"),
                     Err(
                         ControlError::Undecided { .. }
+                        | ControlError::Overwritten
                         | ControlError::Unconfirmed { .. }
                         | ControlError::Unknown(_)
                         | ControlError::Stopped,

@@ -677,6 +677,7 @@ impl From<ControlError> for BackupError {
         match error {
             ControlError::NoMajority { .. }
             | ControlError::Undecided { .. }
+            | ControlError::Overwritten
             | ControlError::Unconfirmed { .. }
             | ControlError::Busy
             | ControlError::ImportOutdated
