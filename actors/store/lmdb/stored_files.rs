@@ -4,12 +4,16 @@
 //! after this module has verified the meta page, the main tree and the free list of the sealed
 //! commit (the newest commit whose checksums are durable).
 
-use super::checksum_file::{self, ChecksumTable, Header, PageTag, ReadError, digest_of};
-use super::checksum_rebuild::matches_digest;
+use super::checksum_file::{
+    self, COPIED_KEYS, ChecksumTable, Header, PageTag, ReadError, digest_of,
+};
+use super::commit_check::for_each_child;
 use super::cursor::Cursor;
 use super::data_file;
 use super::error::{OpenError, Unusable};
-use super::page::{META_PAGES, Meta, PAGE_SIZES, TreeId, TreeRecord, free_pages};
+use super::page::{
+    KeyBounds, Link, META_PAGES, Meta, PAGE_SIZES, Page, TreeId, TreeRecord, free_pages,
+};
 use super::page_map::{PageMap, Pages};
 use super::page_set::PageSet;
 use crate::keys::environment::{self, FORMAT_KEY};
@@ -132,7 +136,7 @@ impl StoredFiles {
 }
 
 /// Computes the value of [`Header::digest`] from the checksums of the `live` pages.
-pub(super) fn digest_of_live(live: &PageSet, table: &ChecksumTable) -> u64 {
+fn digest_of_live(live: &PageSet, table: &ChecksumTable) -> u64 {
     let digests = live.iter().map(|page| digest_of(page, table.get(page)));
     digests.fold(0, u64::wrapping_add)
 }
@@ -155,7 +159,7 @@ pub(super) fn read_keyspace_trees(pages: Pages<'_>, meta: &Meta) -> Result<Keysp
 
 /// Returns the set of pages in use, which are all pages except the meta pages and the pages on
 /// LMDB's free list.
-pub(super) fn read_live_pages(pages: Pages<'_>, meta: &Meta) -> Result<PageSet, Damage> {
+fn read_live_pages(pages: Pages<'_>, meta: &Meta) -> Result<PageSet, Damage> {
     let mut live = PageSet::of(META_PAGES..meta.pages());
     for row in Cursor::all(pages, meta.free_list().root) {
         free_pages(pages.value(&row?.value()?)?).for_each(|page| live.remove(page));
@@ -314,4 +318,103 @@ fn identify_all_pages(data: &File, map: &mut PageMap) -> io::Result<Vec<Option<P
 /// Whether a read has failed because the file is too short or the disk cannot deliver the bytes.
 fn is_lost(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::UnexpectedEof || platform::is_unreadable(error)
+}
+
+/// Reads the metadata rows that are copied into the header of `data.sums` as
+/// [`Header::copied_rows`].
+pub(super) fn read_copied_rows(
+    pages: Pages<'_>,
+    trees: &KeyspaceTrees,
+) -> Result<[Vec<u8>; COPIED_KEYS.len()], Damage> {
+    let root = trees[Keyspace::Environment.index()].root;
+    let mut rows = <[Vec<u8>; COPIED_KEYS.len()]>::default();
+    for (row, key) in rows.iter_mut().zip(COPIED_KEYS) {
+        row.extend(pages.get(root, key)?.unwrap_or_default());
+    }
+    Ok(rows)
+}
+
+/// Recomputes the page checksums of `data`, and returns whether their digest equals the digest in
+/// the header `sealed`. If so, all pages are intact, and any stored checksum that does not match
+/// its page is out of date. Reads the whole file.
+fn matches_digest(mut data: &File, sealed: &Header) -> bool {
+    // Read the file with system calls first, because an unreadable sector would raise SIGBUS if it
+    // were accessed through the memory map.
+    if io::copy(&mut data, &mut io::sink()).is_err() {
+        return false;
+    }
+    let meta = sealed.meta;
+    PageMap::new(data, meta.page_bytes(), meta.pages(), None).is_ok_and(|map| {
+        compute_checksums(&map, meta).is_ok_and(|(header, _)| header.digest == sealed.digest)
+    })
+}
+
+/// Computes the header and the checksum table of `data.sums` for the commit `meta`, from the
+/// unverified pages of `map`.
+pub(super) fn compute_checksums(
+    map: &PageMap,
+    meta: Meta,
+) -> Result<(Header, ChecksumTable), Damage> {
+    let trees = read_keyspace_trees(map.pages(), &meta)?;
+    let mut rebuild = Rebuild {
+        map,
+        table: ChecksumTable::with_capacity(map.count()),
+        visited: PageSet::default(),
+    };
+    for tree in [meta.main_tree(), meta.free_list()].iter().chain(&trees) {
+        if let Some(root) = tree.root {
+            rebuild.visit(root, KeyBounds::default());
+        }
+    }
+
+    let live = read_live_pages(map.pages(), &meta).unwrap_or_default();
+    let header = Header {
+        meta,
+        digest: digest_of_live(&live, &rebuild.table),
+        copied_rows: read_copied_rows(map.pages(), &trees)?,
+    };
+    Ok((header, rebuild.table))
+}
+
+struct Rebuild<'m> {
+    map: &'m PageMap,
+    table: ChecksumTable,
+    visited: PageSet,
+}
+
+impl<'m> Rebuild<'m> {
+    /// Computes the checksums of all pages in the subtree at `link`. A malformed page is logged and
+    /// keeps the checksum 0, so that the salvage treats it as damaged.
+    fn visit(&mut self, link: Link, bounds: KeyBounds<'m>) {
+        if let Err(damage) = self.visit_if_well_formed(link, bounds) {
+            log::error!("{damage}");
+        }
+    }
+
+    fn visit_if_well_formed(&mut self, link: Link, bounds: KeyBounds<'m>) -> Result<(), Damage> {
+        let bytes = self.map.unverified_page(link)?;
+        if link.height == 0 {
+            let mut pages = link.allocated_pages(bytes)?;
+            return pages.try_for_each(|page| self.trust(Link { page, ..link }));
+        }
+
+        let page = Page::parse(bytes, link)?;
+        page.check_structure(bounds)?;
+        for_each_child(page, bounds, |_, _| Ok(()))?;
+        self.trust(link)?;
+        for_each_child(page, bounds, |child, bounds| {
+            self.visit(child, bounds);
+            Ok(())
+        })
+    }
+
+    fn trust(&mut self, link: Link) -> Result<(), Damage> {
+        let bytes = self.map.unverified_page(link)?;
+        if self.visited.contains(link.page) {
+            return Err(link.damage("is in use in two places"));
+        }
+        self.visited.insert(link.page);
+        self.table.set(link.page, PageTag::of(link).checksum(bytes));
+        Ok(())
+    }
 }

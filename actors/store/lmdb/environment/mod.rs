@@ -18,7 +18,7 @@
 #[cfg(test)]
 mod tests;
 
-use super::checksum_file::{self, COPIED_KEYS, ChecksumFile, ChecksumTable, Header, digest_of};
+use super::checksum_file::{self, ChecksumFile, ChecksumTable, Header, digest_of};
 use super::commit_check::{CommitCheck, PageChanges};
 use super::cursor::Cursor;
 use super::data_file::{self, DataFile};
@@ -26,12 +26,12 @@ use super::databases::{Databases, clear_stale_readers, open_environment};
 use super::error::{OpenError, WriteError};
 use super::guarded_txn::GuardedTxn;
 use super::page::{Link, META_PAGES, Meta, PAGE_SIZES, TreeId, TreeRecord};
-use super::page_map::{PageMap, Pages, RecentPages};
+use super::page_map::{PageMap, RecentPages};
 use super::page_set::PageSet;
 use super::reserve::DiskReserve;
 use super::stored_files::{
-    KeyspaceTrees, PageState, StoredFiles, Verification, read_keyspace_trees, read_meta,
-    read_page_states,
+    KeyspaceTrees, PageState, StoredFiles, Verification, read_copied_rows, read_keyspace_trees,
+    read_meta, read_page_states,
 };
 use crate::rows::{Keyspace, RowChange};
 use crate::{Damage, platform};
@@ -491,20 +491,6 @@ pub(super) fn used_bytes(meta: &Meta, trees: &KeyspaceTrees) -> u64 {
     let pages = trees.iter().chain(&own_trees).map(|tree| tree.pages);
     let pages = pages.fold(META_PAGES, u64::saturating_add);
     pages.saturating_mul(meta.page_bytes() as u64)
-}
-
-/// Reads the metadata rows that are copied into the header of `data.sums` as
-/// [`Header::copied_rows`].
-pub(super) fn read_copied_rows(
-    pages: Pages<'_>,
-    trees: &KeyspaceTrees,
-) -> Result<[Vec<u8>; COPIED_KEYS.len()], Damage> {
-    let root = trees[Keyspace::Environment.index()].root;
-    let mut rows = <[Vec<u8>; COPIED_KEYS.len()]>::default();
-    for (row, key) in rows.iter_mut().zip(COPIED_KEYS) {
-        row.extend(pages.get(root, key)?.unwrap_or_default());
-    }
-    Ok(rows)
 }
 
 /// Durably rolls `data.mdb` back to the sealed commit that `header` describes. Overwrites the other
