@@ -106,7 +106,7 @@ class Section:
     def setup(self):
         output = self.gateway("--only idle --others")
         disk = re.search(r"The disk: .* synced in \S+ ms", output)[0]
-        ready = re.search(r"An empty folder serves .*", output)[0]
+        ready = re.search(r"A node with an empty data directory .*", output)[0]
         # conda-forge's build of Garage prints only its commit.
         packages = (Path(shutil.which("garage") or "/").parent.parent / "conda-meta").glob("garage-*")
         output = "".join(f"garage {package.name.split('-')[1]}\n" for package in packages) + output
@@ -142,12 +142,12 @@ class Section:
         one = self.gateway("--no-disk-probe --only queue", rounds=2)
         postgres = self.gateway("--no-disk-probe --only postgres")
         queue = table(three, "take and").only()
-        queue.head[0] = "jobs/s: workers, claimed jobs"
+        queue.head[0] = "jobs/s: workers, leased jobs"
         queue.add("three nodes", table(three, "take and"), "jobs/s")
         queue.add("one node", table(one, "take and"), "jobs/s")
         if version := re.search(r"\(PostgreSQL\) (\d+)", postgres):
             queue.add(f"PostgreSQL {version[1]}", table(postgres, "PostgreSQL"), "jobs/s")
-        return [table(three, "50 clients").only("increments/s", "writes refused"), queue]
+        return [table(three, "50 clients").only("increments/s", "writes rejected"), queue]
 
     def cold(self):
         cold = table(self.gateway("--no-disk-probe --only cold"), "one node, cold")
@@ -157,10 +157,9 @@ class Section:
 
     def disk(self):
         output = self.gateway("--no-disk-probe --only footprint,poll", rest=12)
-        sizes = table(output, f"{self.size('items')} items").only("disk", "compacted", "at rest")
-        sizes.head = [name.replace("at rest", "memory at rest") for name in sizes.head]
+        sizes = table(output, f"{self.size('items')} items").only("disk", "compacted", "memory when idle")
         refill = table(self.gateway("--no-disk-probe --only refill"), "three nodes")
-        refill.rows = [row for row in refill.rows if "filling" in row[0]]
+        refill.rows = [row for row in refill.rows if "fill" in row[0]]
         return [sizes, re.search(r"\d+ waiting polls .*", output)[0], refill]
 
     def backups(self):
@@ -183,9 +182,9 @@ class Section:
     def rates(self, arguments):
         """A table of plain calls, and one of pipelined calls from the same rounds."""
         rates = table(self.gateway(f"--no-disk-probe --others --pipelines 8,32,64 {arguments}", rounds=7), "workload")
-        add_best(rates, r"etcd, (\d+) connections? /s", "etcd /s", "its connections")
+        add_best(rates, r"etcd, (\d+) connections? /s", "etcd /s", "etcd's connections")
         garages = ["Garage, flushing /s", "Garage, no flush /s"]
-        others = [*garages, "etcd /s", "its connections", "NATS, no flush /s", "Redis /s"]
+        others = [*garages, "etcd /s", "etcd's connections", "NATS, flushing /s", "NATS, no flush /s", "Redis /s"]
         plain = rates.only("Troupe /s", "p99 ms", "Troupe, called at its leader /s", *others)
 
         troupe = ["Troupe, pipelined /s", "calls in a request"]

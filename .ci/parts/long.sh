@@ -138,7 +138,7 @@ benchmarks() {
     binaries
     cargo test --workspace --no-run --bench gateway --bench committer --bench neighbours --bench scale
     cargo build --workspace --bin bench-application
-    # The benchmark installs etcd, NATS, Redis and PostgreSQL itself, with apt.
+    # The benchmark downloads etcd, NATS, Redis and PostgreSQL itself, with apt.
     provide iproute2 || true
     provide_conda garage || true
     # The current clients stand in for older clients. If they cannot be packaged here, the benchmark cannot package its

@@ -152,7 +152,7 @@ fn print_continuous(cluster: &mut Cluster, options: &Options, shape: Shape, repo
         rates[2], rates[0]
     );
     println!(
-        "| memory of the whole node that ships | | {} MiB |\n",
+        "| memory of the whole node that uploads it | | {} MiB |\n",
         memory_kib >> 10
     );
 }

@@ -103,9 +103,6 @@ impl<'s> Contestant<'s> {
                 self.protocol(),
                 self.render(batches.into_iter()).into_iter(),
             );
-            if matches!(self.api, Api::Etcd { .. }) {
-                etcd::drop_read_buffer(self.server.address);
-            }
             self.server.await_quiet(QUIET_LENGTHS_MAX * options.seconds);
         }
     }
@@ -149,8 +146,8 @@ impl<'s> Contestant<'s> {
             self.server.await_quiet(QUIET_LENGTHS_MAX * load.seconds);
             measured
         });
-        if matches!(self.api, Api::Garage(_)) {
-            // The next contestant's flushes must not wait for what Garage has left unflushed.
+        if matches!(self.api, Api::Garage(_) | Api::Nats) {
+            // The next contestant's flushes must not wait for what this server has left unflushed.
             rustix::fs::sync();
         }
         Run { load, cpu }

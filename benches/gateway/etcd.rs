@@ -1,5 +1,6 @@
 //! Runs etcd for comparison, over gRPC and with its defaults: synced writes and linearizable reads.
 
+use crate::debian::Unpacked;
 use crate::grpc::Message;
 use crate::load::ask;
 use crate::response::Protocol;
@@ -11,8 +12,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use troupe_harness::{Process, free_address};
 
-pub(crate) const PACKAGE: &str = "etcd-server";
-pub(crate) const BINARY: &str = "etcd";
+pub(crate) const BINARY: Unpacked = Unpacked {
+    package: "etcd-server",
+    executable: "usr/bin/etcd",
+};
 
 /// etcd's clients multiplex their calls, and the best number of connections depends on the
 /// workload. So each of these is a contestant.
@@ -25,7 +28,6 @@ pub(crate) const CHANNELS: [(&str, usize); 4] = [
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const PUT: &str = "/etcdserverpb.KV/Put";
-const HASH: &str = "/etcdserverpb.Maintenance/Hash";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 
 /// The numbers of fields in etcd's `rpc.proto`.
@@ -58,7 +60,7 @@ pub(crate) fn start(
         .collect();
     let clients: Vec<_> = addresses.iter().map(|(client, _)| *client).collect();
     let member = |at| {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(BINARY.path());
         command.envs(environment.iter().copied());
         Process::spawn(command.args(arguments(at, &addresses, folder)))
     };
@@ -143,15 +145,6 @@ pub(crate) fn request(namespace: usize, operation: &Operation, value: &[u8]) -> 
         Operation::Replace(_) | Operation::PollItem(_) | Operation::PollRange(_) => {
             unreachable!("etcd runs only the compared workloads")
         }
-    }
-}
-
-/// etcd 3.4 copies a buffer for each read, and storing batches makes that buffer large. It is dropped
-/// at the second commit after the last write, and asking for the store's hash forces a commit.
-pub(crate) fn drop_read_buffer(member: SocketAddr) {
-    for _ in 0..2 {
-        let hash = Message::default().into_request(HASH);
-        ask(member, Protocol::Grpc { channels: 1 }, &hash).expect("etcd hashes its store");
     }
 }
 

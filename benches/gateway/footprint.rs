@@ -44,7 +44,7 @@ pub(crate) fn print(options: &Options) {
     }
     std::thread::sleep(options.rest());
     println!(
-        "| {} items, {:.0} MiB of values | memory after the writes | at rest | disk | compacted | journal |",
+        "| {} items, {:.0} MiB of values | memory after the writes | memory when idle | disk | compacted | journal |",
         options.items,
         values / MIB
     );

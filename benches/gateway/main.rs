@@ -107,8 +107,8 @@ struct Options {
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=CONNECTIONS as u64))]
     pipelines: Vec<usize>,
     /// Also measure a `garage` that is on the path, etcd and NATS, with as many nodes; without
-    /// `--cluster` Redis, and with it a Troupe whose called node leads all transactions; as root,
-    /// install etcd, NATS and Redis with apt-get if they are missing
+    /// `--cluster` Redis, and with it a Troupe whose called node leads all transactions; etcd
+    /// and NATS are unpacked from Debian 13's packages, and root installs Redis if it is missing
     #[arg(long = "others", conflicts_with_all = ["is_running", "stored"])]
     has_others: bool,
     /// Start this many nodes, with three replicas of everything; if nothing else is compared, also
@@ -390,7 +390,7 @@ fn compare(options: &Options, folder: &Path) {
     };
     if !options.is_running {
         println!(
-            "An empty folder serves after {:.0} ms.\n",
+            "A node with an empty data directory is ready after {:.0} ms.\n",
             own.ready_after.as_secs_f64() * 1000.0
         );
     }

@@ -1,8 +1,9 @@
-//! The key-value store of NATS, with its defaults: a write is acknowledged before it is flushed.
+//! Runs the key-value store of NATS for comparison, both with and without a flush for each write.
 //!
 //! A bucket is a stream that keeps the last message of each subject. The requests here are those
 //! that the clients of NATS send for such a bucket.
 
+use crate::debian::Unpacked;
 use crate::load::ask;
 use crate::nats_inbox::ANY_INBOX;
 use crate::response::Protocol;
@@ -14,8 +15,15 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use troupe_harness::{Process, free_address, wait_within};
 
-pub(crate) const PACKAGE: &str = "nats-server";
-pub(crate) const BINARY: &str = "nats-server";
+pub(crate) const BINARY: Unpacked = Unpacked {
+    package: "nats-server",
+    executable: "usr/sbin/nats-server",
+};
+
+/// The name of each contestant, and its `sync_interval`. With `always`, NATS flushes a write before
+/// it acknowledges the write, as Troupe does. Two minutes is the default.
+pub(crate) const SETTINGS: [(&str, &str); 2] =
+    [("NATS, flushing", "always"), ("NATS, no flush", "2m")];
 
 /// NATS has neither batches nor ranges.
 pub(crate) const WORKLOADS: [Workload; 6] = [
@@ -33,19 +41,27 @@ const IF_NEW: &str = "NATS/1.0\r\nNats-Expected-Last-Subject-Sequence: 0\r\n\r\n
 
 /// Starts `servers` servers below `folder`, with a bucket of at most three replicas. The load goes
 /// to the bucket's leader, which is the best case.
-pub(crate) fn start(servers: usize, folder: &Path) -> Server {
+pub(crate) fn start(servers: usize, sync_interval: &str, folder: &Path) -> Server {
+    std::fs::create_dir_all(folder).expect("the directory for NATS can be created");
     let clients: Vec<_> = (0..servers).map(|_| free_address()).collect();
     let routes: Vec<_> = (0..servers)
         .map(|_| format!("nats://{}", free_address()))
         .collect();
     let spawn = |at: usize| {
-        let mut command = Command::new(BINARY);
+        // `sync_interval` has no command-line option.
+        let configuration = folder.join(format!("{at}.conf"));
+        let jetstream =
+            json!({ "store_dir": folder.join(at.to_string()), "sync_interval": sync_interval });
+        std::fs::write(&configuration, format!("jetstream: {jetstream}\n"))
+            .expect("the configuration of NATS can be written");
+
+        let mut command = Command::new(BINARY.path());
         command
-            .args(["--jetstream", "--name", &at.to_string()])
+            .args(["--name", &at.to_string()])
             .args(["--addr", &clients[at].ip().to_string()])
             .args(["--port", &clients[at].port().to_string()])
-            .arg("--store_dir")
-            .arg(folder.join(at.to_string()));
+            .arg("--config")
+            .arg(configuration);
         if servers > 1 {
             command
                 .args(["--cluster_name", "bench", "--cluster", &routes[at]])

@@ -10,7 +10,7 @@ use std::path::Path;
 pub(crate) struct Others {
     garages: Vec<(&'static str, Node)>,
     etcd: Option<Server>,
-    nats: Option<Server>,
+    nats: Vec<(&'static str, Server)>,
     redis: Option<Server>,
 }
 
@@ -18,11 +18,16 @@ impl Others {
     /// Starts the stores that are installed or can be, each with as many nodes as Troupe.
     pub(crate) fn start(options: &Options, folder: &Path) -> Others {
         let nodes = options.cluster.map_or(1, NonZeroUsize::get);
-        let etcd = debian::provide(etcd::PACKAGE, etcd::BINARY)
+        let etcd = etcd::BINARY
+            .provide()
             .then(|| etcd::start(nodes, &[], &folder.join("etcd")).expect("etcd starts"))
             .map(|(server, _)| server);
-        let nats = debian::provide(nats::PACKAGE, nats::BINARY)
-            .then(|| nats::start(nodes, &folder.join("nats")));
+        let mut nats = Vec::new();
+        if nats::BINARY.provide() {
+            for (name, sync_interval) in nats::SETTINGS {
+                nats.push((name, nats::start(nodes, sync_interval, &folder.join(name))));
+            }
+        }
 
         // Redis acknowledges a write before its replicas have it, so its cluster is no comparison.
         let has_redis = options.is_single() && debian::provide(redis::PACKAGE, redis::BINARY);
@@ -53,8 +58,8 @@ impl Others {
                 add(name, server, Api::Etcd { channels });
             }
         }
-        if let Some(server) = &self.nats {
-            add("NATS, no flush", server, Api::Nats);
+        for (name, server) in &self.nats {
+            add(*name, server, Api::Nats);
         }
         if let Some(server) = &self.redis {
             add("Redis", server, Api::Redis);

@@ -40,7 +40,7 @@ pub(crate) fn print(options: &Options, folder: &Path) {
     let server = Postgres::start(folder.join(NAME));
     // A round is one second. The one before them warms the server's new processes up.
     let seconds = 1 + options.rounds.get();
-    println!("| PostgreSQL: workers, claimed jobs | jobs/s |\n|---|---|");
+    println!("| PostgreSQL: workers, leased jobs | jobs/s |\n|---|---|");
     for claimed in [0, options.claimed] {
         for workers in WORKERS {
             server.fill(JOBS_PER_SECOND * seconds, claimed);

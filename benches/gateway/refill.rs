@@ -85,7 +85,7 @@ fn print_shape(options: &Options, shape: Shape) {
     let p99 = |of: &Measured| format!("{:.2} ms{}", of.p99_ms, of.failures);
     let ratio = during.p99_ms / before.p99_ms;
     println!(
-        "| clients' p99 during a filling ÷ before | {} ÷ {} | {ratio:.1} |\n",
+        "| clients' p99 while a node is filled ÷ before | {} ÷ {} | {ratio:.1} |\n",
         p99(&during),
         p99(&before)
     );

@@ -6,7 +6,7 @@ use crate::load::{Load, Measured, send_all};
 use crate::response::Protocol;
 use crate::server::Server;
 use crate::workload::{CONNECTIONS, Operation, VALUE, Workload};
-use crate::{Options, debian, etcd, k2v, node};
+use crate::{Options, etcd, k2v, node};
 use std::cell::Cell;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -48,7 +48,7 @@ pub(crate) fn print(options: &Options, folder: &Path) {
         Ok(limits) => limits,
         Err(reason) => return println!("skipped: growing clusters: {reason}\n"),
     };
-    let has_etcd = options.has_others && debian::provide(etcd::PACKAGE, etcd::BINARY);
+    let has_etcd = options.has_others && etcd::BINARY.provide();
 
     let mut columns = Vec::new();
     for (at, nodes) in sizes.enumerate() {
@@ -136,7 +136,6 @@ fn measure_etcd(options: &Options, limits: &[CpuLimit], folder: &Path) -> Vec<Fi
     let stored = Workload::Read.stored(options.partitions);
     let requests = stored.iter().map(|batch| render(0, batch));
     send_all(server.address, Protocol::Grpc { channels: 1 }, requests);
-    members.iter().copied().for_each(etcd::drop_read_buffer);
 
     let capped = Capped::new(options, &members, &server.pids, limits);
     let measure = |workload| {

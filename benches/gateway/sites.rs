@@ -5,7 +5,7 @@
 //! packets between them. Each client is next to its node. Every call is made at each site on the
 //! same partition, so one of the sites has the partition's leader.
 
-use crate::{Options, debian, etcd, garage};
+use crate::{Options, etcd, garage};
 use serde_json::{Value, json};
 use std::io::BufRead;
 use std::net::SocketAddr;
@@ -98,7 +98,7 @@ pub(crate) fn print(options: &Options, folder: &Path) {
             );
             columns.push(("Garage", cells));
         }
-        if debian::provide(etcd::PACKAGE, etcd::BINARY) {
+        if etcd::BINARY.provide() {
             columns.push((
                 "etcd",
                 measure_etcd(options, &network, &folder.join("etcd-sites")),
@@ -359,7 +359,7 @@ fn request_id() -> String {
 fn measure_etcd(options: &Options, network: &Network, folder: &Path) -> Vec<String> {
     let addresses = addresses(network);
     let start = |site| {
-        let mut command = at_site(network, site, etcd::BINARY.as_ref());
+        let mut command = at_site(network, site, &etcd::BINARY.path());
         Process::spawn(
             command
                 .args(etcd::arguments(site, &addresses, folder))

@@ -52,7 +52,7 @@ pub(crate) fn print(options: &Options, node: &Node) {
             .map(|claimed| WORKERS.map(|workers| format!("{workers}, {claimed}")));
         let rows = [&["`set`, for comparison".to_owned()], rows.as_flattened()].concat();
         print_runs(
-            "take and acknowledge: workers, claimed jobs",
+            "take and acknowledge: workers, leased jobs",
             "job",
             &rows,
             &rounds,
@@ -120,7 +120,7 @@ struct Increments {
 fn print_counter(options: &Options, node: &Node) {
     let rounds = alternate(options, |round, adds| count(options, node, round, adds));
     println!(
-        "| {COUNTER_CLIENTS} clients on one counter | increments/s | ÷ first row | writes refused \
+        "| {COUNTER_CLIENTS} clients on one counter | increments/s | ÷ first row | writes rejected \
          | fewest of a client | most of a client |\n|---|---|---|---|---|---|"
     );
     for (at, row) in ["read and `If-Match`", "`add` with ids"]

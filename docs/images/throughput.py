@@ -15,7 +15,8 @@ COLOURS = {
     "Garage, flushing": "#3f9d6b",
     "Garage, no flush": "#9fceb5",
     "etcd": "#8b949e",
-    "NATS, no flush": "#b58cd1",
+    "NATS, flushing": "#8a4fb3",
+    "NATS, no flush": "#c9abde",
     "Redis": "#d9904a",
     "Redis, pipelined": "#a35f1d",
 }
@@ -59,9 +60,9 @@ height = TOP + sum(group_heights)
 print(f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}"')
 print('     font-family="sans-serif" font-size="13" fill="#1f2328">')
 print(f'<rect width="{WIDTH}" height="{height}" rx="6" fill="#fff"/>')
-text(16, 26, "Calls a second", ' font-size="15" font-weight="bold"')
+text(16, 26, "Calls per second", ' font-size="15" font-weight="bold"')
 text(16, 46, "Values of 256 bytes, 64 calls at a time, all processes on one machine. Each workload has its own scale.")
-text(16, 64, "Writes are flushed, except by the defaults of Garage and NATS. etcd: gRPC, at its best number of connections.")
+text(16, 64, "“No flush” is the default of Garage and NATS. All other servers flush each write to disk before they respond.")
 for column, title in enumerate(panels):
     text(LEFT + PANEL_WIDTH * column, TOP - 10, title, ' font-weight="bold"')
 for group, (workload, label) in enumerate(WORKLOADS.items()):

@@ -63,7 +63,7 @@ pub(crate) fn measure(count: usize) -> Figures {
         ("gossip: bytes/s when idle", idle.to_string()),
         ("gossip: bytes/s after a failure", busiest.to_string()),
         ("gossip: memory", format!("{} KB", per_node / 1000)),
-        ("gossip: processor", format!("{:.3} %", cpu * 100.0)),
+        ("gossip: CPU", format!("{:.3} %", cpu * 100.0)),
     ]
 }
 
