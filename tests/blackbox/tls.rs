@@ -160,8 +160,10 @@ fn a_new_certificate_is_taken_while_connections_go_on_and_a_bad_one_is_not() {
     );
     get(&mut open, "/livez").expect(200);
 
-    // The key of another certificate, and no certificate at all.
-    for certificate in [old.certificate.as_str(), "garbage"] {
+    // The key of another certificate, no certificate at all, and a malformed intermediate.
+    let junk = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+    let with_junk = format!("{}{junk}", new.certificate);
+    for certificate in [old.certificate.as_str(), "garbage", &with_junk] {
         secure.node.home.write("cert.pem", certificate);
         secure.reload("the previous certificate stays in use");
         get(&mut connect(secure.admin, &new).unwrap(), "/livez").expect(200);
@@ -172,6 +174,7 @@ fn a_new_certificate_is_taken_while_connections_go_on_and_a_bad_one_is_not() {
     secure.reload("the previous certificate stays in use");
     for text in [
         "cert.pem: the file is incomplete",
+        "of the chain is malformed",
         "key.pem: the private key does not match the certificate",
         "Install a complete, valid certificate",
     ] {

@@ -6,7 +6,7 @@
 use super::limits::TLS_WRITE_BYTES_MAX;
 use arc_swap::ArcSwap;
 use der::asn1::{AnyRef, GeneralizedTime, UtcTime};
-use der::{Decode, Reader, SliceReader, Tag};
+use der::{Decode, Reader, SliceReader, Tag, Tagged};
 use jiff::Timestamp;
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
@@ -35,6 +35,13 @@ pub enum CertificateError {
     /// The key file contains no key.
     #[error("{}: {}", .path.display(), describe_pem(.source, "private key"))]
     Key { path: PathBuf, source: pem::Error },
+    /// A certificate of the chain is not well-formed DER, so clients would abort the handshake.
+    #[error("{}: the file is damaged: certificate {number} of the chain is malformed", .path.display())]
+    Malformed {
+        path: PathBuf,
+        /// The position in the file, counted from 1.
+        number: usize,
+    },
     /// The certificate has expired or is not valid yet.
     #[error("{}: the certificate is not valid at present: it is valid from {from} to {to}", .path.display())]
     OutOfDate {
@@ -151,6 +158,15 @@ fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, CertificateEr
     let chain = chain.collect::<Result<Vec<_>, _>>().map_err(unusable)?;
     if chain.is_empty() {
         return Err(unusable(pem::Error::NoItemsFound));
+    }
+    let is_malformed = |certificate: &CertificateDer<'_>| {
+        !AnyRef::from_der(certificate).is_ok_and(|outer| outer.tag() == Tag::Sequence)
+    };
+    if let Some(index) = chain.iter().position(is_malformed) {
+        return Err(CertificateError::Malformed {
+            path: path.to_owned(),
+            number: index + 1,
+        });
     }
     Ok(chain)
 }
