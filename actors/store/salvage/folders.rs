@@ -16,7 +16,7 @@ use crate::journal::disk::DiskFile;
 use crate::journalled::{StoreOptions, files_folder, marks, store_folder};
 use crate::lmdb::databases::lock_folder;
 use crate::lmdb::replacement::remove_folder;
-use crate::lmdb::{self, LmdbOptions, LmdbTree, OpenError, Remains, Unusable, reserve};
+use crate::lmdb::{self, LmdbOptions, LmdbTree, OpenError, Remains, Unusable, data_file, reserve};
 use crate::{CommitError, Damage};
 use rustix::fs::statvfs;
 use std::fs::{self, File, TryLockError};
@@ -281,6 +281,15 @@ fn install(home: &Path) -> io::Result<()> {
     let files = files_folder(home);
     if !fs::exists(&salvaged)? {
         return Ok(());
+    }
+    // A salvage commits only a complete store, so something else has created or changed the
+    // directory.
+    if !fs::exists(salvaged.join(data_file::NAME))? {
+        return Err(io::Error::other(format!(
+            "the directory `{SALVAGED}` is reserved for a repaired store, but contains no `{}`. \
+             Nothing was changed: move that directory elsewhere, and start the node again",
+            data_file::NAME
+        )));
     }
 
     if fs::exists(&files)? {

@@ -212,6 +212,21 @@ fn a_store_that_cannot_be_salvaged_is_replaced_only_on_request() {
 }
 
 #[test]
+fn a_stray_directory_with_the_name_of_a_salvaged_store_does_not_replace_the_store() {
+    let (home, _) = stopped_node(&mut Random::new(1));
+    let stray = home.path().join("store/salvaged");
+    fs::create_dir(&stray).unwrap();
+    let Err(error) = NodeStore::open_in(home.path(), &options(1)) else {
+        panic!("the store has opened");
+    };
+    assert!(error.to_string().contains("move that directory"), "{error}");
+
+    fs::remove_dir(stray).unwrap();
+    NodeStore::open_in(home.path(), &options(1)).unwrap();
+    assert_eq!(reports(home.path()).unwrap(), []);
+}
+
+#[test]
 fn a_salvage_that_is_killed_at_any_step_is_finished_by_the_next_opening() {
     for step in 0..4 {
         let random = &mut Random::new(1);
