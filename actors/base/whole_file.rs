@@ -8,13 +8,16 @@
 use crate::lock;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 /// The size of a disk sector, which the disk is assumed to write atomically.
 const SECTOR_BYTES: usize = 512;
+
+/// The size above which [`read`] treats a file as damaged. A node's state files are far smaller.
+const READ_BYTES_MAX: u64 = 16 << 20;
 
 /// A handle to a small file that is often replaced atomically. Clones share the cached content and
 /// its lock.
@@ -64,6 +67,32 @@ impl WholeFile {
                 .and_then(write)
                 .is_ok()
     }
+}
+
+/// Reads a small state file. Unlike [`fs::read`], this uses bounded memory even if damage to the
+/// file system has given the file a huge length.
+///
+/// # Errors
+/// An I/O error, or [`io::ErrorKind::InvalidData`] if the file is larger than 16 MiB.
+pub fn read(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?
+        .take(READ_BYTES_MAX + 1)
+        .read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > READ_BYTES_MAX {
+        let fault = "the file is damaged: it is far too large";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, fault));
+    }
+    Ok(bytes)
+}
+
+/// Reads a small state file as text.
+///
+/// # Errors
+/// As for [`read`], and [`io::ErrorKind::InvalidData`] if the file is not UTF-8.
+pub fn read_text(path: &Path) -> io::Result<String> {
+    String::from_utf8(read(path)?)
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 /// Durably replaces the file `name` in `folder`. After a crash the file has either the old or the
@@ -144,6 +173,17 @@ mod tests {
                 text
             );
         }
+    }
+
+    #[test]
+    fn a_file_with_a_huge_length_is_rejected_without_being_read_to_its_end() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("file");
+        write(&path, b"text").unwrap();
+        assert_eq!(read_text(&path).unwrap(), "text");
+
+        File::create(&path).unwrap().set_len(1 << 40).unwrap();
+        assert_eq!(read(&path).unwrap_err().kind(), io::ErrorKind::InvalidData);
     }
 
     #[test]

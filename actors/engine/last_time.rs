@@ -17,7 +17,7 @@ use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::{ClusterClock, SavedTime};
 use troupe_base::limits::{CLOCK_JUMP_MS_MIN, CLOCK_SAVE_INTERVAL_MS};
 use troupe_base::process::install_clock;
-use troupe_base::whole_file::WholeFile;
+use troupe_base::whole_file::{self, WholeFile};
 
 /// The name of the file in `metadata_dir` that stores the clock's state.
 pub const FILE: &str = "last-time";
@@ -101,7 +101,7 @@ async fn save(
 
 fn read(metadata_dir: &Path) -> Option<SavedTime> {
     let path = metadata_dir.join(FILE);
-    let saved = match std::fs::read_to_string(&path) {
+    let saved = match whole_file::read_text(&path) {
         Ok(text) => parse(&text).ok_or_else(|| "it is damaged".to_owned()),
         Err(error) if error.kind() == ErrorKind::NotFound => return None,
         Err(error) => Err(error.to_string()),

@@ -63,7 +63,7 @@ pub fn check_and_remove(home: &Path) -> Result<(), (PathBuf, io::Error)> {
 fn check(folder: &Path) -> io::Result<()> {
     log::info!("checking the snapshot in {}", folder.display());
     let damaged = |fault: String| io::Error::new(io::ErrorKind::InvalidData, fault);
-    for line in fs::read_to_string(folder.join(FILE))?
+    for line in whole_file::read_text(&folder.join(FILE))?
         .trim_end_matches('\n')
         .split('\n')
     {

@@ -99,7 +99,7 @@ impl Repairs {
             progress: Progress::new(RepairProgress::new(RepairKind::Scrub, RepairState::Idle, 0)),
         }));
         let kept =
-            std::fs::read_to_string(repairs.0.parts.metadata_dir.join(FILE)).unwrap_or_default();
+            whole_file::read_text(&repairs.0.parts.metadata_dir.join(FILE)).unwrap_or_default();
         if let Some(kept) = RepairProgress::of_text(&kept) {
             let is_running = kept.state == RepairState::Running;
             *repairs.0.progress.lock() = kept;

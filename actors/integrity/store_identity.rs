@@ -33,7 +33,7 @@ pub fn is_copy(metadata_dir: &Path, had_store: bool) -> bool {
         return false;
     }
 
-    let saved = std::fs::read_to_string(metadata_dir.join(FILE)).unwrap_or_default();
+    let saved = whole_file::read_text(&metadata_dir.join(FILE)).unwrap_or_default();
     saved.trim().parse().ok() != identity(metadata_dir)
 }
 

@@ -46,7 +46,7 @@ impl Variables {
             repairs,
         };
 
-        let kept = match std::fs::read_to_string(metadata_dir.join(FILE)) {
+        let kept = match whole_file::read_text(&metadata_dir.join(FILE)) {
             Ok(kept) => kept,
             Err(error) => {
                 if error.kind() != io::ErrorKind::NotFound {

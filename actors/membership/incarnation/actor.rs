@@ -20,7 +20,7 @@ use troupe_base::blocking;
 use troupe_base::change_signal::{ChangeListener, ChangeSignal};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::MEMBERSHIP_INBOX_MAX;
-use troupe_base::whole_file::WholeFile;
+use troupe_base::whole_file::{self, WholeFile};
 use troupe_transport::{Environment, Peers};
 
 const FILE: &str = "incarnation";
@@ -84,7 +84,7 @@ impl OpenedIncarnation {
         fresh_id: u64,
     ) -> Result<OpenedIncarnation, IncarnationError> {
         let path = home.join(FILE);
-        let kept = match std::fs::read(&path) {
+        let kept = match whole_file::read(&path) {
             Ok(bytes) => Some(IncarnationRecord::decode(&bytes).map_err(|source| {
                 IncarnationError::Record {
                     path: path.clone(),

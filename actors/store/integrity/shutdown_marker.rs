@@ -29,7 +29,7 @@ pub(crate) fn write(dir: &Path, nonce: u64) -> io::Result<()> {
 
 /// Reads the clean-shutdown marker. Returns `None` if the file is missing, unreadable or malformed.
 pub(crate) fn read(dir: &Path) -> Option<CleanShutdownMarker> {
-    decode(&fs::read(dir.join(NAME)).ok()?)
+    decode(&whole_file::read(&dir.join(NAME)).ok()?)
 }
 
 /// Durably removes the clean-shutdown marker, if it exists.

@@ -226,7 +226,21 @@ pub(super) fn read_table(dir: &Path, pages: u64) -> Result<ChecksumTable, ReadEr
         return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
     }
 
+    // Verify the file before allocating the table, so that a wrong count of pages cannot exhaust
+    // the memory.
+    for_each_checksum(&file, blocks, |_, _| {})?;
     let table = ChecksumTable::with_capacity(blocks * BLOCK_CHECKSUMS);
+    for_each_checksum(&file, blocks, |page, checksum| table.set(page, checksum))?;
+    Ok(table)
+}
+
+/// Verifies the first `blocks` blocks of checksums in `file`, and passes each page number and its
+/// checksum to `visit`.
+fn for_each_checksum(
+    file: &File,
+    blocks: u64,
+    mut visit: impl FnMut(u64, u32),
+) -> Result<(), ReadError> {
     let mut bytes = Vec::new();
     for first in (0..blocks).step_by(CALL_BLOCKS_MAX) {
         let count = CALL_BLOCKS_MAX.min((blocks - first) as usize);
@@ -242,11 +256,11 @@ pub(super) fn read_table(dir: &Path, pages: u64) -> Result<ChecksumTable, ReadEr
             }
             let page_numbers = number * SECTOR_CHECKSUMS as u64..;
             for (page, checksum) in page_numbers.zip(checksums.as_chunks().0) {
-                table.set(page, u32::from_le_bytes(*checksum));
+                visit(page, u32::from_le_bytes(*checksum));
             }
         }
     }
-    Ok(table)
+    Ok(())
 }
 
 impl From<io::Error> for ReadError {
@@ -421,6 +435,21 @@ mod tests {
         assert_eq!(hex::encode(&Sha256::digest(bytes)[..8]), "1a11d33d400a626d");
         assert_eq!(read_header(dir.path()).unwrap(), header);
         assert_eq!(read_table(dir.path(), 2).unwrap().get(1), table.get(1));
+    }
+
+    #[test]
+    fn a_huge_count_of_pages_is_damage_even_if_the_file_is_that_long() {
+        let (dir, ..) = example();
+        let file = ChecksumFile::open(dir.path()).unwrap();
+        // The table for this many pages would take 2 TiB.
+        let pages = 1_u64 << 39;
+        file.file
+            .set_len(offset_of(pages.div_ceil(BLOCK_CHECKSUMS)))
+            .unwrap();
+        assert!(matches!(
+            read_table(dir.path(), pages),
+            Err(ReadError::Damaged(_))
+        ));
     }
 
     #[test]

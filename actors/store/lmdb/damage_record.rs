@@ -77,7 +77,7 @@ pub(super) fn read(dir: &Path) -> io::Result<Option<Damage>> {
     if !fs::exists(&path)? {
         return Ok(None);
     }
-    let text = fs::read_to_string(path)
+    let text = whole_file::read_text(&path)
         .ok()
         .filter(|text| !text.is_empty());
     let text = text.unwrap_or_else(|| "an earlier run has found damage".to_owned());
@@ -90,7 +90,7 @@ pub(super) fn count_start(dir: &Path) -> bool {
     // The counter is not synced because it need not survive a power cut. Errors are ignored because
     // the store must also open on a full disk.
     let path = dir.join(UNCLEAN_STARTS);
-    let earlier = fs::read_to_string(&path).ok();
+    let earlier = whole_file::read_text(&path).ok();
     let earlier: u32 = earlier.and_then(|text| text.parse().ok()).unwrap_or(0);
     let _ = fs::write(path, earlier.saturating_add(1).to_string());
     earlier >= UNCLEAN_STARTS_MAX
