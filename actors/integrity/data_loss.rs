@@ -216,7 +216,7 @@ impl DataLossStatus {
         let unrecoverable = self.unrecoverable_shards();
         if unrecoverable > 0 {
             return Some(format!(
-                "this node's disk lost rows of {unrecoverable} shards that have no other replica; they serve no reads or \
+                "this node's disk lost rows of {unrecoverable} of its shards, for which there is no other replica; they serve no reads or \
                  transactions until the store is restored or the loss is accepted"
             ));
         }

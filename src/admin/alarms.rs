@@ -275,8 +275,8 @@ fn of_missing_store(id: NodeId, node: &str, snapshot: &ControlSnapshot) -> Alarm
     let next_step = if layout.is_assigned() && !layout.may_have_unreplicated_writes(id) {
         format!(
             "Otherwise stop the node, move everything except `node_key` out of `metadata_dir`, and start the node, which \
-             fetches its data from the other replicas. If `node_key` is gone too, the node gets a new id, so then run \
-             `troupe layout replace OLD NEW`. If other nodes have lost data too, first export it with {EXPORT}"
+             fetches its data from the other replicas. If `node_key` is gone too, run `troupe node init` before the start, \
+             and `troupe layout replace OLD NEW` after it. If other nodes have lost data too, first export it with {EXPORT}"
         )
     } else {
         format!(

@@ -25,7 +25,7 @@ pub enum NodeError {
     /// checksums.
     #[error(
         "the snapshot fails the check against {}: {source}. Copy it again, or use another one. If you have no other one to \
-         restore, remove that file, and run `troupe repair scrub` after the start: the node then salvages what is intact", path.display()
+         restore, remove the file `SHA256SUMS`, and run `troupe repair scrub` after the start: the node then salvages what is intact", path.display()
     )]
     Snapshot { path: PathBuf, source: io::Error },
     #[error("`backup.{0}` is invalid: {1}")]
@@ -66,7 +66,7 @@ pub enum NodeError {
     /// The control-plane rows of a new cluster cannot be stored.
     #[error(transparent)]
     Control(#[from] StartError),
-    #[error("{}: no node has ever run here", .0.display())]
+    #[error("{}: there is no store here", .0.display())]
     NothingStored(PathBuf),
     /// The node's data cannot be turned into a new cluster.
     #[error(transparent)]

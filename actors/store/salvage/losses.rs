@@ -176,8 +176,8 @@ impl fmt::Display for Losses {
         }
         writeln!(
             f,
-            "This node has lost rows of {} shards, in the ranges below. Items that were written \
-             shortly before the damage may have survived there. `troupe bucket info ID` shows the \
+            "This node has lost rows of {} of its shards, in the ranges below. Items that were \
+             written shortly before the damage may have survived there. `troupe bucket info ID` shows the \
              name of a bucket.",
             self.shards.len()
         )?;

@@ -112,7 +112,7 @@ pub(super) fn verified(found: &Verification, has_identity: bool) -> String {
         && found.all_as_of != found.newest_intact
     {
         text += &format!(
-            "The bucket {bucket} is the most out of date: its newest backup is of {time}, {}.\n",
+            "The bucket {bucket} is the most out of date: its newest backup is from {time}, {}.\n",
             ago(time)
         );
     }

@@ -13,7 +13,8 @@ pub(super) fn data_loss(engine: &Engine) -> JobReport {
     if let Some(warning) = data_loss_warning(engine) {
         let advice = match engine.data_loss.unrecoverable_shards() {
             0 => {
-                "start its peers, and wait. Only if a peer will not come back, for example because it was replaced, accept"
+                "start its peers, and wait. Waiting does not help if a peer will not come back, or if a peer has lost \
+                 data of the same shards and reports this alarm too. Only in those cases, accept"
             }
             _ => "restore a snapshot, or accept",
         };
