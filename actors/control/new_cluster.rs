@@ -5,7 +5,9 @@ use super::actor::{StartError, write_rows};
 use super::clock_corrections::revocation_time;
 use super::decree::Acceptor;
 use super::merge::{Merge, Timestamp};
-use super::rows::{DecreePosition, Row, acceptor_row, is_local, position_row, read_position};
+use super::rows::{
+    DecreePosition, Row, acceptor_row, is_local, owner_row, position_row, read_position,
+};
 use super::state::ControlState;
 use crate::layout::{
     AssignmentError, LayoutId, LayoutParameters, LayoutVersion, NodeRole, StagedRole,
@@ -48,8 +50,8 @@ pub enum NewClusterError {
 }
 
 impl NewCluster {
-    /// Plans a single-node cluster from the control-plane `rows` of the node `old`, which gets the
-    /// new id `node`. Nothing is written until [`NewCluster::make`] is called.
+    /// Plans a single-node cluster from the control-plane `rows` of the store's owner `old`, which
+    /// gets the new id `node`. Nothing is written until [`NewCluster::make`] is called.
     pub fn of(
         rows: &[Row],
         old: NodeId,
@@ -59,12 +61,6 @@ impl NewCluster {
         let state = ControlState::from_rows(rows).map_err(StartError::from)?;
         let position = read_position(rows).map_err(StartError::from)?;
         let current = state.current_layout();
-        // After an interrupted attempt, the stored layout may already contain the new id.
-        let old = if current.roles.contains_key(&node) {
-            node
-        } else {
-            old
-        };
         let role = current
             .roles
             .get(&old)
@@ -109,7 +105,11 @@ impl NewCluster {
             .filter(|(key, _)| !is_local(key) && !keys.contains(key.as_slice()));
         let dropped: Vec<Row> = dropped.map(|(key, _)| (key.clone(), Vec::new())).collect();
         written.extend(dropped);
-        written.extend([position_row(position), acceptor_row(&Acceptor::default())]);
+        written.extend([
+            position_row(position),
+            acceptor_row(&Acceptor::default()),
+            owner_row(node),
+        ]);
 
         let shards_held = current.assignment.shards_on(old).min(SHARD_COUNT);
         Ok(NewCluster {

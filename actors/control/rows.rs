@@ -6,6 +6,7 @@
 //! 0e ‖ SHA-256 of the secret[8]      ClusterSecret
 //! 80                                 Acceptor: local, never sent
 //! 81                                 cluster id[32] or zeros ‖ u64 BE: the cluster, and the last decree that this node applied
+//! 82                                 NodeId: the node that owns this store
 //! ```
 //!
 //! The row of a set member contains only the format byte. The row of a single-valued field has no
@@ -21,7 +22,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_base::ids::ClusterId;
+use troupe_base::ids::{ClusterId, NodeId};
 use troupe_store::DAMAGE_ADVICE;
 
 /// A row's key and value.
@@ -122,6 +123,7 @@ const KIND_MAX: u8 = BACKUP_NODES;
 const LOCAL: u8 = 0x80;
 const ACCEPTOR: u8 = LOCAL;
 const POSITION: u8 = 0x81;
+const OWNER: u8 = 0x82;
 
 /// Encodes the node-local row that stores this node's Paxos promise and accepted proposal.
 pub(super) fn acceptor_row(acceptor: &Acceptor) -> Row {
@@ -131,6 +133,16 @@ pub(super) fn acceptor_row(acceptor: &Acceptor) -> Row {
 /// Encodes the node-local row that stores the cluster id and the number of the last applied decree.
 pub(super) fn position_row(position: DecreePosition) -> Row {
     (vec![POSITION], [&[FORMAT][..], &position.encode()].concat())
+}
+
+/// Encodes the node-local row that stores the id of the node that owns the store.
+pub(super) fn owner_row(node: NodeId) -> Row {
+    (vec![OWNER], value(&node))
+}
+
+/// Decodes the id of the node that owns the store. Returns `None` if `rows` have no such row.
+pub(super) fn read_owner(rows: &[Row]) -> Result<Option<NodeId>, RowError> {
+    local_row(rows, OWNER, read)
 }
 
 /// Whether a row is local to this node.

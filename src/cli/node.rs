@@ -65,8 +65,7 @@ async fn id(client: &Client) -> Result<Report, CliError> {
 /// Reports the local node's id and address from its files and configuration, so the node need not
 /// be running. Creates the node's identity if it is missing and `config` allows that.
 pub(super) fn id_from_files(config: &Config) -> Result<Report, CliError> {
-    identity::prepare_dir(config)?;
-    let node = identity::read_or_create(&config.metadata_dir)?.node;
+    let node = identity::establish(config)?.node;
     let addr = config
         .rpc
         .public_addr

@@ -18,11 +18,18 @@ use std::path::{Path, PathBuf};
 use troupe_base::ids::NodeId;
 use troupe_base::whole_file::{self, create_dir, sync_dir};
 use troupe_config::Config;
+use troupe_store::journalled::files_folder;
 
 /// The name of the node's key file in `metadata_dir`.
 pub(super) const KEY_FILE: &str = "node_key";
 
-/// The node's key cannot be read or created.
+/// The advice for a store whose owner's key is not in `metadata_dir`.
+const LOST_KEY_ADVICE: &str = "Nothing was deleted. Restore the matching `node_key`, for example from a snapshot. \
+    If that key is lost and other nodes have replicas of the data, move everything out of the directory, run \
+    `troupe node init`, start the node, and give it the old role with `troupe layout replace`. If this is the last \
+    copy of the data, run `troupe meta new-cluster`, which keeps the data under a new id";
+
+/// The node's key cannot be read or created, or does not match the store.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     #[error("metadata_dir {}: {source}", path.display())]
@@ -40,6 +47,19 @@ pub enum IdentityError {
     #[error("there is no node in {}: mount its disk. To create a new, empty node there, run `troupe \
          node init`", .0.display())]
     Missing(PathBuf),
+    /// A store exists without a key. A new key would give the node an id that owns no shards.
+    #[error("{} contains a store, but no `{KEY_FILE}`. {LOST_KEY_ADVICE}", .0.display())]
+    KeyLost(PathBuf),
+    /// The store was written by a node with another key.
+    #[error(
+        "the store in {} belongs to node {owner}, but `{KEY_FILE}` is the key of node {node}. {LOST_KEY_ADVICE}",
+        path.display()
+    )]
+    OtherOwner {
+        path: PathBuf,
+        owner: NodeId,
+        node: NodeId,
+    },
     #[error("the node's key {}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error("{} is damaged, or does not hold a node's key: restore it from a snapshot. If other nodes \
@@ -56,14 +76,28 @@ pub struct Identity {
     pub(super) key: [u8; SECRET_KEY_LENGTH],
 }
 
-/// Creates `metadata_dir` if it does not exist. If `create_if_missing` is off and the directory
-/// contains no node key, fails with [`IdentityError::Missing`] instead.
-pub fn prepare_dir(config: &Config) -> Result<(), IdentityError> {
+/// Reads the node's identity. For a new node, first creates `metadata_dir` and a key.
+///
+/// # Errors
+/// If there is no key: [`IdentityError::KeyLost`] if the directory contains a store, and otherwise
+/// [`IdentityError::Missing`] if `create_if_missing` is off.
+pub fn establish(config: &Config) -> Result<Identity, IdentityError> {
     let path = config.metadata_dir.clone();
-    if !config.create_if_missing && read(&path)?.is_none() {
+    // A starting node creates its key before its store, so look for them in the opposite order.
+    let has_store = files_folder(&path).exists();
+    if let Some(identity) = read(&path)? {
+        return Ok(identity);
+    }
+    if has_store {
+        return Err(IdentityError::KeyLost(path));
+    }
+    if !config.create_if_missing {
         return Err(IdentityError::Missing(path));
     }
-    create_dir(&path).map_err(|source| IdentityError::Folder { path, source })
+    match create_dir(&path) {
+        Ok(()) => read_or_create(&path),
+        Err(source) => Err(IdentityError::Folder { path, source }),
+    }
 }
 
 /// Reads the node's identity from its key file. Returns `None` if the file does not exist.
@@ -119,7 +153,7 @@ fn signing_key(bytes: &[u8]) -> Option<SigningKey> {
 }
 
 /// Reads the node's identity, or creates a key for a new node.
-pub fn read_or_create(metadata_dir: &Path) -> Result<Identity, IdentityError> {
+fn read_or_create(metadata_dir: &Path) -> Result<Identity, IdentityError> {
     read_or_create_as(metadata_dir, KEY_FILE)
 }
 

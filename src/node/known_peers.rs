@@ -18,6 +18,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 use troupe_base::ids::NodeId;
+use troupe_base::whole_file;
 use troupe_transport::tcp::KnownPeers;
 use troupe_transport::{AddrSource, KnownAddr, PingCount};
 
@@ -43,6 +44,19 @@ pub(super) fn read(metadata_dir: &Path) -> io::Result<SavedPeers> {
         Err(error) => return Err(error),
     };
     Ok(parse(&String::from_utf8_lossy(&text)))
+}
+
+/// Removes the ping counts from the `peers` file in `metadata_dir`. Call this for a new store.
+///
+/// The counts may have been saved under an earlier id of this node. The peers have answered no pings
+/// of the new id, so they would reject its connections.
+pub(super) fn forget_ping_counts(metadata_dir: &Path) -> io::Result<()> {
+    let mut saved = read(metadata_dir)?;
+    if saved.peers.ping_counts.is_empty() {
+        return Ok(());
+    }
+    saved.peers.ping_counts.clear();
+    whole_file::replace(metadata_dir, FILE, text_of(&saved).as_bytes())
 }
 
 pub(super) fn text_of(saved_peers: &SavedPeers) -> String {

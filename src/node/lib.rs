@@ -43,7 +43,7 @@ use admin::{AdminParts, AdminServers};
 use availability::Prober;
 use committer::Committer;
 use disk::Disk;
-use identity::Identity;
+use identity::{Identity, IdentityError};
 use maintenance::{BackupSettings, Maintenance};
 use operator::OperatorService;
 use parts::{NodeParts, Sample};
@@ -70,8 +70,8 @@ use troupe_base::job::{self, Progress, Stop};
 use troupe_base::machine::memory_limit_bytes;
 use troupe_base::wake::batch_wakes;
 use troupe_config::{Config, ListenAddr};
-use troupe_control::Control;
 use troupe_control::layout::LayoutParameters;
+use troupe_control::{Control, record_store_owner, store_owner};
 use troupe_engine::last_time::{self, TimeSaver};
 use troupe_engine::{Engine, EngineSettings, EngineStores};
 use troupe_garage::GarageAdmin;
@@ -85,10 +85,10 @@ use troupe_integrity::store_identity;
 use troupe_membership::About;
 use troupe_membership::incarnation::actor::OpenedIncarnation;
 use troupe_shard::ShardLimits;
-use troupe_store::CommitError;
 use troupe_store::committer::actor::OnBroken;
 use troupe_store::journalled::NodeStore;
 use troupe_store::salvage;
+use troupe_store::{CommitError, Snapshot};
 use troupe_transport::{Environment, Subsystem};
 use variables::Variables;
 
@@ -144,6 +144,7 @@ pub struct Node {
 
 /// The settings and resources that a node reads and validates before it opens its store.
 struct Prerequisites<'c> {
+    identity: Identity,
     stop_signals: StopSignals,
     k2v_addr: &'c ListenAddr,
     certificates: Certificates,
@@ -178,8 +179,8 @@ impl Node {
             ConnectionLimits::make(config.connections_max, more_threads(config))?;
 
         let dir = &config.metadata_dir;
-        identity::prepare_dir(config)?;
         new_cluster::check_finished(dir)?;
+        let identity = identity::establish(config)?;
         reverted::check(dir)?;
 
         // Check this first, because opening creates the store if it is missing.
@@ -189,6 +190,7 @@ impl Node {
         let store = Arc::new(store.await?);
 
         let prerequisites = Prerequisites {
+            identity,
             stop_signals,
             k2v_addr,
             certificates,
@@ -211,6 +213,7 @@ impl Node {
         store: Arc<NodeStore>,
     ) -> Result<Node, NodeError> {
         let Prerequisites {
+            identity,
             stop_signals,
             k2v_addr,
             certificates,
@@ -220,6 +223,24 @@ impl Node {
             had_store,
         } = prerequisites;
         let dir = &config.metadata_dir;
+        let id = identity.node;
+        let stored_owner = store_owner(&store.snapshot()?.control()?)?;
+        if let Some(owner) = stored_owner.filter(|owner| *owner != id) {
+            let path = dir.clone();
+            return Err(IdentityError::OtherOwner {
+                path,
+                owner,
+                node: id,
+            }
+            .into());
+        }
+        if !had_store {
+            known_peers::forget_ping_counts(dir).map_err(|source| NodeError::MetadataDir {
+                path: dir.clone(),
+                source,
+            })?;
+        }
+
         let beats = Beats::default();
         let may_found_cluster = !replacement::has_happened(dir)?;
         let salvages = Salvages::read(dir);
@@ -233,9 +254,6 @@ impl Node {
             }) as OnBroken
         };
         let committer = Committer::start(dir, store, &beats, on_broken)?;
-        // Do this after opening the store, whose lock keeps a second process out of the directory.
-        let identity = identity::read_or_create(dir)?;
-        let id = identity.node;
 
         let disk = Disk::default();
         let watching = disk.watch(dir, &committer);
@@ -256,6 +274,9 @@ impl Node {
             ..
         } = engine.clone();
 
+        if stored_owner.is_none() {
+            record_store_owner(committer.handle.clone(), id).await?;
+        }
         log_warnings(&control, &configured);
 
         let time_saver = TimeSaver::start(dir, clock);

@@ -1,8 +1,10 @@
 //! Turns the data of a stopped node, or of a snapshot, into a new single-node cluster.
 //!
-//! The node gets a new key, because the old cluster knows its old key. The steps are idempotent. A
-//! crash before `node_key` is replaced leaves the new key in a separate file, and the node then
-//! does not start until the command has been run again.
+//! The node gets a new key, because the old cluster knows its old key. The old key is not
+//! needed, so this also recovers a store whose `node_key` was lost.
+//!
+//! The steps are idempotent. A crash before `node_key` is replaced leaves the new key in a separate
+//! file, and the node then does not start until the command has been run again.
 //!
 //! ```text
 //! node_key.new-cluster written ─▶ control plane written ─▶ peers, incarnation, reverted removed ─▶ node_key replaced
@@ -18,7 +20,7 @@ use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::NodeId;
 use troupe_base::whole_file::sync_dir;
 use troupe_config::Config;
-use troupe_control::NewCluster;
+use troupe_control::{NewCluster, NewClusterError, store_owner};
 use troupe_engine::last_time::{self, TimeSaver};
 use troupe_gateway::watchdog::Beats;
 use troupe_integrity::store_identity;
@@ -47,7 +49,9 @@ impl NewClusterPlan {
     /// [`NodeError`], for example if the node is running.
     pub async fn prepare(config: &Config) -> Result<NewClusterPlan, NodeError> {
         let dir = config.metadata_dir.clone();
-        let old = identity::read(&dir)?.ok_or_else(|| NodeError::NothingStored(dir.clone()))?;
+        if !store_identity::has_store(&dir) {
+            return Err(NodeError::NothingStored(dir));
+        }
         let options = committer::store_options(&dir, &config.store);
         let store = Arc::new(committer::open_store(&dir, &options).await?);
         let committer = Committer::start(&dir, store, &Beats::default(), || Box::new(|_| {}))?;
@@ -56,7 +60,8 @@ impl NewClusterPlan {
         let clock = last_time::resumed_clock(&dir);
         let plan = || {
             let rows = committer.store.snapshot()?.control()?;
-            Ok(NewCluster::of(&rows, old.node, new_key.node, clock.now())?)
+            let old = store_owner(&rows)?.ok_or(NewClusterError::NothingHeld)?;
+            Ok(NewCluster::of(&rows, old, new_key.node, clock.now())?)
         };
         match plan() {
             Ok(cluster) => Ok(NewClusterPlan {

@@ -93,6 +93,53 @@ fn one_surviving_copy_becomes_a_new_cluster_and_grows_again() {
     cluster.client(2).put("newer", "sk", None, "x").expect(204);
 }
 
+/// Regression: the node started under a new id, which had no role, and deleted all items.
+#[test]
+fn a_store_without_its_key_is_rejected_and_can_become_a_new_cluster() {
+    let mut cluster = Cluster::start(3);
+    write_items(&cluster);
+    (0..3).for_each(|at| cluster.stop(at));
+    let key = |at| cluster.home(at).path().join("meta/node_key");
+
+    std::fs::copy(key(1), key(0)).unwrap();
+    let error = cluster.try_command(0, &["server"]).err;
+    let owner = format!("belongs to node {}", &cluster.members[0].id[..16]);
+    assert!(error.contains(&owner), "{error}");
+
+    std::fs::remove_file(key(0)).unwrap();
+    for command in [&["server"][..], &["node", "init"], &["node", "id"]] {
+        let error = cluster.try_command(0, command).err;
+        assert!(error.contains("a store, but no `node_key`"), "{error}");
+        assert!(error.contains("troupe meta new-cluster"), "{error}");
+    }
+    assert!(!key(0).exists());
+
+    revive(&mut cluster, 0);
+    cluster.start_node(0);
+    cluster.wait_until_served(0);
+    assert_eq!(missing(&cluster, 0), [0_usize; 0]);
+}
+
+/// Regression: the peers rejected the new id because of the ping counts of the old id.
+#[test]
+fn a_node_with_a_new_id_joins_although_the_list_of_peers_of_its_old_id_is_left() {
+    let mut cluster = Cluster::start(3);
+    write_items(&cluster);
+    let meta = cluster.home(0).path().join("meta");
+    wait_for_text("pings ", || {
+        std::fs::read_to_string(meta.join("peers")).unwrap()
+    });
+    cluster.stop(0);
+    let peers = std::fs::read(meta.join("peers")).unwrap();
+    lose_disk(&meta);
+    std::fs::remove_file(meta.join("node_key")).unwrap();
+    std::fs::write(meta.join("peers"), peers).unwrap();
+
+    let id = cluster.command(0, &["node", "init", "-q"]);
+    cluster.start_node(0);
+    wait_for_text(&id[..16], || cluster.command(1, &["status"]));
+}
+
 /// Regression: the alarm advised a replacement, which needs a majority.
 #[test]
 fn with_one_of_two_nodes_dead_the_alarm_and_a_replacement_name_the_way_out() {

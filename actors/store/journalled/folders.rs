@@ -141,7 +141,7 @@ pub(crate) fn store_folder(home: &Path) -> PathBuf {
 
 /// Returns the directory that contains the store's LMDB and journal files, inside the node
 /// directory `home`.
-pub(crate) fn files_folder(home: &Path) -> PathBuf {
+pub fn files_folder(home: &Path) -> PathBuf {
     store_folder(home).join(FILES)
 }
 

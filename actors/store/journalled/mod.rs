@@ -36,8 +36,9 @@ pub(crate) mod marks;
 mod snapshot;
 mod store;
 
+pub use folders::files_folder;
+pub(crate) use folders::store_folder;
 pub use folders::{JournalOptions, NodeStore, StoreOptions};
-pub(crate) use folders::{files_folder, store_folder};
 pub use snapshot::JournalledSnapshot;
 pub use store::{CheckpointStep, JournalledStore};
 
