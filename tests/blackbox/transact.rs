@@ -148,12 +148,26 @@ fn a_refusal_names_each_reason_and_changes_nothing() {
     let refusal = transact(&client, &pk, &json!([ops[2], ops[1]]))
         .expect(412)
         .json();
-    assert!(
-        refusal["message"]
-            .as_str()
-            .unwrap()
-            .contains("is not an integer"),
-        "{refusal}"
+    assert_eq!(
+        refusal["message"],
+        "an item is not an integer: nothing of the request was stored"
+    );
+}
+
+#[test]
+fn an_error_names_the_position_of_an_operation_only_among_several() {
+    let node = shared_node();
+    let client = node.client();
+    let pk = unique("position");
+    let valid = json!({ "sk": "a", "get": true });
+    let invalid = json!({ "sk": "b", "if": "no etag", "delete": true });
+    let message = |ops| check_error(&transact(&client, &pk, &ops), 400, "InvalidRequest");
+
+    let alone = message(json!([invalid]));
+    assert!(alone.starts_with("a condition must be"), "{alone}");
+    assert_eq!(
+        message(json!([valid, invalid])),
+        format!("element 1 of the list, counted from 0: {alone}")
     );
 }
 

@@ -82,12 +82,12 @@ pub enum ApiError {
     PreconditionFailed(ItemVersion),
     /// The conditions on some items of a batch or transaction are not met. `failed` is a JSON list
     /// of these items.
-    #[error("the first item in 'failed' {problem}: nothing of the request was stored")]
+    #[error("an item {problem}: nothing of the request was stored")]
     BatchPreconditionFailed {
         failed: Vec<u8>,
         problem: &'static str,
     },
-    #[error("'if' must be \"absent\", \"exists\" or an ETag as it was received")]
+    #[error("a condition must be \"absent\", \"exists\" or an ETag as it was received")]
     IfField,
     /// A batch with a condition violates `rule`, and so cannot be applied atomically.
     #[error("a batch with a condition must {rule}")]
@@ -310,6 +310,20 @@ pub enum ApiError {
 }
 
 impl ApiError {
+    /// Adds the position `at` of the element that caused this error in a list of `length` elements.
+    ///
+    /// Returns the error unchanged if the list has one element, because the client libraries send a
+    /// call on a single item as such a list, and their caller has written no list.
+    pub(super) fn in_element(self, at: usize, length: usize) -> Self {
+        if length == 1 {
+            return self;
+        }
+        Self::Element {
+            at,
+            cause: Box::new(self),
+        }
+    }
+
     /// Returns the HTTP status, and the error code for the response body.
     fn status_and_code(&self) -> (StatusCode, &'static str) {
         use ApiError as E;

@@ -82,11 +82,9 @@ impl DeleteQuery {
 /// Parses and validates all queries in the body of a DeleteBatch request.
 pub fn parse_delete_batch(body: &[u8], grant: &Grant) -> Result<Vec<DeleteQuery>, ApiError> {
     let queries: Vec<RawQuery> = parse_list(body, BATCH_QUERIES_MAX)?;
+    let length = queries.len();
     let validated = queries.into_iter().enumerate().map(|(at, query)| {
-        DeleteQuery::new(query, grant).map_err(|cause| ApiError::Element {
-            at,
-            cause: Box::new(cause),
-        })
+        DeleteQuery::new(query, grant).map_err(|cause| cause.in_element(at, length))
     });
     validated.collect()
 }

@@ -257,10 +257,7 @@ pub fn parse_insert_batch(
     let mut operations = Vec::new();
     let mut last: Option<Partition> = None;
     for (at, item) in items.iter().enumerate() {
-        let in_element = |cause: ApiError| ApiError::Element {
-            at,
-            cause: Box::new(cause),
-        };
+        let in_element = |cause: ApiError| cause.in_element(at, items.len());
 
         // Consecutive items usually have the same partition key, so reuse its hash.
         let partition = match last.take() {
@@ -452,10 +449,7 @@ mod tests {
 
     fn check_refused(body: &str, is_expected: fn(&ApiError) -> bool) {
         let error = parse(body).unwrap_err();
-        let ApiError::Element { cause, .. } = &error else {
-            panic!("{body}: {error}")
-        };
-        assert!(is_expected(cause), "{body}: {cause}");
+        assert!(is_expected(&error), "{body}: {error}");
     }
 
     #[actix_rt::test]

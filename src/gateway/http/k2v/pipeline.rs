@@ -77,12 +77,10 @@ pub fn parse_pipeline(body: &Bytes, bucket: &str) -> Result<Vec<PipelineEntry>, 
     }
 
     let bucket = EncodedKey::of(bucket.as_bytes());
+    let length = entries.len();
     let entries = entries.into_iter().enumerate().map(|(at, raw)| {
         raw.into_request(&bucket, body)
-            .map_err(|cause| ApiError::Element {
-                at,
-                cause: Box::new(cause),
-            })
+            .map_err(|cause| cause.in_element(at, length))
     });
     entries.collect()
 }

@@ -75,11 +75,9 @@ pub struct ReadQuery {
 /// Parses and validates all queries in the body of a ReadBatch request.
 pub fn parse_read_batch(body: &[u8], grant: &Grant) -> Result<Vec<ReadQuery>, ApiError> {
     let queries: Vec<RawQuery> = parse_list(body, BATCH_QUERIES_MAX)?;
+    let length = queries.len();
     let validated = queries.into_iter().enumerate().map(|(at, query)| {
-        ReadQuery::new(query, grant).map_err(|cause| ApiError::Element {
-            at,
-            cause: Box::new(cause),
-        })
+        ReadQuery::new(query, grant).map_err(|cause| cause.in_element(at, length))
     });
     validated.collect()
 }

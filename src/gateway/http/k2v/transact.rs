@@ -154,10 +154,7 @@ pub fn parse_transact(
 
     let operations = ops.iter().enumerate().map(|(at, raw)| {
         raw.validate(value_bytes_max, now)
-            .map_err(|cause| ApiError::Element {
-                at,
-                cause: Box::new(cause),
-            })
+            .map_err(|cause| cause.in_element(at, ops.len()))
     });
     let operations = operations.collect::<Result<Vec<_>, _>>()?;
 

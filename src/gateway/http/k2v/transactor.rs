@@ -220,7 +220,7 @@ pub fn with_failed_items(error: ApiError, partition: &Partition, tokens: &TokenK
 /// item's problem in the error message.
 fn name_and_problem(reason: FailureReason) -> (&'static str, &'static str) {
     match reason {
-        FailureReason::Condition => ("condition", "is not what the request expects"),
+        FailureReason::Condition => ("condition", "does not meet its condition"),
         FailureReason::NotInteger => ("notInteger", "is not an integer"),
         FailureReason::SeveralValues => ("severalValues", "has several values, not one integer"),
         FailureReason::Overflow => ("overflow", "would not fit into 64 bits"),
