@@ -147,6 +147,10 @@ fn an_empty_variable_does_not_widen_a_command() {
         ("set carts ann --if-absnet", "--if-absent"),
         ("set-many carts ann x bob", "has no value"),
         ("transact carts ''", "not a JSON list"),
+        (
+            r#"transact carts '[{"sortKey":"ann","add":1}]'"#,
+            r#""sk" is missing"#,
+        ),
         ("take carts --prefix ''", "--prefix is empty"),
         ("take carts --reverse --end ''", "--end is empty"),
         ("resolve --all --keep 1", "<PK>"),

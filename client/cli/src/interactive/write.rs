@@ -8,7 +8,7 @@ use crate::session::Session;
 use crate::terminal::read_input;
 use clap::{ArgGroup, Args};
 use k2v_client::{Bucket, CausalityToken, ETag, Error, Op};
-use serde_json::json;
+use serde_json::{Map, Value as Json, json};
 
 /// Write a value
 ///
@@ -257,15 +257,29 @@ impl Transact {
         let json = self
             .ops
             .map_or_else(|| read_input("-"), |ops| Ok(ops.into_bytes()))?;
-        let ops: Vec<Op> = serde_json::from_slice(&json).map_err(|error| {
-            Failure::usage(format!(
-                "the operations are not a JSON list of objects: {error}"
-            ))
-        })?;
+        let ops = parse_operations(&json)?;
         session
             .out
             .json_document(&partition.transact(&ops).await.map_err(naming_items)?)
     }
+}
+
+/// Parses the JSON list of a transaction's operations, and checks that each has a sort key.
+fn parse_operations(json: &[u8]) -> Result<Vec<Op>, Failure> {
+    let malformed = |error: serde_json::Error| {
+        Failure::usage(format!(
+            "the operations are not a JSON list of objects: {error}"
+        ))
+    };
+    let objects: Vec<Map<String, Json>> = serde_json::from_slice(json).map_err(malformed)?;
+
+    let has_sort_key = |object: &Map<String, Json>| object.get("sk").is_some_and(Json::is_string);
+    if !objects.iter().all(has_sort_key) {
+        return Err(Failure::usage(
+            r#""sk" is missing or not a string: each operation needs a sort key, as in {"sk":"apples","add":1}"#,
+        ));
+    }
+    serde_json::from_value(objects.into()).map_err(malformed)
 }
 
 /// Converts the error of a transaction to a failure. If conditions failed, adds the sort keys of
