@@ -204,7 +204,8 @@ const ADVICE = {
     `your own in ${globalThis.Deno ? 'DENO_CERT' : 'NODE_EXTRA_CA_CERTS'}`,
   files: 'this process has too many open files: raise `ulimit -n`',
   noTls: 'the port does not speak TLS, so use http:// or k2v://',
-  tls: 'the port seems to expect TLS, so use https:// or k2vs://',
+  tls: 'the port seems to expect TLS: check that it is the K2V port (3904 by default), and if ' +
+    'so, use https:// or k2vs://',
 }
 
 /**

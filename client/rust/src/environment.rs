@@ -117,7 +117,7 @@ fn settings(read: Read<'_>) -> Result<ConnectionUrl, InvalidArgument> {
         endpoint: required(
             read,
             "K2V_ENDPOINT",
-            "the server, such as http://localhost:3902, or set K2V_URL",
+            "the server, such as http://localhost:3904, or set K2V_URL",
         )?,
         region: optional(read, "AWS_REGION")?.unwrap_or_else(|| "garage".to_owned()),
         key_id: required(read, "AWS_ACCESS_KEY_ID", "the id of the access key")?,

@@ -240,8 +240,11 @@ pub enum ErrorClass {
 #[non_exhaustive]
 pub enum TlsFailure {
     /// The endpoint URL uses `http`, but the server's first response is not HTTP, so the port
-    /// probably expects TLS.
-    #[error("the port seems to expect TLS, so use https:// or k2vs:// instead")]
+    /// probably expects TLS. A node's RPC port also responds in this way.
+    #[error(
+        "the port seems to expect TLS: check that it is the K2V port (3904 by default), and if so, \
+         use https:// or k2vs://"
+    )]
     TlsExpected,
     /// The endpoint URL uses `https`, but the server does not respond with TLS.
     #[error("the port does not speak TLS, so use http:// or k2v:// instead")]

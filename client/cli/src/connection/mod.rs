@@ -432,7 +432,7 @@ pub(crate) struct ConnectionOptions {
     /// Use this profile; see `k2v-cli profile --help` [env: K2V_PROFILE]
     #[arg(long, global = true, value_name = "NAME", add = profile_names())]
     pub(crate) profile: Option<String>,
-    /// The server, such as http://localhost:3902, or a comma-separated list of nodes of one
+    /// The server, such as http://localhost:3904, or a comma-separated list of nodes of one
     /// cluster, of which the nearest healthy one is used; -e before the command [env: K2V_ENDPOINT]
     #[arg(long, global = true, value_name = "URL")]
     pub(crate) endpoint: Option<String>,

@@ -986,7 +986,10 @@ def _broken(endpoint: Endpoint, call: Call, error: OSError, was_sent: bool) -> K
 def _unsent(endpoint: Endpoint, error: OSError) -> Unavailable:
     """Returns the `Unavailable` error for a request that no server has read, with advice on the likely cause."""
     if isinstance(error, TlsExpected):
-        advice = "the port seems to expect TLS, so use https:// or k2vs://"
+        advice = (
+            "the port seems to expect TLS: check that it is the K2V port (3904 by default), "
+            "and if so, use https:// or k2vs://"
+        )
     elif isinstance(error, ssl.SSLCertVerificationError):
         advice = "its certificate is not trusted. Check the host name, or pass your own CA in `tls`"
     elif getattr(error, "reason", None) in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):

@@ -188,6 +188,8 @@ def wrong_address_is_named(stage, key) -> None:
     # These reset the connection after their answer. Windows then discards what has not been read yet.
     if sys.platform != "win32":
         mistakes += [([Proxy(script).url], "use https://") for script in ("alert", "bad-request")]
+        # A node's RPC port also responds with a TLS alert.
+        mistakes.append(([Proxy("alert").url], "K2V port"))
     race(check, [*itertools.product(mistakes, ("set", "insert"))])
 
 
