@@ -7,9 +7,9 @@ const CONNECTION_URL =
 
 /**
  * Parses a connection URL into bucket options. The error for an invalid URL has no `cause`, because
- * that could reveal the secret key.
+ * that could reveal the secret key. `source` names the URL in that error.
  */
-export function parseUrl(url) {
+export function parseUrl(url, source = 'a connection URL') {
   try {
     const [, tls, id, secret, hosts, bucket, query = ''] = CONNECTION_URL.exec(url.trim())
     const options = {}
@@ -28,9 +28,8 @@ export function parseUrl(url) {
     }
   } catch {
     const form = 'k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET?region=REGION'
-    throw new InvalidRequest(
-      `K2V_URL must look like ${form}, with k2vs for TLS: percent-encode @ / ? # and % within a part`,
-    )
+    const advice = 'percent-encode @ / ? # and % within a part'
+    throw new InvalidRequest(`${source} must look like ${form}, with k2vs for TLS: ${advice}`)
   }
 }
 

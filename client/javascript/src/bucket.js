@@ -54,7 +54,8 @@ export class Bucket {
     const optional = (name) =>
       (globalThis.Deno ? Deno.env.get(name) : globalThis.process?.env[name])?.trim() || undefined
     const { url, ...given } = checked('fromEnv', options, BUCKET)
-    const named = (url ?? optional('K2V_URL')) && parseUrl(url ?? optional('K2V_URL'))
+    const text = url ?? optional('K2V_URL')
+    const named = text && (url ? parseUrl(text) : parseUrl(text, 'K2V_URL'))
     if (named && !url) {
       checkAgreement(
         named,

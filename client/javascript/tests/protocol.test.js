@@ -161,9 +161,11 @@ test('connection URLs are those of the vectors', async () => {
       if (!endpoint) {
         assert.throws(
           () => new Bucket({ url }),
-          (error) => /must look like/.test(error.message) && !inspect(error).includes('hush'),
+          (error) => /^a connection URL must/.test(error.message) && !/hush/.test(inspect(error)),
           url,
         )
+        env.K2V_URL = url
+        assert.throws(() => Bucket.fromEnv(), /K2V_URL must look like/, url)
         continue
       }
       Object.assign(env, {

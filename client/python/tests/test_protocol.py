@@ -285,9 +285,10 @@ class Protocol(unittest.TestCase):
             variables = {"K2V_URL": vector["url"], "K2V_BUCKET": "other", "K2V_ENDPOINT": vector.get("endpoint", "")}
             with self.subTest(vector["url"]), mock.patch.dict(os.environ, variables):
                 if "endpoint" not in vector:
-                    with self.assertRaisesRegex(k2v.InvalidRequest, "must look like") as refusal:
+                    with self.assertRaisesRegex(k2v.InvalidRequest, "^a connection URL must look like") as refusal:
                         k2v.Bucket.from_url(vector["url"])
                     self.assertNotIn("hush", "".join(traceback.format_exception(refusal.exception)))
+                    self.assertRaisesRegex(k2v.InvalidRequest, "^K2V_URL must look like", k2v.Bucket.from_env)
                     continue
                 kv = k2v.Bucket.from_url(vector["url"]) if vector["bucket"] else k2v.Bucket.from_env()
                 self.assertEqual((kv.name, kv._caller._region), (vector["bucket"] or "other", vector["region"]))

@@ -94,7 +94,9 @@ impl Bucket {
 
 fn settings(read: Read<'_>) -> Result<ConnectionUrl, InvalidArgument> {
     if let Some(url) = optional(read, "K2V_URL")? {
-        let url: ConnectionUrl = url.parse()?;
+        let url: ConnectionUrl = url
+            .parse()
+            .map_err(|_| InvalidArgument::UrlVariable { name: "K2V_URL" })?;
         let contradiction = |other, what| InvalidArgument::Contradiction {
             url: "K2V_URL",
             other,
@@ -203,6 +205,15 @@ mod tests {
                 "{refused}"
             );
         }
+    }
+
+    #[test]
+    fn a_malformed_url_is_blamed_on_the_variable_only_if_it_came_from_there() {
+        let variable = built(&[("K2V_URL", "http://h")]).unwrap_err().to_string();
+        assert!(variable.starts_with("K2V_URL must look"), "{variable}");
+
+        let argument = Bucket::from_url("http://h").unwrap_err().to_string();
+        assert!(argument.starts_with("a connection URL must"), "{argument}");
     }
 
     #[test]

@@ -647,6 +647,10 @@ pub enum InvalidResponse {
     NoNextStart,
 }
 
+/// The syntax of a connection URL, for error messages.
+const URL_FORM: &str = "k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET?region=REGION, with k2vs for \
+                        TLS: percent-encode @ / ? # and % within a part";
+
 /// An invalid argument or setting that the client detected before sending a request.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -664,11 +668,14 @@ pub enum InvalidArgument {
     EndpointPath,
     /// The connection URL is malformed. The error does not include the URL, because the URL
     /// contains the secret.
-    #[error(
-        "K2V_URL must look like k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET?region=REGION, with k2vs for TLS: \
-         percent-encode @ / ? # and % within a part"
-    )]
+    #[error("a connection URL must look like {}", URL_FORM)]
     ConnectionUrl,
+    /// The connection URL in an environment variable is malformed.
+    #[error("{name} must look like {}", URL_FORM)]
+    UrlVariable {
+        /// The name of the environment variable.
+        name: &'static str,
+    },
     /// Two environment variables contradict each other.
     #[error("{url} and {other} name different {what}: unset one of them")]
     Contradiction {

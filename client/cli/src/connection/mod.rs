@@ -131,6 +131,7 @@ pub(crate) fn with_url(
     if let Some(url) = env(names.url) {
         let url = url
             .parse::<ConnectionUrl>()
+            .map_err(|_| InvalidArgument::UrlVariable { name: names.url })
             .map_err(|error| Failure::Settings(error.to_string()))?;
         if env(names.endpoint).is_some_and(|endpoints| !url.shares_a_node_with(&endpoints)) {
             return Err(contradiction(names, names.endpoint, "servers"));

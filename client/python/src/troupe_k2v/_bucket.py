@@ -85,7 +85,7 @@ class BaseBucket:
 
         Use `k2vs://` for TLS. If `name` is given, it overrides the bucket name in the URL.
         """
-        bucket, endpoints, key, region = _parse_url(arguments.check("url", url, str))
+        bucket, endpoints, key, region = _parse_url(arguments.check("url", url, str), "a connection URL")
         return cls(bucket if name is OMITTED else name, endpoints, key, region, **options)
 
     @classmethod
@@ -96,7 +96,7 @@ class BaseBucket:
         The bucket name is `name` if given, and otherwise comes from `K2V_URL` or `K2V_BUCKET`.
         """
         if url := _optional("K2V_URL"):
-            bucket, endpoints, key, region = _parse_url(url)
+            bucket, endpoints, key, region = _parse_url(url, "K2V_URL")
             if (others := _optional("K2V_ENDPOINT")) and not _origins(others) & _origins(endpoints):
                 raise InvalidRequest("K2V_URL and K2V_ENDPOINT name different servers: unset one of them")
             if bucket and name is OMITTED and _optional("K2V_BUCKET") not in (None, bucket):
@@ -308,10 +308,11 @@ def watch(
     return follow(self._caller, scope, since, prune, on_interruption)
 
 
-def _parse_url(url: str) -> tuple[str, str, Credentials, str]:
+def _parse_url(url: str, source: str) -> tuple[str, str, Credentials, str]:
     """Parses a connection URL into the bucket name, the endpoints, the credentials and the region.
 
-    Raises `InvalidRequest` without a chained cause, because the cause could reveal the secret.
+    Raises `InvalidRequest` without a chained cause, because the cause could reveal the secret. `source` names the
+    URL in that error.
     """
 
     def decode(part: str) -> str:
@@ -328,7 +329,7 @@ def _parse_url(url: str) -> tuple[str, str, Credentials, str]:
                 endpoints = ",".join(f"http{tls}://{host}" for host in hosts.split(","))
                 return decode(bucket), endpoints, key, options.get("region", "garage")
     raise InvalidRequest(
-        "K2V_URL must look like k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET?region=REGION, with k2vs for TLS: "
+        f"{source} must look like k2v://KEY:SECRET@HOST:PORT,HOST:PORT/BUCKET?region=REGION, with k2vs for TLS: "
         "percent-encode @ / ? # and % within a part"
     )
 
