@@ -43,7 +43,7 @@ import { CallQueue, QueueProgress, UploadWindow } from './call-queue.js'
 import { waits } from './outage.js'
 import { Pipeliner } from './pipeline.js'
 import { canonicalQuery, Signer } from './signer.js'
-import { backoff, pause, within } from './time.js'
+import { backoff, Overdue, pause, within } from './time.js'
 
 /**
  * Sends the calls of one bucket. Calls go to the nearest endpoint, and fail over to another if that
@@ -210,12 +210,11 @@ export class Caller {
     if (this.#atHand && !(wasRefused && this.#isSuspect)) return this.#atHand
     return await within(timeoutMs, signal, () => (this.#asking ??= this.#ask())).catch((cause) => {
       signal?.throwIfAborted()
-      throw cause instanceof Denied
-        ? cause
-        : new Unavailable(`the credentials function failed: ${cause}`, {
-          code: 'NoCredentials',
-          cause,
-        })
+      if (cause instanceof Denied) throw cause
+      const code = 'NoCredentials'
+      throw cause instanceof Overdue
+        ? new Unavailable('the credentials function has not returned in time', { code })
+        : new Unavailable(`the credentials function failed: ${cause}`, { code, cause })
     })
   }
 
@@ -611,7 +610,10 @@ export class Caller {
 }
 
 function stillInQueue() {
-  return new Unavailable('nothing was sent: no node has answered the calls before this one')
+  return new Unavailable(
+    'nothing was sent: the call was still queued behind other calls, which were waiting for a ' +
+      'node or for credentials',
+  )
 }
 
 /**

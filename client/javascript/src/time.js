@@ -50,6 +50,9 @@ export function backoff(failures, { base, longest }, signal) {
   return pause(Math.random() * Math.min(longest, base * 2 ** (failures - 1)), signal)
 }
 
+/** The error with which `within` rejects when its time has passed. */
+export class Overdue extends Error {}
+
 /**
  * Runs `task`, and returns its result. Rejects if `ms` passes or `signal` is aborted first. `task`
  * receives a signal that is aborted in both cases.
@@ -58,7 +61,7 @@ export async function within(ms, signal, task) {
   signal?.throwIfAborted()
   const over = new AbortController()
   const abort = () => over.abort(signal.reason)
-  const timer = setTimeout(() => over.abort(new Error(`no answer within ${ms} ms`)), ms)
+  const timer = setTimeout(() => over.abort(new Overdue(`no answer within ${ms} ms`)), ms)
   signal?.addEventListener('abort', abort)
   try {
     return await new Promise((resolve, reject) => {

@@ -421,7 +421,7 @@ test('a call that has waited in line for its deadline during an outage is not se
   await answeredBy(silent, async (bucket) => {
     const { reason } = await lastOfBurst(bucket)
     assert(reason instanceof Unavailable)
-    assert.match(reason.message, /^nothing was sent: no node has answered/)
+    assert.match(reason.message, /^nothing was sent: the call was still queued/)
   }, { endpoints: 'http://one', deadlineSeconds: 1, pipelining: false })
 })
 

@@ -15,6 +15,9 @@ use crate::error::{Error, Source};
 use crate::limits;
 use crate::sign::Signer;
 
+/// The cause of [`Error::NoCredentials`] if the wait for the provider function has timed out.
+const OVERDUE: &str = "the credentials function has not returned in time";
+
 /// The credentials that the provider function of
 /// [`ClientBuilder::with_credentials`](crate::ClientBuilder::with_credentials) returns: an access
 /// key, or [temporary credentials](crate::TemporaryCredentials).
@@ -198,7 +201,7 @@ impl CredentialSource {
         match timeout(time_left, asking).await {
             Ok(Ok(result)) => result.map_err(CredentialsError::into_error),
             Ok(Err(panic)) => Err(Error::NoCredentials(panic.into())),
-            Err(elapsed) => Err(Error::NoCredentials(elapsed.into())),
+            Err(_) => Err(Error::NoCredentials(OVERDUE.into())),
         }
     }
 
@@ -297,7 +300,8 @@ impl Renewable {
         }
 
         let result = async {
-            let credentials = timeout(self.time_limit, self.provider.0()).await??;
+            let returned = timeout(self.time_limit, self.provider.0()).await;
+            let credentials = returned.map_err(|_| OVERDUE)??;
             self.keep(&credentials, server_time + wanted_at.elapsed())
         };
         let result = result.await;

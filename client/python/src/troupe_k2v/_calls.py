@@ -354,7 +354,9 @@ class Attempts:
         else:
             has_given_up = yield Admit(queue, time_left)
         if has_given_up:
-            raise Unavailable("no node has responded in time, and the call was still queued behind other calls")
+            raise Unavailable(
+                "the call was still queued behind other calls, which were waiting for a node or for credentials"
+            )
 
         seconds = excused()
         self._ends_at += seconds

@@ -20,6 +20,10 @@ from ._signing import Credentials
 Provider: TypeAlias = Callable[[], Credentials | Awaitable[Credentials]]
 
 
+class _OverdueError(Exception):
+    """The wait for the credentials function has timed out. A `TimeoutError` could also be the function's own error."""
+
+
 class CredentialSource:
     """Holds a bucket's current credentials, and renews them by calling the application's credentials function, if any.
 
@@ -58,6 +62,8 @@ class CredentialSource:
         except Denied:
             self.held = None
             raise
+        except _OverdueError:
+            raise Unavailable("the credentials function has not returned in time", code="NoCredentials") from None
         except Exception as error:
             reraise_if_from_handler(error)
             raise Unavailable(f"the credentials function has failed: {error!r}", code="NoCredentials") from error
@@ -124,7 +130,12 @@ class CredentialSource:
                 self._asking = None
                 raise
 
-        yield Join(asking.future, min(timeout, max(asking.ends_at - time.monotonic(), 0)))
+        try:
+            yield Join(asking.future, min(timeout, max(asking.ends_at - time.monotonic(), 0)))
+        except TimeoutError as error:
+            reraise_if_from_handler(error)
+            raise _OverdueError from error
+
         if self._asking is asking:
             self._asking = None
             return self._keep(asking.future.result())

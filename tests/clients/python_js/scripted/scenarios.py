@@ -445,6 +445,20 @@ def slow_credentials_function_is_asked_once(client: Client) -> None:
     assert trial.results == ["1"] * 3 and asked(trial) == [0, 2]
 
 
+def error_says_that_the_credentials_function_hangs(client: Client) -> None:
+    # More calls than the client admits at once. The longer deadline outlasts the function's own time limit.
+    for call, deadline in product((step("set", "a", "x"), step("get", "a")), (2, 40)):
+        options = {"cold": True, "deadline": deadline, "renewable": True, "backend": [(1000, "works")] * 9}
+        trial = client.run(Node(), call, beside=[[call]] * 149, **options)
+        assert set(trial.results) == {"unavailable"}
+        messages = {end.message for [end] in trial.outcomes}
+        assert all("has not returned in time" in message or "queued" in message for message in messages), messages
+        assert "the credentials function has not returned in time" in trial.last.message
+
+    trial = client.run(Node(), step("get", "a"), cold=True, renewable=True, backend=[(0.1, "fails")] * 9)
+    assert "the backend is down" in trial.last.message and "in time" not in trial.last.message
+
+
 def failed_renewal_after_a_denial_spares_other_calls(client: Client) -> None:
     # The first call is denied whenever it is sent, and the other calls begin during and after its renewal.
     for answer in [(0.1, "fails"), (1000, "works")]:
