@@ -5,11 +5,12 @@ import {
   FOREIGN,
   IDENTIFIED_WRITE,
   lost,
+  ONE_ATTEMPT,
   RECORDED_REFUSALS,
   SINGLE_WRITE,
   uploadMs,
 } from './call.js'
-import { isTransient, OutcomeUnknown, SlowDown } from './errors.js'
+import { isTransient, OutcomeUnknown, SlowDown, Unavailable } from './errors.js'
 import { ATTEMPT_TIME, ATTEMPTS_MAX, DEADLINE_SECONDS, THROTTLE_SPREAD_MS } from './limits.js'
 import { after, backoff, clamp, pause } from './time.js'
 
@@ -45,6 +46,8 @@ export class Attempts {
    * are limited only by the deadline, not by `ATTEMPTS_MAX`.
    */
   #isPending = false
+  /** The error of the most recent response with which a node reported an outage, if any. */
+  #lastResponse
 
   constructor(call, timeoutMs, deadlineMs) {
     this.#waitMs = call.waitMs ?? 0
@@ -116,6 +119,8 @@ export class Attempts {
   fail(error, isCorrected, knowsCluster) {
     const { safety, isSentOnce } = this.#call
     this.count++
+    const isFromNode = error.status && error.code !== FOREIGN
+    if (isFromNode && isTransient(error)) this.#lastResponse = error
     // If the deadline cut this attempt short, keep the earlier error, which is more informative.
     const isCutShort = this.#end - performance.now() < ATTEMPT_TIME.shortestMs
     if (error instanceof OutcomeUnknown && !(this.unknown && isCutShort)) this.unknown = error
@@ -142,8 +147,18 @@ export class Attempts {
     // Prefer `unknown`, because a later rejection does not undo an attempt that may have been
     // applied.
     if (!isCurable || isSpent || (this.unknown && safety === SINGLE_WRITE)) {
-      throw this.unknown ?? error
+      throw this.unknown ?? this.preferResponse(error)
     }
+  }
+
+  /**
+   * Returns a node's earlier response if the attempt that failed with `error` got no response and
+   * had no effect, and otherwise `error` itself. If two of three nodes are down, only the third
+   * node's 503 explains why the call fails, whichever attempt happens to be the last.
+   */
+  preferResponse(error) {
+    const isUnanswered = error instanceof Unavailable && !error.code && !error.requestId
+    return (isUnanswered && this.#lastResponse) || error
   }
 
   /**
@@ -152,12 +167,13 @@ export class Attempts {
    */
   checkDeadline(error) {
     if (performance.now() < this.#end) return
+    const cause = this.preferResponse(error)
+    if (this.unknown || !this.#isPending) throw this.unknown ?? cause
+
     // A "not applied" response covers only one attempt, and a proxy or a browser may have sent a
     // duplicate.
-    if (this.unknown || !this.#isPending) throw this.unknown ?? error
-    throw Object.assign(lost(this.#call, error.message, { cause: error }), {
-      requestId: error.requestId,
-    })
+    const message = `the deadline has passed (${ONE_ATTEMPT}): ${cause.message}`
+    throw Object.assign(lost(this.#call, message, { cause }), { requestId: cause.requestId })
   }
 }
 

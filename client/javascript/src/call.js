@@ -59,6 +59,12 @@ export const RECORDED_REFUSALS = [
  */
 export const FOREIGN = 'InvalidResponse'
 
+/**
+ * A remark for an `OutcomeUnknown` error that quotes another error, which may say that nothing was
+ * sent or stored.
+ */
+export const ONE_ATTEMPT = 'the following error describes only one attempt'
+
 /** The error code that `fetch` in Node.js uses when connecting times out. */
 export const CONNECT_TIMEOUT = 'UND_ERR_CONNECT_TIMEOUT'
 

@@ -337,7 +337,7 @@ export class Caller {
         return await attempt(endpoint, attempts)
       } catch (error) {
         if (!(error instanceof K2VError) || error === call.signal?.reason) throw error
-        wait?.recordFailure(error)
+        wait?.recordFailure(attempts.preferResponse(error))
         if (isTransient(error)) this.avoid(endpoint)
 
         // Release the slot, so that other calls can run during the backoff.

@@ -1,6 +1,6 @@
 // Keeps a wait for a lock or a job going during an outage.
 
-import { IDENTIFIED_WRITE, RECORDED_REFUSALS } from './call.js'
+import { IDENTIFIED_WRITE, ONE_ATTEMPT, RECORDED_REFUSALS } from './call.js'
 import { OutcomeUnknown, Unavailable } from './errors.js'
 import { BACKOFF_MS, STOP_GRACE_MS, WAIT_GRACE_MS } from './limits.js'
 import { after, backoff, pause } from './time.js'
@@ -133,9 +133,11 @@ class Wait {
     const why = this.#isInQueue
       ? 'it was queued behind other calls of this bucket'
       : this.#lastError?.message ?? 'no answer'
-    const message = `no node served the call within its wait: ${why}`
+    const message = 'no node served the call within its wait'
     const mayBeApplied = this.inDoubtWrite || this.#wasEarlierCallInDoubt
-    return mayBeApplied ? new OutcomeUnknown(message) : new Unavailable(message)
+    return mayBeApplied
+      ? new OutcomeUnknown(`${message} (${ONE_ATTEMPT}): ${why}`)
+      : new Unavailable(`${message}: ${why}`)
   }
 }
 

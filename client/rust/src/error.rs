@@ -157,9 +157,12 @@ pub enum Error {
     /// The arguments are invalid. Nothing was sent.
     #[error(transparent)]
     InvalidArgument(#[from] InvalidArgument),
-    /// The write may or may not have been applied, and may still be applied later. The field is the
-    /// error that ended the last attempt.
-    #[error("the outcome of the write is unknown{}", suffix(.0.request_id()))]
+    /// The write may or may not have been applied, and may still be applied later.
+    ///
+    /// The field is the error of one attempt: the last attempt, or the last that a node responded to
+    /// if later attempts could not connect. If that error says that nothing was stored, this is true
+    /// only of that attempt.
+    #[error("the outcome of the write is unknown{}{}", caveat(.0), suffix(.0.request_id()))]
     OutcomeUnknown(#[source] Box<Error>),
     /// An update gave up because another writer changed the item during every attempt, or a merge
     /// of siblings gave up because other writers kept adding values.
@@ -208,6 +211,16 @@ pub enum Error {
     /// ETag, or no event stream. Nothing was written.
     #[error("the server supports neither transactions, nor conditions, nor expiry, nor events")]
     Unsupported,
+}
+
+/// Returns a remark for the message of [`Error::OutcomeUnknown`] if its `cause` seems to contradict
+/// it by saying that nothing was sent or stored. Otherwise returns an empty string.
+fn caveat(cause: &Error) -> &'static str {
+    if cause.leaves_outcome_open() {
+        ""
+    } else {
+        " (the underlying error describes only one attempt)"
+    }
 }
 
 /// A group of errors that the caller can handle in the same way. A failed write may have been

@@ -249,8 +249,10 @@ class Reporter:
         """
 
         def overdue(why: str) -> K2VError:
-            kind = OutcomeUnknown if in_doubt.idempotency_key else Unavailable
-            return kind(f"no node served the call within its wait: {why}")
+            message = "no node served the call within its wait"
+            if in_doubt.idempotency_key:
+                return OutcomeUnknown(f"{message} (the following error describes only one attempt): {why}")
+            return Unavailable(f"{message}: {why}")
 
         failures = 0
         while True:
@@ -327,6 +329,8 @@ class Attempts:
         self.has_started = False
         """Whether `start` has been called."""
         self._last: K2VError | None = None
+        self._last_response: K2VError | None = None
+        """The error of the most recent response with which a node reported an outage."""
         self._in_doubt_before = call.in_doubt.idempotency_key if call.in_doubt else None
         # Leave enough time for one last attempt, because a write that is cut short has an unknown outcome.
         self.throttle = Throttle(time.monotonic() + deadline - self._share)
@@ -391,7 +395,9 @@ class Attempts:
         final error.
         """
         self.failures += 1
-        self._last = error
+        if is_transient(error) and error.status and error.code != FOREIGN:
+            self._last_response = error
+        self._last = reported = self._prefer_response(error)
         if isinstance(error, OutcomeUnknown):
             self.unknown = error
             self._call.is_bound_to_key = self._has_id
@@ -403,7 +409,16 @@ class Attempts:
         # attempt's own stored result.
         if self.unknown and self.unknown is not error and not (self._has_id and _is_recorded(error)):
             raise self.unknown from error
-        raise error
+        raise reported
+
+    def _prefer_response(self, error: K2VError) -> K2VError:
+        """Returns a node's earlier response if the attempt that failed with `error` got no response and had no effect.
+
+        Otherwise returns `error` itself. If two of three nodes are down, only the third node's 503 explains why the
+        call fails, whichever attempt happens to be the last.
+        """
+        is_unanswered = isinstance(error, Unavailable) and not error.code and not error.request_id
+        return self._last_response if is_unanswered and self._last_response else error
 
     def _may_retry(self, knows_cluster: bool) -> bool:
         if not self.remaining():

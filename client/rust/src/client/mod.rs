@@ -3,6 +3,7 @@
 mod builder;
 mod call_queue;
 mod deadline;
+mod last_response;
 mod once;
 mod pipeline;
 mod probe;

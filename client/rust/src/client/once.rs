@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::call::Call;
 use crate::client::deadline::Deadline;
+use crate::client::last_response::LastResponse;
 use crate::client::renewal::AttemptRules;
 use crate::client::{CallResponse, K2vClient};
 use crate::error::{Error, InvalidResponse};
@@ -46,6 +47,7 @@ impl K2vClient {
             ..Copies::default()
         };
         let mut bound_key_id = None;
+        let mut last_response = LastResponse::default();
         outage::prolong(call.upload_time());
 
         loop {
@@ -95,7 +97,8 @@ impl K2vClient {
             ) {
                 Next::RetryAfter(pause) => {
                     trace::retry(&error, pause);
-                    outage::blame(error);
+                    last_response.record(&error);
+                    outage::blame(last_response.prefer_to(error, call.safety));
                     tokio::time::sleep(pause).await;
                 }
                 Next::NewId => {
@@ -103,7 +106,10 @@ impl K2vClient {
                     id = Arc::default();
                 }
                 Next::Fail => return Err(error),
-                Next::Unknown => return Err(Error::OutcomeUnknown(Box::new(error))),
+                Next::Unknown => {
+                    let cause = last_response.prefer_to(error, call.safety);
+                    return Err(Error::OutcomeUnknown(Box::new(cause)));
+                }
             }
         }
     }

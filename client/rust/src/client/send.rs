@@ -3,6 +3,7 @@
 use crate::call::Call;
 use crate::client::K2vClient;
 use crate::client::deadline::Deadline;
+use crate::client::last_response::LastResponse;
 use crate::client::renewal::{AttemptRules, Attempted};
 use crate::client::response::{
     BYTES, CallResponse, ETAG, EVENTS, JSON, JSON_LINES, content_type, remote_error,
@@ -72,6 +73,7 @@ impl K2vClient {
         })
         .reserving_for(call, policy.deadline);
         let mut throttle = Throttle::of_call(policy);
+        let mut last_response = LastResponse::default();
 
         loop {
             let rules = AttemptRules {
@@ -108,10 +110,17 @@ impl K2vClient {
             match policy.decision(attempts, call.safety, failure, rand::random()) {
                 RetryDecision::RetryAfter(pause) if pause < deadline.time_left() => {
                     trace::retry(&error, pause);
+                    last_response.record(&error);
                     tokio::time::sleep(pause).await;
                 }
-                _ if may_be_applied => return Err(Error::OutcomeUnknown(Box::new(error))),
-                _ => return Err(error),
+                _ => {
+                    let error = last_response.prefer_to(error, call.safety);
+                    return Err(if may_be_applied {
+                        Error::OutcomeUnknown(Box::new(error))
+                    } else {
+                        error
+                    });
+                }
             }
         }
     }

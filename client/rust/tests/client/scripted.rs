@@ -308,7 +308,7 @@ impl Task {
                     "event": "outcome",
                     "task": task,
                     "error": short_class(&error),
-                    "message": format!("{error:?}"),
+                    "message": format!("{error} {error:?}"),
                     "id": error.request_id(),
                 }),
             };

@@ -86,6 +86,25 @@ def identified_write_is_retried_until_its_deadline(client: Client) -> None:
     assert client.run(Node(["lost", *["refused"] * 99]), step("incr", "a"), deadline=5).last.error == "unknown"
 
 
+def error_prefers_a_response_to_a_failed_connection(client: Client) -> None:
+    for call in (step("get", "a"), step("insert", "a", "x"), step("incr", "a"), step("acquire", wait=3)):
+        # Two of three nodes are down, and the third cannot reach a quorum.
+        trials = []
+        for live in range(3):
+            node = Node(["unapplied"] * 999)
+            for dead in {0, 1, 2} - {live}:
+                node.outage("refused", endpoint=dead)
+            trials.append(client.run(node, step("sleep", 1), call, endpoints=3, deadline=3))
+
+        # The only node goes down after its response.
+        if call["call"] != "acquire":
+            trials.append(client.run(Node(["unapplied", *["refused"] * 99]), call, deadline=3))
+
+        for trial in trials:
+            assert "ServiceUnavailable" in trial.last.message, trial
+            assert trial.last.error == "unavailable" or "only one attempt" in trial.last.message, trial
+
+
 def deadline_bounds_calls_without_an_id(client: Client) -> None:
     for endpoints in (1, 2):
         for call, errors in [
