@@ -42,7 +42,8 @@ impl Unpacked {
     /// Unpacks the package unless an earlier run has done so, and prints the server's version.
     /// Prints the reason and returns false if the package cannot be downloaded or does not run.
     pub(crate) fn provide(&self) -> bool {
-        let (package, directory) = (self.package, self.directory());
+        let package = self.package;
+        let directory = self.directory();
         let unpack = || {
             let directory = directory.to_string_lossy();
             run("sh", &["-c", UNPACK_SCRIPT, "sh", package, &directory]).map(drop)

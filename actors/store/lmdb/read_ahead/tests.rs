@@ -134,7 +134,8 @@ fn a_lookup_fetches_its_own_pages_and_a_short_range_few_more() {
         assert!(view.row(Keyspace::Items, &key(5000)).unwrap().is_some());
         let between = pages_read();
         assert_eq!(scan(&view, (9000, 9003), false, usize::MAX), 3);
-        let (lookup, range) = (between - before, pages_read() - between);
+        let lookup = between - before;
+        let range = pages_read() - between;
         assert!(
             (1..=4).contains(&lookup) && range <= 6,
             "{lookup} and {range} pages"
