@@ -24,7 +24,7 @@ BUILT = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 OUTPUT = BUILT / "report"
 STAGING = (BUILT / "staging").resolve()
 # Ends a benchmark that hangs.
-RUN_SECONDS_MAX = 600
+RUN_SECONDS_MAX = 1800
 # The options of the load generator: the value in a report, and that with `--smallest`.
 SIZES = {
     "seconds": (0.5, 0.05),
@@ -121,6 +121,16 @@ class Section:
 
     def three(self):
         return self.rates("--only read,insert,create,set,range,lone-insert --cluster 3")
+
+    def ranges(self):
+        """Compares `range` on three nodes and on one node in the same rounds, before and after other writes."""
+        head = ["`range`", "three nodes /s", "one node /s", "ratio", "three nodes: µs", "one node: µs"]
+        ranges = Table(head, [])
+        for state, workloads in {"on a new store": "range", "after writes": "insert,set,range"}.items():
+            rates = table(self.gateway(f"--no-disk-probe --cluster 3 --only {workloads}", rounds=7), "workload")
+            rates = rates.only("Troupe /s", "single node /s", "Troupe ÷ single node", "µs", "its µs")
+            ranges.rows.append([state, *rates.rows[-1][1:]])
+        return [ranges]
 
     def clients(self):
         other = self.options.against_clients
@@ -224,7 +234,7 @@ class Section:
 
 
 # The page of each section.
-PAGES = dict.fromkeys(["setup", "one", "three", "clients", "sites", "transactions", "cold", "disk", "devices", "backups"], "performance.md")
+PAGES = dict.fromkeys(["setup", "one", "three", "ranges", "clients", "sites", "transactions", "cold", "disk", "devices", "backups"], "performance.md")
 PAGES |= dict.fromkeys(["growth", "scale"], "scale.md")
 
 
