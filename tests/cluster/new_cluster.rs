@@ -125,7 +125,9 @@ fn a_store_without_its_key_is_rejected_and_can_become_a_new_cluster() {
 fn a_node_with_a_new_id_joins_although_the_list_of_peers_of_its_old_id_is_left() {
     let mut cluster = Cluster::start(3);
     write_items(&cluster);
+    cluster.stop(0);
     let meta = cluster.home(0).path().join("meta");
+    cluster.start_node(0);
     wait_for_text("pings ", || {
         std::fs::read_to_string(meta.join("peers")).unwrap()
     });
