@@ -248,7 +248,10 @@ fn workloads() -> PossibleValuesParser {
             transactions::COUNTER,
             "Fifty clients on one counter: `add` with ids, beside read and `If-Match`",
         ),
-        (transactions::IDS, "`create` with and without request ids"),
+        (
+            transactions::IDS,
+            "`create` with and without idempotency keys",
+        ),
         (
             transactions::QUEUE,
             "Leased takes and acknowledgements by 1, 10 and 100 workers on one queue, beside `set`",
