@@ -239,6 +239,10 @@ class Job extends Content {
 
   #renew() {
     return this.#inTurn(async () => {
+      // The worker may have called `extend` while this renewal was queued. Renewing now could
+      // shorten the worker's new lease.
+      if (this.#renewAt > after(0)) return true
+
       const isHeld = await this.#extend(this.#lease)
       // If the job is gone early in its lease, the worker acknowledged it in its own transaction.
       if (!isHeld && after(0) > this.#lateAt) this.#reportLoss()

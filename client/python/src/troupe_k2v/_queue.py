@@ -282,6 +282,11 @@ def renew(self: BaseJob) -> Steps[None]:
     """
 
     def attempt() -> Steps[None]:
+        # The worker may have called `extend` while this renewal waited for the mutex. Renewing now could shorten the
+        # worker's new lease.
+        if until_renewal(self) > 0:
+            return
+
         is_held = yield from _extend(self, self._queue._lease)
         # If the job is gone early in its lease, the worker's own transaction acknowledged it, so this is not a lost
         # lease.

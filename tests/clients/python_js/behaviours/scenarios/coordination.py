@@ -97,9 +97,13 @@ def queue_redelivers_until_acknowledged(stage, items) -> None:
     equal([first.extend(), first.ack(), first.retry()], [False] * 3)
     equal([second.retry(), second.ack()], [True, False])
 
-    third = stage.closing(hasty.jobs()).next()
+    # Behind a distant proxy, an automatic renewal becomes due while `extend` runs. That renewal must not shorten the
+    # new lease, which would change the job's key.
+    third = stage.closing(Queue(stage.behind(Proxy("all:far+")), lease=0.2).jobs()).next()
     equal(third.json(), {"page": 1})
-    equal([third.extend(lease=600), answered(queue.take, wait=0.4), third.ack()], [True, [], True])
+    assert third.extend(lease=600)
+    extended = items.keys()
+    equal([answered(queue.take, wait=0.4), items.keys(), third.ack()], [[], extended, True])
     equal([(job.name, job.attempts) for job in (first, second, third)], [(first.name, 1 + n) for n in range(3)])
     assert is_named(first, name)
     equal(items.keys(), ["state"])

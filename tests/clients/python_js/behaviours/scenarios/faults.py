@@ -210,7 +210,8 @@ def slow_transfer_does_not_time_out(stage, items) -> None:
     thin = stage.behind(proxy, timeout=5, deadline=5)
     reading, taking = thin.get.start("down"), Queue(thin).take.start()
     thin.set("up", value)
-    equal((texts(taking.result()), proxy.writes()), ([job], 2))
+    equal(texts(taking.result()), [job])
+    equal(proxy.writes(), 2)
     equal((reading.result().value(), items.get("up").value()), (value, value))
 
 
