@@ -53,7 +53,7 @@ impl Unpacked {
         match &version {
             Ok(version) => println!("{}\n", version.lines().next().unwrap_or(package)),
             Err(reason) => {
-                println!("skipped: {package}: cannot use Debian 13's package: {reason}\n")
+                println!("skipped: {package}: cannot use Debian 13's package: {reason}\n");
             }
         }
         version.is_ok()
