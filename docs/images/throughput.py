@@ -61,7 +61,7 @@ print(f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}
 print('     font-family="sans-serif" font-size="13" fill="#1f2328">')
 print(f'<rect width="{WIDTH}" height="{height}" rx="6" fill="#fff"/>')
 text(16, 26, "Calls per second", ' font-size="15" font-weight="bold"')
-text(16, 46, "Values of 256 bytes, 64 calls at a time, all processes on one machine. Each workload has its own scale.")
+text(16, 46, "Values of 256 bytes, 64 calls at a time, all processes on one machine. Compare bars only within one group.")
 text(16, 64, "“No flush” is the default of Garage and NATS. All other servers flush each write to disk before they respond.")
 for column, title in enumerate(panels):
     text(LEFT + PANEL_WIDTH * column, TOP - 10, title, ' font-weight="bold"')
