@@ -3,7 +3,7 @@
 mod builder;
 mod call_queue;
 mod deadline;
-mod last_response;
+mod earlier_errors;
 mod once;
 mod pipeline;
 mod probe;

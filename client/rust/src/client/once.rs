@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::call::Call;
 use crate::client::deadline::Deadline;
-use crate::client::last_response::LastResponse;
+use crate::client::earlier_errors::EarlierErrors;
 use crate::client::renewal::AttemptRules;
 use crate::client::{CallResponse, K2vClient};
 use crate::error::{Error, InvalidResponse};
@@ -47,7 +47,7 @@ impl K2vClient {
             ..Copies::default()
         };
         let mut bound_key_id = None;
-        let mut last_response = LastResponse::default();
+        let mut earlier_errors = EarlierErrors::default();
         outage::prolong(call.upload_time());
 
         loop {
@@ -97,17 +97,17 @@ impl K2vClient {
             ) {
                 Next::RetryAfter(pause) => {
                     trace::retry(&error, pause);
-                    last_response.record(&error);
-                    outage::blame(last_response.prefer_to(error, call.safety));
+                    earlier_errors.record(&error);
+                    outage::blame(earlier_errors.prefer_to(error, call.safety));
                     tokio::time::sleep(pause).await;
                 }
                 Next::NewId => {
                     trace::retry(&error, Duration::ZERO);
                     id = Arc::default();
                 }
-                Next::Fail => return Err(error),
+                Next::Fail => return Err(earlier_errors.prefer_to(error, call.safety)),
                 Next::Unknown => {
-                    let cause = last_response.prefer_to(error, call.safety);
+                    let cause = earlier_errors.prefer_to(error, call.safety);
                     return Err(Error::OutcomeUnknown(Box::new(cause)));
                 }
             }

@@ -3,7 +3,7 @@
 use crate::call::Call;
 use crate::client::K2vClient;
 use crate::client::deadline::Deadline;
-use crate::client::last_response::LastResponse;
+use crate::client::earlier_errors::EarlierErrors;
 use crate::client::renewal::{AttemptRules, Attempted};
 use crate::client::response::{
     BYTES, CallResponse, ETAG, EVENTS, JSON, JSON_LINES, content_type, remote_error,
@@ -73,7 +73,7 @@ impl K2vClient {
         })
         .reserving_for(call, policy.deadline);
         let mut throttle = Throttle::of_call(policy);
-        let mut last_response = LastResponse::default();
+        let mut earlier_errors = EarlierErrors::default();
 
         loop {
             let rules = AttemptRules {
@@ -110,11 +110,11 @@ impl K2vClient {
             match policy.decision(attempts, call.safety, failure, rand::random()) {
                 RetryDecision::RetryAfter(pause) if pause < deadline.time_left() => {
                     trace::retry(&error, pause);
-                    last_response.record(&error);
+                    earlier_errors.record(&error);
                     tokio::time::sleep(pause).await;
                 }
                 _ => {
-                    let error = last_response.prefer_to(error, call.safety);
+                    let error = earlier_errors.prefer_to(error, call.safety);
                     return Err(if may_be_applied {
                         Error::OutcomeUnknown(Box::new(error))
                     } else {
