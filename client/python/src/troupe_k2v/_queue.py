@@ -70,6 +70,7 @@ class BaseJob:
         self._is_over = False
         """Whether the worker has called `ack` or `retry`, or has been told that the lease is lost."""
         self._turn = threading.Lock()
+        self._turnstile = threading.Lock()
 
     def text(self) -> str:
         """`value` decoded as UTF-8."""
@@ -343,15 +344,27 @@ def _report_loss(self: BaseJob) -> None:
 def _in_turn(self: BaseJob, steps: Callable[[], Steps[object]]) -> Steps[bool]:
     """Runs `steps` while holding the job's mutex, and returns whether the result is truthy.
 
-    Requests for a job must not overlap, because a renewal changes the sort key that the next request needs. The mutex
-    is polled, because the renewal may run in either a thread or an asyncio task.
+    Requests for a job must not overlap, because a renewal changes the sort key that the next request needs.
+
+    A caller holds the turnstile while it waits for the mutex, so that no later caller can overtake it. Otherwise
+    renewals that take longer than a third of the lease would run back to back, and starve the worker's `ack`.
     """
-    while not self._turn.acquire(blocking=False):
-        yield Pause(limits.UPDATE_BACKOFF_BASE)
+    yield from _acquire(self._turnstile)
+    try:
+        yield from _acquire(self._turn)
+    finally:
+        self._turnstile.release()
+
     try:
         return bool((yield from steps()))
     finally:
         self._turn.release()
+
+
+def _acquire(mutex: threading.Lock) -> Steps[None]:
+    """Polls `mutex` instead of blocking on it, because the caller may be either a thread or an asyncio task."""
+    while not mutex.acquire(blocking=False):
+        yield Pause(limits.UPDATE_BACKOFF_BASE)
 
 
 def _extend(self: BaseJob, seconds: float) -> Steps[bool]:

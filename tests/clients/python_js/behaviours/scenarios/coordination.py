@@ -97,10 +97,11 @@ def queue_redelivers_until_acknowledged(stage, items) -> None:
     equal([first.extend(), first.ack(), first.retry()], [False] * 3)
     equal([second.retry(), second.ack()], [True, False])
 
-    # Behind a distant proxy, an automatic renewal becomes due while `extend` runs. That renewal must not shorten the
-    # new lease, which would change the job's key.
+    # Behind a distant proxy, the automatic renewals run back to back. They must not starve `extend`. A renewal that
+    # becomes due while `extend` runs must not shorten the new lease, which would change the job's key.
     third = stage.closing(Queue(stage.behind(Proxy("all:far+")), lease=0.2).jobs()).next()
     equal(third.json(), {"page": 1})
+    time.sleep(0.1)
     assert third.extend(lease=600)
     extended = items.keys()
     equal([answered(queue.take, wait=0.4), items.keys(), third.ack()], [[], extended, True])
