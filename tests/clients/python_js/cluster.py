@@ -11,6 +11,7 @@ SIGKILL. Between the two calls, the suites put the first node under load.
 import http.client
 import json
 import os
+import re
 import secrets
 import signal
 import socket
@@ -32,6 +33,9 @@ START_SECONDS_MAX = 180
 SUITE_SECONDS_MAX = 1800
 # How long before that limit dump_stacks.py prints a suite's stacks.
 DUMP_LEAD_SECONDS = 30
+EXCERPT_LINES = 30
+# How the scenarios, unittest, Node.js and Deno each begin the report of a failure.
+FIRST_FAILURE = re.compile(r"^\w+ fails |^(FAIL|ERROR): |^Failed tests:|^ ERRORS")
 CORS = [{"AllowedOrigin": ["*"], "AllowedMethod": ["GET", "PUT", "DELETE", "POST"], "AllowedHeader": ["*"]}]
 
 
@@ -119,7 +123,8 @@ def end_group(suite: subprocess.Popen) -> None:
         os.killpg(suite.pid, signal.SIGKILL)
 
 
-def run_suite(index: int, command: str, cluster: Cluster, meetings: list[Meeting]) -> bool:
+def run_suite(index: int, command: str, cluster: Cluster, meetings: list[Meeting]) -> str | None:
+    """Runs one suite and prints its output. Returns an excerpt of that output if the suite has failed."""
     control = proxy.serve(Control, node=f"127.0.0.1:{cluster.k2v_ports[1]}", suite=index, meetings=meetings).server_port
     environment = {
         **os.environ,
@@ -144,8 +149,16 @@ def run_suite(index: int, command: str, cluster: Cluster, meetings: list[Meeting
             meeting.arrivals[index].set()
         output.seek(0)
         verdict = {0: "passed", None: "TIMED OUT"}.get(suite.returncode, "FAILED")
-        print(f"{verdict}: {command}\n{output.read()}", flush=True)
-    return suite.returncode == 0
+        printed = output.read()
+    print(f"{verdict}: {command}\n{printed}", flush=True)
+    return None if suite.returncode == 0 else f"{verdict}: {command}\n{excerpt(printed)}"
+
+
+def excerpt(output: str) -> str:
+    """Returns the lines of a suite's output from its first failure on, or else the last lines."""
+    lines = output.splitlines()
+    first = next((index for index, line in enumerate(lines) if FIRST_FAILURE.search(line)), -EXCERPT_LINES)
+    return "\n".join(lines[first:][:EXCERPT_LINES])
 
 
 def main(troupe: str, *commands: str) -> None:
@@ -161,8 +174,9 @@ def main(troupe: str, *commands: str) -> None:
         cluster.nodes[0].kill()
         cluster.nodes[0].wait()
         kill.is_over.set()
-        if not all([suite.result() for suite in suites]):
-            sys.exit(f"a suite failed. The ends of the nodes' logs:\n{cluster.logs()}")
+        if failures := [failure for suite in suites if (failure := suite.result())]:
+            # The summary of .ci/run repeats the lines from "Failed suites:" on.
+            sys.exit("\n".join(["The ends of the nodes' logs:", cluster.logs(), "", "Failed suites:", *failures]))
 
 
 if __name__ == "__main__":
