@@ -117,7 +117,8 @@ def restart_after_a_night(cluster: Cluster) -> None:
 
     nodes = range(len(cluster.nodes))
     cluster.nodes = [cluster.start_node(index) for index in nodes]
-    cluster.await_success(lambda: all(cluster.command(index, "healthcheck") for index in nodes))
+    # `--wait` requires all links, so that the next write reaches every replica.
+    cluster.await_success(lambda: all(cluster.command(index, "healthcheck", "--wait", "10s") for index in nodes))
 
 
 def has_deleted_an_expired_value(cluster: Cluster, node: int) -> bool:

@@ -7,6 +7,7 @@ from stage import (
     PATIENT,
     SURVIVORS,
     Proxy,
+    answered,
     equal,
     fails,
     increment,
@@ -206,13 +207,16 @@ def slow_transfer_does_not_time_out(stage, items) -> None:
     items.set("down", value)
     Queue(items).put(job)
 
+    # The take has its own client. With a deadline of 5 s, its first attempt would end after 1.25 s of silence, which a
+    # busy machine can exceed. The scripted behaviour `timeout_counts_silence` checks that case in virtual time.
     proxy = Proxy("all:thin+")
-    thin = stage.behind(proxy, timeout=5, deadline=5)
-    reading, taking = thin.get.start("down"), Queue(thin).take.start()
-    thin.set("up", value)
+    hasty, patient = stage.behind(proxy, timeout=5, deadline=5), stage.behind(proxy, **PATIENT)
+    taking, writing = Queue(patient).take.start(), hasty.set.start("up", value)
+    read = answered(hasty.get, "down")
+    writing.result()
     equal(texts(taking.result()), [job])
     equal(proxy.writes(), 2)
-    equal((reading.result().value(), items.get("up").value()), (value, value))
+    equal((read.value(), items.get("up").value()), (value, value))
 
 
 @slow
