@@ -292,6 +292,9 @@ impl AntiEntropyActor {
     }
 
     fn tick_core(&mut self) {
+        // These limits are constant in a real node, but the simulator lowers and restores them
+        // while its nodes run. See `troupe_base::knob`.
+        self.core.set_response_limits(ResponseLimits::default());
         self.last_tick_ms = self.now_ms();
         self.step(Event::Tick);
     }

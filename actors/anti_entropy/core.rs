@@ -15,7 +15,7 @@ use crate::message::{
     AntiEntropyRequest, AntiEntropyResponse, ClockDigest, ComparisonSide, ExpectedSides,
     RepairStart,
 };
-use crate::repair::{Repair, RepairInput, RepairOutput};
+use crate::repair::{Repair, RepairInput, RepairOutput, ResponseLimits};
 use crate::replica::LocalReplica;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, ShardIndex};
@@ -158,6 +158,11 @@ impl AntiEntropyCore {
 
         self.assert_invariants();
         effects
+    }
+
+    /// Replaces the size limits of messages. Repairs that are already running keep their limits.
+    pub(crate) fn set_response_limits(&mut self, limits: ResponseLimits) {
+        self.limits.answers = limits;
     }
 
     /// Returns a snapshot of the counters and queue lengths.
