@@ -346,8 +346,8 @@ def _in_turn(self: BaseJob, steps: Callable[[], Steps[object]]) -> Steps[bool]:
 
     Requests for a job must not overlap, because a renewal changes the sort key that the next request needs.
 
-    A caller holds the turnstile while it waits for the mutex, so that no later caller can overtake it. Otherwise
-    renewals that take longer than a third of the lease would run back to back, and starve the worker's `ack`.
+    The turnstile is a second lock, which a caller holds while waiting for the mutex, so that later calls cannot go
+    first. Otherwise renewals that take longer than a third of the lease would run back to back, and starve `ack`.
     """
     yield from _acquire(self._turnstile)
     try:
@@ -362,7 +362,7 @@ def _in_turn(self: BaseJob, steps: Callable[[], Steps[object]]) -> Steps[bool]:
 
 
 def _acquire(mutex: threading.Lock) -> Steps[None]:
-    """Polls `mutex` instead of blocking on it, because the caller may be either a thread or an asyncio task."""
+    """Acquires `mutex` by polling, because the caller may be an asyncio task, which must not block."""
     while not mutex.acquire(blocking=False):
         yield Pause(limits.UPDATE_BACKOFF_BASE)
 

@@ -208,7 +208,7 @@ def slow_transfer_does_not_time_out(stage, items) -> None:
     Queue(items).put(job)
 
     # The take has its own client. With a deadline of 5 s, its first attempt would end after 1.25 s of silence, which a
-    # busy machine can exceed. The scripted behaviour `timeout_counts_silence` checks that case in virtual time.
+    # busy machine can exceed. `timeout_counts_silence` checks in virtual time that a take can outlast its deadline.
     proxy = Proxy("all:thin+")
     hasty, patient = stage.behind(proxy, timeout=5, deadline=5), stage.behind(proxy, **PATIENT)
     taking, writing = Queue(patient).take.start(), hasty.set.start("up", value)
