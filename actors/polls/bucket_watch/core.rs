@@ -6,6 +6,10 @@
 //! nothing as long as its usable cursors form such quorums. Otherwise it must start over with a
 //! listing.
 //!
+//! Once a watcher has a cursor in a log, only a reset moves that cursor past entries that the
+//! watcher has not read. The replicas log a write at different times, so cursors that skipped
+//! entries one after the other could all skip that write.
+//!
 //! The node reads each log once for all its watchers. The position up to which it has read is the
 //! log's *head*. When a change matches a watcher's prefix, the watcher's cursor is marked as
 //! *behind*. Every other cursor implicitly moves with the head. A change therefore costs nothing
@@ -66,6 +70,10 @@ struct Watcher {
     /// node's restart. A new log lacks earlier writes, so it counts towards a quorum only after the
     /// watcher has read its other logs to the end.
     joining: BTreeMap<LogId, u64>,
+    /// The offsets of the cursors that cannot advance, because the log has dropped their next
+    /// entries or because the replica keeps failing. The watcher neither reads these logs nor
+    /// counts them towards a quorum until the next reset.
+    stuck: BTreeMap<LogId, u64>,
     is_caught_up: bool,
 }
 
@@ -77,8 +85,8 @@ struct Cursor {
     /// Whether the watcher must read this log to its end once before it counts as caught up, or may
     /// start using new logs.
     must_drain: bool,
-    /// Whether the last delivery from `offset` failed because the replica that logged the items did
-    /// not return them.
+    /// Whether the replica that logged the items after `offset` has failed to return them since the
+    /// watcher last completed a step.
     has_failed: bool,
 }
 
@@ -110,6 +118,7 @@ impl WatchTable {
                 prefix,
                 cursors,
                 joining: BTreeMap::new(),
+                stuck: BTreeMap::new(),
                 is_caught_up: false,
             },
         );
@@ -234,10 +243,19 @@ impl WatchTable {
                 .map(|head| (head.log, Cursor::at(head.offset)))
                 .collect();
             watcher.joining = BTreeMap::new();
+            watcher.stuck = BTreeMap::new();
             watcher.is_caught_up = false;
             return WatchPlan::Reset;
         }
         watcher.forget_ended(&known, self.sources.len() - heads.len());
+
+        // Leave out the logs of failed replicas if the other logs are enough. Otherwise a replica
+        // that serves no reads would block the watcher forever.
+        let mut heads = heads.clone();
+        if covers(&|head| !watcher.has_failed(head.log) && watcher.cursors.contains_key(&head.log))
+        {
+            heads.retain(|_, head| !watcher.has_failed(head.log));
+        }
         watcher.admit(&known, &heads);
         debug_assert!(
             covers(&|head| watcher.cursors.contains_key(&head.log)),
@@ -262,6 +280,9 @@ impl WatchTable {
             watcher.is_caught_up || !behind.is_empty(),
             "a watcher is idle only once it has caught up"
         );
+        if behind.is_empty() {
+            watcher.clear_failures();
+        }
         self.assert_invariants(id);
 
         if behind.is_empty() {
@@ -272,7 +293,7 @@ impl WatchTable {
     }
 
     /// Records that the watcher has delivered the items in `page`, which `node` returned for the
-    /// position `from`. Advances the watcher's cursor in that log, or removes the cursor if the
+    /// position `from`. Advances the watcher's cursor in that log, or stops using the log if the
     /// page reports a gap.
     pub(crate) fn delivered(
         &mut self,
@@ -286,13 +307,13 @@ impl WatchTable {
             return;
         };
 
+        watcher.clear_failures();
         if !page.is_continuous {
-            watcher.cursors.remove(&from.log);
+            watcher.mark_stuck(from.log);
         } else if let Some(cursor) = watcher.cursors.get_mut(&from.log) {
             cursor.offset = page.reached.offset;
             cursor.is_behind = !page.is_end || head.is_none_or(|head| cursor.offset < head.offset);
             cursor.must_drain &= !page.is_end;
-            cursor.has_failed = false;
             if !cursor.is_behind {
                 self.by_prefix
                     .entry(watcher.prefix.clone())
@@ -306,32 +327,35 @@ impl WatchTable {
     /// Records that the replica that owns `log` did not return the items that it had logged, so the
     /// watcher has abandoned its step.
     ///
-    /// After two consecutive failures, the watcher's cursor is removed and the log counts as new.
-    /// Otherwise a replica that does not serve reads would block the watcher forever.
+    /// The watcher completes a step with its other logs, if they form read quorums, and then tries
+    /// `log` again. If the watcher needs `log` and the replica fails again, the cursor is stuck.
     pub(crate) fn failed(&mut self, id: WatcherId, log: LogId) {
-        let Some(Watcher { cursors, .. }) = self.watchers.get_mut(&id) else {
+        let Some(watcher) = self.watchers.get_mut(&id) else {
             return;
         };
-        if cursors
-            .get_mut(&log)
-            .is_some_and(|cursor| std::mem::replace(&mut cursor.has_failed, true))
-        {
-            cursors.remove(&log);
+        if watcher.has_failed(log) {
+            watcher.mark_stuck(log);
+        } else if let Some(cursor) = watcher.cursors.get_mut(&log) {
+            cursor.has_failed = true;
         }
     }
 
     /// Returns the watcher's position in each log. The watcher has received all changes before
     /// these positions.
+    ///
+    /// The result includes the stuck cursors. A watcher that resumed without them would take their
+    /// logs for new logs, and would skip the unread entries.
     pub(crate) fn positions(&self, id: WatcherId) -> Vec<LogPosition> {
         let Some(watcher) = self.watchers.get(&id) else {
             return Vec::new();
         };
         let heads = self.known_heads();
-        let position = |(log, cursor): (&LogId, &Cursor)| LogPosition {
-            log: *log,
-            offset: cursor.offset_among(*log, &heads),
-        };
-        watcher.cursors.iter().map(position).collect()
+        let mut offsets = watcher.stuck.clone();
+        for (log, cursor) in &watcher.cursors {
+            offsets.insert(*log, cursor.offset_among(*log, &heads));
+        }
+        let position = |(log, offset)| LogPosition { log, offset };
+        offsets.into_iter().map(position).collect()
     }
 
     /// Returns whether, as of the last call to `plan`, the watcher has received every change that
@@ -387,14 +411,35 @@ impl WatchTable {
                 "a log that must be drained is read on"
             );
             debug_assert!(
-                !watcher.joining.contains_key(log),
-                "a log does not count while it joins"
+                !watcher.joining.contains_key(log) && !watcher.stuck.contains_key(log),
+                "a log does not count while it joins, or while its cursor is stuck"
             );
         }
     }
 }
 
 impl Watcher {
+    /// Returns whether the replica that owns `log` has failed since the last completed step.
+    fn has_failed(&self, log: LogId) -> bool {
+        self.cursors
+            .get(&log)
+            .is_some_and(|cursor| cursor.has_failed)
+    }
+
+    /// Lets the next step read the logs of the failed replicas again.
+    fn clear_failures(&mut self) {
+        for cursor in self.cursors.values_mut() {
+            cursor.has_failed = false;
+        }
+    }
+
+    /// Stops using the cursor in `log`, but keeps its offset.
+    fn mark_stuck(&mut self, log: LogId) {
+        if let Some(cursor) = self.cursors.remove(&log) {
+            self.stuck.insert(log, cursor.offset);
+        }
+    }
+
     /// Removes the cursors in logs that no longer exist, that is, logs that are not in `known`.
     ///
     /// Keeps up to `unreachable` cursors in unknown logs. Each unreachable node may own such a log,
@@ -404,23 +449,30 @@ impl Watcher {
         self.cursors
             .retain(|log, _| known.contains_key(log) || unknown.next().is_some());
         self.joining.retain(|log, _| known.contains_key(log));
+        self.stuck.retain(|log, _| known.contains_key(log));
     }
 
     /// Adds cursors for logs that are new to the watcher. The new cursors become usable, and the
     /// watcher counts as caught up, once it has read its reachable old logs to the end.
     ///
-    /// `known` contains the log heads of all nodes, and `reachable` the heads of the nodes that
-    /// respond. The watcher's cursors in the reachable logs must form read quorums.
+    /// `known` contains the log heads of all nodes, and `reachable` the heads of the logs that this
+    /// step may read. The watcher's cursors in the reachable logs must form read quorums.
     fn admit(
         &mut self,
         known: &BTreeMap<LogId, LogPosition>,
         reachable: &BTreeMap<NodeId, LogPosition>,
     ) {
         for head in reachable.values() {
-            if !self.cursors.contains_key(&head.log) && !self.joining.contains_key(&head.log) {
+            let is_known = self.cursors.contains_key(&head.log)
+                || self.joining.contains_key(&head.log)
+                || self.stuck.contains_key(&head.log);
+            if !is_known {
                 self.joining.insert(head.log, head.offset);
                 for (log, cursor) in &mut self.cursors {
-                    *cursor = Cursor::at(cursor.offset_among(*log, known));
+                    *cursor = Cursor {
+                        has_failed: cursor.has_failed,
+                        ..Cursor::at(cursor.offset_among(*log, known))
+                    };
                 }
             }
         }

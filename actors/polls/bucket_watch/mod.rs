@@ -46,6 +46,9 @@ pub struct BucketWatch {
     /// from each log, and the limit grows with the number of changes read, so that a client with
     /// short-lived connections still makes progress.
     step_bytes: usize,
+    /// The replicas that have failed to return logged items, and have not succeeded since. A step
+    /// reads only one change from their logs, so that a step that fails again repeats little work.
+    failing: BTreeSet<NodeId>,
 }
 
 /// The result of one step of a [`BucketWatch`].
@@ -80,7 +83,8 @@ pub struct LoggedChanges {
     pub is_caught_up: bool,
     pub keys: BTreeMap<PartitionKey, BTreeSet<SortKey>>,
     /// The position in each node's log at which the next call continues. The caller may use a
-    /// node's position only if it has read the changed items at that node.
+    /// node's position only if it has read the changed items at that node. Otherwise, or if the
+    /// node is absent here, the caller must keep its old position in that log.
     pub positions: BTreeMap<NodeId, LogPosition>,
 }
 
@@ -130,6 +134,7 @@ impl BucketWatch {
             wake,
             undelivered: Vec::new(),
             step_bytes: 0,
+            failing: BTreeSet::new(),
         }
     }
 
@@ -160,9 +165,14 @@ impl BucketWatch {
         };
 
         let bytes_max = self.step_bytes / logs.len();
-        let reads = logs
-            .iter()
-            .map(|(node, from)| shared.read(*node, Some(*from), &self.prefix, bytes_max));
+        let reads = logs.iter().map(|(node, from)| {
+            let bytes_max = if self.failing.contains(node) {
+                0
+            } else {
+                bytes_max
+            };
+            shared.read(*node, Some(*from), &self.prefix, bytes_max)
+        });
         let pages: Option<Vec<LogPage>> = join_all(reads).await.into_iter().collect();
 
         let mut changed: BTreeMap<PartitionKey, LoggedItems> = BTreeMap::new();
@@ -234,7 +244,7 @@ impl BucketWatch {
     /// abandon the step. The `readers` may lack a write that is still in flight, and advancing the
     /// cursors would skip that write.
     pub(crate) fn confirm_readers(
-        &self,
+        &mut self,
         shard: ShardIndex,
         logged: &LoggedItems,
         readers: &[NodeId],
@@ -249,8 +259,9 @@ impl BucketWatch {
             logged.nodes.contains(node) && replicas.contains(node) && !readers.contains(node)
         };
         let mut is_confirmed = true;
-        for (_, from, _) in self.undelivered.iter().filter(|(node, ..)| is_unread(node)) {
+        for (node, from, _) in self.undelivered.iter().filter(|(node, ..)| is_unread(node)) {
             shared.state().table.failed(self.id, from.log);
+            self.failing.insert(*node);
             is_confirmed = false;
         }
         is_confirmed
@@ -262,6 +273,7 @@ impl BucketWatch {
         let mut state = self.watched.shared.state();
         for (node, from, page) in self.undelivered.drain(..) {
             state.table.delivered(self.id, node, from, &page);
+            self.failing.remove(&node);
         }
     }
 

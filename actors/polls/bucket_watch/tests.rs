@@ -191,9 +191,30 @@ fn a_cursor_at_a_node_that_cannot_be_reached_is_kept_until_that_node_shows_anoth
 }
 
 #[test]
-fn a_replica_that_twice_does_not_return_what_it_logged_holds_no_watcher_up() {
+fn a_replica_that_does_not_return_what_it_logged_holds_no_watcher_up() {
     let mut table = table();
     let id = idle_watcher(&mut table, "");
+    let third = || WatchPlan::Read(vec![(node(3), at(3, 10))]);
+    table.advance_head(node(3), &page(at(3, 11), &["a"]));
+    table.advance_head(node(1), &page(at(1, 11), &["b"]));
+    table.failed(id, LogId(3));
+    assert_eq!(table.plan(id), WatchPlan::Read(vec![(node(1), at(1, 10))]));
+    read(&mut table, id);
+
+    // The watcher tries the replica again after each step, and never skips the unread entry.
+    for _ in 0..3 {
+        assert_eq!(table.plan(id), third());
+        table.failed(id, LogId(3));
+        assert_eq!(table.plan(id), WatchPlan::Idle);
+        assert_eq!(table.positions(id), [at(1, 11), at(2, 10), at(3, 10)]);
+    }
+}
+
+#[test]
+fn a_watcher_starts_over_if_a_replica_that_it_needs_fails_twice() {
+    let mut table = table();
+    let id = idle_watcher(&mut table, "");
+    assert_eq!(overrun(&mut table, id, 1), WatchPlan::Idle);
     table.advance_head(node(3), &page(at(3, 11), &["a"]));
     for _ in 0..2 {
         table.failed(id, LogId(3));
@@ -207,10 +228,47 @@ fn a_replica_that_twice_does_not_return_what_it_logged_holds_no_watcher_up() {
         "lost links do not count"
     );
     table.failed(id, LogId(3));
-    assert_eq!(
-        table.plan(id),
-        WatchPlan::Read(vec![(node(1), at(1, 10)), (node(2), at(2, 10))])
-    );
+    assert_eq!(table.plan(id), WatchPlan::Reset);
+}
+
+/// Lets the log of node `number` drop the entries after the watcher's cursor. Then runs the watcher
+/// until it is idle or is reset, and returns that plan.
+fn overrun(table: &mut WatchTable, id: WatcherId, number: u8) -> WatchPlan {
+    table.advance_head(node(number), &gap(at(number.into(), 90)));
+    loop {
+        let logs = match table.plan(id) {
+            WatchPlan::Read(logs) => logs,
+            plan => return plan,
+        };
+        for (node, from) in logs {
+            let head = table.head(node).unwrap();
+            let is_continuous = from == head;
+            let page = LogPage {
+                is_continuous,
+                ..gap(head)
+            };
+            table.delivered(id, node, from, &page);
+        }
+    }
+}
+
+/// Both gaps may contain the same acknowledged write, although the watcher has read the second log
+/// to its end in between.
+#[test]
+fn gaps_in_two_logs_reset_a_watcher_even_if_they_occur_in_turn() {
+    for resumes in [false, true] {
+        let mut table = table();
+        let mut id = idle_watcher(&mut table, "");
+        assert_eq!(overrun(&mut table, id, 1), WatchPlan::Idle);
+        if resumes {
+            id = table.add(String::new(), &table.positions(id));
+            assert_eq!(overrun(&mut table, id, 1), WatchPlan::Idle);
+            assert!(table.is_caught_up(id));
+        }
+        assert_eq!(overrun(&mut table, id, 2), WatchPlan::Reset);
+        assert_eq!(table.positions(id), [at(1, 90), at(2, 90), at(3, 10)]);
+        assert_eq!(overrun(&mut table, id, 3), WatchPlan::Idle);
+    }
 }
 
 #[test]
