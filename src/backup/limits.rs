@@ -80,6 +80,10 @@ pub(crate) const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 /// get their turn.
 pub(crate) const CHANGE_PAGES_MAX: usize = 8;
 
+/// How long a run leaves out the change log of a replica that did not return the logged items. Each
+/// attempt reads and uploads the same items again, so the attempts must be rare.
+pub(crate) const REPLICA_RETRY_DELAY: Duration = Duration::from_secs(30);
+
 /// If all attempts to pause a bucket's batch writes fail for this long, they count as one failure
 /// towards [`FAILURES_MAX`]. The attempts fail for as long as the deletion of a large range is
 /// running.

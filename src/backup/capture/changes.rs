@@ -6,6 +6,7 @@ use crate::cluster::request::{Keys, Request};
 use crate::error::BackupError;
 use crate::limits::{
     BATCH_PAUSE_TIMEOUT, CHANGE_PAGES_MAX, LOOKUPS_MAX, OBJECT_BYTES, PAUSED_OBJECT_BYTES,
+    REPLICA_RETRY_DELAY,
 };
 use crate::record::Record;
 use crate::repository::Repository;
@@ -45,6 +46,9 @@ pub(super) struct ChangeWriter<'a> {
 pub(super) struct ChangeReader {
     bucket: BucketId,
     pub(super) positions: BTreeMap<NodeId, LogPosition>,
+    /// The replicas that did not return the logged items, each with the time at which its log is
+    /// read again. Until then, their `positions` are used only if the other logs are not enough.
+    failed_replicas: BTreeMap<NodeId, Instant>,
     /// Whether the bucket has not changed since the last successful pause of its batch writes. If
     /// so, the stored changes contain no partial batch.
     is_consistent: bool,
@@ -141,6 +145,7 @@ impl ChangeReader {
         ChangeReader {
             bucket,
             positions,
+            failed_replicas: BTreeMap::new(),
             is_consistent: false,
             next_pause,
             failing_since: None,
@@ -225,19 +230,32 @@ impl ChangeReader {
         object_bytes: usize,
     ) -> Result<bool, BackupError> {
         let bucket = self.bucket;
+        let now = Instant::now();
+        self.failed_replicas.retain(|_, retry_at| now < *retry_at);
+        let mut has_retried_failed = false;
+
         for _ in 0..CHANGE_PAGES_MAX {
-            let positions = self.positions.values().copied().collect();
+            let usable = self.positions.iter();
+            let usable = usable.filter(|(node, _)| !self.failed_replicas.contains_key(node));
+            let positions = usable.map(|(_, position)| *position).collect();
             let LoggedChanges {
                 is_continuous,
                 is_caught_up,
                 keys,
                 mut positions,
             } = cluster.ask(Request::Changes { bucket, positions }).await?;
+            if !is_continuous && !self.failed_replicas.is_empty() && !has_retried_failed {
+                // The other logs are not enough, so try the failed replicas before scanning again.
+                self.failed_replicas.clear();
+                has_retried_failed = true;
+                continue;
+            }
             if !is_continuous {
                 // Drop the buffered changes. They would override the next scan, although newer
                 // writes may have replaced them during the gap.
                 writer.pending.borrow_mut().remove(&bucket);
                 self.positions = positions;
+                self.failed_replicas.clear();
                 self.is_consistent = false;
                 self.gaps += 1;
                 self.failures += 1;
@@ -261,10 +279,20 @@ impl ChangeReader {
             let unread = cluster.read(bucket, &reads, store).await?;
 
             // If the items could not be read from a replica, its log does not prove that the backup
-            // is caught up. Drop its position and rely on the other logs.
-            let has_lost_a_log = unread.iter().any(|node| self.positions.contains_key(node));
-            positions.retain(|node, _| !unread.contains(node));
-            self.positions = positions;
+            // is caught up. Keep its old position, and rely on the other logs for a while.
+            positions.retain(|node, _| !self.failed_replicas.contains_key(node));
+            let mut has_lost_a_log = false;
+            for node in unread {
+                if positions.remove(&node).is_some() {
+                    let retry_at = Instant::now() + REPLICA_RETRY_DELAY;
+                    self.failed_replicas.insert(node, retry_at);
+                    has_lost_a_log = true;
+                }
+            }
+
+            // Never drop a position. Without a position, the next call would begin at the end of
+            // that node's log, and skip the entries in between.
+            self.positions.extend(positions);
             if is_caught_up && !has_lost_a_log {
                 return Ok(true);
             }

@@ -21,6 +21,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use troupe_base::clock::{WallMs, simulate_clocks};
 use troupe_base::ids::{BucketId, ClusterId, NodeId};
+use troupe_polls::bucket_watch::LoggedChanges;
+use troupe_shard::{LogId, LogPosition};
 
 async fn newest(world: &World) -> Backup {
     world.repository.newest_shipped().await.unwrap().unwrap()
@@ -114,6 +116,61 @@ async fn a_log_counts_for_nothing_if_its_replica_was_not_read() {
             _ => Ok(answer),
         });
     world.ship(1).await.unwrap();
+    assert_eq!(world.restored(None).await.unwrap(), world.cluster.items());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_position_of_a_replica_is_kept_while_it_is_not_read_or_not_reachable() {
+    const SECOND: NodeId = NodeId([1; 32]);
+    const LOG: LogId = LogId(u64::MAX);
+    let world = filled(1);
+    let end_of_log = Rc::new(Cell::new(Some(7)));
+    let requested = Rc::new(RefCell::new(Vec::new()));
+    let reached = Rc::clone(&end_of_log);
+    let recorded = Rc::clone(&requested);
+
+    // The second replica never returns an item. It serves its log while `end_of_log` has a value.
+    world
+        .cluster
+        .intercept(move |request, answer| match request {
+            Request::Changes { positions, .. } => {
+                let position = positions.iter().find(|position| position.log == LOG);
+                recorded
+                    .borrow_mut()
+                    .push(position.map(|position| position.offset));
+                let mut changes: LoggedChanges = decode(&answer).unwrap();
+                if let Some(offset) = reached.get() {
+                    changes
+                        .positions
+                        .insert(SECOND, LogPosition { log: LOG, offset });
+                }
+                Ok(encode(&changes))
+            }
+            Request::Items { reads, .. } if matches!(reads[0].1, Keys::Logged(_)) => {
+                let mut pages: Vec<ItemsPage> = decode(&answer).unwrap();
+                pages[0].unread.insert(SECOND);
+                Ok(encode(&pages))
+            }
+            _ => Ok(answer),
+        });
+    let offsets_of_a_run = async || {
+        world.ship(1).await.unwrap();
+        let mut offsets = requested.take();
+        offsets.dedup();
+        offsets
+    };
+    offsets_of_a_run().await;
+
+    world.cluster.set(key(0, 0), Some(b"new".to_vec()));
+    end_of_log.set(Some(8));
+    assert_eq!(
+        offsets_of_a_run().await,
+        [Some(7), None],
+        "only the other logs can prove that the run has caught up"
+    );
+
+    end_of_log.set(None);
+    assert_eq!(offsets_of_a_run().await, [Some(7)]);
     assert_eq!(world.restored(None).await.unwrap(), world.cluster.items());
 }
 
