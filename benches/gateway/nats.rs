@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use troupe_harness::{Process, free_address, wait_within};
+use std::time::Duration;
+use troupe_harness::{Process, free_address, poll, wait_within};
 
 pub(crate) const BINARY: Unpacked = Unpacked {
     package: "nats-server",
@@ -35,13 +36,46 @@ pub(crate) const WORKLOADS: [Workload; 6] = [
     Workload::LoneInsert,
 ];
 
+/// How long the servers may take to form a cluster before they are replaced with new servers.
+const FORMATION_TIME_LIMIT: Duration = Duration::from_secs(30);
+/// How often the servers are replaced at most.
+const RESTARTS_MAX: usize = 3;
+
 const STREAM: &str = "KV_bench";
 /// Refuses a write if its key has a value.
 const IF_NEW: &str = "NATS/1.0\r\nNats-Expected-Last-Subject-Sequence: 0\r\n\r\n";
 
 /// Starts `servers` servers below `folder`, with a bucket of at most three replicas. The load goes
 /// to the bucket's leader, which is the best case.
+///
+/// Starts again with empty directories if the servers cannot create the bucket. In NATS 2.10, a new
+/// cluster sometimes elects its metadata leader with two servers, and does not add the third.
 pub(crate) fn start(servers: usize, sync_interval: &str, folder: &Path) -> Server {
+    let replicas = servers.min(3);
+    for _ in 0..RESTARTS_MAX {
+        let (clients, processes) = spawn_servers(servers, sync_interval, folder);
+        let create = || create_bucket(clients[0], replicas).ok();
+        if let Some(leader) = poll(FORMATION_TIME_LIMIT, Duration::from_millis(20), create) {
+            return Server::of(clients[leader], processes);
+        }
+        drop(processes);
+        std::fs::remove_dir_all(folder).expect("the directory for NATS can be removed");
+    }
+
+    let (clients, processes) = spawn_servers(servers, sync_interval, folder);
+    let leader = wait_within(TIME_LIMIT, "NATS has a bucket", || {
+        create_bucket(clients[0], replicas)
+    });
+    Server::of(clients[leader], processes)
+}
+
+/// Starts `servers` servers below `folder`. Returns their addresses for clients, and their
+/// processes.
+fn spawn_servers(
+    servers: usize,
+    sync_interval: &str,
+    folder: &Path,
+) -> (Vec<SocketAddr>, Vec<Process>) {
     std::fs::create_dir_all(folder).expect("the directory for NATS can be created");
     let clients: Vec<_> = (0..servers).map(|_| free_address()).collect();
     let routes: Vec<_> = (0..servers)
@@ -70,11 +104,7 @@ pub(crate) fn start(servers: usize, sync_interval: &str, folder: &Path) -> Serve
         Process::spawn(command.stderr(Stdio::null()))
     };
     let processes = (0..servers).map(spawn).collect();
-
-    let leader = wait_within(TIME_LIMIT, "NATS has a bucket", || {
-        create_bucket(clients[0], servers.min(3))
-    });
-    Server::of(clients[leader], processes)
+    (clients, processes)
 }
 
 /// Returns the number of the server that leads the bucket. It can be repeated.

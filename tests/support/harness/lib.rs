@@ -59,7 +59,7 @@ pub use response::Response;
 pub use sign::{Credentials, Signing};
 pub use sign_raw::RawSigner;
 pub use topology::shared_node;
-pub use wait::{promised, wait_for_status, wait_for_text, wait_until, wait_within};
+pub use wait::{poll, promised, wait_for_status, wait_for_text, wait_until, wait_within};
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;

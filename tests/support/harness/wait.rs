@@ -61,8 +61,8 @@ pub fn wait_for_text(part: &str, mut read: impl FnMut() -> String) -> String {
     })
 }
 
-/// The first result of `check`, or `None` after the timeout.
-pub(crate) fn poll<T>(
+/// Calls `check` every `pause`, and returns its first result, or `None` after `timeout`.
+pub fn poll<T>(
     timeout: Duration,
     pause: Duration,
     mut check: impl FnMut() -> Option<T>,
