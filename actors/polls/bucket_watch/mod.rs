@@ -83,7 +83,7 @@ pub struct LoggedChanges {
     pub is_caught_up: bool,
     pub keys: BTreeMap<PartitionKey, BTreeSet<SortKey>>,
     /// The position in each node's log at which the next call continues. The caller may use a
-    /// node's position only if it has read the changed items at that node. Otherwise, or if the
+    /// node's position only after reading the changed items at that node. Otherwise, or if the
     /// node is absent here, the caller must keep its old position in that log.
     pub positions: BTreeMap<NodeId, LogPosition>,
 }

@@ -279,7 +279,7 @@ impl ChangeReader {
             let unread = cluster.read(bucket, &reads, store).await?;
 
             // If the items could not be read from a replica, its log does not prove that the backup
-            // is caught up. Keep its old position, and rely on the other logs for a while.
+            // is caught up. Keep the old position in that log, and use the other logs for a while.
             positions.retain(|node, _| !self.failed_replicas.contains_key(node));
             let mut has_lost_a_log = false;
             for node in unread {
