@@ -47,6 +47,13 @@ pub async fn resolve(
     } else {
         leader_ranking.better_resolvers(from)
     };
+    // A request can take seconds to fail, so the ranking is checked again before each request. If
+    // this node has become the leader meanwhile, another replica would preempt this node.
+    let better = better.into_iter().filter(|node| {
+        let finder = queues.finder();
+        let current = finder.leader_ranking(router, &router.layout(), shard);
+        current.better_resolvers(from).contains(node)
+    });
     let deadline = resolve_deadline(&leader_ranking, queues.of(shard).pace.takeover_ms());
     let resolution = resolve_at(router, queues, better, &request, deadline).await;
     if resolution != Resolution::Failed {
@@ -105,7 +112,7 @@ pub(super) fn resolve_deadline(leader_ranking: &LeaderRanking, measured_ms: u64)
 pub(super) async fn resolve_at(
     router: &Router,
     queues: &LeaderQueues,
-    nodes: Vec<NodeId>,
+    nodes: impl IntoIterator<Item = NodeId>,
     request: &Message<'_>,
     deadline: Duration,
 ) -> Resolution {

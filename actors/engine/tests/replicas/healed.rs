@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::cell::RefCell;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 use troupe_base::limits::PROBATION_S;
 use troupe_in_memory_cluster::{Cluster, partition};
 use troupe_test_fakes::effort::{seeds, tried};
@@ -266,4 +266,42 @@ fn a_node_that_was_cut_off_leads_again_only_after_its_probation() {
             }
         }
     });
+}
+
+/// Returns the number of ballots that the shard needs after its first replica has resumed leading.
+///
+/// The first replica accepts a proposal of the substitute leader `accepted_ms` into its probation,
+/// and the link between the two then drops all messages. The proposal stays open on the first
+/// replica, whose request to resolve the proposal therefore waits until the link goes down.
+fn ballots_after_return(accepted_ms: u64) -> u64 {
+    simulate(3, async move |cluster| {
+        let order = cluster.leaders();
+        let [first, second, third] = [0, 1, 2].map(|place| cluster.nodes[order[place]].id);
+        flap(&cluster, |ends| ends.contains(&order[0]));
+        let returned_at = Instant::now() + Duration::from_secs(PROBATION_S[0]);
+
+        sleep(Duration::from_millis(accepted_ms)).await;
+        cluster.network.cut(second, third);
+        set(&cluster, order[1]).await.expect("a majority answers");
+        cluster.network.reconnect(second, third);
+        cluster.network.cut(first, second);
+
+        sleep_until(returned_at + Duration::from_millis(100)).await;
+        set(&cluster, order[0]).await.expect("a majority answers");
+        let returned_round = round(&cluster);
+        cluster.network.sever(first, second);
+        for _ in 0..10 {
+            sleep(Duration::from_millis(200)).await;
+            set(&cluster, order[0]).await.expect("a majority answers");
+        }
+        round(&cluster) - returned_round
+    })
+}
+
+/// Regression: a replica that had become the leader while its request waited passed the request on
+/// according to its outdated ranking. The other replicas then preempted the new leader.
+#[test]
+fn a_request_to_resolve_a_proposal_does_not_preempt_its_sender() {
+    let ballots = [2500, 3500, 4500, 5500].map(ballots_after_return);
+    assert_eq!(ballots, [0; 4]);
 }
