@@ -246,7 +246,7 @@ def parse_options():
         "--benchmarks",
         type=Path,
         metavar="FOLDER",
-        help="the newest builds of the benchmarks `gateway` and `scale` in this folder, such as target/debug/deps",
+        help="the newest builds of the benchmarks `gateway` and `scale` in this folder, such as target/debug",
     )
     parser.add_argument(
         "--against-clients",
@@ -293,7 +293,7 @@ def build_application():
 
 
 def newest(folder, name):
-    builds = [path.resolve() for path in folder.glob(f"{name}-*") if not path.suffix]
+    builds = [path.resolve() for path in folder.glob(f"build/*/*/out/{name}-*") if not path.suffix]
     if not builds:
         sys.exit(f"{folder} has no benchmark {name}: run `cargo test --workspace --no-run --bench {name}`")
     return max(builds, key=os.path.getmtime)

@@ -2,7 +2,7 @@
 #
 # Both base images can be replaced, for example with a mirror's: --build-arg BUILD_IMAGE=... --build-arg RUNTIME_IMAGE=...
 
-ARG BUILD_IMAGE=rust:1.95-slim-bookworm
+ARG BUILD_IMAGE=rust:1.100-slim-bookworm
 ARG RUNTIME_IMAGE=debian:bookworm-slim
 
 # The skeleton changes only with a manifest or the list of targets, so Docker reuses the compiled dependencies after any

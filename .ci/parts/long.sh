@@ -144,7 +144,7 @@ benchmarks() {
     # The current clients stand in for older clients. If they cannot be packaged here, the benchmark cannot package its
     # own clients either, and skips them.
     { provide nodejs npm && client/package.sh "$scratch/older" python javascript; } || true
-    benches/report.py --smallest --binary "$binaries/troupe" --benchmarks "$built/debug/deps" \
+    benches/report.py --smallest --binary "$binaries/troupe" --benchmarks "$built/debug" \
         --application "$built/debug/bench-application" --against-clients "$scratch/older" | tee "$scratch/report"
     while IFS= read -r why; do
         skip "the benchmark of ${why%%: *}" "${why#*: }"

@@ -2,6 +2,12 @@
 # lists the platforms. The tools and builds are kept in target/cross, so only the first run compiles everything.
 cross_folder=$(realpath -m "$built/cross")
 
+# The version of Rust for these checks. It is older than the `rust-version` of Cargo.toml, because the checks need the
+# source of the standard library from conda-forge.
+cross_rust=1.96
+# The library features that the workspace uses, and that are still unstable in $cross_rust.
+cross_features=result_option_map_or_default
+
 # The modules of tests/blackbox that test the individual K2V calls.
 calls=(
     items:: poll_item:: insert_batch:: conditions:: transact:: idempotency_keys:: pipeline:: read_batch:: delete_batch:: take::
@@ -43,7 +49,7 @@ build_for_arm64() {
 
     skip "optimised binaries for arm64" "only \`deploy/release.sh binaries\` makes them: see TROUPE_TEST_STAGED"
     arm64_binaries=$cross_folder/build/$target/debug
-    with_cross_toolchain build_binaries "$target" "$gcc" "" -Zbuild-std
+    with_cross_toolchain build_binaries "$target" "$gcc" "" -Zbuild-std --ignore-rust-version
     check_portable "$gcc-objdump" "$arm64_binaries"/{troupe,k2v-cli}
 }
 
@@ -54,7 +60,7 @@ macos() {
     # The C code needs Apple's SDK too, so the build scripts of ring and zstd are overridden, and LMDB is compiled for
     # the host.
     with_cross_toolchain env CRATE_CC_NO_DEFAULTS=1 "CC_${target//-/_}=cc" "AR_${target//-/_}=ar" \
-        cargo check -Zbuild-std --locked --workspace --keep-going --target "$target" \
+        cargo check -Zbuild-std --ignore-rust-version --locked --workspace --keep-going --target "$target" \
         --config "target.$target.ring_core_0_17_14_.rustc-cfg=[]" --config "target.$target.zstd.rustc-cfg=[]" \
         2>&1 | tee "$scratch/output"
     ! grep -q '^warning: .* generated [0-9]* warning' "$scratch/output" || fail "the build for macOS has the warnings above"
@@ -76,7 +82,7 @@ portable() {
 # Installs conda-forge's Rust, the source of its standard library, the compiled standard library for Windows, and a C
 # compiler for arm64. Sets $cross to their directory. Returns 1 if this machine cannot use them.
 provide_cross_toolchain() { # WHAT-IS-SKIPPED
-    local version compiler
+    local compiler
     if [ "$(uname -m)" != x86_64 ] || ! command -v micromamba >/dev/null; then
         skip "$1" "this needs x86-64 and micromamba"
         return 1
@@ -84,16 +90,24 @@ provide_cross_toolchain() { # WHAT-IS-SKIPPED
 
     source deploy/release/compile.sh
     cross=$cross_folder/toolchain
-    version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
     mapfile -t compiler < <(c_compiler_packages linux-aarch64)
-    provide_cross toolchain {rust,rust-src,rust-std-x86_64-pc-windows-msvc}" $version.*" "${compiler[@]}"
+    provide_cross toolchain {rust,rust-src,rust-std-x86_64-pc-windows-msvc}" $cross_rust.*" "${compiler[@]}"
     locked conda once cross-specs remove_library_path "$cross" || fail "the C compiler in $cross cannot be set up"
+    locked conda once cross-wrapper write_cross_wrapper
+}
+
+# Writes the wrapper of rustc that enables $cross_features in the crates of the workspace.
+write_cross_wrapper() {
+    skip "the checks of other platforms with the required Rust" "they use Rust $cross_rust from conda-forge"
+    printf '#!/bin/sh\nexec "$@" "-Zcrate-attr=feature(%s)" -Aunused-features\n' "$cross_features" >"$cross_folder/wrapper"
+    chmod +x "$cross_folder/wrapper"
 }
 
 # Runs a command with the Rust toolchain in $cross. It enables -Zbuild-std, because conda-forge has no compiled standard
 # library for most targets.
 with_cross_toolchain() { # COMMAND...
-    PATH=$cross/bin:$PATH RUSTC_BOOTSTRAP=1 CARGO_TARGET_DIR=$cross_folder/build "$@"
+    PATH=$cross/bin:$PATH RUSTC_BOOTSTRAP=1 RUSTC_WORKSPACE_WRAPPER=$cross_folder/wrapper \
+        CARGO_TARGET_DIR=$cross_folder/build "$@"
 }
 
 # Installs conda-forge packages into target/cross/NAME, unless an earlier run has installed the same packages there.

@@ -357,7 +357,7 @@ fn decode<T: DeserializeOwned>(
 
 impl AntiEntropyRequest {
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("sequences know their lengths, and a vector grows")
+        postcard::to_vec(self).expect("sequences know their lengths, and a vector grows")
     }
 
     /// Decodes a request that [`AntiEntropyRequest::encode`] produced, and checks it against the
@@ -425,7 +425,7 @@ impl AntiEntropyRequest {
 
 impl AntiEntropyResponse {
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("sequences know their lengths, and a vector grows")
+        postcard::to_vec(self).expect("sequences know their lengths, and a vector grows")
     }
 
     /// Decodes a response that [`AntiEntropyResponse::encode`] produced, and checks it against the

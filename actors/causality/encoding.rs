@@ -80,8 +80,7 @@ impl<'a> Item<'a> {
 
     /// Returns the length of the encoded item in bytes, without copying the values.
     pub fn encoded_bytes(&self) -> usize {
-        postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default())
-            .expect("an item is made of what postcard knows")
+        postcard::serialized_size(self).expect("an item is made of what postcard knows")
     }
 
     /// Returns an upper bound on the encoded size of an item that has `values` siblings, whose

@@ -514,16 +514,14 @@ mod tests {
         );
         assert_eq!(Item::decode(&both.encode()), Some(both));
         let after_a_jump = Expiry::after(start(5000, 3), 2000).unwrap();
-        let encoded = postcard::to_allocvec(&after_a_jump).unwrap();
+        let encoded = postcard::to_vec(&after_a_jump).unwrap();
         assert_eq!(hex::encode(&encoded), "d8b680808080808180808018");
         assert_eq!(postcard::from_bytes(&encoded), Ok(after_a_jump));
         for wrong in [
             u128::from(EXPIRY_UNIX_MS_MAX + 1),
             7001 << UNTRUSTED_SHIFT | 7000,
         ] {
-            assert!(
-                postcard::from_bytes::<Expiry>(&postcard::to_allocvec(&wrong).unwrap()).is_err()
-            );
+            assert!(postcard::from_bytes::<Expiry>(&postcard::to_vec(&wrong).unwrap()).is_err());
         }
     }
 }

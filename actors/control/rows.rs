@@ -407,9 +407,9 @@ fn local_row<T>(
     read(body).map(Some).ok_or_else(corrupt)
 }
 
-fn encode(part: &impl Serialize, before: Vec<u8>) -> Vec<u8> {
-    postcard::to_extend(part, before)
-        .expect("a vector takes every byte, and every map and sequence knows its length")
+fn encode(part: &impl Serialize, mut bytes: Vec<u8>) -> Vec<u8> {
+    postcard::to_extend(part, &mut bytes).expect("every map and sequence knows its length");
+    bytes
 }
 
 fn value(entity: &impl Serialize) -> Vec<u8> {

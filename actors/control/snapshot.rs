@@ -127,8 +127,7 @@ impl AccessKey {
     pub fn permissions(&self, bucket: BucketId) -> Permissions {
         self.permissions
             .get(&bucket)
-            .map(|(permissions, _)| *permissions)
-            .unwrap_or_default()
+            .map_or_default(|(permissions, _)| *permissions)
     }
 
     /// Returns the partition-key prefixes to which the key's permissions on `bucket` are
@@ -476,11 +475,7 @@ fn live_buckets(state: &ControlState) -> HashMap<BucketId, Bucket> {
         .keys()
         .filter_map(|id| Some((*id, state.live_bucket(*id).ok()?)));
     live.map(|(id, bucket)| {
-        let quotas = state
-            .quotas
-            .get(&id)
-            .map(|quotas| *quotas.get())
-            .unwrap_or_default();
+        let quotas = state.quotas.get(&id).map_or_default(|quotas| *quotas.get());
         let bucket = Bucket {
             id,
             created_ms: bucket.created_ms,

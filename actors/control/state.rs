@@ -216,8 +216,7 @@ impl ControlState {
     pub fn voters(&self) -> BTreeSet<NodeId> {
         self.layouts
             .get(&self.voter_version)
-            .map(|version| version.storage_nodes())
-            .unwrap_or_default()
+            .map_or_default(|version| version.storage_nodes())
     }
 
     /// Returns the id of layout version 1 as the cluster id. Returns `None` if this state does not

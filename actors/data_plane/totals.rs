@@ -324,8 +324,7 @@ async fn ask_briefly<T: DeserializeOwned>(
         .peers()
         .links()
         .get(&node)
-        .map(LinkState::transit)
-        .unwrap_or_default();
+        .map_or_default(LinkState::transit);
     timeout(RESPONSE_TIMEOUT + transit, ask(router, node, request))
         .await
         .ok()?

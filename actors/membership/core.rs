@@ -742,7 +742,7 @@ mod tests {
                 dst,
                 message: foca::Message::Gossip,
             };
-            drop_reason(&members, from, &postcard::to_allocvec(&header).unwrap())
+            drop_reason(&members, from, &postcard::to_vec(&header).unwrap())
         };
         assert_eq!(
             [0, MEMBERS_MAX].map(node).map(reason),

@@ -59,7 +59,7 @@ impl Message {
 
     /// Encodes the message as the body of a transport message.
     pub fn encode(&self) -> Bytes {
-        postcard::to_allocvec(self)
+        postcard::to_vec(self)
             .expect("sequences know their lengths, and a vector grows")
             .into()
     }

@@ -496,9 +496,7 @@ impl ShardActor {
             } => {
                 let timing =
                     submitted.and_then(|request| self.requests.get(&request)?.timing.as_ref());
-                let ids = timing
-                    .map(|timing| timing.context().ids().clone())
-                    .unwrap_or_default();
+                let ids = timing.map_or_default(|timing| timing.context().ids().clone());
                 let merge = OutgoingMerge {
                     shard: self.shard,
                     batch,

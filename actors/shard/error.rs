@@ -343,7 +343,7 @@ mod tests {
             (WriteError::DataLost, "18"),
         ];
         for (error, bytes) in errors {
-            assert_eq!(hex::encode(postcard::to_allocvec(&error).unwrap()), bytes);
+            assert_eq!(hex::encode(postcard::to_vec(&error).unwrap()), bytes);
             assert_eq!(
                 postcard::from_bytes(&hex::decode(bytes).unwrap()),
                 Ok(error)
@@ -364,7 +364,7 @@ mod tests {
         ];
         for sent in errors {
             let received: WriteError =
-                postcard::from_bytes(&postcard::to_allocvec(&sent).unwrap()).unwrap();
+                postcard::from_bytes(&postcard::to_vec(&sent).unwrap()).unwrap();
             assert_eq!(
                 (received.class(), received.to_string()),
                 (sent.class(), sent.to_string())

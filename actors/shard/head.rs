@@ -70,8 +70,8 @@ impl<'s, S: Snapshot> HeadScan<'s, S> {
             .snapshot
             .scan_items_skipping_runs(partition, range, &mut |key, row| {
                 // Exceeding the cost limit fails the scan, just like an unreadable row.
-                let item =
-                    Some(row.item).filter(|_| *cost <= Knob::HeadScanCost.or(HEAD_SCAN_COST_MAX));
+                let is_affordable = *cost <= Knob::HeadScanCost.or(HEAD_SCAN_COST_MAX);
+                let item = is_affordable.then_some(row.item);
                 *cost += ITEM_COST + item.as_ref().map_or(0, Item::encoded_bytes);
 
                 if let Some(tombstone) = item.as_ref().filter(|item| item.is_tombstone()) {

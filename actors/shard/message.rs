@@ -205,7 +205,7 @@ impl MergeRequest {
 /// vector would be reallocated several times, and would need one more allocation to become
 /// [`Bytes`].
 pub fn to_bytes(value: &impl Serialize) -> Vec<u8> {
-    let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
+    let size = postcard::serialized_size(value);
     let mut bytes = vec![0; size.expect("it is made of what postcard knows")];
     postcard::to_slice(value, &mut bytes).expect("the buffer is long enough");
     bytes
@@ -218,7 +218,7 @@ impl MergeAnswer {
     pub fn encode_all(progress: StoreProgress, answers: &[MergeAnswer]) -> Vec<u8> {
         let mut body = to_bytes(&progress);
         for answer in answers {
-            body = postcard::to_extend(answer, body).expect("a vector grows");
+            postcard::to_extend(answer, &mut body).expect("a vector grows");
         }
         body
     }

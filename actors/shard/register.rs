@@ -219,15 +219,16 @@ impl Register {
 
     /// Encodes the register for storage.
     pub fn encode(&self) -> Vec<u8> {
-        let bytes = to_bytes(&(self.promised, self.accepted, &self.open));
+        let mut bytes = to_bytes(&(self.promised, self.accepted, &self.open));
         let ids = self
             .lineage
             .0
             .iter()
             .take_while(|id| **id != ProposalId::default());
-        ids.fold(bytes, |bytes, id| {
-            postcard::to_extend(id, bytes).expect("a vector grows")
-        })
+        for id in ids {
+            postcard::to_extend(id, &mut bytes).expect("a vector grows");
+        }
+        bytes
     }
 
     /// Decodes the output of [`Register::encode`]. Returns `None` if the bytes are invalid.

@@ -277,7 +277,7 @@ pub(crate) fn changed_rows(
 
     for (shard, ids) in forgotten_now {
         let key = rows::forgotten_key(shard);
-        let spans = postcard::to_allocvec(&ids).expect("a vector grows");
+        let spans = postcard::to_vec(&ids).expect("a vector grows");
         changed.insert(key.to_vec(), Some(rows::encode(&key, &spans)));
     }
     Ok(changed)

@@ -138,8 +138,7 @@ impl BucketTotals {
         self.read()
             .0
             .get(&bucket)
-            .map(|of_bucket| of_bucket.sum)
-            .unwrap_or_default()
+            .map_or_default(|of_bucket| of_bucket.sum)
     }
 
     /// Returns a bucket's total in the shards that `is_asked` selects, and its total in all shards.

@@ -240,8 +240,9 @@ impl Message {
         [path.as_bytes(), &[0], &length.to_be_bytes(), &self.0].concat()
     }
 
-    fn varint(self, number: usize) -> Message {
+    fn varint(mut self, number: usize) -> Message {
         // Postcard's integers are LEB128 too.
-        Message(postcard::to_extend(&number, self.0).expect("a vector grows"))
+        postcard::to_extend(&number, &mut self.0).expect("a vector grows");
+        self
     }
 }

@@ -79,7 +79,7 @@ impl Admin {
         let address = edge::client_address(request);
         self.guesses
             .wait(
-                address.map(ClientNetwork::of).unwrap_or_default(),
+                address.map_or_default(ClientNetwork::of),
                 proof != Proof::Wrong,
             )
             .await;

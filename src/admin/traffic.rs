@@ -112,12 +112,11 @@ pub(super) async fn sample(admin: &Admin, seconds: u8) -> Result<TopResp, TooMan
     let rise = |of: fn(DiskReadsResp) -> Option<u64>| of(after)?.checked_sub(of(before)?);
 
     let control = admin.control.snapshot();
-    let bucket_name = |id| control.bucket(id).map(Bucket::name).unwrap_or_default();
+    let bucket_name = |id| control.bucket(id).map_or_default(Bucket::name);
     let key_name = |id| {
         control
             .key_by_id(id)
-            .map(|key| key.name.to_string())
-            .unwrap_or_default()
+            .map_or_default(|key| key.name.to_string())
     };
     let row = |id, name, Operations { reads, writes, .. }| TopRow {
         id,

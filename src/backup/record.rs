@@ -53,7 +53,7 @@ impl Record {
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("sequences know their lengths, and a vector grows")
+    postcard::to_vec(value).expect("sequences know their lengths, and a vector grows")
 }
 
 /// Decodes a postcard-encoded `T`. Returns `None` if `bytes` are invalid or have trailing data.

@@ -63,8 +63,7 @@ fn requests(
     let row = |(node, request): (&String, &RecentRequest)| {
         let took = request
             .milliseconds
-            .map(|ms| format!("{ms} ms, "))
-            .unwrap_or_default();
+            .map_or_default(|ms| format!("{ms} ms, "));
         // The detail may contain text from a client, so keep control characters away from the
         // terminal.
         let detail = request.detail.replace(char::is_control, " ");

@@ -83,7 +83,7 @@ pub(super) enum ClientError {
     TooLong,
     #[error("HTTP cannot be set up: {0}")]
     Setup(#[source] reqwest::Error),
-    #[error("{message}{}", .request_id.as_ref().map(|id| format!(" (request {id})")).unwrap_or_default())]
+    #[error("{message}{}", .request_id.as_ref().map_or_default(|id| format!(" (request {id})")))]
     Refused {
         status: StatusCode,
         message: String,
@@ -269,7 +269,7 @@ impl Client {
                 (*error).source()
             })
         };
-        let cause = causes().last().map(ToString::to_string).unwrap_or_default();
+        let cause = causes().last().map_or_default(ToString::to_string);
 
         if error.is_builder() {
             return ClientError::TooLong;

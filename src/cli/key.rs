@@ -304,8 +304,7 @@ fn show(key: &GetKeyInfoResponse) -> Report {
     let limits = key.limits.unwrap_or_default();
     let mut used = key
         .stored_bytes
-        .map(|bytes| format!(" ({bytes} bytes used)"))
-        .unwrap_or_default();
+        .map_or_default(|bytes| format!(" ({bytes} bytes used)"));
     used.extend(
         key.idempotency_bytes
             .map(|bytes| format!(", and {} of idempotency records", Bytes(bytes))),

@@ -193,7 +193,7 @@ fn next_role(
         (false, None) => before.as_ref().ok_or_else(no_role)?.capacity,
     };
     let tags = match args.tags.is_empty() {
-        true => before.map(|role| role.tags).unwrap_or_default(),
+        true => before.map_or_default(|role| role.tags),
         false => args.tags.clone(),
     };
 

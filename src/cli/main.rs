@@ -3,6 +3,9 @@
 use git_version::git_version;
 use std::process::ExitCode;
 use troupe_admin::Build;
+// This dependency has no code. It only selects the features of other dependencies.
+#[cfg(feature = "share-with-tests")]
+use troupe_features as _;
 
 /// The global allocator. jemalloc returns free memory to the system: a background thread releases
 /// pages that have been unused for ten seconds, even in an idle process. The C library's allocator

@@ -76,8 +76,7 @@ fn show(status: &GetUpgradeStatusResponse) -> Report {
             node.hostname.clone().unwrap_or_default(),
             node.build.clone().unwrap_or_default(),
             node.newest_format_version
-                .map(|newest| newest.to_string())
-                .unwrap_or_default(),
+                .map_or_default(|newest| newest.to_string()),
             if node.has_role {
                 state.to_owned()
             } else {

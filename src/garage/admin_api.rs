@@ -160,8 +160,7 @@ impl GarageAdmin {
         Ok(self
             .bucket::<BucketInfo>(bucket)
             .await?
-            .map(|info| grants(info.keys))
-            .unwrap_or_default())
+            .map_or_default(|info| grants(info.keys)))
     }
 
     /// Returns whether Garage confirms that no bucket has the id `bucket`. Returns `false` if the

@@ -247,7 +247,7 @@ impl Planner<'_> {
             .filter(|id| self.is_imported(*id))
             .collect::<BTreeSet<_>>()
         {
-            let held = present.map(|key| key.permissions(id)).unwrap_or_default();
+            let held = present.map_or_default(|key| key.permissions(id));
             let wanted = grants.get(&id).copied().unwrap_or_default();
 
             // A denial must follow the changes that mark its key and its bucket as imported, so it

@@ -99,7 +99,7 @@ pub(crate) fn describe(change: &ImportChange, garage: &GarageState) -> String {
         }
         ImportChange::Cors(id, _) => format!("set the CORS rules of {}", bucket(id)),
         ImportChange::Alias(key, alias, target) => {
-            let scope = key.map(|key| format!(" for key {key}")).unwrap_or_default();
+            let scope = key.map_or_default(|key| format!(" for key {key}"));
             match target {
                 Some(id) => format!("give the name `{alias}`{scope} to {}", bucket(id)),
                 None => format!("remove the name `{alias}`{scope}"),

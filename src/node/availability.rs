@@ -67,8 +67,7 @@ impl Prober {
                 .rpc
                 .links()
                 .get(&node)
-                .map(LinkState::transit)
-                .unwrap_or_default();
+                .map_or_default(LinkState::transit);
             async move {
                 match timeout(RESPONSE_TIMEOUT + transit, answer).await {
                     Ok(LocalAnswer::Success(answer)) => {

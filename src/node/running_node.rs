@@ -210,8 +210,7 @@ fn peers_seen(
             clock_ahead_ms: member.and_then(|member| member.clock_ahead_ms),
             disk: link
                 .filter(|link| link.is_up)
-                .map(|link| link.condition.disk)
-                .unwrap_or_default(),
+                .map_or_default(|link| link.condition.disk),
             link_losses: link.map_or(0, |link| link.probation.failures(monotonic_now())),
             link: link.filter(|link| link.is_up).and_then(|link| {
                 let LinkState {

@@ -1,12 +1,6 @@
 //! Tests the project's guarantees against real processes over HTTP, with one topic per file. No
 //! test depends on the server's internals.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "a test that cannot go on has failed"
-)]
-
 mod accept;
 mod address_space;
 mod addressing;

@@ -10,8 +10,6 @@
 //! | `messages.jsonl` | a sample of each variant of each message between nodes | [`messages`] |
 //! | `names.txt` | the public names | [`names`] |
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
-
 mod messages;
 mod names;
 mod record;

@@ -123,7 +123,7 @@ fn binary_with_map<T: Serialize + Deserialize<'static> + std::fmt::Debug>(
 }
 
 fn encode<T: Serialize>(message: &T) -> String {
-    hex::encode(postcard::to_allocvec(message).unwrap())
+    hex::encode(postcard::to_vec(message).unwrap())
 }
 
 fn decode<T: Serialize + Deserialize<'static>>(sent: &str) -> Result<T, String> {

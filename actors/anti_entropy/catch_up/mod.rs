@@ -94,7 +94,7 @@ impl CatchUp {
             ShardState::Receiving => ShardTask::Receive,
             ShardState::Dropping => ShardTask::Remove,
         });
-        let losses = status.map(|status| status.losses).unwrap_or_default();
+        let losses = status.map_or_default(|status| status.losses);
         CatchUp {
             task,
             target: None,

@@ -239,7 +239,7 @@ impl Clients {
     fn filled(&self, world: &World, node: usize, item: usize) -> Item<'static> {
         let replica = &world.nodes[node].replica;
         let row = replica.disk.rows.get(&self.key(item));
-        let mut state = row.map(|row| row.item.clone()).unwrap_or_default();
+        let mut state = row.map_or_default(|row| row.item.clone());
         state.fill(&replica.clock.advertised());
         state
     }

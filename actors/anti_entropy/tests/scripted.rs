@@ -413,7 +413,7 @@ fn a_repair_that_fails_hangs_or_is_restarted_is_counted_and_tried_again() {
 fn the_late_answer_of_an_earlier_repair_does_not_touch_the_next_one() {
     for is_failure in [false, true] {
         let mut scene = Scene::in_a_repair();
-        let answer = Some(scene.true_answer()).filter(|_| !is_failure);
+        let answer = (!is_failure).then_some(scene.true_answer());
         let (ask, _) = scene.asks.pop_front().unwrap();
         assert_eq!(scene.compare(|_| {}), "Segments");
         assert_eq!(

@@ -36,8 +36,7 @@ fn a_context_only_grows_and_reports_when_it_does() {
 #[test]
 fn a_context_from_a_peer_names_each_writer_once() {
     let received = |writers: [u64; 2]| {
-        let sent =
-            postcard::to_stdvec(&writers.map(|writer| (WriterId(writer), 5_u64))[..]).unwrap();
+        let sent = postcard::to_vec(&writers.map(|writer| (WriterId(writer), 5_u64))[..]).unwrap();
         postcard::from_bytes::<Context>(&sent).ok()
     };
     assert_eq!(

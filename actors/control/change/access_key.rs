@@ -234,8 +234,7 @@ impl ControlState {
     pub(crate) fn limits_of(&self, key: KeyId) -> Limits {
         self.key_limits
             .get(&key)
-            .map(|limits| *limits.get())
-            .unwrap_or_default()
+            .map_or_default(|limits| *limits.get())
     }
 
     pub(super) fn live_key(&self, id: KeyId) -> Result<&KeyState, ControlError> {

@@ -278,8 +278,7 @@ impl ControlState {
     pub(crate) fn staged_parameters(&self) -> ParameterChanges {
         self.staged_parameters
             .as_ref()
-            .map(|staged| staged.get().clone())
-            .unwrap_or_default()
+            .map_or_default(|staged| staged.get().clone())
     }
 
     /// Computes the layout version that applying the staged changes would create. `first` contains

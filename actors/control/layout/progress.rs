@@ -301,7 +301,7 @@ mod tests {
 
     #[test]
     fn the_persisted_form_never_changes() {
-        let bytes = postcard::to_allocvec(&set(&[0, 7, 1023])).unwrap();
+        let bytes = postcard::to_vec(&set(&[0, 7, 1023])).unwrap();
         assert_eq!(
             hex::encode(&bytes),
             format!("8101{}80808080808080808001", "00".repeat(14))

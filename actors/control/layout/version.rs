@@ -130,8 +130,7 @@ impl LayoutVersion {
 
     /// The bytes that are persisted and hashed.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self)
-            .expect("maps and sequences know their lengths, and a vector grows")
+        postcard::to_vec(self).expect("maps and sequences know their lengths, and a vector grows")
     }
 }
 

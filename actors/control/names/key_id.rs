@@ -162,7 +162,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn stored(id: &str) -> Vec<u8> {
-        postcard::to_stdvec(&id.parse::<KeyId>().unwrap()).unwrap()
+        postcard::to_vec(&id.parse::<KeyId>().unwrap()).unwrap()
     }
 
     #[test]

@@ -74,9 +74,7 @@ impl IncarnationRecord {
     /// Encodes the record as the contents of the incarnation file, including the checksum.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = [MAGIC.as_slice(), &[FORMAT]].concat();
-        bytes.extend(
-            postcard::to_allocvec(self).expect("maps know their lengths, and a vector grows"),
-        );
+        bytes.extend(postcard::to_vec(self).expect("maps know their lengths, and a vector grows"));
         [crc32c::crc32c(&bytes).to_be_bytes().as_slice(), &bytes].concat()
     }
 

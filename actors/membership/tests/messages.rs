@@ -93,6 +93,6 @@ fn the_bytes_of_a_packet_never_change() {
 fn an_address_has_a_bound_on_the_wire_too() {
     assert!(AdvertisedAddr::new(&"a".repeat(PEER_ADDR_BYTES_MAX)).is_ok());
     assert!(AdvertisedAddr::new(&"a".repeat(PEER_ADDR_BYTES_MAX + 1)).is_err());
-    let long = postcard::to_allocvec(&"a".repeat(PEER_ADDR_BYTES_MAX + 1)).unwrap();
+    let long = postcard::to_vec(&"a".repeat(PEER_ADDR_BYTES_MAX + 1)).unwrap();
     assert!(postcard::from_bytes::<AdvertisedAddr>(&long).is_err());
 }

@@ -33,7 +33,7 @@ fn packet(boot: u64, ahead_ms: i64, message: foca::Message<MemberId>) -> Event {
         dst: member(0, 1),
         message,
     };
-    let packet = postcard::to_allocvec(&header).unwrap();
+    let packet = postcard::to_vec(&header).unwrap();
     Event::Gossip {
         from: node_id(1),
         wall_ms: WALL_MS.saturating_add_signed(ahead_ms),
@@ -172,7 +172,7 @@ fn a_member_that_another_has_just_suspected_is_not_declared_down() {
     // The number of updates, and the updates.
     packet.extend(1_u16.to_be_bytes());
     packet.extend(
-        postcard::to_allocvec(&foca::Member::new(member(2, 1), 0, foca::State::Suspect)).unwrap(),
+        postcard::to_vec(&foca::Member::new(member(2, 1), 0, foca::State::Suspect)).unwrap(),
     );
     watcher.step(rumour);
     watcher.step(Event::Tick);

@@ -412,7 +412,7 @@ proptest! {
         picks in proptest::collection::vec(0..9_usize, 1..9),
     ) {
         let (item, _) = run(&replicas, &key, replicas.len(), &picks, 0);
-        let expected = joined(&replicas).get(&key).map(live).unwrap_or_default();
+        let expected = joined(&replicas).get(&key).map_or_default(live);
         prop_assert_eq!(item.as_ref().map(live), Some(expected));
     }
 

@@ -151,7 +151,7 @@ proptest! {
         let (_, page) = page(&replicas, &|_| true, false, &[99, 99, 99]);
         let mut repaired = joined(&replicas);
         for (key, item) in page.repairs {
-            prop_assert_eq!(repaired.remove(key.as_ref()).map(|joined| live(&joined)).unwrap_or_default(), live(&item));
+            prop_assert_eq!(repaired.remove(key.as_ref()).map_or_default(|joined| live(&joined)), live(&item));
         }
         for (key, item) in repaired {
             for replica in &replicas {

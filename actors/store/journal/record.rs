@@ -130,8 +130,9 @@ impl RecordBuilder {
         let rows_bytes = (self.0.len() - HEAD_BYTES) as u32;
         self.0[LENGTH].copy_from_slice(&rows_bytes.to_be_bytes());
         let fields = [environment, stamp.opening, stamp.sequence, durable];
-        for (place, field) in self.0[16..HEAD_BYTES].chunks_exact_mut(8).zip(fields) {
-            place.copy_from_slice(&field.to_be_bytes());
+        let (places, _) = self.0[16..HEAD_BYTES].as_chunks_mut();
+        for (place, field) in places.iter_mut().zip(fields) {
+            *place = field.to_be_bytes();
         }
         let sum = crc32fast::hash(&self.0[SECOND_CHECKSUM.end..]);
         self.0[SECOND_CHECKSUM].copy_from_slice(&sum.to_be_bytes());

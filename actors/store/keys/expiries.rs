@@ -62,7 +62,7 @@ pub(crate) fn encode(delta: CountersDelta) -> Vec<u8> {
         values,
         bytes,
     } = delta;
-    postcard::to_allocvec(&[entries, conflicts, values, bytes]).expect("postcard knows numbers")
+    postcard::to_vec(&[entries, conflicts, values, bytes]).expect("postcard knows numbers")
 }
 
 /// Decodes the content of a row in the expiry schedule. Returns `None` if the row is malformed.

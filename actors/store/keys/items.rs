@@ -101,10 +101,8 @@ pub(crate) fn encode_out_of_line(
     row[CHANGED_AT..ITEM_AT].copy_from_slice(&changed.0.to_be_bytes());
     // The count is less than the row's length, which is less than 2^32.
     row[ITEM_AT..REFERENCES_AT].copy_from_slice(&(references.len() as u32).to_be_bytes());
-    for (place, reference) in row[REFERENCES_AT..item_at]
-        .chunks_exact_mut(REFERENCE_BYTES)
-        .zip(references)
-    {
+    let (places, _) = row[REFERENCES_AT..item_at].as_chunks_mut::<REFERENCE_BYTES>();
+    for (place, reference) in places.iter_mut().zip(references) {
         place[..4].copy_from_slice(&reference.sibling.to_be_bytes());
         place[4..].copy_from_slice(&reference.checksum.to_be_bytes());
     }

@@ -77,7 +77,7 @@ pub(crate) fn encode(shard: ShardIndex, meta: &ShardMeta) -> Vec<u8> {
         *collected_upto,
         ends.clone(),
     );
-    let mut bytes = postcard::to_allocvec(&row)
+    let mut bytes = postcard::to_vec(&row)
         .expect("a vector takes every byte, and a shard's row is numbers and lists of numbers");
     bytes.extend(checksum(shard, &bytes).to_be_bytes());
     bytes

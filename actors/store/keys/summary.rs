@@ -134,8 +134,7 @@ pub(crate) fn decode_change(row: &[u8], change: &mut SummaryChange) -> Option<()
 }
 
 fn to_bytes(content: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(content)
-        .expect("a vector takes every byte, and a summary is lists of numbers")
+    postcard::to_vec(content).expect("a vector takes every byte, and a summary is lists of numbers")
 }
 
 fn seal(key: &[u8], content: &impl Serialize) -> Vec<u8> {

@@ -246,7 +246,7 @@ impl PageCache {
 
 /// Decrements `left` and returns `true`, or returns `false` if `left` is already zero.
 fn take_one(left: &AtomicU32) -> bool {
-    left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
+    left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
         left.checked_sub(1)
     })
     .is_ok()

@@ -66,8 +66,7 @@ fn are_enough(set: &ReplicaSet, pair: [NodeId; 2]) -> bool {
 }
 
 fn encoded_bytes(result: &RequestResult) -> usize {
-    let size = postcard::ser_flavors::Size::default();
-    postcard::serialize_with_flavor(result, size).unwrap_or(usize::MAX)
+    postcard::serialized_size(result).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]

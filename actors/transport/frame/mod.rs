@@ -185,14 +185,14 @@ pub(crate) fn read_message(message: &[u8]) -> Result<(Head, &[u8]), FrameError> 
 /// Encodes `head` as the first bytes of a message, without a frame prefix.
 pub(crate) fn head_bytes(head: &Head) -> Vec<u8> {
     // Encoding a head into memory cannot fail.
-    postcard::to_allocvec(head).unwrap_or_default()
+    postcard::to_vec(head).unwrap_or_default()
 }
 
 /// Appends a frame to `to`.
 pub(crate) fn write(to: &mut Vec<u8>, version: u8, head: &Head, body: &[u8]) {
     let start = to.len();
     to.extend_from_slice(&[0; PREFIX_BYTES]);
-    if postcard::to_io(head, &mut *to).is_err() {
+    if postcard::to_extend(head, to).is_err() {
         // Encoding a head into memory cannot fail.
         return to.truncate(start);
     }

@@ -190,8 +190,8 @@ fn cells(series: &[(&str, Vec<Sample>)]) -> Vec<String> {
     for competitor in COMPETITORS {
         let found = series.iter().find(|(name, _)| *name == competitor);
         let samples = found.map(|(_, samples)| samples.as_slice());
-        cells.extend(samples.map(medians).unwrap_or_default());
-        cells.extend(samples.map(ratios).unwrap_or_default());
+        cells.extend(samples.map_or_default(medians));
+        cells.extend(samples.map_or_default(ratios));
     }
     cells
 }

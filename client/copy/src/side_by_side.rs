@@ -190,7 +190,7 @@ impl<'a> SideBySide<'a> {
             key,
             source,
             target,
-            record: row.map(|(_, record)| record).unwrap_or_default(),
+            record: row.map_or_default(|(_, record)| record),
         }))
     }
 }

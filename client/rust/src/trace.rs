@@ -82,7 +82,5 @@ pub(crate) fn request_id(headers: &HeaderMap) -> Option<String> {
 /// Formats the request id as a suffix for an error message. Returns an empty string if there is no
 /// request id.
 pub(crate) fn suffix(request_id: Option<&str>) -> String {
-    request_id
-        .map(|id| format!(" [request {id}]"))
-        .unwrap_or_default()
+    request_id.map_or_default(|id| format!(" [request {id}]"))
 }

@@ -440,7 +440,7 @@ fn split_lines(data: &[u8]) -> BTreeSet<Vec<u8>> {
 fn join_lines(lines: BTreeSet<Vec<u8>>) -> Bytes {
     lines
         .into_iter()
-        .flat_map(|line| line.into_iter().chain([b'\n']))
+        .flat_map(|line| line.into_iter().chain(*b"\n"))
         .collect()
 }
 

@@ -10,7 +10,7 @@ use crate::endpoint::READ_ITEMS;
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::http::header::CACHE_CONTROL;
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use sha2::{Digest, Sha256};
 use std::sync::LazyLock;
 
@@ -89,8 +89,8 @@ pub(super) struct Page {
     /// The breadcrumbs: the titles and URLs of the parent pages.
     pub(super) parents: Vec<(String, String)>,
     /// Links and forms beside the title.
-    pub(super) actions: Markup,
-    pub(super) body: Markup,
+    pub(super) actions: Html,
+    pub(super) body: Html,
     pub(super) updates: Updates,
 }
 
@@ -108,7 +108,7 @@ pub(super) enum Updates {
 
 impl Page {
     /// Creates a page that belongs to the sidebar entry `section` and has the same title.
-    pub(super) fn of(section: &'static str, body: Markup) -> Page {
+    pub(super) fn of(section: &'static str, body: Html) -> Page {
         Page {
             section,
             title: section.to_owned(),
@@ -121,7 +121,7 @@ impl Page {
         document(StatusCode::OK, &self.title, &self.markup(visit))
     }
 
-    fn markup(&self, visit: &Visit<'_>) -> Markup {
+    fn markup(&self, visit: &Visit<'_>) -> Html {
         let updates = match self.updates {
             Updates::Never => None,
             Updates::Periodic => Some("periodic".to_owned()),
@@ -192,7 +192,7 @@ pub(super) fn login_page(code: &str, failure: Option<&CallFailure>) -> HttpRespo
     )
 }
 
-fn document(status: StatusCode, title: &str, content: &Markup) -> HttpResponse {
+fn document(status: StatusCode, title: &str, content: &Html) -> HttpResponse {
     let markup = html! {
         (DOCTYPE)
         html lang="en" {
@@ -224,7 +224,7 @@ pub(super) fn asset(path: &str) -> Option<HttpResponse> {
     )
 }
 
-fn brand() -> Markup {
+fn brand() -> Html {
     html! { a.brand href=(ROOT) { img src=(asset_url("/icon.svg")) alt="" width="26" height="26"; "Troupe" } }
 }
 
@@ -232,7 +232,7 @@ fn asset_url(path: &str) -> String {
     url(path, &[("v", &ASSETS_VERSION)])
 }
 
-fn sidebar(visit: &Visit<'_>, current: &str) -> Markup {
+fn sidebar(visit: &Visit<'_>, current: &str) -> Html {
     html! {
         header.sidebar {
             (brand())
@@ -254,7 +254,7 @@ fn sidebar(visit: &Visit<'_>, current: &str) -> Markup {
     }
 }
 
-fn notice_of(notice: &Notice) -> Markup {
+fn notice_of(notice: &Notice) -> Html {
     html! {
         div.note.good role="status" {
             p { (line(&notice.text)) }

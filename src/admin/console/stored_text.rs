@@ -4,7 +4,7 @@
 //! the surrounding text, look like a different key, or make a page too large.
 
 use super::limits::{CELL_BYTES_MAX, INDENT_LEVELS_MAX, LINE_BYTES_MAX};
-use maud::{Markup, PreEscaped, Render, html};
+use maud::{Html, ToHtml, html};
 use serde::de::IgnoredAny;
 use std::fmt::Write;
 
@@ -45,13 +45,13 @@ impl ValueFormat {
 
 /// Renders an untrusted key or name for a table cell. Escapes invisible characters, and truncates
 /// the text at [`CELL_BYTES_MAX`].
-pub(super) fn cell(text: &str) -> Markup {
+pub(super) fn cell(text: &str) -> Html {
     isolated(text, CELL_BYTES_MAX)
 }
 
 /// Renders the user of temporary credentials for a table cell: the subject if there is one, and
 /// otherwise the partition key prefix.
-pub(super) fn user(prefix: Option<&str>, subject: Option<&str>) -> Markup {
+pub(super) fn user(prefix: Option<&str>, subject: Option<&str>) -> Html {
     match (subject, prefix) {
         (Some(subject), _) => html! { "subject " code { (cell(subject)) } },
         (None, None | Some("")) => html! { "all partitions" },
@@ -61,7 +61,7 @@ pub(super) fn user(prefix: Option<&str>, subject: Option<&str>) -> Markup {
 
 /// Renders an untrusted heading or message. Escapes invisible characters, and truncates the text at
 /// [`LINE_BYTES_MAX`].
-pub(super) fn line(text: &str) -> Markup {
+pub(super) fn line(text: &str) -> Html {
     isolated(text, LINE_BYTES_MAX)
 }
 
@@ -82,7 +82,7 @@ pub(super) fn plain(text: &str) -> String {
 
 /// Renders a one-line preview of a value, as text or in hex. `bytes` is the beginning of the value,
 /// and may end in the middle of a UTF-8 character.
-pub(super) fn preview(bytes: &[u8]) -> Markup {
+pub(super) fn preview(bytes: &[u8]) -> Html {
     let text = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
     if bytes.is_empty() {
         html! { span.faint { "empty" } }
@@ -100,7 +100,7 @@ pub(super) fn value(
     format: ValueFormat,
     from: usize,
     bytes_max: usize,
-) -> (Markup, Option<usize>) {
+) -> (Html, Option<usize>) {
     let from = from.min(bytes.len());
     let mut out = Clipped {
         at: from,
@@ -143,7 +143,7 @@ pub(super) fn is_invisible(c: char) -> bool {
         || matches!(c, '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e0fff}')
 }
 
-fn isolated(text: &str, bytes_max: usize) -> Markup {
+fn isolated(text: &str, bytes_max: usize) -> Html {
     let mut out = Clipped::new(bytes_max);
     let inner = text.len() - text.trim_start_matches(' ').len()..text.trim_end_matches(' ').len();
     for (at, c) in text.char_indices() {
@@ -244,7 +244,8 @@ impl Clipped {
                     }
                 })
                 .collect();
-            format!("{:06x}  {digits:48} {ascii}\n", self.at).render_to(&mut self.markup);
+            let line = format!("{:06x}  {digits:48} {ascii}\n", self.at);
+            self.markup.push_str(&line.to_html().into_string());
             self.at += bytes.len();
         }
     }
@@ -287,11 +288,11 @@ impl Clipped {
         }
     }
 
-    fn finish(mut self) -> Markup {
+    fn finish(mut self) -> Html {
         if self.is_cut {
             self.markup.push('…');
         }
-        PreEscaped(self.markup)
+        Html::from_already_escaped(self.markup)
     }
 }
 
@@ -365,7 +366,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn without_own_tags(markup: &Markup) -> String {
+    fn without_own_tags(markup: &Html) -> String {
         let tags = [
             "<bdi>",
             "<bdi class=n>",
@@ -375,15 +376,16 @@ mod tests {
             "<mark>",
             "</mark>",
         ];
-        tags.iter()
-            .fold(markup.0.clone(), |text, tag| text.replace(tag, ""))
+        tags.iter().fold(markup.clone().into_string(), |text, tag| {
+            text.replace(tag, "")
+        })
     }
 
     #[test]
     fn a_key_shows_what_would_be_invisible() {
         let expected =
             r"<bdi><mark>␣</mark>a b<mark>\u{202e}</mark>&lt;ع<mark>\n</mark><mark>␣</mark></bdi>";
-        assert_eq!(cell(" a b\u{202e}<ع\n ").0, expected);
+        assert_eq!(cell(" a b\u{202e}<ع\n ").into_string(), expected);
     }
 
     #[test]
@@ -407,7 +409,7 @@ mod tests {
             for bytes in [[text.as_bytes(), &tail].concat(), json] {
                 let page = |asked| value(&bytes, ValueFormat::of(&bytes, asked), from, 240).0;
                 for markup in ["", "text", "json", "hex"].map(page).into_iter().chain([cell(&text)]) {
-                    prop_assert!(markup.0.len() < 400);
+                    prop_assert!(markup.clone().into_string().len() < 400);
                     let forbidden = ['<', '\0', '\x1b', '\u{202e}'];
                     prop_assert!(!without_own_tags(&markup).contains(forbidden));
                 }
@@ -417,7 +419,7 @@ mod tests {
         #[test]
         fn the_pages_of_a_value_show_all_of_it_once(text in "[<\"a\u{202e}ع,]{0,200}", tail: Vec<u8>) {
             let json = serde_json::json!({ &text: [[1, 2], &text, {}] }).to_string().into_bytes();
-            let shown = |markup: &Markup| without_own_tags(markup).replace([' ', '\n', '…'], "");
+            let shown = |markup: &Html| without_own_tags(markup).replace([' ', '\n', '…'], "");
             for bytes in [[text.as_bytes(), &tail].concat(), json] {
                 for format in ["text", "json", "hex"].map(|asked| ValueFormat::of(&bytes, asked)) {
                     let mut pages = String::new();

@@ -6,7 +6,7 @@ use super::visit::Visit;
 use crate::CallFailure;
 use actix_web::http::StatusCode;
 use jiff::Timestamp;
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 use troupe_base::process::cluster_now;
 use troupe_config::{Bytes, duration};
 
@@ -30,29 +30,29 @@ impl Tone {
     }
 }
 
-pub(super) fn badge(tone: Tone, text: &str) -> Markup {
+pub(super) fn badge(tone: Tone, text: &str) -> Html {
     html! { span class={ "badge " (tone.class()) } { (text) } }
 }
 
-pub(super) fn card(title: &str, content: &Markup) -> Markup {
+pub(super) fn card(title: &str, content: &Html) -> Html {
     html! { section.card { h2 { (title) } (content) } }
 }
 
 /// Renders a labelled figure with the small text `below` under it. Must be placed in a `dl.stats`
 /// element.
-pub(super) fn stat(label: &str, value: &str, below: &Markup) -> Markup {
+pub(super) fn stat(label: &str, value: &str, below: &Html) -> Html {
     html! { div { dt { (label) } dd { strong { (value) } small { (below) } } } }
 }
 
 /// Renders a bar that is filled to the fraction `part / whole`. It is hidden from screen readers,
 /// because it only illustrates the numbers beside it.
-pub(super) fn bar(part: u64, whole: u64, tone: Tone) -> Markup {
+pub(super) fn bar(part: u64, whole: u64, tone: Tone) -> Html {
     let percent = (100.0 * part as f64 / whole.max(1) as f64).min(100.0);
     html! { svg class={ "bar " (tone.class()) } aria-hidden="true" { rect width=(format!("{percent:.1}%")) height="100%" {} } }
 }
 
 /// Renders a usage bar that gets the warning colour at 80% of `limit`, and the error colour at 95%.
-pub(super) fn usage_bar(used: u64, limit: u64) -> Markup {
+pub(super) fn usage_bar(used: u64, limit: u64) -> Html {
     let tone = match used as f64 / limit.max(1) as f64 {
         ..0.8 => Tone::Neutral,
         0.8..0.95 => Tone::Warning,
@@ -61,13 +61,13 @@ pub(super) fn usage_bar(used: u64, limit: u64) -> Markup {
     bar(used, limit, tone)
 }
 
-pub(super) fn empty(title: &str, hint: &str) -> Markup {
+pub(super) fn empty(title: &str, hint: &str) -> Html {
     html! { div.empty { strong { (title) } p { (sentence(hint)) } } }
 }
 
 /// Renders an admin API message as a sentence, with a capital letter and a full stop. Text in
 /// backquotes becomes a `code` element.
-pub(super) fn sentence(message: &str) -> Markup {
+pub(super) fn sentence(message: &str) -> Html {
     let mut chars = message.chars().take(LINE_BYTES_MAX);
     let text: String = chars
         .next()
@@ -85,13 +85,13 @@ pub(super) fn sentence(message: &str) -> Markup {
     }
 }
 
-pub(super) fn alert(failure: &CallFailure) -> Markup {
+pub(super) fn alert(failure: &CallFailure) -> Html {
     html! { p.note.bad role="alert" { (sentence(&failure.message)) } }
 }
 
 /// Returns the HTML of a page section, or a card with the error message if the section failed to
 /// load. This keeps the rest of the page usable.
-pub(super) fn or_reason(title: &str, part: Result<Markup, CallFailure>) -> Markup {
+pub(super) fn or_reason(title: &str, part: Result<Html, CallFailure>) -> Html {
     part.unwrap_or_else(|failure| {
         let class = if failure.status == StatusCode::FORBIDDEN {
             "hint"
@@ -106,8 +106,13 @@ pub(super) fn or_reason(title: &str, part: Result<Markup, CallFailure>) -> Marku
 }
 
 /// Renders a block of text for the user to copy. The console's script adds the Copy button.
-pub(super) fn copyable(text: &str) -> Markup {
+pub(super) fn copyable(text: &str) -> Html {
     html! { div.copyable { pre { (text) } } }
+}
+
+/// Returns the length of `html` in bytes. This copies the text, because [`Html`] does not lend it.
+pub(super) fn html_bytes(html: &Html) -> usize {
+    html.clone().into_string().len()
 }
 
 /// Renders up to `rows_max` rows, as long as they fit into `bytes_max` bytes of HTML. The first row
@@ -115,25 +120,25 @@ pub(super) fn copyable(text: &str) -> Markup {
 pub(super) fn fit<T>(
     rows: impl IntoIterator<Item = T>,
     (rows_max, bytes_max): (usize, usize),
-    render: impl Fn(&T) -> Markup,
-) -> (Markup, Option<T>) {
+    render: impl Fn(&T) -> Html,
+) -> (Html, Option<T>) {
     let mut markup = String::new();
     for (at, row) in rows.into_iter().enumerate() {
-        let rendered = render(&row).0;
+        let rendered = render(&row).into_string();
         let overflows = at > 0 && markup.len() + rendered.len() > bytes_max;
         if at == rows_max || overflows {
-            return (PreEscaped(markup), Some(row));
+            return (Html::from_already_escaped(markup), Some(row));
         }
         markup.push_str(&rendered);
     }
-    (PreEscaped(markup), None)
+    (Html::from_already_escaped(markup), None)
 }
 
 /// The heading and CSS classes of a table column. The class `num` aligns to the right, and `wide`
 /// hides the column on narrow screens.
 pub(super) type Column<'a> = (&'a str, &'a str);
 
-pub(super) fn table(columns: &[Column<'_>], rows: &Markup) -> Markup {
+pub(super) fn table(columns: &[Column<'_>], rows: &Html) -> Html {
     html! {
         table {
             thead { tr { @for (label, class) in columns { th scope="col" class=(class) { (label) } } } }
@@ -148,14 +153,14 @@ pub(super) fn bounded_table<T>(
     columns: &[Column<'_>],
     rows: impl IntoIterator<Item = T>,
     (bytes_max, command): (usize, &str),
-    render: impl Fn(&T) -> Markup,
-) -> Markup {
+    render: impl Fn(&T) -> Html,
+) -> Html {
     let (rows, left_out) = fit(rows, (usize::MAX, bytes_max), render);
     html! { (table(columns, &rows)) @if left_out.is_some() { (more(command)) } }
 }
 
 /// Renders the hint below a truncated list, which says that `command` shows the full list.
-pub(super) fn more(command: &str) -> Markup {
+pub(super) fn more(command: &str) -> Html {
     html! { p.hint { "The list is truncated. " code { (command) } " shows the full list." } }
 }
 
@@ -165,9 +170,9 @@ pub(super) fn paged_table<T>(
     visit: &Visit<'_>,
     (columns, bytes_max): (&[Column<'_>], usize),
     rows: &[T],
-    render: impl Fn(&T) -> Markup,
+    render: impl Fn(&T) -> Html,
     link: impl Fn(&str) -> String,
-) -> Markup {
+) -> Html {
     let from = visit
         .query
         .text("from")
@@ -194,7 +199,7 @@ pub(super) fn paged_table<T>(
 }
 
 /// Renders the pagination links of a list, or nothing if the list has only one page.
-pub(super) fn pager(position: &str, back: Option<(&str, String)>, next: Option<String>) -> Markup {
+pub(super) fn pager(position: &str, back: Option<(&str, String)>, next: Option<String>) -> Html {
     html! {
         @if back.is_some() || next.is_some() {
             nav.pager aria-label="Pages" {
@@ -207,7 +212,7 @@ pub(super) fn pager(position: &str, back: Option<(&str, String)>, next: Option<S
 }
 
 /// Renders a `POST` form that includes the session's CSRF token.
-pub(super) fn post_form(visit: &Visit<'_>, action: &str, content: &Markup) -> Markup {
+pub(super) fn post_form(visit: &Visit<'_>, action: &str, content: &Html) -> Html {
     html! {
         form.stack method="post" action=(action) {
             input type="hidden" name="form_token" value=(visit.form_token);
@@ -221,8 +226,8 @@ pub(super) fn popup(
     visit: &Visit<'_>,
     (label, class): (&str, &str),
     action: &str,
-    content: &Markup,
-) -> Markup {
+    content: &Html,
+) -> Html {
     html! { details.popup { summary class={ "button " (class) } { (label) } div.panel { (post_form(visit, action, content)) } } }
 }
 
@@ -232,8 +237,8 @@ pub(super) fn confirmed(
     visit: &Visit<'_>,
     (label, confirmation): (&str, &str),
     action: &str,
-    warning: &Markup,
-) -> Markup {
+    warning: &Html,
+) -> Html {
     popup(
         visit,
         (label, "danger"),
@@ -243,17 +248,17 @@ pub(super) fn confirmed(
 }
 
 /// Renders a labelled text input. `example` is its placeholder.
-pub(super) fn field(label: &str, name: &str, value: &str, example: &str) -> Markup {
+pub(super) fn field(label: &str, name: &str, value: &str, example: &str) -> Html {
     html! { label { (label) input name=(name) value=(value) placeholder=(example) dir="auto" autocomplete="off" autocapitalize="none" spellcheck="false"; } }
 }
 
-pub(super) fn checkbox(label: &str, name: &str, is_checked: bool) -> Markup {
+pub(super) fn checkbox(label: &str, name: &str, is_checked: bool) -> Html {
     html! { label.check { input type="checkbox" name=(name) value="1" checked[is_checked]; (label) } }
 }
 
 /// Renders a form that filters the page's list. The console's script applies the filter as the user
 /// types.
-pub(super) fn filter(action: &str, hidden: &[(&str, &str)], fields: &Markup) -> Markup {
+pub(super) fn filter(action: &str, hidden: &[(&str, &str)], fields: &Html) -> Html {
     html! {
         form.filter role="search" action=(action) {
             @for (name, value) in hidden { input type="hidden" name=(name) value=(value); }
@@ -293,7 +298,7 @@ pub(super) fn latency(microseconds: f64) -> String {
 }
 
 /// Renders an RFC 3339 date as a time relative to now, with the exact date as its tooltip.
-pub(super) fn when(date: &str) -> Markup {
+pub(super) fn when(date: &str) -> Html {
     let Ok(time) = date.parse::<Timestamp>() else {
         return html! { "unknown" };
     };

@@ -249,7 +249,7 @@ async fn preview(admin: &Admin, call: &AdminCall) -> AdminResult {
     let parameters = snapshot
         .staged_parameters
         .clone()
-        .then(asked.parameters.map(Into::into).unwrap_or_default());
+        .then(asked.parameters.map_or_default(Into::into));
     let parameters = current.next_parameters(parameters, &admin.identity.configured);
 
     json(&match current.next(&roles, parameters) {

@@ -551,12 +551,8 @@ impl RunState<'_> {
             .iter_mut()
             .filter(|(_, bucket)| bucket.reader.failures > FAILURES_MAX)
         {
-            let error = BackupError::Outpaced(
-                catalog
-                    .bucket(*id)
-                    .map(BucketEntry::name)
-                    .unwrap_or_default(),
-            );
+            let error =
+                BackupError::Outpaced(catalog.bucket(*id).map_or_default(BucketEntry::name));
             if self.run.interval.is_zero() {
                 return Err(error);
             }

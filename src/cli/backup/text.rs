@@ -180,8 +180,7 @@ pub(super) fn pruned(pruned: &Pruned, is_dry_run: bool) -> String {
     };
     let oldest = pruned
         .oldest
-        .map(|time| format!(", the oldest of {time}"))
-        .unwrap_or_default();
+        .map_or_default(|time| format!(", the oldest of {time}"));
     let deleted = counted(pruned.deleted_backups, "backup");
     let kept = counted(pruned.kept_backups, "backup");
     format!(

@@ -102,7 +102,7 @@ impl ClientLink {
         };
         ClientLink {
             address,
-            source: address.map(ClientNetwork::of).unwrap_or_default(),
+            source: address.map_or_default(ClientNetwork::of),
             capacity,
             state: Mutex::new(state),
         }

@@ -84,7 +84,7 @@ impl Requester {
             // Identify the tenant by bucket id, because a bucket can have several names. A policy
             // whose bucket does not exist permits nothing, so the default id is harmless.
             let bucket = key.and_then(|key| policy.bucket_id(control, key));
-            let bucket = bucket.map(|id| id.0).unwrap_or_default();
+            let bucket = bucket.map_or_default(|id| id.0);
             match &policy.subject {
                 Some(subject) => own.subject(bucket, subject.as_str()),
                 None => own.user(bucket, policy.prefix()),
@@ -143,11 +143,7 @@ impl Requester {
     /// Returns the rate limits that apply to the requester: the access key's limits, given as
     /// `key`, and the limits in the policy of temporary credentials.
     pub(super) fn allowance(&self, key: Limits) -> Allowance {
-        let user = self
-            .policy
-            .as_deref()
-            .map(Policy::limits)
-            .unwrap_or_default();
+        let user = self.policy.as_deref().map_or_default(Policy::limits);
         Allowance {
             tenant: self.tenant(),
             key,

@@ -207,11 +207,8 @@ impl RequestLog {
             .join(", ");
         let peer = context
             .slowest_peer()
-            .map(|peer| format!("; slowest peer {peer}"))
-            .unwrap_or_default();
-        let partition = partition
-            .map(|name| format!("; partition {name}"))
-            .unwrap_or_default();
+            .map_or_default(|peer| format!("; slowest peer {peer}"));
+        let partition = partition.map_or_default(|name| format!("; partition {name}"));
 
         self.metrics.activity.record_slow(RecordedRequest {
             at: wall_now(),

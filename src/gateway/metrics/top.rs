@@ -108,8 +108,7 @@ impl Sampling<'_> {
     pub fn finish(self) -> Sample {
         self.top.samples()[self.slot]
             .as_mut()
-            .map(std::mem::take)
-            .unwrap_or_default()
+            .map_or_default(std::mem::take)
     }
 }
 

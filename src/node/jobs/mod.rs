@@ -68,16 +68,12 @@ pub(super) fn report(node: &NodeParts) -> JobReport {
         maintenance
             .garage
             .follower()
-            .map(|status| garage(status, has_role))
-            .unwrap_or_default(),
-        backups
-            .map(|status| backups::continuous(&status, id, has_role))
-            .unwrap_or_default(),
+            .map_or_default(|status| garage(status, has_role)),
+        backups.map_or_default(|status| backups::continuous(&status, id, has_role)),
         maintenance
             .backup_monitor
             .stopped()
-            .map(backups::stopped)
-            .unwrap_or_default(),
+            .map_or_default(backups::stopped),
         store::journal(&node.store.journal_stats()),
         peers::links(&node.peering),
         anti_entropy::rounds(&entropy),

@@ -113,8 +113,7 @@ impl Ledger {
             .known
             .get(sk)
             .and_then(|known| known.token.as_deref())
-            .map(context_of)
-            .unwrap_or_default();
+            .map_or_default(context_of);
         let moved = context_of(&item.token)
             .into_iter()
             .filter(|(writer, time)| before.get(writer) != Some(time));

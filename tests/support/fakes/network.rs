@@ -341,7 +341,7 @@ impl NetworkState {
             }
             let probations = ids.iter().filter(|peer| *peer != id).map(|peer| {
                 let pair = self.pairs.get(&(*id.min(peer), *id.max(peer)));
-                pair.map(|pair| pair.probation).unwrap_or_default()
+                pair.map_or_default(|pair| pair.probation)
             });
             node.pinged = (node.services.disk_health().with_links(probations, now), now);
         }
@@ -471,7 +471,7 @@ impl Transport for MemoryNode {
                 is_suspected: pair
                     .and_then(|pair| pair.blocked)
                     .is_some_and(|at| now >= at + suspected_after),
-                probation: pair.map(|pair| pair.probation).unwrap_or_default(),
+                probation: pair.map_or_default(|pair| pair.probation),
                 condition: NodeCondition {
                     health: node.pinged.0,
                     ..NodeCondition::default()

@@ -3,8 +3,6 @@
 //! This module has its own parser of LMDB's format, so that a bug in the store's parser cannot hide
 //! from the tests.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
 use crate::random::Random;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

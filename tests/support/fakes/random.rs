@@ -37,7 +37,7 @@ impl Random {
     /// A seed for a core that has its own generator.
     pub fn seed(&mut self) -> [u8; 32] {
         let mut seed = [0; 32];
-        for chunk in seed.chunks_exact_mut(8) {
+        for chunk in seed.as_chunks_mut::<8>().0 {
             chunk.copy_from_slice(&self.next().to_le_bytes());
         }
         seed

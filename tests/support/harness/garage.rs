@@ -70,7 +70,7 @@ impl Garage {
         )
         .with("host", "garage")
         .with("authorization", &format!("Bearer {}", Garage::TOKEN))
-        .with_body(body.map(Value::to_string).unwrap_or_default());
+        .with_body(body.map_or_default(Value::to_string));
         let answer = Connection::open_at(self.admin_addr)
             .unwrap()
             .call(&request)

@@ -2,7 +2,6 @@
 //! provides single nodes and clusters, an HTTP client that can send arbitrary bytes, and a signer.
 //! It shares no code with the server.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 #![expect(
     clippy::new_without_default,
     reason = "a folder or a certificate is no default value"

@@ -218,7 +218,7 @@ impl Worker {
         if let Some((token, _)) = &read {
             request = request.with("x-garage-causality-token", token);
         }
-        let covered = read.map(|(_, values)| values).unwrap_or_default();
+        let covered = read.map_or_default(|(_, values)| values);
         self.promises
             .keys
             .entry(sk.to_owned())

@@ -393,7 +393,7 @@ impl Cluster {
         let store = self.nodes[at].shards.store();
         let snapshot = store.snapshot().expect("nothing fails here");
         let item = snapshot.item(&key).expect("nothing fails here");
-        item.map(Item::into_owned).unwrap_or_default()
+        item.map_or_default(Item::into_owned)
     }
 
     /// Reads a range through node `at`, a few items at a time.

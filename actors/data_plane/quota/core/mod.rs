@@ -335,9 +335,7 @@ impl WriteDemand {
 
 impl ScopeUsage {
     pub(super) fn counted(&self) -> Growth {
-        self.last_count
-            .map(|(count, _)| count.stored)
-            .unwrap_or_default()
+        self.last_count.map_or_default(|(count, _)| count.stored)
     }
 
     pub(super) fn counts_begun(&self) -> u64 {

@@ -218,11 +218,10 @@ impl Planes {
             let layout = self.nodes[node].layout.as_ref();
             let synced = layout.and_then(|layout| {
                 let shards: ShardSet = layout.to_sync(node_id(node)).into_iter().collect();
-                Some(Event::Synced {
+                (!shards.is_empty()).then_some(Event::Synced {
                     version: layout.sync_version()?,
                     shards,
                 })
-                .filter(|_| !shards.is_empty())
             });
             synced
                 .into_iter()

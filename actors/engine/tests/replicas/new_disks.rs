@@ -52,7 +52,7 @@ impl Transport for Switchable {
     }
 
     fn links(&self) -> Arc<BTreeMap<NodeId, LinkState>> {
-        self.peers().map(|peers| peers.links()).unwrap_or_default()
+        self.peers().map_or_default(|peers| peers.links())
     }
 }
 

@@ -136,7 +136,7 @@ pub(crate) fn recount(run: &Run, store: &DiskStore, name: &str) {
 pub(crate) fn state(store: &DiskStore, name: &str) -> PartitionState {
     let snapshot = inspect(store);
     let stored = snapshot.partition(partition(name).hash).expect(READABLE);
-    stored.map(|it| it.state).unwrap_or_default()
+    stored.map_or_default(|it| it.state)
 }
 
 /// What one store holds of an item.
@@ -149,6 +149,5 @@ pub(crate) fn stored(store: &DiskStore, (name, sort_key): (&str, &str)) -> Item<
     snapshot
         .item(&key)
         .expect(READABLE)
-        .map(Item::into_owned)
-        .unwrap_or_default()
+        .map_or_default(Item::into_owned)
 }

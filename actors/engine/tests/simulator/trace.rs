@@ -61,10 +61,7 @@ pub(crate) fn end() -> Vec<String> {
 
 fn show(what: impl Display) -> String {
     TRACE.with_borrow(|trace| {
-        let place = trace
-            .node
-            .map(|node| format!("node {node}: "))
-            .unwrap_or_default();
+        let place = trace.node.map_or_default(|node| format!("node {node}: "));
         let line = format!("{:9.3} s  {place}{what}", trace.now_ms as f64 / 1000.0);
         if trace.is_printed {
             println!("{line}");

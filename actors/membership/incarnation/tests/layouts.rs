@@ -61,7 +61,7 @@ fn state() -> impl Strategy<Value = IncarnationRecord> {
 proptest! {
     #[test]
     fn every_message_is_read_as_it_was_written(message in message()) {
-        let bytes = postcard::to_allocvec(&message).unwrap();
+        let bytes = postcard::to_vec(&message).unwrap();
         prop_assert_eq!(postcard::from_bytes::<Message>(&bytes), Ok(message));
     }
 
@@ -92,7 +92,7 @@ fn example() -> CommitReport {
 
 #[test]
 fn the_bytes_of_messages_never_change() {
-    let bytes = |message: &Message| hex::encode(postcard::to_allocvec(message).unwrap());
+    let bytes = |message: &Message| hex::encode(postcard::to_vec(message).unwrap());
     assert_eq!(
         bytes(&Message::Query {
             report: example(),

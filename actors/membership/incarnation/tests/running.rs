@@ -57,7 +57,7 @@ impl PeerService for Port {
 }
 
 fn encode(message: &Message) -> Bytes {
-    postcard::to_allocvec(message).unwrap().into()
+    postcard::to_vec(message).unwrap().into()
 }
 
 struct Node {

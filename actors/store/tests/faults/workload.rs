@@ -196,11 +196,7 @@ impl Acknowledged {
             random.below(if name.starts_with("user") { 3 } else { 400 })
         );
         let at = (name, sort_key);
-        let old = self
-            .items
-            .get(&at)
-            .map(|(_, item)| item.clone())
-            .unwrap_or_default();
+        let old = self.items.get(&at).map_or_default(|(_, item)| item.clone());
         self.time += 1;
 
         let bytes =

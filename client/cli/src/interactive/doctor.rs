@@ -230,9 +230,7 @@ async fn reach(connection: &Connection, bucket: &str) -> Result<(Check, Option<C
         .headers()
         .get("server")
         .and_then(|name| name.to_str().ok());
-    let name = server
-        .map(|name| format!(" ({})", printable(name)))
-        .unwrap_or_default();
+    let name = server.map_or_default(|name| format!(" ({})", printable(name)));
     let endpoint = Check::good(
         "endpoint",
         format!(

@@ -200,12 +200,7 @@ fn print_text(out: &mut Out, causality: &str, values: &[Value]) -> Result<(), Fa
 fn print_base64(out: &mut Out, causality: &str, values: &[Value]) -> Result<(), Failure> {
     out.line(causality)?;
     for value in values {
-        out.line(
-            &value
-                .data()
-                .map(|data| STANDARD.encode(data))
-                .unwrap_or_default(),
-        )?;
+        out.line(&value.data().map_or_default(|data| STANDARD.encode(data)))?;
     }
     Ok(())
 }

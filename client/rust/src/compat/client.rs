@@ -181,7 +181,7 @@ impl K2vClient {
         seen_marker: Option<&str>,
         timeout: Option<Duration>,
     ) -> Result<Option<PollRangeResult>, Error> {
-        let range = filter.map(PollRange::from).unwrap_or_default();
+        let range = filter.map_or_default(PollRange::from);
         let seen = seen_marker.map(SeenMarker::from);
         let polled = self
             .bucket

@@ -13,7 +13,7 @@ use crate::console::widgets::{
 };
 use crate::model::{MultiResponse, RecentRequest, RecentRequestsResp, RevokeCredentialsRequest};
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::de::IgnoredAny;
 use std::cmp::Reverse;
 
@@ -22,7 +22,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         visit.api.get("ListRecentRequests", ALL_NODES).await?;
     let search = visit.query.text("q").trim().to_lowercase();
 
-    let list = |of_node: fn(&RecentRequestsResp) -> &Vec<RecentRequest>, when_empty: Markup| {
+    let list = |of_node: fn(&RecentRequestsResp) -> &Vec<RecentRequest>, when_empty: Html| {
         let all = recent
             .success
             .iter()
@@ -120,7 +120,7 @@ fn matches(request: &RecentRequest, search: &str) -> bool {
         .any(|text| text.to_lowercase().contains(search))
 }
 
-fn row(visit: &Visit<'_>, node: &str, request: &RecentRequest) -> Markup {
+fn row(visit: &Visit<'_>, node: &str, request: &RecentRequest) -> Html {
     let result = match request.milliseconds {
         Some(ms) => badge(Tone::Warning, &latency(ms as f64 * 1000.0)),
         None => badge(
@@ -160,7 +160,7 @@ fn row(visit: &Visit<'_>, node: &str, request: &RecentRequest) -> Markup {
 
 /// Renders the button that signs out the user who made `request`. Returns `None` unless the request
 /// used temporary credentials and the session may revoke them.
-fn sign_out_form(visit: &Visit<'_>, request: &RecentRequest) -> Option<Markup> {
+fn sign_out_form(visit: &Visit<'_>, request: &RecentRequest) -> Option<Html> {
     if !visit.may("RevokeCredentials") {
         return None;
     }

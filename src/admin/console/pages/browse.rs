@@ -19,7 +19,7 @@ use crate::console::stored_text::cell;
 use crate::console::visit::Visit;
 use crate::console::widgets::{checkbox, count, empty, field, filter, fit, pager, size, table};
 use crate::endpoint::{READ_ITEMS, WRITE_ITEMS};
-use maud::{Markup, html};
+use maud::{Html, html};
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
 use troupe_causality::Item;
 use troupe_gateway::http::ApiError;
@@ -141,7 +141,7 @@ fn listing(visit: &Visit<'_>) -> Listing {
     }
 }
 
-async fn partitions(visit: &Visit<'_>, bucket: BucketId) -> Result<Markup, CallFailure> {
+async fn partitions(visit: &Visit<'_>, bucket: BucketId) -> Result<Html, CallFailure> {
     let items = visit.items(READ_ITEMS)?;
     let prefix = visit.query.text("prefix");
     let range = listing(visit).range().map_err(ApiError::from)?;
@@ -185,7 +185,7 @@ async fn partitions(visit: &Visit<'_>, bucket: BucketId) -> Result<Markup, CallF
     })
 }
 
-fn folded_row(visit: &Visit<'_>, row: &FoldedRow) -> Markup {
+fn folded_row(visit: &Visit<'_>, row: &FoldedRow) -> Html {
     let is_folder = row.kind != RowKind::Partition;
     let href = if is_folder {
         folder_url(visit, &row.name)
@@ -219,7 +219,7 @@ async fn partition(
     visit: &Visit<'_>,
     bucket: BucketId,
     key: &str,
-) -> Result<(Markup, Updates), CallFailure> {
+) -> Result<(Html, Updates), CallFailure> {
     let partition = Partition::new(bucket, PartitionKey::new(key).map_err(ApiError::from)?);
     let listing = listing(visit);
     let query = &visit.query;
@@ -262,7 +262,7 @@ async fn partition(
 
 /// Renders one page of a partition's items. If any value is a JSON object, adds tabs that switch
 /// between field columns and raw values.
-fn item_list(visit: &Visit<'_>, page: ListingPage<ItemSummary>) -> Markup {
+fn item_list(visit: &Visit<'_>, page: ListingPage<ItemSummary>) -> Html {
     let query = &visit.query;
     let fields = record::columns(page.rows.iter().flat_map(|(_, item)| item.records()));
     let is_raw = query.has("raw");
@@ -283,7 +283,7 @@ fn item_list(visit: &Visit<'_>, page: ListingPage<ItemSummary>) -> Markup {
     }
 }
 
-fn range_filter(visit: &Visit<'_>, more_fields: &Markup, options: &Markup) -> Markup {
+fn range_filter(visit: &Visit<'_>, more_fields: &Html, options: &Html) -> Html {
     let query = &visit.query;
     // A browser would change the line endings in a hidden field, so send a key with control
     // characters in hex.
@@ -315,9 +315,9 @@ fn range_filter(visit: &Visit<'_>, more_fields: &Markup, options: &Markup) -> Ma
 fn rows<T>(
     visit: &Visit<'_>,
     page: ListingPage<T>,
-    render: impl Fn(&str, &T) -> Markup,
-    into_table: impl Fn(&Markup) -> Markup,
-) -> Markup {
+    render: impl Fn(&str, &T) -> Html,
+    into_table: impl Fn(&Html) -> Html,
+) -> Html {
     let is_empty = page.rows.is_empty();
     let (markup, left_out) = fit(page.rows, (ROWS_MAX, LIST_BYTES_MAX), |(key, row)| {
         render(key, row)

@@ -18,7 +18,7 @@ use crate::model::{
     PartitionSize, TopResp, TopUser, UpdateBucketRequestBody,
 };
 use crate::{BucketUsage, CallFailure};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::de::IgnoredAny;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -74,7 +74,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     })
 }
 
-fn actions(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Markup {
+fn actions(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Html {
     let id = [("id", bucket.id.as_str())];
     let ApiBucketQuotas {
         max_size,
@@ -86,8 +86,8 @@ fn actions(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Markup {
         }
         @if visit.may("UpdateBucket") {
             (popup(visit, ("Quotas", ""), &url("/bucket/quotas", &id), &html! {
-                (field("Maximum stored bytes", "size", &max_size.map(exact_size).unwrap_or_default(), "no limit, or e.g. 10 GB"))
-                (field("Maximum items", "items", &max_objects.map(|max| max.to_string()).unwrap_or_default(), "no limit"))
+                (field("Maximum stored bytes", "size", &max_size.map_or_default(exact_size), "no limit, or e.g. 10 GB"))
+                (field("Maximum items", "items", &max_objects.map_or_default(|max| max.to_string()), "no limit"))
                 button.primary { "Save quotas" }
             }))
         }
@@ -107,7 +107,7 @@ pub(super) fn exact_size(bytes: u64) -> String {
         .unwrap_or_else(|| bytes.to_string())
 }
 
-fn partition_link(visit: &Visit<'_>, bucket: &GetBucketInfoResponse, key: &str) -> Markup {
+fn partition_link(visit: &Visit<'_>, bucket: &GetBucketInfoResponse, key: &str) -> Html {
     let href = url(
         "/browse",
         &[
@@ -118,7 +118,7 @@ fn partition_link(visit: &Visit<'_>, bucket: &GetBucketInfoResponse, key: &str) 
     html! { @if visit.may(READ_ITEMS) { a.key href=(href) { (cell(key)) } } @else { span.key { (cell(key)) } } }
 }
 
-async fn largest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Markup, CallFailure> {
+async fn largest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Html, CallFailure> {
     let scan = if visit.query.has("scan") {
         String::new()
     } else {
@@ -168,7 +168,7 @@ async fn largest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ma
 /// Renders the card with the bucket's busiest partitions and users. Nodes count operations per
 /// partition only during a sample, and the page takes a sample only if the query has the field
 /// `sample`.
-async fn busiest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Markup, CallFailure> {
+async fn busiest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Html, CallFailure> {
     visit.api.require("GetTop")?;
 
     let mut sums: BTreeMap<String, (u64, u64)> = BTreeMap::new();

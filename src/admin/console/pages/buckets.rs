@@ -11,7 +11,7 @@ use crate::console::widgets::{
 };
 use crate::endpoint::READ_ITEMS;
 use crate::model::{CreateBucketRequest, GetBucketInfoResponse, ListBucketsResponseItem};
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::cmp::Reverse;
 
 pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
@@ -52,7 +52,7 @@ pub(super) async fn list(
     visit: &Visit<'_>,
     path: &str,
     link: impl Fn(&ListBucketsResponseItem) -> String,
-) -> Result<Markup, CallFailure> {
+) -> Result<Html, CallFailure> {
     let mut buckets: Vec<ListBucketsResponseItem> =
         visit.api.get("ListBuckets", &[("totals", "true")]).await?;
     if buckets.is_empty() {
@@ -111,7 +111,7 @@ pub(super) async fn list(
     })
 }
 
-fn row(visit: &Visit<'_>, bucket: &ListBucketsResponseItem, href: &str) -> Markup {
+fn row(visit: &Visit<'_>, bucket: &ListBucketsResponseItem, href: &str) -> Html {
     let browse = url(
         "/browse",
         &[("bucket", address(&bucket.global_aliases, &bucket.id))],
@@ -133,7 +133,7 @@ fn row(visit: &Visit<'_>, bucket: &ListBucketsResponseItem, href: &str) -> Marku
     }
 }
 
-pub(super) fn conflicts(number: u64) -> Markup {
+pub(super) fn conflicts(number: u64) -> Html {
     if number == 0 {
         html! { span.faint { "0" } }
     } else {

@@ -12,7 +12,7 @@ use crate::model::{
     ApiBucketKeyPerm, BucketKeyPermChangeRequest, GetBucketInfoResponse, GetKeyInfoResponse,
     ListBucketsResponseItem, ListKeysResponseItem,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::de::IgnoredAny;
 
 /// Whether the permissions table is on a bucket's page or on a key's page. The page's query has the
@@ -61,7 +61,7 @@ impl Side {
     }
 }
 
-pub(super) async fn of_bucket(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Markup {
+pub(super) async fn of_bucket(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Html {
     let rows = bucket.keys.iter().map(|key| GrantRow {
         id: &key.access_key_id,
         name: key.name.clone(),
@@ -77,7 +77,7 @@ pub(super) async fn of_bucket(visit: &Visit<'_>, bucket: &GetBucketInfoResponse)
     )
 }
 
-pub(super) async fn of_key(visit: &Visit<'_>, key: &GetKeyInfoResponse) -> Markup {
+pub(super) async fn of_key(visit: &Visit<'_>, key: &GetKeyInfoResponse) -> Html {
     let rows = key.buckets.iter().map(|bucket| GrantRow {
         id: &bucket.id,
         name: display_name(&bucket.global_aliases, &bucket.id),
@@ -100,7 +100,7 @@ fn section<'n>(
     side: Side,
     rows: &[GrantRow<'_>],
     names: impl Iterator<Item = &'n str>,
-) -> Markup {
+) -> Html {
     let (noun, path, lookup) = side.other();
     let action = |path, other: &str| {
         visit

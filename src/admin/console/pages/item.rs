@@ -17,14 +17,15 @@ use crate::console::limits::{
 use crate::console::stored_text::{self, ValueFormat};
 use crate::console::visit::{Done, Visit};
 use crate::console::widgets::{
-    Tone, badge, card, checkbox, confirmed, count, empty, field, fit, pager, post_form, size, when,
+    Tone, badge, card, checkbox, confirmed, count, empty, field, fit, html_bytes, pager, post_form,
+    size, when,
 };
 use crate::dates::rfc3339;
 use crate::endpoint::{READ_ITEMS, WRITE_ITEMS};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY};
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use serde::de::IgnoredAny;
 use troupe_base::ids::{Partition, PartitionKey, SortKey};
 use troupe_causality::ETag;
@@ -58,7 +59,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<HttpResponse, CallFailure>
         values(visit, &item)
     };
     let body = html! {
-        @if is_editing { (editor_of(visit, &item, EDITING_BYTES_MAX.saturating_sub(values.0.len()))) }
+        @if is_editing { (editor_of(visit, &item, EDITING_BYTES_MAX.saturating_sub(html_bytes(&values)))) }
         div.sections id="values" data-live { (values) }
         @if !is_editing { (snippets::of_item(visit)) }
     };
@@ -172,7 +173,7 @@ fn chosen<'i>(
     })
 }
 
-fn values(visit: &Visit<'_>, item: &ItemView) -> Markup {
+fn values(visit: &Visit<'_>, item: &ItemView) -> Html {
     let query = &visit.query;
     let siblings = item.values.len();
     let is_live = item.values.iter().any(|value| value.bytes.is_some());
@@ -226,7 +227,7 @@ fn values(visit: &Visit<'_>, item: &ItemView) -> Markup {
     }
 }
 
-fn toolbar(visit: &Visit<'_>, item: &ItemView, is_live: bool) -> Markup {
+fn toolbar(visit: &Visit<'_>, item: &ItemView, is_live: bool) -> Html {
     let query = &visit.query;
     html! {
         div.heading {
@@ -249,7 +250,7 @@ fn toolbar(visit: &Visit<'_>, item: &ItemView, is_live: bool) -> Markup {
     }
 }
 
-fn value_card(visit: &Visit<'_>, title: &str, value: &ValueView, bytes_max: usize) -> Markup {
+fn value_card(visit: &Visit<'_>, title: &str, value: &ValueView, bytes_max: usize) -> Html {
     let Some(bytes) = &value.bytes else {
         return html! { section.card.value { div.heading { h2 { (title) } } p { (badge(Tone::Bad, "deleted")) } } };
     };
@@ -291,7 +292,7 @@ fn value_card(visit: &Visit<'_>, title: &str, value: &ValueView, bytes_max: usiz
     }
 }
 
-fn editor_of(visit: &Visit<'_>, item: &ItemView, bytes_max: usize) -> Markup {
+fn editor_of(visit: &Visit<'_>, item: &ItemView, bytes_max: usize) -> Html {
     // Reserve room for the item's URL, which appears in both the form and the Cancel link.
     let bytes_max = bytes_max.saturating_sub(2 * visit.query.url("/item", ITEM, &[]).len());
     let value = chosen(visit, item, "edit");
@@ -326,7 +327,7 @@ fn editor_of(visit: &Visit<'_>, item: &ItemView, bytes_max: usize) -> Markup {
     )
 }
 
-fn etag_field(etag: ETag) -> Markup {
+fn etag_field(etag: ETag) -> Html {
     html! { input type="hidden" name="etag" value=(etag.to_string().trim_matches('"')); }
 }
 
@@ -360,11 +361,11 @@ fn indented_json(bytes: &[u8]) -> Option<String> {
 
 /// Renders the fields of the editor. JSON is indented if the result fits into `bytes_max` bytes of
 /// markup. The editor is empty if the value does not fit without indentation either.
-fn editor_fields(bytes: &[u8], expires: Option<u64>, bytes_max: usize) -> Markup {
+fn editor_fields(bytes: &[u8], expires: Option<u64>, bytes_max: usize) -> Html {
     let fitting = |bytes: &[u8]| {
         let (text, is_hex) = (bytes.len() <= bytes_max).then(|| editable(bytes))?;
-        let text = text.render();
-        (text.0.len() <= bytes_max).then_some((text, is_hex))
+        let fits = html_bytes(&text.to_html()) <= bytes_max;
+        fits.then_some((text, is_hex))
     };
     let edited = indented_json(bytes)
         .and_then(|json| fitting(json.as_bytes()))
@@ -373,7 +374,7 @@ fn editor_fields(bytes: &[u8], expires: Option<u64>, bytes_max: usize) -> Markup
 
     let is_too_long = edited.is_none();
     let (text, is_hex) = edited.unwrap_or_default();
-    let rows = text.0.lines().count().clamp(8, 24);
+    let rows = text.lines().count().clamp(8, 24);
     html! {
         @if is_too_long {
             p.note.warning {
@@ -385,7 +386,7 @@ fn editor_fields(bytes: &[u8], expires: Option<u64>, bytes_max: usize) -> Markup
         label { "Value" textarea name="value" rows=(rows) dir="auto" spellcheck="false" { "\n" (text) } }
         div.pair {
             label { "Encoding" select name="encoding" { option value="text" { "text" } option value="hex" selected[is_hex] { "hex" } } }
-            (field("Expires", "expires", &expires.map(rfc3339).unwrap_or_default(), "never, or e.g. 12h or 2030-01-31T12:00:00Z"))
+            (field("Expires", "expires", &expires.map_or_default(rfc3339), "never, or e.g. 12h or 2030-01-31T12:00:00Z"))
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::console::record::{Field, FieldColumn, FieldValue, Record};
 use crate::console::stored_text::{cell, preview};
 use crate::console::widgets::{Tone, badge, count, counted, size, when};
 use crate::dates::rfc3339;
-use maud::{Markup, html};
+use maud::{Html, html};
 use troupe_causality::Item;
 use troupe_quorum::message::transaction::JobKey;
 
@@ -64,7 +64,7 @@ impl ItemSummary {
 
 /// Wraps the output of [`item_rows`] in a table with headings. If `columns` is empty, the table has
 /// a single column for raw values.
-pub(super) fn item_table(columns: &[FieldColumn], rows: &Markup) -> Markup {
+pub(super) fn item_table(columns: &[FieldColumn], rows: &Html) -> Html {
     html! {
         div.scrolls {
             table.items.records[!columns.is_empty()] {
@@ -89,7 +89,7 @@ pub(super) fn item_rows(
     columns: &[FieldColumn],
     (sort_key, href): (&str, &str),
     item: &ItemSummary,
-) -> Markup {
+) -> Html {
     let has_siblings = item.siblings > 1;
     html! {
         @for (at, value) in item.values.iter().enumerate() {
@@ -109,7 +109,7 @@ pub(super) fn item_rows(
     }
 }
 
-fn label(sort_key: &str, href: &str, item: &ItemSummary) -> Markup {
+fn label(sort_key: &str, href: &str, item: &ItemSummary) -> Html {
     html! {
         @if let Some(job) = JobKey::parse(sort_key) { (queue::label(&job, href)) } @else { a.key href=(href) { (cell(sort_key)) } }
         @if sort_key.starts_with(RECEIPT_PREFIX) { " " (badge(Tone::Neutral, "receipt of a local copy")) }
@@ -119,7 +119,7 @@ fn label(sort_key: &str, href: &str, item: &ItemSummary) -> Markup {
     }
 }
 
-fn value_cells(columns: &[FieldColumn], value: &ValueSummary) -> Markup {
+fn value_cells(columns: &[FieldColumn], value: &ValueSummary) -> Html {
     let has_a_column = |record: &&Record| {
         let mut names = columns.iter().map(|column| &column.name);
         names.any(|name| record.field(name).is_some())
@@ -140,7 +140,7 @@ fn value_cells(columns: &[FieldColumn], value: &ValueSummary) -> Markup {
     }
 }
 
-fn field_values(field: &Field<FieldValue>) -> Markup {
+fn field_values(field: &Field<FieldValue>) -> Html {
     html! {
         @for value in &field.values {
             @match value {

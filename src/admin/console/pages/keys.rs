@@ -17,7 +17,7 @@ use crate::model::{
     ApiKeyLimitChanges, ApiKeyLimits, GetKeyInfoResponse, ListKeysResponseItem,
     UpdateKeyRequestBody,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::de::IgnoredAny;
 use std::num::NonZeroU64;
 use troupe_config::Bytes;
@@ -115,12 +115,12 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     })
 }
 
-fn limit(max: Option<NonZeroU64>, unit: fn(u64) -> String) -> Markup {
+fn limit(max: Option<NonZeroU64>, unit: fn(u64) -> String) -> Html {
     html! { @if let Some(max) = max { "at most " (unit(max.get())) } @else { span.faint { "no limit" } } }
 }
 
-fn limits_form(limits: ApiKeyLimits) -> Markup {
-    let text = |max: Option<NonZeroU64>| max.map(|max| max.to_string()).unwrap_or_default();
+fn limits_form(limits: ApiKeyLimits) -> Html {
+    let text = |max: Option<NonZeroU64>| max.map_or_default(|max| max.to_string());
     html! {
         (field("Requests per second, per node", "requests", &text(limits.requests_per_second), "no limit, or e.g. 1000"))
         (field("Bytes per second, per node", "bytes", &text(limits.bytes_per_second), "no limit, or e.g. 10MiB"))
@@ -129,7 +129,7 @@ fn limits_form(limits: ApiKeyLimits) -> Markup {
     }
 }
 
-fn key_form(name: &str, expires: &str, button: &str) -> Markup {
+fn key_form(name: &str, expires: &str, button: &str) -> Html {
     html! {
         (field("Name", "name", name, "my-app"))
         (field("Expires", "expires", expires, "never, or e.g. 30d or 2030-01-31T12:00:00Z"))
@@ -137,7 +137,7 @@ fn key_form(name: &str, expires: &str, button: &str) -> Markup {
     }
 }
 
-fn expiry(date: Option<&str>, is_expired: bool) -> Markup {
+fn expiry(date: Option<&str>, is_expired: bool) -> Html {
     match date {
         None => html! { span.faint { "never" } },
         Some(_) if is_expired => badge(Tone::Bad, "expired"),

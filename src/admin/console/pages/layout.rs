@@ -20,7 +20,7 @@ use crate::model::{
     UpdateClusterLayoutRequest, are_weaker, in_words,
 };
 use actix_web::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::de::IgnoredAny;
 use std::collections::BTreeSet;
 use troupe_base::limits::SHARD_COUNT;
@@ -35,7 +35,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         .api
         .get::<GetClusterStatusResponse>("GetClusterStatus", &[])
         .await;
-    let nodes = status.map(|status| status.nodes).unwrap_or_default();
+    let nodes = status.map_or_default(|status| status.nodes);
 
     let is_staged = layout.has_staged();
     let preview = if is_staged {
@@ -109,7 +109,7 @@ fn staged(
     visit: &Visit<'_>,
     layout: &GetClusterLayoutResponse,
     preview: &Result<Preview, CallFailure>,
-) -> Markup {
+) -> Html {
     let version = (layout.version + 1).to_string();
     let storage_roles = layout.roles.iter().filter(|role| role.capacity.is_some());
     let zones: BTreeSet<_> = storage_roles.map(|role| &role.zone).collect();
@@ -149,7 +149,7 @@ fn staged(
 }
 
 /// Renders the admin API's description of a layout change as a list, with shortened node ids.
-fn lines(message: &[String]) -> Markup {
+fn lines(message: &[String]) -> Html {
     let (items, left_out) = fit(message, (usize::MAX, SIDE_LIST_BYTES_MAX / 2), |text| {
         html! { li { (sentence(&with_short_ids(text))) } }
     });
@@ -161,7 +161,7 @@ fn roles(
     layout: &GetClusterLayoutResponse,
     next: Option<&GetClusterLayoutResponse>,
     nodes: &[NodeResp],
-) -> Markup {
+) -> Html {
     let known = nodes
         .iter()
         .map(|node| &node.id)
@@ -228,7 +228,7 @@ fn roles(
     )
 }
 
-fn role_words(zone: &str, capacity: Option<u64>, tags: &[String]) -> Markup {
+fn role_words(zone: &str, capacity: Option<u64>, tags: &[String]) -> Html {
     html! {
         (capacity.map_or("gateway".to_owned(), size)) " in " (cell(zone))
         @if !tags.is_empty() { " " span.faint { (cell(&tags.join(", "))) } }
@@ -240,16 +240,15 @@ fn role_form(
     id: &str,
     layout: &GetClusterLayoutResponse,
     is_staged: bool,
-) -> Markup {
+) -> Html {
     let role = layout.role(id);
     let (zone, capacity, tags) = layout
         .next_role(id)
-        .map(|next| (next.zone, next.capacity, next.tags.join(", ")))
-        .unwrap_or_default();
+        .map_or_default(|next| (next.zone, next.capacity, next.tags.join(", ")));
 
     let content = html! {
         (field("Zone", "zone", &zone, "paris"))
-        (field("Capacity", "capacity", &capacity.map(super::bucket::exact_size).unwrap_or_default(), "500 GB"))
+        (field("Capacity", "capacity", &capacity.map_or_default(super::bucket::exact_size), "500 GB"))
         (checkbox("Gateway (stores no data)", "gateway", role.is_some() && capacity.is_none()))
         (field("Tags", "tags", &tags, "separated by commas"))
         div.buttons {
@@ -268,7 +267,7 @@ fn role_form(
     )
 }
 
-async fn history(visit: &Visit<'_>) -> Result<Markup, CallFailure> {
+async fn history(visit: &Visit<'_>) -> Result<Html, CallFailure> {
     let history: GetClusterLayoutHistoryResponse =
         visit.api.get("GetClusterLayoutHistory", &[]).await?;
 

@@ -6,14 +6,14 @@ use crate::console::limits::{LIST_BYTES_MAX, SIDE_LIST_BYTES_MAX};
 use crate::console::stored_text::cell;
 use crate::console::visit::{ALL_NODES, Visit};
 use crate::console::widgets::{
-    Tone, badge, bar, bounded_table, card, count, counted, fit, latency, more, or_reason, sentence,
-    short_id, size, usage_bar, with_short_ids,
+    Tone, badge, bar, bounded_table, card, count, counted, fit, html_bytes, latency, more,
+    or_reason, sentence, short_id, size, usage_bar, with_short_ids,
 };
 use crate::model::{
     AlarmResp, GetClusterHealthResponse, GetClusterStatusResponse, LocalListWorkersRequest,
     MultiResponse, NodeResp, TrafficMinute, TrafficResp, WorkerInfoResp,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::collections::BTreeMap;
 use troupe_base::clock::wall_now;
 use troupe_config::duration;
@@ -51,7 +51,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Page {
 
 /// Renders the card with the progress of the continuous backup, or nothing if no node reports a
 /// backup.
-fn backup(workers: &MultiResponse<Vec<WorkerInfoResp>>) -> Markup {
+fn backup(workers: &MultiResponse<Vec<WorkerInfoResp>>) -> Html {
     let lines = workers.success.iter().filter_map(|(node, workers)| {
         Some((
             node,
@@ -63,14 +63,14 @@ fn backup(workers: &MultiResponse<Vec<WorkerInfoResp>>) -> Markup {
         ))
     });
     let lines = html! { @for (node, progress) in lines { p { "Node " code { (short_id(node)) } " " (progress) "." } } };
-    if lines.0.is_empty() {
+    if html_bytes(&lines) == 0 {
         lines
     } else {
         card("Backup", &lines)
     }
 }
 
-fn decision(health: &GetClusterHealthResponse) -> Markup {
+fn decision(health: &GetClusterHealthResponse) -> Html {
     let (tone, title) = match health.status.as_str() {
         "healthy" if health.not_ready.is_none() => (Tone::Good, "All data is available"),
         "degraded" if health.not_ready.is_none() => (
@@ -107,7 +107,7 @@ fn decision(health: &GetClusterHealthResponse) -> Markup {
 fn alarms(
     all: Result<MultiResponse<Vec<AlarmResp>>, CallFailure>,
     status: Option<&GetClusterStatusResponse>,
-) -> Result<Markup, CallFailure> {
+) -> Result<Html, CallFailure> {
     let by_node = match (all, status) {
         (Ok(all), _) => all.success,
         (Err(_), Some(status)) => BTreeMap::from([("this node".to_owned(), status.alarms.clone())]),
@@ -155,7 +155,7 @@ fn alarms(
     })
 }
 
-fn nodes(status: &GetClusterStatusResponse) -> Markup {
+fn nodes(status: &GetClusterStatusResponse) -> Html {
     let mut zones: BTreeMap<Option<&str>, Vec<&NodeResp>> = BTreeMap::new();
     // Sort nodes that are down first, so that they are shown even if the list is truncated.
     let mut nodes: Vec<_> = status.nodes.iter().collect();
@@ -186,7 +186,7 @@ fn nodes(status: &GetClusterStatusResponse) -> Markup {
     card("Nodes", &content)
 }
 
-fn node_tile(node: &NodeResp) -> Markup {
+fn node_tile(node: &NodeResp) -> Html {
     let role = match &node.role {
         Some(role) => role.capacity.map_or("Gateway".to_owned(), |bytes| {
             format!("Capacity: {}", size(bytes))
@@ -215,7 +215,7 @@ fn node_tile(node: &NodeResp) -> Markup {
     }
 }
 
-pub(super) fn node_state(node: &NodeResp) -> Markup {
+pub(super) fn node_state(node: &NodeResp) -> Html {
     let state = node.state.as_deref().unwrap_or("down");
     match (state, node.state_secs) {
         ("up", _) => badge(Tone::Good, state),
@@ -225,7 +225,7 @@ pub(super) fn node_state(node: &NodeResp) -> Markup {
     }
 }
 
-pub(super) fn repairs(workers: &MultiResponse<Vec<WorkerInfoResp>>) -> Markup {
+pub(super) fn repairs(workers: &MultiResponse<Vec<WorkerInfoResp>>) -> Html {
     let of_nodes = workers
         .success
         .iter()
@@ -270,7 +270,7 @@ const STEP: usize = 5;
 const HEIGHT: f64 = 60.0;
 
 /// Renders the plots of requests, latency and errors in the last hour, summed over all nodes.
-fn traffic_plot(nodes: &MultiResponse<TrafficResp>) -> Markup {
+fn traffic_plot(nodes: &MultiResponse<TrafficResp>) -> Html {
     let now = wall_now().0 / 60_000;
     let mut minutes = vec![TrafficMinute::default(); TRAFFIC_MINUTES as usize];
     let mut hour = TrafficMinute::default();
@@ -314,7 +314,7 @@ fn plot(
     (figure, remark): (&str, &str),
     values: &[f64],
     unit: &dyn Fn(f64) -> String,
-) -> Markup {
+) -> Html {
     let peak = values.iter().copied().fold(0.0, f64::max);
     let summary = if peak > 0.0 {
         format!("peak {}", unit(peak))

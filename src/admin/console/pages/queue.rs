@@ -8,7 +8,7 @@ use crate::console::visit::Visit;
 use crate::console::widgets::{Tone, badge, count, counted, stat, when};
 use crate::dates::rfc3339;
 use crate::endpoint::READ_ITEMS;
-use maud::{Markup, html};
+use maud::{Html, html};
 use troupe_base::ids::{Partition, PartitionKey};
 use troupe_base::process::cluster_now;
 use troupe_gateway::http::ApiError;
@@ -23,7 +23,7 @@ use troupe_quorum::message::transaction::JobKey;
 pub(super) async fn summary(
     visit: &Visit<'_>,
     partition: &Partition,
-) -> Result<Option<Markup>, CallFailure> {
+) -> Result<Option<Html>, CallFailure> {
     let (keys, mut is_cut) = job_keys(visit, partition).await?;
     let mut dead = None;
     if let Some(key) = visit.query.get("dead") {
@@ -51,7 +51,7 @@ pub(super) async fn summary(
 
 /// Renders a job's name as a link to `href`, followed by its state, due time and number of
 /// attempts.
-pub(super) fn label(job: &JobKey<'_>, href: &str) -> Markup {
+pub(super) fn label(job: &JobKey<'_>, href: &str) -> Html {
     html! {
         a.key href=(href) { (cell(job.name)) } " " (badge(Tone::Neutral, state(job))) " "
         small { "due " (when(&rfc3339(job.due_ms))) ", " (counted(job.attempts.into(), "attempt")) }

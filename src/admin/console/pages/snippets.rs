@@ -4,8 +4,8 @@
 use crate::console::limits::SNIPPETS_BYTES_MAX;
 use crate::console::stored_text::is_invisible;
 use crate::console::visit::Visit;
-use crate::console::widgets::copyable;
-use maud::{Markup, html};
+use crate::console::widgets::{copyable, html_bytes};
+use maud::{Html, html};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::fmt::Write;
 use troupe_gateway::http::k2v::Listing;
@@ -22,7 +22,7 @@ const CURL: &str = "curl --aws-sigv4 \"aws:amz:$AWS_REGION:k2v\" \\\n  --user \"
 /// Expands to the first URL in `K2V_ENDPOINT`, which may list several nodes of a cluster.
 const FIRST_ENDPOINT: &str = "${K2V_ENDPOINT%%,*}";
 
-pub(super) fn of_item(visit: &Visit<'_>) -> Markup {
+pub(super) fn of_item(visit: &Visit<'_>) -> Html {
     let [bucket, pk, sk] = ["bucket", "pk", "sk"].map(|name| visit.query.text(name));
     // Use `ReadBatch` for keys with reserved characters, because versions of curl differ in how
     // they sign such characters in a path or query.
@@ -53,7 +53,7 @@ pub(super) fn of_item(visit: &Visit<'_>) -> Markup {
     )
 }
 
-pub(super) fn of_range(visit: &Visit<'_>, listing: &Listing) -> Markup {
+pub(super) fn of_range(visit: &Visit<'_>, listing: &Listing) -> Html {
     let [bucket, pk] = ["bucket", "pk"].map(|name| visit.query.text(name));
     let mut query = serde_json::json!({ "partitionKey": pk });
     let mut options = String::new();
@@ -88,7 +88,7 @@ pub(super) fn of_range(visit: &Visit<'_>, listing: &Listing) -> Markup {
     )
 }
 
-fn card(curl: &str, cli: &str, python: &str) -> Markup {
+fn card(curl: &str, cli: &str, python: &str) -> Html {
     let card = html! {
         section.card.snippets {
             @for (name, text) in [("curl", curl), ("k2v-cli", cli), ("Python", python)] {
@@ -96,7 +96,7 @@ fn card(curl: &str, cli: &str, python: &str) -> Markup {
             }
         }
     };
-    if card.0.len() <= SNIPPETS_BYTES_MAX {
+    if html_bytes(&card) <= SNIPPETS_BYTES_MAX {
         card
     } else {
         html! {}

@@ -288,8 +288,7 @@ impl Cluster {
             .it
             .proposer
             .as_ref()
-            .map(Proposer::requests)
-            .unwrap_or_default();
+            .map_or_default(Proposer::requests);
         for (to, body) in questions {
             self.send(Message {
                 from,

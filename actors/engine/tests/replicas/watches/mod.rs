@@ -178,7 +178,7 @@ impl Run {
 
     /// Also writes outside the prefix, which no subscriber may receive.
     async fn keep_writing(&self, node: usize) {
-        for number in 0_usize.. {
+        for number in 0..usize::MAX {
             sleep(self.time_below(600)).await;
             let outside = async {
                 if number.is_multiple_of(8) {
@@ -199,7 +199,7 @@ impl Run {
         let is_deletion = self.below(4) == 0;
         let number = self.oracle.borrow_mut().begin(&key, is_deletion);
         if self
-            .write_to(node, &key, Some(number).filter(|_| !is_deletion))
+            .write_to(node, &key, (!is_deletion).then_some(number))
             .await
         {
             self.oracle.borrow_mut().acknowledge(&key, number);

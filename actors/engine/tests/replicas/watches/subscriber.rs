@@ -95,7 +95,7 @@ pub(crate) fn list_feed(
             .find(|(hash, _)| *hash == partition(key).hash);
         (
             partition(key),
-            marker.map(|(_, marker)| marker.clone()).unwrap_or_default(),
+            marker.map_or_default(|(_, marker)| marker.clone()),
         )
     };
     replicas.partitions_feed(

@@ -93,10 +93,7 @@ pub(super) fn list_feed(
     let resumed = |name: &&str| {
         let partition = partition(name);
         let known = positions.iter().find(|(hash, _)| *hash == partition.hash);
-        (
-            partition,
-            known.map(|(_, it)| it.clone()).unwrap_or_default(),
-        )
+        (partition, known.map_or_default(|(_, it)| it.clone()))
     };
     let list = run.plan.followed.iter().map(resumed);
     let layouts = engine.control.layout_changes();

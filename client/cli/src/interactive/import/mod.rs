@@ -404,8 +404,7 @@ impl Run<'_> {
                 let message = self.describe(&refusal);
                 let hint = Failure::write(refusal.error)
                     .hint()
-                    .map(|hint| hint + " ")
-                    .unwrap_or_default();
+                    .map_or_default(|hint| hint + " ");
                 Failure::Explained(Box::new((Exit::Other, message))).with_hint(hint + SKIP)
             }
         }
@@ -705,8 +704,7 @@ mod tests {
                 let token = write
                     .token
                     .as_ref()
-                    .map(|token| format!("@{token}"))
-                    .unwrap_or_default();
+                    .map_or_default(|token| format!("@{token}"));
                 text + &token
             })
             .collect();

@@ -42,7 +42,7 @@ pub(super) fn seal_stamp(
     scope: PartitionHash,
     stamp: Option<&HistoryStamp>,
 ) -> String {
-    let pairs = stamp.map(HistoryStamp::to_pairs).unwrap_or_default();
+    let pairs = stamp.map_or_default(HistoryStamp::to_pairs);
     let (head, nodes) = pairs.split_at(pairs.len().min(1));
     let seal = |nodes| {
         let seen = [head, nodes].concat();

@@ -744,8 +744,7 @@ impl Cluster {
                     node.term = node
                         .deciding
                         .take()
-                        .map(|(_, decision)| decision.term())
-                        .unwrap_or_default();
+                        .map_or_default(|(_, decision)| decision.term());
                     node.inputs = hash_of(&format!("{:?}", node.term));
                     match racer.checked_sub(RESOLVING) {
                         Some(racer) => {
