@@ -5,10 +5,10 @@
 //! response, it sends liveness probes to the node, and fails the call if the node stops responding
 //! to them.
 
-use super::limits::{CONNECT_TIMEOUT, PROBE_INTERVAL, PROBES_MISSED_MAX};
+use super::limits::{CONNECT_TIMEOUT, PROBE_INTERVAL, PROBES_MISSED_MAX, SEND_ATTEMPTS_MAX};
 use reqwest::header::{CONTENT_TYPE, HeaderValue};
 use reqwest::redirect::Policy;
-use reqwest::{ClientBuilder, Method, RequestBuilder, StatusCode, Url};
+use reqwest::{ClientBuilder, Method, RequestBuilder, Response, StatusCode, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::error::Error;
@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 use troupe_admin::model::ErrorBody;
 use troupe_admin::path_of;
 use troupe_admin::socket::ShortPath;
+use troupe_gateway::edge::NOT_APPLIED;
 
 /// A client for the admin API of one node.
 #[derive(Clone)]
@@ -79,6 +80,11 @@ pub(super) enum ClientError {
          and the network to it. {UNKNOWN_RESULT_ADVICE}"
     )]
     Silent,
+    #[error(
+        "the call did not reach the node in time, and has changed nothing: check whether a machine or the network is \
+         overloaded, and try again"
+    )]
+    NotReceived,
     #[error("the arguments are too long for one request")]
     TooLong,
     #[error("HTTP cannot be set up: {0}")]
@@ -242,17 +248,29 @@ impl Client {
         url
     }
 
+    /// Sends a request and returns the status and the body of the response. Sends the request again
+    /// if the node has closed the connection without reading the request, which can happen on an
+    /// overloaded machine.
     async fn exchange(
         &self,
         request: RequestBuilder,
     ) -> Result<(StatusCode, Vec<u8>), ClientError> {
         let answer = async {
-            let response = request.send().await?;
-            reqwest::Result::Ok((response.status(), Vec::from(response.bytes().await?)))
+            for _ in 0..SEND_ATTEMPTS_MAX {
+                // Cloning fails only if the request could not be built.
+                let attempt = request.try_clone().ok_or(ClientError::TooLong)?;
+                let response = attempt.send().await.map_err(|error| self.failure(&error))?;
+                if !was_not_received(&response) {
+                    let status = response.status();
+                    let body = response.bytes().await;
+                    return Ok((status, body.map_err(|error| self.failure(&error))?.into()));
+                }
+            }
+            Err(ClientError::NotReceived)
         };
         tokio::select! {
             biased;
-            answer = answer => answer.map_err(|error| self.failure(&error)),
+            answer = answer => answer,
             () = until_silent(async || self.probe().send().await.is_ok()) => Err(ClientError::Silent),
         }
     }
@@ -304,6 +322,15 @@ impl Client {
     }
 }
 
+/// Returns whether the node sent `response` without having read the request. A 408 from a reverse
+/// proxy lacks the header, and gives no such guarantee.
+fn was_not_received(response: &Response) -> bool {
+    let (name, value) = NOT_APPLIED;
+    let applied = response.headers().get(name.as_str());
+    response.status() == StatusCode::REQUEST_TIMEOUT
+        && applied.is_some_and(|applied| applied == value.as_bytes())
+}
+
 /// Probes the node periodically, and returns once [`PROBES_MISSED_MAX`] consecutive probes have
 /// failed. Counts probes instead of elapsed time, so that suspending the command does not make the
 /// node look unresponsive.
@@ -324,7 +351,59 @@ mod tests {
     use super::*;
     use std::cell::Cell;
     use std::time::Duration;
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::TcpListener;
     use tokio::time::Instant;
+
+    /// Makes one call to a server that sends `responses` in turn, each a status and its headers.
+    async fn call_with(responses: &[&str]) -> Result<Vec<u8>, ClientError> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let builder = ClientBuilder::new().tls_certs_only([]);
+        let client = Client::at_port(url.parse().unwrap(), builder).unwrap();
+
+        let serve = async {
+            let mut responses = responses.iter();
+            loop {
+                let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+                let mut is_call = false;
+                while let Ok(Some(line)) = lines.next_line().await
+                    && !line.is_empty()
+                {
+                    is_call |= line.starts_with("POST");
+                }
+                // A slow machine also sends liveness probes.
+                let head = if is_call {
+                    responses.next().expect("no further attempt")
+                } else {
+                    "200 OK"
+                };
+                let response = format!("HTTP/1.1 {head}\r\ncontent-length: 0\r\n\r\n");
+                let _ = lines.get_mut().write_all(response.as_bytes()).await;
+            }
+        };
+        tokio::select! {
+            result = client.binary("CreateKey", Vec::new()) => result,
+            never = serve => never,
+        }
+    }
+
+    /// Regression: on an overloaded machine, `troupe dev` exited because its call to its own node
+    /// took more than ten seconds to arrive.
+    #[tokio::test]
+    async fn a_call_is_sent_again_only_if_the_node_has_not_read_it() {
+        let unread = "408 Request Timeout\r\nx-troupe-applied: no";
+        call_with(&[unread, unread, "200 OK"]).await.unwrap();
+
+        let error = call_with(&[unread; SEND_ATTEMPTS_MAX]).await.unwrap_err();
+        assert!(matches!(error, ClientError::NotReceived), "{error}");
+
+        let error = call_with(&["408 Request Timeout"]).await.unwrap_err();
+        assert!(
+            matches!(error, ClientError::UnexpectedResponse { .. }),
+            "{error}"
+        );
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_call_may_take_hours_while_most_probes_are_answered_and_ends_soon_after_the_last() {

@@ -188,6 +188,7 @@ impl CliError {
                 | ClientError::Connect { .. }
                 | ClientError::Unreachable { .. }
                 | ClientError::NotHttp
+                | ClientError::NotReceived
                 | ClientError::Silent,
             ) => 3,
             CliError::Config(_)

@@ -6,6 +6,10 @@ use std::time::Duration;
 /// exits with code 3.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How many times a call is sent while the node closes the connection without reading the call.
+/// After the last attempt, the command exits with code 3.
+pub(super) const SEND_ATTEMPTS_MAX: usize = 3;
+
 /// The delay before each liveness probe while a call waits for its response. It is also the timeout
 /// of each probe.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(5);
