@@ -2,8 +2,8 @@
 # lists the platforms. The tools and builds are kept in target/cross, so only the first run compiles everything.
 cross_folder=$(realpath -m "$built/cross")
 
-# The version of Rust for these checks. It is older than the `rust-version` of Cargo.toml, because the checks need the
-# source of the standard library from conda-forge.
+# The version of Rust for these checks, which need conda-forge's package of the standard library's source. That package
+# could not be installed for the `rust-version` of Cargo.toml. Raise this version when a newer package is available.
 cross_rust=1.96
 # The library features that the workspace uses, and that are still unstable in $cross_rust.
 cross_features=result_option_map_or_default

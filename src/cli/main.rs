@@ -3,7 +3,7 @@
 use git_version::git_version;
 use std::process::ExitCode;
 use troupe_admin::Build;
-// This dependency has no code. It only selects the features of other dependencies.
+// Marks as used a dependency that has no code and only selects the features of other dependencies.
 #[cfg(feature = "share-with-tests")]
 use troupe_features as _;
 

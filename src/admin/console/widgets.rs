@@ -110,7 +110,7 @@ pub(super) fn copyable(text: &str) -> Html {
     html! { div.copyable { pre { (text) } } }
 }
 
-/// Returns the length of `html` in bytes. This copies the text, because [`Html`] does not lend it.
+/// Returns the length of `html` in bytes. Copies the text, because [`Html`] has no `as_str`.
 pub(super) fn html_bytes(html: &Html) -> usize {
     html.clone().into_string().len()
 }
