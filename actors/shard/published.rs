@@ -5,7 +5,6 @@ use super::acceptor::ShardAcceptor;
 use super::clock::Moment;
 use super::{ProposalId, Register, RegisterBallot, ReplicaStatus, ShardClock, ShardCore};
 use arc_swap::ArcSwap;
-use smallvec::SmallVec;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -23,7 +22,7 @@ pub(super) struct PublishedShard {
     clock: ArcSwap<PublishedClock>,
     moment: AtomicU64,
     status: ArcSwap<ReplicaStatus>,
-    in_progress: Mutex<SmallVec<[WriterId; 2]>>,
+    in_progress: Mutex<Vec<WriterId>>,
     register: Mutex<PublishedRegister>,
     finished: AtomicU64,
     /// The number of times that another replica of the shard has reported a data loss.
@@ -134,7 +133,10 @@ impl Publisher {
 
         // Publish this before the clock, because a reader that sees a new writer id must also see
         // the in-flight values of the previous writer id.
-        *lock(&self.shared.in_progress) = core.in_progress().collect();
+        let mut in_progress = lock(&self.shared.in_progress);
+        in_progress.clear();
+        in_progress.extend(core.in_progress());
+        drop(in_progress);
 
         // Publish the register before the status, because a replica that is seen as in sync must
         // already have the registers copied from its peers.

@@ -44,7 +44,9 @@ pub use error::{CommitError, DAMAGE_ADVICE, Damage, Failure, FailureCause, Store
 pub use keys::buckets::TAG_BYTES as BUCKET_TAG_BYTES;
 pub use keys::items::ItemRow;
 
+// heed links this crate. The dependency only fixes its version.
 use idempotency::{IdempotencyRecords, TransactionId};
+use lmdb_master_sys as _;
 use partition::{PartitionDelta, PartitionState, StoredPartition};
 use range::KeyRange;
 use schedule::{ScheduleChange, ScheduleKey, ScheduleRow};

@@ -16,6 +16,7 @@
 //! - Every queue is bounded in messages and bytes, and rejects new messages when it is full.
 
 pub mod connection;
+pub mod crypto;
 pub mod frame;
 mod hello;
 mod interface;

@@ -135,9 +135,7 @@ impl Client {
     /// Creates a client for the admin API at `url`. The caller must already have configured the
     /// admin token and the certificate authorities in `builder`.
     pub(super) fn at_port(url: Url, builder: ClientBuilder) -> Result<Client, reqwest::Error> {
-        // Ignore the result: this call fails only if a provider is already installed.
-        #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        troupe_transport::crypto::install_provider();
         // Requests and responses contain secrets, so use no proxy and follow no redirect to another
         // host.
         let builder = builder.no_proxy().redirect(Policy::none());

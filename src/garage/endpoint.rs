@@ -33,9 +33,7 @@ impl Endpoint {
              http://garage:3903",
             ))?;
 
-        // This fails only if a provider is already installed.
-        #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        troupe_transport::crypto::install_provider();
         // Requests and responses contain secrets, so use no proxy and follow no redirect.
         let builder = Client::builder().no_proxy().redirect(Policy::none());
         // Plaintext HTTP must work on a machine that has no CA certificates.

@@ -300,10 +300,9 @@ fn replayed_hellos_get_nothing_dearer_than_p256_and_leave_tenants_served() {
     let secure = Secure::start(&signed, "");
     let [x25519, p256, p384] =
         [kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1].map(|group| {
-            #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
             let provider = Arc::new(CryptoProvider {
                 kx_groups: vec![group],
-                ..rustls::crypto::ring::default_provider()
+                ..troupe_transport::crypto::provider()
             });
             let config = ClientConfig::builder_with_provider(provider)
                 .with_safe_default_protocol_versions()

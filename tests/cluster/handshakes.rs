@@ -44,10 +44,9 @@ fn handshakes_of_unknown_peers_are_cheap_and_rationed_and_keep_no_node_out() {
 
 /// The error of a handshake that offers only this group.
 fn refusal_of(addr: SocketAddr, group: &'static dyn SupportedKxGroup) -> Error {
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
     let provider = Arc::new(CryptoProvider {
         kx_groups: vec![group],
-        ..rustls::crypto::ring::default_provider()
+        ..troupe_transport::crypto::provider()
     });
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

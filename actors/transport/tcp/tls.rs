@@ -53,8 +53,7 @@ impl Tls {
     /// Creates the TLS configuration for the node whose public key is `node` and whose secret key
     /// is `key`.
     pub(super) fn new(node: NodeId, key: &[u8; 32]) -> Result<Tls, TcpError> {
-        #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
-        let mut provider = rustls::crypto::ring::default_provider();
+        let mut provider = crate::crypto::provider();
         // AES-128 is faster than AES-256, and no weaker than the other keys used here.
         provider.cipher_suites = vec![
             cipher_suite::TLS13_AES_128_GCM_SHA256,

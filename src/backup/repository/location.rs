@@ -74,9 +74,7 @@ impl RepositoryLocation {
         match self {
             RepositoryLocation::Folder(path) => Ok(Storage::folder(path.clone())),
             RepositoryLocation::S3 { bucket, prefix } => {
-                // This fails only if a provider is already installed.
-                #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
-                let _ = rustls::crypto::ring::default_provider().install_default();
+                troupe_transport::crypto::install_provider();
 
                 let builder = AmazonS3Builder::from_env();
                 let endpoint = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint]

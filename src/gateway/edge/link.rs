@@ -9,7 +9,6 @@ use super::limits::{
 use super::shedding::{Candidate, ClientNetwork, Holder};
 use crate::budget::{RequestActivity, Share};
 use futures_util::future::AbortHandle;
-use smallvec::{SmallVec, smallvec};
 use std::fmt::Debug;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -59,9 +58,9 @@ struct LinkInner {
     waker: Option<Waker>,
     /// The connection slots in use: one for each concurrent request, and at least one until the
     /// connection is closed.
-    slots: SmallVec<[Slot; 1]>,
+    slots: Vec<Slot>,
     /// The requests in flight, ordered by request number.
-    requests: SmallVec<[OpenRequest; 1]>,
+    requests: Vec<OpenRequest>,
     requests_begun: u64,
     /// The tenant of the last completed request, if that request was authenticated. The connection
     /// is attributed to this tenant while it is idle.
@@ -89,8 +88,8 @@ impl ClientLink {
         address: Option<IpAddr>,
     ) -> ClientLink {
         let capacity = Arc::clone(&slot.0);
-        let slots = smallvec![slot];
-        let requests = SmallVec::new();
+        let slots = vec![slot];
+        let requests = Vec::with_capacity(1);
         let state = LinkInner {
             connection,
             waker: None,

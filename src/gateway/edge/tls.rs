@@ -197,10 +197,9 @@ fn server_config(files: &TlsFiles) -> Result<(Loaded, IsValidNow), CertificateEr
     // Offer only cheap key exchange groups: the client chooses the group, and P-384 costs more than
     // ten times as much.
     let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1];
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
     let builder = ServerConfig::builder_with_provider(Arc::new(CryptoProvider {
         kx_groups,
-        ..rustls::crypto::ring::default_provider()
+        ..troupe_transport::crypto::provider()
     }));
     let builder = builder
         .with_safe_default_protocol_versions()

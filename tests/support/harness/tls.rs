@@ -62,12 +62,9 @@ pub fn client_config(signed: &Signed, protocols: &[&[u8]]) -> ClientConfig {
     roots
         .add(CertificateDer::from_pem_slice(signed.authority.as_bytes()).unwrap())
         .unwrap();
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap();
-    let mut config = builder.with_root_certificates(roots).with_no_client_auth();
+    let mut config = ClientConfig::builder()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     config
 }

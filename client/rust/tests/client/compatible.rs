@@ -201,14 +201,9 @@ where
 #[tokio::test]
 async fn clients_of_different_connectors_are_of_one_type() {
     check_connector(HttpConnector::new()).await;
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
-    let tls = rustls::ClientConfig::builder_with_provider(Arc::new(
-        rustls::crypto::ring::default_provider(),
-    ))
-    .with_safe_default_protocol_versions()
-    .unwrap()
-    .with_root_certificates(rustls::RootCertStore::empty())
-    .with_no_client_auth();
+    let tls = rustls::ClientConfig::builder()
+        .with_root_certificates(rustls::RootCertStore::empty())
+        .with_no_client_auth();
     check_connector(
         HttpsConnectorBuilder::new()
             .with_tls_config(tls)

@@ -26,10 +26,9 @@ async fn start_as(name: &str, is_ca: IsCa, protocols: &[&[u8]]) -> (Server, Stri
 
     let key = PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
     // These are the groups of a node.
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
     let provider = Arc::new(CryptoProvider {
         kx_groups: vec![kx_group::X25519, kx_group::SECP256R1],
-        ..rustls::crypto::ring::default_provider()
+        ..CryptoProvider::clone(ServerConfig::builder().crypto_provider())
     });
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

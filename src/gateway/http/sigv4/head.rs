@@ -2,7 +2,6 @@
 //! received them.
 
 use super::error::SigV4Error;
-use smallvec::SmallVec;
 
 /// The method, path, query and headers of a request exactly as received, without decoding or
 /// normalisation.
@@ -54,10 +53,12 @@ pub(super) struct Field<'a> {
     pub(super) is_signed: bool,
 }
 
+/// The number of headers that a typical request stays below. Collecting them takes one allocation.
+const TYPICAL_HEADERS_MAX: usize = 16;
+
 /// All headers of a request, with direct references to the authentication headers.
 pub(super) struct Headers<'a> {
-    /// All headers. The inline capacity is large enough that a typical request needs no allocation.
-    pub(super) fields: SmallVec<[Field<'a>; 16]>,
+    pub(super) fields: Vec<Field<'a>>,
     pub(super) authorization: Option<&'a [u8]>,
     pub(super) date: Option<&'a [u8]>,
     pub(super) payload_hash: Option<&'a [u8]>,
@@ -70,7 +71,7 @@ impl<'a> Headers<'a> {
     /// `host` is missing.
     pub(super) fn collect<H: HeaderSource + ?Sized>(source: &'a H) -> Result<Self, SigV4Error> {
         let mut all = Headers {
-            fields: SmallVec::new(),
+            fields: Vec::with_capacity(TYPICAL_HEADERS_MAX),
             authorization: None,
             date: None,
             payload_hash: None,
