@@ -1,9 +1,10 @@
 //! The format version: a single version number for all of a cluster's on-disk and wire formats.
 //!
-//! | version | first release | what it means |
+//! | version | release | what it means |
 //! |---|---|---|
-//! | 1 to 11 | none | Development builds. No release reads them. |
-//! | 12 | 0.1.0 | The first formats of frames, messages, the store, its checksums and journal, control rows, tokens and backups. |
+//! | 11 | commit 16fa0415 | A store without page checksums. It is migrated to version 12 when it is opened. |
+//! | 12 | 0.1.0 | The oldest formats of frames, messages, the store, its checksums and journal, control rows, tokens and backups that this build writes. |
+//! | 13 | 0.2.0 | The formats that are checked against [`FormatVersion::V0_2`]. |
 //!
 //! Each format change gets a method on [`FormatVersion`], which the code checks before it writes
 //! the new format. `docs/design/upgrades.md` explains how a cluster's version is raised, and how to
@@ -16,7 +17,7 @@ use std::fmt;
 /// table, and the previous version if that was released.
 pub const SUPPORTED: FormatRange = FormatRange {
     oldest: FormatVersion::FIRST,
-    newest: FormatVersion::FIRST,
+    newest: FormatVersion::V0_2,
 };
 
 /// A version of the on-disk and wire formats. The module documentation lists all versions.
@@ -26,6 +27,9 @@ pub struct FormatVersion(pub u8);
 impl FormatVersion {
     /// The format version of the first release.
     pub const FIRST: FormatVersion = FormatVersion(12);
+
+    /// The format version of release 0.2.
+    pub const V0_2: FormatVersion = FormatVersion(13);
 }
 
 impl fmt::Display for FormatVersion {

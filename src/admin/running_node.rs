@@ -272,7 +272,7 @@ pub struct NodeIdentity {
     pub configured: LayoutParameters,
 }
 
-/// The version and commit of this binary. Displays as `troupe 0.1.0 (commit 0123456789ab)`.
+/// The version and commit of this binary. Displays as `troupe 0.2.0 (commit 0123456789ab)`.
 #[derive(Clone, Copy, Debug)]
 pub struct Build {
     commit: &'static str,
