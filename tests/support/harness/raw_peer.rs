@@ -75,12 +75,15 @@ impl RawPeer {
         let key = PrivatePkcs8KeyDer::from(der(PRIVATE_KEY_PREFIX, &seed));
         let key = sign::any_eddsa_type(&key).expect("an Ed25519 key");
         let certified = CertifiedKey::new(vec![CertificateDer::from(shown)], key);
-        let config = ClientConfig::builder_with_protocol_versions(&[&TLS13])
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(AnyNode))
-            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(Arc::new(
-                certified,
-            ))));
+        let config =
+            ClientConfig::builder_with_provider(Arc::new(troupe_transport::crypto::provider()))
+                .with_protocol_versions(&[&TLS13])
+                .expect("the provider knows TLS 1.3")
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(AnyNode))
+                .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(
+                    Arc::new(certified),
+                )));
         let name = ServerName::try_from("node.invalid").expect("a name");
         let mut session = ClientConnection::new(Arc::new(config), name).expect("a session");
         let mut tcp = TcpStream::connect(addr)?;

@@ -62,9 +62,12 @@ pub fn client_config(signed: &Signed, protocols: &[&[u8]]) -> ClientConfig {
     roots
         .add(CertificateDer::from_pem_slice(signed.authority.as_bytes()).unwrap())
         .unwrap();
-    let mut config = ClientConfig::builder()
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    let mut config =
+        ClientConfig::builder_with_provider(Arc::new(troupe_transport::crypto::provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     config
 }

@@ -201,9 +201,12 @@ where
 #[tokio::test]
 async fn clients_of_different_connectors_are_of_one_type() {
     check_connector(HttpConnector::new()).await;
-    let tls = rustls::ClientConfig::builder()
-        .with_root_certificates(rustls::RootCertStore::empty())
-        .with_no_client_auth();
+    let tls =
+        rustls::ClientConfig::builder_with_provider(Arc::new(troupe_transport::crypto::provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(rustls::RootCertStore::empty())
+            .with_no_client_auth();
     check_connector(
         HttpsConnectorBuilder::new()
             .with_tls_config(tls)

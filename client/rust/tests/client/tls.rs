@@ -28,7 +28,7 @@ async fn start_as(name: &str, is_ca: IsCa, protocols: &[&[u8]]) -> (Server, Stri
     // These are the groups of a node.
     let provider = Arc::new(CryptoProvider {
         kx_groups: vec![kx_group::X25519, kx_group::SECP256R1],
-        ..CryptoProvider::clone(ServerConfig::builder().crypto_provider())
+        ..troupe_transport::crypto::provider()
     });
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
