@@ -142,6 +142,10 @@ export class LocalCopy extends EventTarget {
   /**
    * Opens the user's local copy of `partition`, and creates it if needed. Does not wait for the
    * network. An existing local copy can be opened and read even if the device's storage is full.
+   *
+   * The local copy of an earlier library is upgraded, which closes it in the tabs that run that
+   * library. The local copy of a later library is left unchanged, and throws `InvalidRequest` with
+   * the code `NewerVersion`. `listAll` and `eraseAll` accept local copies of all versions.
    */
   static open(partition: Partition, options: LocalCopyOptions): Promise<LocalCopy>
   /**

@@ -182,6 +182,27 @@ class WithoutANode(unittest.TestCase):
         other = k2v.Bucket("b", "http://127.0.0.1:1", KEY)["other"]
         self.assertRaisesRegex(k2v.InvalidRequest, "another partition", k2v.LocalCopy.open, other, self.file)
 
+    def test_a_newer_file_is_refused_unchanged_and_can_be_erased(self) -> None:
+        running = self.open_with_secrets()
+        self.sql("CREATE TABLE troupe_k2v_later AS SELECT * FROM items")
+        self.sql("CREATE TABLE own AS SELECT 1")
+        self.sql("DROP TABLE items")
+        self.sql("UPDATE state SET json = json_set(json_remove(json, '$.health'), '$.version', 99, '$.later', 1)")
+        before = self.file.read_bytes()
+
+        self.assertRaisesRegex(k2v.InvalidRequest, "upgrade troupe-k2v|closed", running.set, "milk", "2 litres")
+        self.assertEqual(running.status.error and running.status.error.code, "Closed")
+        with self.assertRaises(k2v.InvalidRequest) as caught:
+            self.open(self.file)
+        self.assertEqual(caught.exception.code, "NewerVersion")
+        self.assertEqual(k2v.LocalCopy.list_all(self.folder), [k2v.StoredCopy(self.file, "p", 5)])
+        self.assertRaises(k2v.Conflict, k2v.LocalCopy.erase_all, self.folder)
+        self.assertEqual(self.file.read_bytes(), before)
+
+        k2v.LocalCopy.erase_all(self.folder, discard_unsent=True)
+        self.assertEqual(self.files_with_secrets(), [])
+        self.assertEqual(self.sql("SELECT * FROM own"), [(1,)])
+
     def test_an_erased_file_that_is_used_again_is_closed_to_the_old_copy(self) -> None:
         old = self.open(self.file)
         self.sql("UPDATE state SET json = json_set(json, '$.identity', 'of the next copy')")

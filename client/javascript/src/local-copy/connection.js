@@ -9,8 +9,6 @@ import { InvalidRequest, K2VError } from '../errors.js'
 import { pause, within } from '../time.js'
 import { BACKOFF_MS, RECONNECTION, TRANSACTION_ATTEMPTS_MAX } from './limits.js'
 
-export const VERSION = 1
-
 export class Connection {
   /**
    * The open `IDBDatabase`. Undefined after the browser has dropped the connection, and after
@@ -25,16 +23,18 @@ export class Connection {
   #endReason
   #isExpected
   #onEnd
+  #version
 
   constructor(handle) {
     this.name = handle.name
+    this.#version = handle.version
     this.#adopt(handle)
   }
 
   /**
    * Enables automatic reconnection. `isExpected` receives each newly opened `IDBDatabase`, and
    * resolves to whether that database may be used. `onEnd` receives an error if the database is
-   * being deleted, has been replaced, or cannot be opened again.
+   * being deleted or upgraded, has been replaced, or cannot be opened again.
    */
   keepOpen(isExpected, onEnd) {
     this.#isExpected = isExpected
@@ -146,7 +146,8 @@ export class Connection {
     handle.onversionchange = () => (isBeingDeleted = true)
     timeout.addEventListener('abort', () => handle.close())
     try {
-      isUsable = !timeout.aborted && (await this.#isExpected(handle)) && !isBeingDeleted
+      const mayBeExpected = !timeout.aborted && handle.version === this.#version
+      isUsable = mayBeExpected && (await this.#isExpected(handle)) && !isBeingDeleted
       return isUsable ? handle : undefined
     } finally {
       if (!isUsable) handle.close()
@@ -154,10 +155,13 @@ export class Connection {
   }
 }
 
-/** Opens a database without creating it. Returns undefined if it does not exist. */
+/**
+ * Opens a database of any version, without creating or upgrading it. Returns undefined if it does
+ * not exist.
+ */
 export function openExisting(name) {
   return new Promise((resolve, reject) => {
-    const request = indexedDB.open(name, VERSION)
+    const request = indexedDB.open(name)
     let isMissing = false
     request.onupgradeneeded = () => {
       isMissing = true

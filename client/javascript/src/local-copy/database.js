@@ -5,16 +5,24 @@
 //   batches   a batch's id            the batch's writes, until its outcome is known
 //   state     the state's revision    the single state object (state.js)
 //
+// So that any library can list and erase a newer database, all versions keep the store `state`, the
+// way in which `write` replaces its object, and the fields `identity`, `unsent` and `isErased`.
+//
 // A browser may freeze a tab at any moment, and a transaction that waits for that tab's script
 // blocks all other tabs. So a transaction here issues all its requests at once, and then commits.
 
 import { decodeText, randomName, utf8 } from '../encoding.js'
-import { K2VError } from '../errors.js'
-import { Connection, isConnectionFailure, openExisting, VERSION } from './connection.js'
+import { InvalidRequest, K2VError } from '../errors.js'
+import { Connection, isConnectionFailure, openExisting } from './connection.js'
 import { RANGE_READ_KEYS_MIN, WRITERS_MAX } from './limits.js'
 import { Record, same } from './record.js'
+import { upgraded } from './state.js'
 
-const STORES = ['items', 'batches', 'state']
+/**
+ * The version of the database's format. Raise it with each release that adds, renames or redefines
+ * anything that is stored. IndexedDB then keeps earlier libraries from opening the database.
+ */
+const VERSION = 2
 const INDEXES = ['since', 'small', 'large', 'unmerged']
 
 export class Database {
@@ -22,9 +30,14 @@ export class Database {
   /** The random id of this `Database` object in the state's `writers` map. */
   #writer = randomName().slice(0, 8)
 
+  /**
+   * Opens a local copy's database, and creates or upgrades it if needed. An upgrade closes the
+   * local copy in the tabs that run an earlier library.
+   */
   static async open(name) {
     const request = indexedDB.open(name, VERSION)
-    request.onupgradeneeded = () => {
+    request.onupgradeneeded = ({ oldVersion }) => {
+      if (oldVersion > 0) return
       const items = request.result.createObjectStore('items')
       for (const index of INDEXES) items.createIndex(index, index)
       request.result.createObjectStore('batches')
@@ -35,7 +48,7 @@ export class Database {
   }
 
   /**
-   * Opens a local copy's database without creating it, or returns undefined if it does not exist.
+   * Opens a local copy's database without creating or upgrading it, or returns undefined if it does not exist.
    * The database closes itself when another tab deletes it.
    */
   static async openExisting(name) {
@@ -64,8 +77,9 @@ export class Database {
   }
 
   /** Reads the local copy's stored state. Resolves to undefined for a new database. */
-  state() {
-    return this.#connection.use(stateOf)
+  async state() {
+    const state = await this.#connection.use(stateOf)
+    return state && upgraded(state)
   }
 
   /**
@@ -215,8 +229,11 @@ async function stateOf(handle) {
  * and otherwise to undefined.
  */
 function write(handle, state, pending, durability) {
-  const transaction = handle.transaction(STORES, 'readwrite', { durability })
-  const [items, batches, states] = STORES.map((name) => transaction.objectStore(name))
+  const names = [...handle.objectStoreNames]
+  const transaction = handle.transaction(names, 'readwrite', { durability })
+  const stores = Object.fromEntries(names.map((name) => [name, transaction.objectStore(name)]))
+  const { state: states, ...contents } = stores
+  const { items, batches } = contents
 
   try {
     // Compare and swap: the unique index rejects the new state if a state of another revision
@@ -224,7 +241,7 @@ function write(handle, state, pending, durability) {
     states.delete(state.revision - 1)
     states.add({ ...state, single: 0 })
 
-    for (const store of state.isErased ? [items, batches] : []) store.clear()
+    for (const store of state.isErased ? Object.values(contents) : []) store.clear()
     for (const [key, record] of pending.items ?? []) {
       if (record) items.put(rowOf(record), utf8(key))
       else items.delete(utf8(key))
@@ -288,6 +305,11 @@ function resultOf(request) {
 }
 
 function explained(cause) {
+  if (cause?.name === 'VersionError') {
+    const message = 'a newer version of troupe-k2v has written the local copy: ' +
+      'reload the page to get that version, or erase the local copy'
+    return new InvalidRequest(message, { code: 'NewerVersion', cause })
+  }
   if (cause?.name !== 'QuotaExceededError') return cause
   const message = 'this device has no room for the local copy: free some of its storage'
   return new K2VError(message, { code: 'DeviceFull', cause })

@@ -88,3 +88,12 @@ export function newState(revision) {
     answeredRank: 0,
   }
 }
+
+/**
+ * Returns a stored state of this or an earlier version in the form of `newState`. The next commit
+ * stores the result.
+ */
+export function upgraded({ overtaken, ...state }) {
+  // The first libraries that wrote version 1 had another name for `contended`.
+  return { contended: overtaken, ...state }
+}

@@ -14,12 +14,12 @@ from urllib.parse import quote
 
 from .. import _limits as limits
 from .._errors import InvalidRequest, K2VError
-from .state import Health, Rank, State
+from .state import Health, Rank, State, Summary
 from .status import SyncError, SyncStatus, summary_of
-from .step import SCHEMA, TABLES, Step
+from .step import SCHEMA, Step, is_own_table
 
 APPLICATION_ID = int.from_bytes(b"K2Vm")
-"""The SQLite `application_id` that marks a file as a local copy in this format."""
+"""The SQLite `application_id` that marks a file as a local copy, of any version."""
 
 NO_ROOM = (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_WRITE)
 """The SQLite errors that mean that the device is full. An exceeded disk quota or file size limit gives
@@ -39,7 +39,8 @@ class Disk:
     write-ahead log, they would not.
     """
 
-    def __init__(self, path: Path, partition_key: str) -> None:
+    def __init__(self, path: Path, partition_key: str, *, only_erases: bool = False) -> None:
+        """Opens or creates the file. With `only_erases`, reads only the state's `Summary`, and accepts any version."""
         self.path = path
         self.lock_path = lock_path_of(path)
         self.is_closed = False
@@ -56,6 +57,7 @@ class Disk:
         self._refused: dict[str, SyncError] = {}
         self._refused_as_of = 0
         self._data_version = 0
+        self._decode = _summarized_state if only_erases else State.decode
 
         self._database = connect_privately(path)
         try:
@@ -68,10 +70,10 @@ class Disk:
 
     @contextmanager
     def step(self, *, writes: bool = True) -> Iterator[Step]:
-        with self._turn(), self._closing_if_moved():
+        with self._turn(), self._closing_if_unusable():
             with self._transaction(writes):
                 saved = self._saved_state()
-                state = State.decode(saved) if saved else None
+                state = self._decode(saved) if saved else None
                 if state and state.identity == self.state.identity:
                     is_foreign = state.item_changes != self.state.item_changes
                     step = Step(self._database, state)
@@ -215,7 +217,7 @@ class Disk:
 
         if not (saved := self._saved_state()):
             raise _closed_error()
-        state = State.decode(saved)
+        state = self._decode(saved)
         if state.partition_key != partition_key:
             raise InvalidRequest(f"{self.path} is the copy of another partition")
         return state
@@ -240,13 +242,18 @@ class Disk:
                 self._stepping_thread = None
 
     @contextmanager
-    def _closing_if_moved(self) -> Iterator[None]:
-        """Closes the local copy if a write in the `with` block finds that the file was deleted or replaced.
+    def _closing_if_unusable(self) -> Iterator[None]:
+        """Closes the local copy if the `with` block finds that the file was deleted, replaced or upgraded.
 
-        SQLite rejects all further writes in that case.
+        SQLite rejects all further writes to a file that was deleted or replaced. After an upgrade, closing lets the
+        process with the newer library take over syncing.
         """
         try:
             yield
+        except InvalidRequest as error:
+            if error.code == "NewerVersion":
+                self._close()
+            raise
         except sqlite3.OperationalError as error:
             if getattr(error, "sqlite_errorcode", None) != sqlite3.SQLITE_READONLY_DBMOVED:
                 raise
@@ -325,8 +332,8 @@ class Leadership:
 class Contents(NamedTuple):
     """A summary of a local copy's SQLite file, used to list and erase local copies."""
 
-    state: State | None
-    """The file's sync state, or `None` if the local copy was erased."""
+    state: Summary | None
+    """The summary of the file's sync state, or `None` if the local copy was erased."""
     is_shared: bool
     """Whether the application has added its own tables to the file."""
 
@@ -349,8 +356,8 @@ def contents_of(path: Path) -> Contents | None:
             return None
         raise
 
-    is_shared = any(table not in TABLES for (table,) in tables)
-    return Contents(State.decode(rows[0][0]) if rows else None, is_shared)
+    is_shared = not all(is_own_table(table) for (table,) in tables)
+    return Contents(Summary.decode(rows[0][0]) if rows else None, is_shared)
 
 
 def lock_path_of(path: Path) -> Path:
@@ -369,6 +376,10 @@ def connect_privately(path: Path) -> sqlite3.Connection:
     with _CREATING, suppress(FileExistsError):
         os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
     return sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
+
+
+def _summarized_state(text: str) -> State:
+    return State(**Summary.decode(text)._asdict())
 
 
 def _closed_error() -> InvalidRequest:

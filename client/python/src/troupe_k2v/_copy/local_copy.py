@@ -78,6 +78,9 @@ class LocalCopy:
         Give each user a separate directory, because a file's unsent edits are sent with the credentials of whoever
         opens it.
 
+        The file of an earlier library is upgraded. The file of a later library is left unchanged, and raises
+        `InvalidRequest` with the code `NewerVersion`. `list_all` and `erase_all` accept files of all versions.
+
         `merge(base, local, remote)` returns the new value of an item that has changed both locally and on the server,
         even to the same value. A side that deleted the item has `exists == False`. So does `base` if the item is new,
         or if `base.is_unknown` is true. The base is unknown for siblings that were created elsewhere, and after the

@@ -6,12 +6,23 @@ import json
 import os
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import Self
+from typing import NamedTuple, Self
 
+from .._errors import InvalidRequest
 from .position import Position
 from .receipt import Receipt, new_receipt_key
 from .record import ABSENT
 from .status import SyncError, SyncProgress
+
+VERSION = 2
+"""The version of the file's format. Raise it with each release that adds, renames or redefines anything in the file.
+
+It is the field `version` of the state, which version 1 lacks. SQLite's `user_version` is left to the application, which
+may add its own tables. The libraries that wrote version 1 fail on an unknown field, before they read or write any item.
+
+So that any library can list and erase a newer file, all versions keep the `application_id`, the table `state` with the
+fields of `Summary`, and the naming rule of `step.is_own_table`.
+"""
 
 
 class Rank(IntEnum):
@@ -50,6 +61,19 @@ class Health:
     live: bool = False
     offline: bool = False
     error: SyncError | None = None
+
+
+class Summary(NamedTuple):
+    """The fields of `State` that every version of the file has."""
+
+    partition_key: str
+    identity: str
+    unsent: int
+
+    @classmethod
+    def decode(cls, text: str) -> Self:
+        fields = json.loads(text)
+        return cls(*(fields[name] for name in cls._fields))
 
 
 @dataclass
@@ -116,11 +140,23 @@ class State:
     """
 
     def encode(self) -> str:
-        return json.dumps(self, default=vars)
+        return json.dumps({"version": VERSION, **vars(self)}, default=vars)
 
     @classmethod
     def decode(cls, text: str) -> Self:
+        """Parses the state of this or an earlier version. Fields that an earlier version lacks get their defaults.
+
+        An old file is therefore upgraded by its first write, and can be read on a full disk. Raises `InvalidRequest`
+        with the code `NewerVersion` for a later version.
+        """
         fields = json.loads(text)
+        if (version := fields.pop("version", 1)) > VERSION:
+            problem = f"the local copy has the format version {version}, and this library knows only up to {VERSION}"
+            raise InvalidRequest(f"{problem}: upgrade troupe-k2v, or erase the local copy", code="NewerVersion")
+        # The first libraries that wrote version 1 had another name for this field.
+        if "overtaken" in fields:
+            fields["contended"] = fields.pop("overtaken")
+
         parts = {"progress": SyncProgress, "batch": Batch, "predecessor": Receipt, "failure": SyncError}
         for name, kind in parts.items():
             fields[name] = fields[name] and kind(**fields[name])

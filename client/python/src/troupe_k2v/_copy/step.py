@@ -1,6 +1,7 @@
 """The tables of a local copy's SQLite file, and `Step`, which accesses them within one transaction."""
 
 import json
+import re
 import sqlite3
 from collections.abc import Generator
 from contextlib import closing
@@ -179,9 +180,19 @@ class Step:
 
     def erase(self) -> None:
         """Empties the local copy's tables, but not tables that the application has added."""
-        for table in TABLES:
-            self._execute(f"DELETE FROM {table}")
+        tables = self._execute("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall()
+        for (table,) in tables:
+            if is_own_table(table):
+                self._execute(f"DELETE FROM {table}")
         self.is_erased = True
+
+
+def is_own_table(name: str) -> bool:
+    """Returns whether a table belongs to the local copy, and not to the application.
+
+    The name of every table that is added after version 1 of the file begins with `troupe_k2v_`.
+    """
+    return name in TABLES or re.fullmatch(r"troupe_k2v_\w+", name) is not None
 
 
 def _encode(record: Record) -> str:

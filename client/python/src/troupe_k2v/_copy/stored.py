@@ -76,7 +76,7 @@ def _empty_file(path: Path, discard_unsent: bool) -> None:
         return
 
     try:
-        with closing(Disk(path, contents.state.partition_key)) as disk:
+        with closing(Disk(path, contents.state.partition_key, only_erases=True)) as disk:
             _empty(disk, discard_unsent)
     except K2VError as error:
         # `Closed` means that another process, which is also signing out, has emptied the file first.

@@ -75,12 +75,14 @@ const commands = {
   },
 
   backUp({ profile, isDurableOnly }) {
-    const saved = ([name, { stores, durable }]) => [name, isDurableOnly ? durable : stores]
+    const saved = (
+      [name, { stores, durable, version }],
+    ) => [name, isDurableOnly ? durable : stores, version]
     return backups.push(Array.from(profileOf(profile).databases, saved)) - 1
   },
 
   restore({ profile, backup }) {
-    const databases = backups[backup].map(([name, stores]) => [name, newDatabase(stores)])
+    const databases = backups[backup].map(([name, ...saved]) => [name, newDatabase(...saved)])
     profileOf(profile).databases = new Map(databases)
   },
 

@@ -27,7 +27,7 @@ export const indexedDB = {
     return new Promise((resolve) => schedule(tab, () => resolve(list())))
   },
 
-  open(name) {
+  open(name, version) {
     const { tab } = loop
     const request = {}
     const attempt = () => {
@@ -42,10 +42,16 @@ export const indexedDB = {
       const existing = tab.profile.databases.get(name)
       if (existing?.isDoomed) return existing.afterDeletion.push(() => schedule(tab, attempt))
 
-      const database = existing ?? newDatabase({})
+      if (version < existing?.version) {
+        request.error = new DOMException('', 'VersionError')
+        return request.onerror()
+      }
+      if (version > existing?.version) throw new Error('upgrades are not emulated')
+
+      const database = existing ?? newDatabase({}, version)
       request.result = new Connection(name, database, tab)
       request.transaction = { abort: () => (request.error = new DOMException('', 'AbortError')) }
-      if (!existing) request.onupgradeneeded()
+      if (!existing) request.onupgradeneeded({ oldVersion: 0 })
       if (request.error) return request.onerror()
 
       tab.profile.databases.set(name, database)
@@ -72,8 +78,15 @@ export const indexedDB = {
   },
 }
 
-export function newDatabase(stores) {
-  return { stores, durable: stores, connections: new Set(), isDoomed: false, afterDeletion: [] }
+export function newDatabase(stores, version) {
+  return {
+    stores,
+    version,
+    durable: stores,
+    connections: new Set(),
+    isDoomed: false,
+    afterDeletion: [],
+  }
 }
 
 /** Drops all connections of a tab. `Connection.drop` describes the manners. */
@@ -101,9 +114,13 @@ class Connection {
   #failsTransactions = false
 
   constructor(name, database, tab) {
-    Object.assign(this, { name, database, tab })
+    Object.assign(this, { name, version: database.version, database, tab })
     database.connections.add(this)
     tab.onKill.push(() => this.close())
+  }
+
+  get objectStoreNames() {
+    return Object.keys(this.database.stores)
   }
 
   createObjectStore(name, { keyPath } = {}) {
