@@ -110,7 +110,7 @@ javascript_client() {
         running+=("$simulation")
         notes_in_processes
         try_local_copies node_modules/troupe-k2v 1 sample
-        PYTHONPATH=$root/tests/clients/python_js:$root/client/python/src "$python" -B -m local_copy.golden \
+        PYTHONPATH=$root/tests/clients/python_js:$root/client/python/src "$python" -B -m local_copy.golden_files \
             "$binaries/troupe" node_modules/troupe-k2v
         wait "$simulation" || { tail -n 100 simulation.log; false; }
         blocks docs/reference/k2v-api.md js >event_source.js

@@ -1,7 +1,7 @@
 """Checks that the local copies which released libraries wrote still open, sync and erase, in Python and in Chromium.
 
-    python -m local_copy.golden TROUPE PACKAGE          checks every archive in golden/
-    python -m local_copy.golden TROUPE PACKAGE NAME     writes golden/NAME.tar.xz
+    python -m local_copy.golden_files TROUPE PACKAGE          checks every archive in golden/
+    python -m local_copy.golden_files TROUPE PACKAGE NAME     writes golden/NAME.tar.xz
 
 PACKAGE is the directory of the JavaScript client. To add a release, write an archive with that release's TROUPE and
 PACKAGE, and with its Python client in PYTHONPATH. An archive never changes afterwards.
