@@ -17,6 +17,8 @@ packages() {
     provide_python console || true
     provide_python clients/python_js || true
     provide_conda deno || true
+    provide shellcheck || true
+    provide_typescript || true
 }
 
 # Runs a command while holding the exclusive lock NAME.

@@ -15,6 +15,8 @@ find_changed_files() {
 parts_for() { # FILE
     case $1 in
         *.rs | *Cargo.toml | Cargo.lock) echo lints docs ;;&
+        *.py | *.js | *.mjs | *.ts | *.sh) echo script_lints ;;&
+        *package.json | client/package.sh | client/python/pyproject.toml | client/rust/Cargo.toml) echo installs ;;&
         *Cargo.toml | Cargo.lock | deny.toml) echo licences one_build ;;&
         actors/engine/tests/simulator/*) echo simulator_sample ;;&
         src/admin/* | src/backup/* | src/cli/* | src/garage/* | src/node/* | tests/cluster/*) echo cluster ;;&
