@@ -127,7 +127,15 @@ function newPool(protocol) {
   const http = builtin(protocol.slice(0, -1))
   // Inherit the proxy settings that NODE_USE_ENV_PROXY gives the global agent.
   const proxyEnv = http.globalAgent.options?.proxyEnv
-  const agent = new http.Agent({ keepAlive: true, timeout: IDLE_CONNECTION_MS, proxyEnv, lookup })
+  const agent = new http.Agent({
+    keepAlive: true,
+    timeout: IDLE_CONNECTION_MS,
+    proxyEnv,
+    lookup,
+    // If a name has several addresses, Node.js by default abandons each but the last after 250 ms,
+    // which is less than the round trip to a distant node.
+    autoSelectFamilyAttemptTimeout: CONNECT_TIMEOUT_MS / 4,
+  })
   return { http, agent }
 }
 
