@@ -9,6 +9,8 @@
 # The script runs on Debian or Ubuntu, and needs cargo, make, micromamba, buildah and mmdebstrap. It installs its other
 # tools into target/staging/tools. After `rustup target add aarch64-unknown-linux-gnu`, it also builds for arm64.
 #
+# Profile-guided optimisation needs `rustup component add llvm-tools`. TROUPE_NO_PGO=1 builds without it.
+#
 # DEBFULLNAME and DEBEMAIL set the maintainer of the Debian package. TROUPE_SOURCE_URL is the base URL of the
 # repository's files, which the book uses for links to the source.
 set -euo pipefail
@@ -48,7 +50,8 @@ binaries() {
     commit=$(current_commit)
     rm -rf "$staging"/{amd64,arm64}
     for arch in "${architectures[@]}"; do
-        if [ "$arch" = "$host" ] && install_profiler; then
+        if [ "$arch" = "$host" ] && [ -z "${TROUPE_NO_PGO:-}" ]; then
+            install_profiler
             train
             compile "$arch" "-Cprofile-use=$staging/troupe.profdata"
         else
@@ -183,17 +186,23 @@ train() {
         --only read,insert,create,set,random,batch,scatter,range,poll-item,poll-range,counter,queue,refill,backup \
         --seconds 0.5 --rounds 1 --partitions 200 --claimed 1000 --span 1 --rest 1 \
         --refill-items 20000 --backup-items 20000 --partition-items 100 >/dev/null
-    "$staging/llvm/bin/llvm-profdata" merge --output "$staging/troupe.profdata" "$staging"/counts/*.profraw
+    "$profdata" merge --output "$staging/troupe.profdata" "$staging"/counts/*.profraw
 }
 
-# Installs the LLVM tools for profile-guided optimisation. Fails if the Rust toolchain lacks the profiler runtime, or if
-# conda-forge has no tools for Rust's version of LLVM.
+# Sets $profdata to an llvm-profdata for Rust's version of LLVM, from rustup or else from conda-forge. Ends the script
+# if there is none, or if the Rust toolchain lacks the profiler runtime.
 install_profiler() {
-    local llvm
+    local llvm libraries advice="Set TROUPE_NO_PGO=1 to build slower binaries without profile-guided optimisation."
     llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
-    compgen -G "$(rustc --print target-libdir)/libprofiler_builtins-*" >/dev/null || return
+    libraries=$(rustc --print target-libdir)
+    compgen -G "$libraries/libprofiler_builtins-*" >/dev/null || fail "this Rust has no profiler runtime. $advice"
+
+    profdata=$libraries/../bin/llvm-profdata
+    [ ! -x "$profdata" ] || return 0
+    profdata=$staging/llvm/bin/llvm-profdata
     compgen -G "$staging/llvm/conda-meta/llvm-tools-$llvm.*" >/dev/null \
-        || micromamba create --quiet --yes --prefix "$staging/llvm" --channel conda-forge "llvm-tools=$llvm"
+        || micromamba create --quiet --yes --prefix "$staging/llvm" --channel conda-forge "llvm-tools=$llvm" \
+        || fail "the tools of LLVM $llvm are missing: run \`rustup component add llvm-tools\`. $advice"
 }
 
 # Prints the architectures for which Rust's standard library is installed, with the host's architecture last.

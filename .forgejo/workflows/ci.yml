@@ -28,6 +28,7 @@ jobs:
       - run: |
           rustup default "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)"
           rustup target add aarch64-unknown-linux-gnu
+          rustup component add llvm-tools
       # Tags do not use the cache, so that a release is built only from its source.
       - id: cache
         if: ${{ !startsWith(github.ref, 'refs/tags/') }}

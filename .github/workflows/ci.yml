@@ -31,6 +31,7 @@ jobs:
       - run: |
           rustup default "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)"
           rustup target add aarch64-unknown-linux-gnu
+          rustup component add llvm-tools
           sudo apt-get update
           sudo apt-get install --yes debian-archive-keyring
       # Tags do not use the cache, so that a release is built only from its source.
