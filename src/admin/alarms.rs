@@ -416,8 +416,12 @@ fn label(id: NodeId, peer: Option<&PeerInfo>) -> String {
 fn of_upgrade(admin: &Admin) -> Option<Alarm> {
     let status = upgrade::status(admin);
     let version = status.target_format_version;
+    let mut with_role = status.nodes.iter().filter(|node| node.has_role);
+    let is_held_up = with_role.any(|node| node.obstacle(version).is_some());
     let text = match status.state {
         UpgradeState::Finalized => return None,
+        // This takes only a moment, and every new cluster passes through it.
+        UpgradeState::Finalizing if !is_held_up => return None,
         UpgradeState::Unfinalized => format!(
             "the upgrade to format version {version} is not finalised, so nodes can still be \
              downgraded: once all nodes run the new build and work well, run `troupe upgrade \
