@@ -33,7 +33,7 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 fn is_written_by_the_node(path: &Path) -> bool {
     let is_of_the_node =
         |name: &str| ["heartbeat", "incarnation", "last-time", "peers"].contains(&name);
-    path.extension().is_some_and(|extension| extension == "mdb")
+    path.parent().is_some_and(|dir| dir.ends_with("store/db"))
         || path
             .file_stem()
             .is_some_and(|name| name.to_str().is_some_and(is_of_the_node))
