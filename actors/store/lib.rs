@@ -21,6 +21,7 @@ pub mod journalled;
 mod keys;
 pub mod lmdb;
 mod memtable;
+mod migration;
 mod out_of_line;
 pub mod partition;
 mod platform;

@@ -120,6 +120,8 @@ pub(super) async fn open_store(
     let home = home.to_owned();
     let options = options.clone();
     let open = move || {
+        // A snapshot that this build refuses must keep its checksums for another build.
+        NodeStore::check_format_in(&home)?;
         checksums::check_and_remove(&home).map_err(|(path, source)| match source.kind() {
             ErrorKind::InvalidData => NodeError::Snapshot { path, source },
             _ => OpenError::io(&home, source).into(),

@@ -1,12 +1,22 @@
-//! The journal's file on disk.
+//! The journal's files on disk.
 //!
-//! The file is kept in the page cache as single pages. Large writes and the kernel's read-ahead
+//! ```text
+//! journal       the header and the records
+//! journal-end   environment u64 BE ‖ opening u64 BE ‖ sequence u64 BE ‖ CRC32C u32 BE
+//! ```
+//!
+//! `journal-end` names the last synced record. It is a separate file so that a sync of the journal
+//! does not have to write a second block, and so that one fault does not hit both. A store works
+//! without it, and builds of format version 12 ignore it.
+//!
+//! The journal is kept in the page cache as single pages. Large writes and the kernel's read-ahead
 //! would cache it in large folios, and `/proc/PID/io` would then count a whole folio for each
 //! append, although the device writes only one page. Dropping the cached pages does not help: an
 //! append fills only a part of a page, so the kernel would have to read that page first.
 
 use super::header::JournalHeader;
-use super::{JournalError, JournalFile, SECTOR_BYTES, write_zeros};
+use super::{HEADER_BYTES, JournalError, JournalFile, Lsn, SECTOR_BYTES, write_zeros};
+use crate::keys::environment::{decode_u64s, encode_u64s};
 use crate::platform;
 use rustix::fs::statvfs;
 use std::fs::File;
@@ -17,6 +27,9 @@ use std::path::Path;
 /// The name of the journal file, which is in the same directory as `data.mdb`.
 pub(crate) const NAME: &str = "journal";
 
+const END_NAME: &str = "journal-end";
+const END_BYTES: usize = 28;
+
 /// A new journal takes at most `1 / PARTS` of the disk's size.
 const PARTS: u64 = 8;
 
@@ -24,33 +37,41 @@ const PARTS: u64 = 8;
 const CAPACITY_BYTES_MIN: u64 = 1 << 16;
 
 #[derive(Debug)]
-pub struct DiskFile(File);
+pub struct DiskFile {
+    file: File,
+    environment: u64,
+    /// The file `journal-end`, or `None` if it cannot be created, as on a full disk.
+    end: Option<File>,
+}
 
 impl DiskFile {
-    /// Opens the journal in `dir`.
+    /// Opens the journal in `dir`, whose header the tree has recorded as `header`. Rewrites the
+    /// header if it is damaged.
     ///
     /// # Errors
-    /// The I/O error; [`io::ErrorKind::NotFound`] if there is no journal.
-    fn open(dir: &Path) -> io::Result<DiskFile> {
+    /// [`JournalError::Foreign`] if the file has the intact header of another journal, or the I/O
+    /// error.
+    pub(crate) fn open_with(dir: &Path, header: JournalHeader) -> Result<DiskFile, JournalError> {
         let file = File::options()
             .read(true)
             .write(true)
             .open(dir.join(NAME))?;
         // Disable read-ahead, because replay issues large reads itself.
         platform::disable_read_ahead(&file);
-        Ok(DiskFile(file))
-    }
+        let journal = DiskFile::with_end(file, dir, header);
 
-    /// Opens the journal in `dir`, and checks that its header equals `header`.
-    ///
-    /// # Errors
-    /// [`JournalError::Foreign`] if the header differs or is invalid, or the I/O error.
-    pub(crate) fn open_with(dir: &Path, header: JournalHeader) -> Result<DiskFile, JournalError> {
-        let file = DiskFile::open(dir)?;
-        if JournalHeader::read(&file)? != Some(header) {
-            return Err(JournalError::Foreign);
+        match JournalHeader::read(&journal)? {
+            Some(found) if found == header => {}
+            Some(_) => return Err(JournalError::Foreign),
+            None if journal.file.metadata()?.len() < HEADER_BYTES + header.capacity => {
+                return Err(JournalError::Lost(io::ErrorKind::UnexpectedEof.into()));
+            }
+            None => {
+                log::error!("the journal's header is damaged, and is rewritten: check the disk");
+                journal.write_header(header)?;
+            }
         }
-        Ok(file)
+        Ok(journal)
     }
 
     /// Creates a journal in `dir`, replacing any existing file, and allocates its space.
@@ -64,14 +85,45 @@ impl DiskFile {
             .create(true)
             .truncate(true)
             .open(dir.join(NAME))?;
-        let file = DiskFile(file);
+        let file = DiskFile::with_end(file, dir, header);
         // Zeros are written because blocks that are only preallocated need a metadata update on
         // their first write, which slows down each sync.
-        write_zeros(&file, header.capacity)?;
-        file.write_at(&header.encode(), 0)?;
-        file.0.sync_all()?;
+        write_zeros(&file, HEADER_BYTES..HEADER_BYTES + header.capacity)?;
+        file.write_header(header)?;
+        file.file.sync_all()?;
         File::open(dir)?.sync_all()?;
         Ok(file)
+    }
+
+    /// Opens or creates `journal-end` in `dir` for the journal `file`.
+    fn with_end(file: File, dir: &Path, header: JournalHeader) -> DiskFile {
+        let end = File::options()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(dir.join(END_NAME))
+            .inspect_err(|error| log::warn!("{}: `{END_NAME}`: {error}", dir.display()));
+        let journal = DiskFile {
+            file,
+            environment: header.environment,
+            end: end.ok(),
+        };
+
+        // Drop an unreadable block, because every write to a part of it would fail.
+        if let Some(end) = &journal.end
+            && journal.confirmed().is_none()
+        {
+            let _ = end.set_len(0);
+        }
+        journal
+    }
+
+    /// Writes the header's whole block, which also works if the block is unreadable.
+    fn write_header(&self, header: JournalHeader) -> io::Result<()> {
+        let mut block = header.encode().to_vec();
+        block.resize(HEADER_BYTES as usize, 0);
+        self.write_at(&block, 0)
     }
 }
 
@@ -85,15 +137,35 @@ pub(crate) fn capacity_for(dir: &Path, bytes_max: u64) -> io::Result<u64> {
 
 impl JournalFile for DiskFile {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
-        self.0.read_exact_at(bytes, offset)
+        self.file.read_exact_at(bytes, offset)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.0.write_all_at(bytes, offset)
+        self.file.write_all_at(bytes, offset)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.0.sync_data()
+        self.file.sync_data()
+    }
+
+    fn confirm(&self, last: Lsn) {
+        if let Some(end) = &self.end {
+            let bytes = encode_u64s([self.environment, last.opening, last.sequence]);
+            let _ = end.write_all_at(&bytes, 0);
+        }
+    }
+
+    fn sync_confirmation(&self) {
+        if let Some(end) = &self.end {
+            let _ = end.sync_data();
+        }
+    }
+
+    fn confirmed(&self) -> Option<Lsn> {
+        let mut bytes = [0; END_BYTES];
+        self.end.as_ref()?.read_exact_at(&mut bytes, 0).ok()?;
+        let [environment, opening, sequence] = decode_u64s(&bytes)?;
+        (environment == self.environment).then_some(Lsn { opening, sequence })
     }
 }
 
@@ -127,13 +199,36 @@ mod tests {
     }
 
     #[test]
+    fn the_bytes_of_a_confirmation_never_change_and_count_only_for_their_journal() {
+        let dir = tempfile::tempdir().unwrap();
+        let create = |environment| {
+            let header = JournalHeader {
+                environment,
+                capacity: CAPACITY_BYTES_MIN,
+            };
+            DiskFile::create(dir.path(), header).unwrap()
+        };
+        let last = Lsn {
+            opening: 2,
+            sequence: 0x0304,
+        };
+        create(1).confirm(last);
+        assert_eq!(
+            hex::encode(std::fs::read(dir.path().join(END_NAME)).unwrap()),
+            "000000000000000100000000000000020000000000000304c5f3d556"
+        );
+        assert_eq!(create(1).confirmed(), Some(last));
+        assert_eq!(create(2).confirmed(), None);
+    }
+
+    #[test]
     #[ignore = "needs ext4 or XFS"]
     fn an_append_is_not_charged_with_a_large_folio_also_after_a_reboot() {
         let dir = tempfile::tempdir().unwrap();
         let created = DiskFile::create(dir.path(), HEADER).unwrap();
         assert_cheap_append_after_replay(&created);
 
-        fadvise(&created.0, 0, None, Advice::DontNeed).unwrap();
-        assert_cheap_append_after_replay(&DiskFile::open(dir.path()).unwrap());
+        fadvise(&created.file, 0, None, Advice::DontNeed).unwrap();
+        assert_cheap_append_after_replay(&DiskFile::open_with(dir.path(), HEADER).unwrap());
     }
 }

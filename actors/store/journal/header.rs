@@ -1,4 +1,5 @@
-//! The journal's first page, written once when the journal is created.
+//! The journal's first page. The tree has a copy of its fields, so it only serves to recognise the
+//! journal of another store.
 //!
 //! ```text
 //!  0  "TRPJ"
@@ -41,7 +42,7 @@ impl JournalHeader {
     }
 
     /// Reads a journal's header. Returns `None` if the file is too short, or if the header is
-    /// damaged or has an unsupported format.
+    /// unreadable, is damaged or has an unsupported format.
     ///
     /// # Errors
     /// The I/O error.
@@ -50,6 +51,7 @@ impl JournalHeader {
         match file.read_at(&mut bytes, 0) {
             Ok(()) => Ok(JournalHeader::decode(&bytes)),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
+            Err(error) if crate::platform::is_unreadable(&error) => Ok(None),
             Err(error) => Err(error),
         }
     }

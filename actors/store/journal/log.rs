@@ -42,12 +42,25 @@ pub(crate) struct ReplayStart {
     pub(crate) openings: u64,
 }
 
+impl ReplayStart {
+    /// Returns the sequence number up to which records are known to have been synced.
+    ///
+    /// Only a confirmation from the tree's last opening counts. Any other confirmation may be left
+    /// over from before the store's files were restored from an older copy.
+    fn synced(&self, file: &impl JournalFile) -> u64 {
+        let confirmed = file
+            .confirmed()
+            .filter(|last| last.opening == self.openings);
+        self.written.max(confirmed.map_or(0, |last| last.sequence))
+    }
+}
+
 impl<F: JournalFile> Journal<F> {
     /// Opens the journal for appending, and passes each record that is not yet checkpointed to
     /// `apply`, in order and without padding. All of these records are durable when this returns.
     ///
-    /// Records that may not be synced yet are rewritten, with any flipped bit corrected. The file's
-    /// content does not change otherwise.
+    /// Records that may not be synced yet are rewritten, with any flipped bit corrected, and
+    /// unreadable blocks are overwritten with zeros. The file's content does not change otherwise.
     ///
     /// Also increments the count of openings, which [`Journal::last`] returns. The caller must
     /// store that count in the tree before it appends a record.
@@ -61,7 +74,8 @@ impl<F: JournalFile> Journal<F> {
             environment,
             capacity,
         } = header;
-        let found = recovery::scan(&file, environment, capacity)?;
+        let scan = recovery::scan(&file, environment, capacity)?;
+        let found = scan.records;
 
         // Take the records' counts into account too, because a tree that is older than the journal
         // has an outdated count of openings.
@@ -71,7 +85,7 @@ impl<F: JournalFile> Journal<F> {
             .max()
             .unwrap_or(0);
         let opening = known.openings.max(newest) + 1;
-        let chain = recovery::follow(found, known.applied, known.written)?;
+        let chain = recovery::follow(found, known.applied, known.synced(&file))?;
         let durable = chain.last().map_or(0, |last| last.head.durable);
         for found in &chain {
             let record = read_again(&file, found)?;
@@ -81,6 +95,15 @@ impl<F: JournalFile> Journal<F> {
                 file.write_at(&record, found.offset)?;
             }
             apply(record.into(), found);
+        }
+
+        // An append to a part of an unreadable block would fail.
+        for block in scan.unreadable {
+            log::error!(
+                "the journal cannot be read at byte {}, where it has no needed record: check the disk",
+                block.start
+            );
+            write_zeros(&file, block)?;
         }
         file.sync()?;
 
@@ -92,6 +115,8 @@ impl<F: JournalFile> Journal<F> {
             (None, _) | (_, None) => Ring::empty(capacity, HEADER_BYTES),
         };
         let last = Lsn { opening, sequence };
+        file.confirm(last);
+        file.sync_confirmation();
         Ok(Journal {
             file: Arc::new(file),
             environment,
@@ -157,7 +182,7 @@ impl<F: JournalFile> Journal<F> {
     /// Skips the sequence number of a group that was written directly to the tree.
     pub(crate) fn skip(&mut self) {
         self.last = self.next();
-        self.durable = self.last.sequence;
+        self.synced(self.last.sequence);
     }
 
     /// Returns the log sequence number of the newest record.
@@ -173,13 +198,14 @@ impl<F: JournalFile> Journal<F> {
         }
     }
 
-    /// Marks all records up to `sequence` as synced.
+    /// Marks all records up to `sequence` as synced, and confirms them.
     pub(crate) fn synced(&mut self, sequence: u64) {
         assert!(
             sequence <= self.last.sequence,
             "only appended records are synced"
         );
         self.durable = self.durable.max(sequence);
+        self.file.confirm(self.last_durable());
     }
 
     /// Returns whether all appended records are synced.
@@ -219,7 +245,7 @@ impl<F: JournalFile> Journal<F> {
                 "the journal has records that are not checkpointed yet",
             ));
         }
-        write_zeros(&*self.file, self.capacity())?;
+        write_zeros(&*self.file, HEADER_BYTES..HEADER_BYTES + self.capacity())?;
         self.file.sync()
     }
 
@@ -236,29 +262,36 @@ impl<F: JournalFile> Journal<F> {
 }
 
 /// Passes each record that is not yet checkpointed to `apply`, like [`Journal::replay`], but does
-/// not write to the file. Returns the journal position to store in a tree that contains all of
-/// these records.
+/// not write to the file, and skips records that are lost. Returns the journal position to store in
+/// a tree that contains all of these records, and the first gap if there is any.
 pub(crate) fn read_unapplied(
     file: &impl JournalFile,
     header: JournalHeader,
     known: ReplayStart,
     mut apply: impl FnMut(Arc<[u8]>),
-) -> Result<ReplayStart, ReplayError> {
-    let found = recovery::scan(file, header.environment, header.capacity)?;
+) -> io::Result<(ReplayStart, Option<JournalGap>)> {
+    let found = recovery::scan(file, header.environment, header.capacity)?.records;
     let openings = found.iter().map(|found| found.head.stamp.opening);
     let openings = openings.fold(known.openings, u64::max);
 
-    let chain = recovery::follow(found, known.applied, known.written)?;
+    let synced = known.synced(file);
+    let followed = recovery::follow(found.clone(), known.applied, synced);
+    let gap = followed.as_ref().err().copied();
+    let chain =
+        followed.unwrap_or_else(|_| recovery::follow_across_gaps(found, known.applied, synced));
     for found in &chain {
         apply(read_again(file, found)?.into());
     }
 
-    let applied = chain.last().map_or(known.applied, |last| last.head.stamp);
-    Ok(ReplayStart {
+    // Continue after lost records too, so that their sequence numbers are not used again.
+    let mut applied = chain.last().map_or(known.applied, |last| last.head.stamp);
+    applied.sequence = applied.sequence.max(synced);
+    let start = ReplayStart {
         applied,
         written: applied.sequence,
         openings,
-    })
+    };
+    Ok((start, gap))
 }
 
 /// Reads a record that the recovery scan has found, and checks that it is still the same record.
@@ -374,9 +407,9 @@ pub enum JournalError {
     /// Durable records are missing.
     #[error("{0}: restore the journal and `data.mdb` together, from one copy. Or {DAMAGE_ADVICE}")]
     Gap(#[from] JournalGap),
-    /// The journal's header is damaged, or differs from the header that the tree has recorded.
+    /// The journal's header differs from the header that the tree has recorded.
     #[error(
-        "it is damaged, or not the journal that belongs to `data.mdb`: restore both together, from one copy. Or \
+        "it is not the journal that belongs to `data.mdb`: restore both together, from one copy. Or \
          {DAMAGE_ADVICE}"
     )]
     Foreign,

@@ -25,6 +25,9 @@
 //!   sequence number is reused after the restart, and this field distinguishes the two records.
 //! * *durable*: the last sequence number known to be synced when the record was written. It
 //!   distinguishes a crash from corruption (see `recovery`).
+//!
+//! No later record names the newest record as durable, so each sync is also *confirmed* outside the
+//! journal's file ([`JournalFile::confirm`]).
 
 mod correction;
 pub mod disk;
@@ -36,23 +39,29 @@ pub(crate) mod recovery;
 pub use header::{HEADER_BYTES, JournalHeader};
 pub use log::JournalError;
 use std::io;
+use std::ops::Range;
 
 /// The unit that a disk writes atomically, in bytes. Journal records start at multiples of this
 /// size.
 pub const SECTOR_BYTES: usize = 512;
 
-/// Overwrites the journal's record area of `capacity` bytes with zeros, without syncing. Writes one
-/// page at a time, so that the kernel does not cache the file in large folios (see [`disk`]).
-fn write_zeros(file: &impl JournalFile, capacity: u64) -> io::Result<()> {
-    const PAGE_BYTES: usize = 4096;
+/// The unit in which a file system caches a file and reports read errors, in bytes.
+const BLOCK_BYTES: u64 = 4096;
 
-    let zeros = [0; PAGE_BYTES];
-    let end = HEADER_BYTES + capacity;
-    for offset in (HEADER_BYTES..end).step_by(PAGE_BYTES) {
-        let bytes = (end - offset).min(PAGE_BYTES as u64);
-        file.write_at(&zeros[..bytes as usize], offset)?;
-    }
-    Ok(())
+/// Overwrites `range` of the file with zeros, without syncing. Writes one block at a time, so that
+/// the kernel does not cache the file in large folios (see [`disk`]).
+fn write_zeros(file: &impl JournalFile, range: Range<u64>) -> io::Result<()> {
+    let zeros = [0; BLOCK_BYTES as usize];
+    blocks_of(range).try_for_each(|block| {
+        file.write_at(&zeros[..(block.end - block.start) as usize], block.start)
+    })
+}
+
+/// Splits a range of file offsets at the multiples of [`BLOCK_BYTES`].
+fn blocks_of(range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+    (range.start / BLOCK_BYTES..range.end.div_ceil(BLOCK_BYTES)).map(move |block| {
+        range.start.max(block * BLOCK_BYTES)..range.end.min((block + 1) * BLOCK_BYTES)
+    })
 }
 
 /// A log sequence number, which identifies a record in the journal.
@@ -87,4 +96,19 @@ pub trait JournalFile: Send + Sync + 'static {
     /// The I/O error. It is then unknown which writes are durable. A later successful sync does not
     /// store the lost writes, although reads may still return them.
     fn sync(&self) -> io::Result<()>;
+
+    /// Notes that all records up to `last` are synced, so that recovery does not mistake damage to
+    /// them for a torn write. The note survives a crash of the process at once, and a crash of the
+    /// machine after [`JournalFile::sync_confirmation`].
+    ///
+    /// Errors are ignored, because an earlier note remains true.
+    fn confirm(&self, _last: Lsn) {}
+
+    /// Blocks until the last note of [`JournalFile::confirm`] is durable.
+    fn sync_confirmation(&self) {}
+
+    /// Returns the last note of [`JournalFile::confirm`] that has survived, if any.
+    fn confirmed(&self) -> Option<Lsn> {
+        None
+    }
 }

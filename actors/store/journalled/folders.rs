@@ -4,10 +4,12 @@ use super::{Durability, JournalledStore, NodeStats, marks};
 use crate::integrity::{lost_files, shutdown_marker};
 use crate::journal::disk::{self, DiskFile};
 use crate::journal::{JournalError, JournalHeader};
-use crate::lmdb::{CopyError, LmdbOptions, LmdbTree, OpenError, check_stored_format, copy_rows};
+use crate::lmdb::{
+    CopyError, LmdbOptions, LmdbTree, OpenError, Unusable, check_stored_format, copy_rows,
+};
 use crate::rows::{Keyspace, RowView};
 use crate::tree::Tree;
-use crate::{Epoch, StoreError, salvage};
+use crate::{Damage, Epoch, StoreError, migration, salvage};
 use std::fs;
 use std::io;
 use std::ops::{Bound, ControlFlow};
@@ -27,7 +29,8 @@ pub struct StoreOptions {
     /// each time a store is opened.
     pub fresh_epoch: Epoch,
     /// Whether the previous epoch is resumed after a clean shutdown. Must be false for a node with
-    /// peers, because a rollback of the whole disk is undetectable: see [`crate::epoch`].
+    /// peers, because a rollback of the whole disk is undetectable: see [`crate::epoch`]. Only a
+    /// node without peers [salvages](crate::salvage) a store whose journal has lost records.
     pub may_resume_epoch: bool,
 }
 
@@ -47,7 +50,8 @@ const MADE_TEXT: &str = "This node stores its data in the directory `store`. If 
 
 impl NodeStore {
     /// Opens or creates the store in the node directory `home`. A damaged store is
-    /// [salvaged](crate::salvage) first, which takes about as long as writing all of its items.
+    /// [salvaged](crate::salvage) first, which takes about as long as writing all of its items. A
+    /// store of any earlier release is migrated.
     ///
     /// # Errors
     /// [`OpenError`]. No stored row is lost.
@@ -73,9 +77,18 @@ impl NodeStore {
             bytes_max: options.journal_bytes_max,
             durability: options.durability,
         };
-        let store = match NodeStore::open(&files, &tree, journal) {
+        let opened =
+            migration::prepare(&files).and_then(|()| NodeStore::open(&files, &tree, journal));
+        let store = match opened {
             Err(OpenError::Damaged { damage, .. }) => {
                 salvage::salvage(home, options, &damage)?;
+                NodeStore::open(&files, &tree, journal)?
+            }
+            Err(OpenError::Unusable {
+                cause: Unusable::Journal(JournalError::Gap(_)),
+                ..
+            }) if options.may_resume_epoch => {
+                salvage::salvage(home, options, &Damage::new("its journal has lost records"))?;
                 NodeStore::open(&files, &tree, journal)?
             }
             opened => opened?,
@@ -87,6 +100,15 @@ impl NodeStore {
             mark_made(home).map_err(|source| OpenError::io(home, source))?;
         }
         Ok(store)
+    }
+
+    /// Checks that this build can open the format version of the store in `home`, without changing
+    /// any file. A missing or damaged store passes the check.
+    ///
+    /// # Errors
+    /// The error with which [`NodeStore::open_in`] would reject the format version.
+    pub fn check_format_in(home: &Path) -> Result<(), OpenError> {
+        check_stored_format(&files_folder(home))
     }
 
     /// Replaces the store of the stopped node in `home` with an empty store. The old files move to

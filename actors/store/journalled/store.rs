@@ -31,6 +31,10 @@ use troupe_base::limits::{
 };
 use troupe_base::lock;
 
+/// How long a strict store must have been without a commit before it syncs the confirmation of its
+/// last record. Syncing sooner would add a flush to each write of a client that pauses briefly.
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+
 /// A journal and memtables in front of a tree.
 #[derive(Debug)]
 pub struct JournalledStore<T, F> {
@@ -809,20 +813,31 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         result
     }
 
-    /// With relaxed durability, syncs the journal every [`RELAXED_SYNC_INTERVAL_MS`] until
-    /// [`JournalledStore::stop_background`] is called. Returns immediately with
-    /// [`Durability::Strict`].
+    /// Syncs the journal's confirmation whenever the store has become idle, until
+    /// [`JournalledStore::stop_background`] is called. With relaxed durability, also syncs the
+    /// journal every [`RELAXED_SYNC_INTERVAL_MS`].
     ///
     /// # Errors
     /// [`CommitError::Broken`]: the journal failed, and the store accepts no more writes.
     pub fn run_syncs(&self) -> Result<(), CommitError> {
-        if self.durability == Durability::Strict {
-            return Ok(());
-        }
-        while self.sleep(Duration::from_millis(RELAXED_SYNC_INTERVAL_MS)) == Wakeup::Work {
-            if !self.writer().journal.is_synced() {
+        let interval = match self.durability {
+            Durability::Strict => IDLE_INTERVAL,
+            Durability::Relaxed => Duration::from_millis(RELAXED_SYNC_INTERVAL_MS),
+        };
+        let file = Arc::clone(self.writer().journal.file());
+        let mut previous = None;
+        let mut confirmed = None;
+        while self.sleep(interval) == Wakeup::Work {
+            if self.durability == Durability::Relaxed && !self.writer().journal.is_synced() {
                 self.sync_journal()?;
             }
+
+            let last = Some(self.progress().last_durable);
+            if last == previous && last != confirmed {
+                file.sync_confirmation();
+                confirmed = last;
+            }
+            previous = last;
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 //! ```text
 //! byte 0     header   "troupe checksums" ‖ meta[112] ‖ digest u64 ‖ (length u8 ‖ row)[4] ‖ zeros ‖ CRC32C u32     512 bytes
 //! byte 4096  sectors  checksum u32 [127] ‖ CRC32C u32 of the sector's number u64 and the checksums          512 bytes each
+//! last 4096  a copy of the first 4096 bytes
 //! ```
 //!
 //! Integers are little-endian. The header names the *sealed* commit: the newest LMDB commit whose
@@ -10,19 +11,24 @@
 //! commit does not use, and a disk writes a sector atomically, so a crash never invalidates the
 //! checksums of the sealed commit.
 //!
+//! The copy of the header is synced with the checksums, and the header afterwards, so one of the two
+//! is always at rest. Builds of format version 12 take the copy for unused space.
+//!
 //! The file has its own checksums, so that damage to this file is not mistaken for damage to the
 //! pages. The digest covers the checksums of all live pages, and so also reveals a sector that is
 //! intact but out of date.
 
 use super::page::{HEIGHT_MAX, Link, Meta, PAGE_SIZES, TreeId};
-use crate::keys::environment::{APPLIED_KEY, FORMAT_KEY, JOURNAL_KEY, OPENING_KEY};
+use crate::keys::environment::{APPLIED_KEY, FORMAT_KEY, JOURNAL_KEY, OPENING_KEY, decode_format};
 use crate::rows::Keyspace;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
+use troupe_base::format::FormatVersion;
 
 /// The name of the checksum file, which is in the same directory as `data.mdb`.
 pub(crate) const NAME: &str = "data.sums";
@@ -78,7 +84,8 @@ pub(super) struct Header {
 #[derive(Debug)]
 pub(super) struct ChecksumFile {
     file: File,
-    /// The number of blocks of checksums that the file has space for.
+    /// The number of blocks of checksums that the file has space for. The copy of the header
+    /// follows them.
     blocks: u64,
 }
 
@@ -172,7 +179,13 @@ impl Header {
         Some((!row.is_empty()).then_some(row))
     }
 
-    fn encode(&self) -> [u8; SECTOR_BYTES] {
+    /// Returns the store's format version, or `None` if the store has no valid version.
+    pub(super) fn format(&self) -> Option<FormatVersion> {
+        decode_format(self.copied_row(FORMAT_KEY)??)
+    }
+
+    /// Encodes the header as a whole block, because an unreadable block cannot be written in part.
+    fn encode(&self) -> [u8; BLOCK_BYTES] {
         let mut bytes = [&MAGIC[..], &self.meta.0, &self.digest.to_le_bytes()].concat();
         for row in &self.copied_rows {
             // The store writes none of these rows with more than 28 bytes.
@@ -181,11 +194,11 @@ impl Header {
             bytes.extend(row);
         }
 
-        let mut sector = [0; SECTOR_BYTES];
-        sector[..bytes.len()].copy_from_slice(&bytes);
-        let checksum = crc32c::crc32c(&sector[..SECTOR_BYTES - 4]);
-        sector[SECTOR_BYTES - 4..].copy_from_slice(&checksum.to_le_bytes());
-        sector
+        let mut block = [0; BLOCK_BYTES];
+        block[..bytes.len()].copy_from_slice(&bytes);
+        let checksum = crc32c::crc32c(&block[..SECTOR_BYTES - 4]);
+        block[SECTOR_BYTES - 4..SECTOR_BYTES].copy_from_slice(&checksum.to_le_bytes());
+        block
     }
 
     fn decode(sector: &[u8; SECTOR_BYTES]) -> Option<Header> {
@@ -211,11 +224,33 @@ impl Header {
     }
 }
 
-/// Reads and verifies the header of the file in `dir`.
+/// Reads and verifies the header of the file in `dir`. Returns the header's copy if the header is
+/// damaged or out of date.
 pub(super) fn read_header(dir: &Path) -> Result<Header, ReadError> {
-    let mut sector = [0; SECTOR_BYTES];
-    File::open(dir.join(NAME))?.read_exact_at(&mut sector, 0)?;
-    Header::decode(&sector).ok_or_else(|| ReadError::Damaged("has a damaged header".to_owned()))
+    let file = File::open(dir.join(NAME))?;
+    let read = |offset| {
+        let mut sector = [0; SECTOR_BYTES];
+        file.read_exact_at(&mut sector, offset)?;
+        Header::decode(&sector).ok_or_else(|| ReadError::Damaged("has a damaged header".to_owned()))
+    };
+
+    // A copy that is one commit ahead belongs to a commit that was not sealed.
+    let is_outdated = |header: &Header, copy: &Header| {
+        copy.meta
+            .transaction()
+            .saturating_sub(header.meta.transaction())
+            > 1
+    };
+    match (read(0), read(offset_of(blocks_in(&file)?))) {
+        (Ok(header), Ok(copy)) if !is_outdated(&header, &copy) => Ok(header),
+        (Ok(_) | Err(ReadError::Damaged(_)), Ok(copy)) => Ok(copy),
+        (header, _) => header,
+    }
+}
+
+/// Returns the number of blocks between the first and the last block of `file`.
+fn blocks_in(file: &File) -> io::Result<u64> {
+    Ok((file.metadata()?.len() / BLOCK_BYTES as u64).saturating_sub(2))
 }
 
 /// Reads and verifies the checksums of the first `pages` pages from the file in `dir`.
@@ -228,36 +263,55 @@ pub(super) fn read_table(dir: &Path, pages: u64) -> Result<ChecksumTable, ReadEr
 
     // Verify the file before allocating the table, so that a wrong count of pages cannot exhaust
     // the memory.
-    for_each_checksum(&file, blocks, |_, _| {})?;
+    for_each_checksum(&file, 0..blocks, |_, _| {})?;
     let table = ChecksumTable::with_capacity(blocks * BLOCK_CHECKSUMS);
-    for_each_checksum(&file, blocks, |page, checksum| table.set(page, checksum))?;
+    for_each_checksum(&file, 0..blocks, |page, checksum| table.set(page, checksum))?;
     Ok(table)
 }
 
-/// Verifies the first `blocks` blocks of checksums in `file`, and passes each page number and its
-/// checksum to `visit`.
+/// Like [`read_table`], but leaves the checksums of each damaged sector at 0, so that the pages of
+/// that sector count as damaged.
+pub(super) fn read_intact_checksums(dir: &Path, pages: u64) -> io::Result<ChecksumTable> {
+    let file = File::open(dir.join(NAME))?;
+    let blocks = pages.div_ceil(BLOCK_CHECKSUMS);
+    let table = ChecksumTable::with_capacity(blocks * BLOCK_CHECKSUMS);
+    for block in 0..blocks {
+        let read = for_each_checksum(&file, block..block + 1, |page, sum| table.set(page, sum));
+        if let Err(ReadError::Io(error)) = read {
+            return Err(error);
+        }
+    }
+    Ok(table)
+}
+
+/// Verifies `blocks` of checksums in `file`, and passes each page number and its checksum to
+/// `visit`. After a damaged sector, still visits the intact sectors of the same block.
 fn for_each_checksum(
     file: &File,
-    blocks: u64,
+    blocks: Range<u64>,
     mut visit: impl FnMut(u64, u32),
 ) -> Result<(), ReadError> {
     let mut bytes = Vec::new();
-    for first in (0..blocks).step_by(CALL_BLOCKS_MAX) {
-        let count = CALL_BLOCKS_MAX.min((blocks - first) as usize);
+    for first in blocks.clone().step_by(CALL_BLOCKS_MAX) {
+        let count = CALL_BLOCKS_MAX.min((blocks.end - first) as usize);
         bytes.resize(count * BLOCK_BYTES, 0);
         file.read_exact_at(&mut bytes, offset_of(first))?;
 
+        let mut damaged_at = None;
         let numbers = first * BLOCK_SECTORS as u64..;
         for (number, sector) in numbers.zip(bytes.as_chunks::<SECTOR_BYTES>().0) {
             let (checksums, own) = sector.split_at(SECTOR_BYTES - 4);
             if own != sector_checksum(number, checksums) {
-                let at = offset_of(0) + number * SECTOR_BYTES as u64;
-                return Err(ReadError::Damaged(format!("is damaged at byte {at}")));
+                damaged_at.get_or_insert(offset_of(0) + number * SECTOR_BYTES as u64);
+                continue;
             }
             let page_numbers = number * SECTOR_CHECKSUMS as u64..;
             for (page, checksum) in page_numbers.zip(checksums.as_chunks().0) {
                 visit(page, u32::from_le_bytes(*checksum));
             }
+        }
+        if let Some(at) = damaged_at {
+            return Err(ReadError::Damaged(format!("is damaged at byte {at}")));
         }
     }
     Ok(())
@@ -276,13 +330,15 @@ impl From<io::Error> for ReadError {
 }
 
 impl ChecksumFile {
-    /// Opens the existing `data.sums` in `dir` for reading and writing.
-    pub(super) fn open(dir: &Path) -> io::Result<ChecksumFile> {
+    /// Opens the existing `data.sums` in `dir` for reading and writing. The sealed commit has
+    /// `pages` pages.
+    pub(super) fn open(dir: &Path, pages: u64) -> io::Result<ChecksumFile> {
         let file = File::options()
             .read(true)
             .write(true)
             .open(dir.join(NAME))?;
-        let blocks = (file.metadata()?.len() / BLOCK_BYTES as u64).saturating_sub(1);
+        // In a file without a copy of the header, the last block may be in use.
+        let blocks = blocks_in(&file)?.max(pages.div_ceil(BLOCK_CHECKSUMS));
         Ok(ChecksumFile { file, blocks })
     }
 
@@ -291,9 +347,10 @@ impl ChecksumFile {
     pub(super) fn create(path: &Path, header: &Header, table: &ChecksumTable) -> io::Result<()> {
         let file = ChecksumFile {
             file: File::create(path)?,
-            blocks: 0,
+            blocks: header.meta.pages().div_ceil(BLOCK_CHECKSUMS),
         };
-        file.write_blocks(table, 0..header.meta.pages().div_ceil(BLOCK_CHECKSUMS))?;
+        file.write_blocks(table, 0..file.blocks)?;
+        file.write_copy(header, file.blocks)?;
         file.write_header(header)
     }
 
@@ -304,15 +361,30 @@ impl ChecksumFile {
 
     /// Extends the file so that it has space for the checksums of `pages` pages. A later
     /// [`ChecksumFile::seal`] within that range then needs no free disk space.
-    pub(super) fn extend_to(&mut self, table: &ChecksumTable, pages: u64) -> io::Result<()> {
-        let blocks = self.blocks.max(pages.div_ceil(BLOCK_CHECKSUMS));
-        self.write_blocks(table, self.blocks..blocks)?;
+    pub(super) fn extend_to(
+        &mut self,
+        header: &Header,
+        table: &ChecksumTable,
+        pages: u64,
+    ) -> io::Result<()> {
+        let blocks = pages.div_ceil(BLOCK_CHECKSUMS);
+        if blocks <= self.blocks {
+            return Ok(());
+        }
+
+        // Keep the old copy of the header until the new copy is written.
+        let extended = self.write_blocks(table, self.blocks + 1..blocks);
+        if let Err(error) = extended.and_then(|()| self.write_copy(header, blocks)) {
+            self.file.set_len(offset_of(self.blocks + 1))?;
+            return Err(error);
+        }
         self.blocks = blocks;
         Ok(())
     }
 
-    /// Seals a commit: writes and syncs the checksums of the `changed` pages, and then writes and
-    /// syncs `header`. The order ensures that the header never refers to checksums that are not
+    /// Seals a commit: writes and syncs the checksums of the `changed` pages and the copy of
+    /// `header`, and then writes and syncs `header`.
+    /// The order ensures that the header never refers to checksums that are not
     /// durable.
     pub(super) fn seal(
         &mut self,
@@ -323,12 +395,24 @@ impl ChecksumFile {
         let blocks: BTreeSet<u64> = changed.map(|page| page / BLOCK_CHECKSUMS).collect();
         self.write_blocks(table, blocks.iter().copied())?;
         self.blocks = self.blocks.max(blocks.last().map_or(0, |last| last + 1));
+        self.write_copy(header, self.blocks)?;
         self.file.sync_data()?;
         self.write_header(header)
     }
 
+    /// Writes the header and its copy again, and syncs the file.
+    pub(super) fn rewrite_headers(&self, header: &Header) -> io::Result<()> {
+        self.write_copy(header, self.blocks)?;
+        self.write_header(header)
+    }
+
+    /// Writes the copy of `header` after `blocks` blocks of checksums, without syncing.
+    fn write_copy(&self, header: &Header, blocks: u64) -> io::Result<()> {
+        self.file.write_all_at(&header.encode(), offset_of(blocks))
+    }
+
     /// Writes the header and syncs the file.
-    pub(super) fn write_header(&self, header: &Header) -> io::Result<()> {
+    fn write_header(&self, header: &Header) -> io::Result<()> {
         self.file.write_all_at(&header.encode(), 0)?;
         self.file.sync_data()
     }
@@ -340,7 +424,7 @@ impl ChecksumFile {
         &self,
         header: &Header,
         table: &ChecksumTable,
-        pages: std::ops::Range<u64>,
+        pages: Range<u64>,
     ) -> io::Result<bool> {
         let mut was_damaged = false;
         let mut restore = |expected: &[u8], at: u64| {
@@ -353,6 +437,7 @@ impl ChecksumFile {
         };
 
         restore(&header.encode(), 0)?;
+        restore(&header.encode(), offset_of(self.blocks))?;
         for block in pages.start / BLOCK_CHECKSUMS..pages.end.div_ceil(BLOCK_CHECKSUMS) {
             restore(&encode_block(table, block), offset_of(block))?;
         }
@@ -432,7 +517,9 @@ mod tests {
     fn the_bytes_of_the_file_never_change() {
         let (dir, header, table) = example();
         let bytes = std::fs::read(dir.path().join(NAME)).unwrap();
+        let (bytes, copy) = bytes.split_at(2 * BLOCK_BYTES);
         assert_eq!(hex::encode(&Sha256::digest(bytes)[..8]), "1a11d33d400a626d");
+        assert_eq!(copy, &bytes[..BLOCK_BYTES]);
         assert_eq!(read_header(dir.path()).unwrap(), header);
         assert_eq!(read_table(dir.path(), 2).unwrap().get(1), table.get(1));
     }
@@ -440,7 +527,7 @@ mod tests {
     #[test]
     fn a_huge_count_of_pages_is_damage_even_if_the_file_is_that_long() {
         let (dir, ..) = example();
-        let file = ChecksumFile::open(dir.path()).unwrap();
+        let file = ChecksumFile::open(dir.path(), 2).unwrap();
         // The table for this many pages would take 2 TiB.
         let pages = 1_u64 << 39;
         file.file
@@ -455,17 +542,22 @@ mod tests {
     #[test]
     fn damage_to_any_used_byte_is_noticed_and_can_be_undone_from_memory() {
         let (dir, header, table) = example();
-        let file = ChecksumFile::open(dir.path()).unwrap();
-        let is_intact = || read_header(dir.path()).is_ok() && read_table(dir.path(), 2).is_ok();
-        let intact = std::fs::read(dir.path().join(NAME)).unwrap();
+        let file = ChecksumFile::open(dir.path(), 2).unwrap();
+        let path = dir.path().join(NAME);
+        let intact = std::fs::read(&path).unwrap();
 
-        for at in (0..SECTOR_BYTES).chain(BLOCK_BYTES..2 * BLOCK_BYTES) {
+        for at in 0..intact.len() {
             let write = |byte| file.file.write_all_at(&[byte], at as u64).unwrap();
             write(intact[at] ^ 1);
-            assert!(!is_intact(), "byte {at}");
+            let is_in_table = at / BLOCK_BYTES == 1;
+            assert_eq!(read_table(dir.path(), 2).is_err(), is_in_table, "byte {at}");
+            assert_eq!(read_header(dir.path()).unwrap(), header, "byte {at}");
+            let kept = read_intact_checksums(dir.path(), 2).unwrap().get(1);
+            let is_in_its_sector = at / SECTOR_BYTES == BLOCK_SECTORS;
+            assert_eq!(kept, if is_in_its_sector { 0 } else { table.get(1) });
             if at % 509 == 0 {
                 assert!(file.restore(&header, &table, 0..2).unwrap());
-                assert!(is_intact(), "byte {at}");
+                assert!(std::fs::read(&path).unwrap() == intact, "byte {at}");
             }
             write(intact[at]);
         }

@@ -1,11 +1,12 @@
 //! Rebuilds `data.sums` from the current, unverified contents of `data.mdb`, for the command
-//! `troupe meta rebuild-checksums`.
+//! `troupe meta rebuild-checksums` and for a [migration](crate::migration).
 
 use super::checksum_file::{self, ChecksumFile};
 use super::error::{OpenError, Unusable};
-use super::page_map::PageMap;
+use super::reserve::DiskReserve;
 use super::stored_files::{
-    StoredFiles, Verification, check_stored_format, compute_checksums, read_unverified_meta,
+    ChecksumSource, StoredFiles, Verification, check_stored_format, compute_checksums, fits,
+    map_unverified, read_unverified_meta,
 };
 use super::{damage_record, data_file, replacement};
 use crate::Damage;
@@ -19,7 +20,7 @@ use troupe_base::whole_file::sync_dir;
 /// salvage drops the malformed pages, and checks the rows against their own checksums and the
 /// summary. The caller must hold the directory's lock.
 ///
-/// Does nothing if `data.sums` is intact, because a rebuild would give valid checksums to damaged
+/// Does nothing if `data.sums` is intact or repairs itself, because a rebuild would give valid checksums to damaged
 /// pages.
 ///
 /// # Errors
@@ -27,11 +28,10 @@ use troupe_base::whole_file::sync_dir;
 /// changed.
 pub(crate) fn rebuild_checksums(dir: &Path) -> Result<RebuildResult, OpenError> {
     let io = |source| OpenError::io(dir, source);
-    let unusable = |damage| OpenError::unusable(dir, Unusable::Structure(damage));
     replacement::finish(dir).map_err(io)?;
-    let data = File::open(dir.join(data_file::NAME)).map_err(io)?;
     check_stored_format(dir)?;
     match StoredFiles::read(dir, Verification::Roots) {
+        Ok(files) if files.checksum_source == ChecksumSource::IntactSectors => {}
         Ok(_) => return Ok(RebuildResult::NotNeeded),
         Err(OpenError::Unusable {
             cause: Unusable::Checksums(_),
@@ -40,23 +40,37 @@ pub(crate) fn rebuild_checksums(dir: &Path) -> Result<RebuildResult, OpenError> 
         Err(error) => return Err(error),
     }
 
-    // LMDB leaves only a few allocated pages unwritten, so a meta page that counts more than twice
-    // the pages of the file must be damaged.
-    let file_bytes = data.metadata().map_err(io)?.len();
+    let reason = Damage::new("its checksums were rebuilt, so its rows must be checked");
+    write_checksums_of_pages(dir, Some(&reason))?;
+    Ok(RebuildResult::Rebuilt)
+}
+
+/// Atomically replaces `data.sums` in `dir` with the checksums of the well-formed pages of the
+/// newest LMDB commit. Before that, marks the store as damaged if `damage` is given. The caller must
+/// hold the directory's lock.
+pub(crate) fn write_checksums_of_pages(
+    dir: &Path,
+    damage: Option<&Damage>,
+) -> Result<(), OpenError> {
+    let io = |source| OpenError::io(dir, source);
+    let unusable = |damage| OpenError::unusable(dir, Unusable::Structure(damage));
+    let data = File::open(dir.join(data_file::NAME)).map_err(io)?;
     let meta = read_unverified_meta(&data)
         .map_err(io)?
-        .filter(|meta| meta.transaction() > 0)
-        .filter(|meta| meta.pages() <= 2 * file_bytes / meta.page_bytes() as u64)
+        .filter(|meta| meta.transaction() > 0 && fits(&data, meta).unwrap_or(false))
         .ok_or_else(|| unusable(Damage::new("`data.mdb` has no usable meta page")))?;
-    let map = PageMap::new(&data, meta.page_bytes(), meta.pages(), None).map_err(io)?;
+    let map = map_unverified(&data, &meta).map_err(io)?;
     let (header, table) = compute_checksums(&map, meta).map_err(unusable)?;
 
-    let reason = Damage::new("its checksums were rebuilt, so its rows must be checked");
     let staged = dir.join(checksum_file::NAME).with_extension("new");
-    damage_record::write(dir, &reason)
-        .and_then(|()| ChecksumFile::create(&staged, &header, &table))
-        .and_then(|()| fs::rename(&staged, dir.join(checksum_file::NAME)))
-        .and_then(|()| sync_dir(dir))
-        .map_err(io)?;
-    Ok(RebuildResult::Rebuilt)
+    let write = || {
+        damage.map_or(Ok(()), |damage| damage_record::write(dir, damage))?;
+        ChecksumFile::create(&staged, &header, &table)?;
+        fs::rename(&staged, dir.join(checksum_file::NAME))?;
+        sync_dir(dir)
+    };
+    let written = DiskReserve::find(dir).and_then(|reserve| reserve.release_if_needed(write));
+    written
+        .inspect_err(|_| _ = fs::remove_file(&staged))
+        .map_err(io)
 }

@@ -2,7 +2,7 @@
 
 use super::error::OpenError;
 use crate::Epoch;
-use crate::keys::{environment, name_of};
+use crate::keys::environment;
 use crate::rows::Keyspace;
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Database, Env, EnvFlags, EnvOpenOptions, WithoutTls};
@@ -20,14 +20,17 @@ pub(super) struct Databases([RowTable<'static>; Keyspace::ALL.len()]);
 
 impl Databases {
     /// Opens the database of each keyspace, and creates any that are missing. Databases are missing
-    /// only in a newly created file.
-    pub(super) fn open(env: &Env<WithoutTls>) -> heed::Result<Databases> {
+    /// only in a newly created file. `names` are in the order of [`Keyspace::ALL`].
+    pub(super) fn open(
+        env: &Env<WithoutTls>,
+        names: [&str; Keyspace::ALL.len()],
+    ) -> heed::Result<Databases> {
         let created = env.create_databases_and_commit(env.write_txn()?, |opener, txn| {
             let mut tables =
                 [opener.create_database(txn, Some(environment::NAME))?; Keyspace::ALL.len()];
             for keyspace in Keyspace::ALL {
                 tables[keyspace.index()] =
-                    opener.create_database::<Bytes, Bytes>(txn, Some(name_of(keyspace)))?;
+                    opener.create_database::<Bytes, Bytes>(txn, Some(names[keyspace.index()]))?;
             }
             Ok::<_, heed::Error>(CommitOrAbort::<_, ()>::Commit(tables))
         })?;

@@ -23,15 +23,6 @@ pub enum OpenError {
         dir.display()
     )]
     NewerFormat { dir: PathBuf, found: FormatVersion },
-    /// The store's format version is too old for this build, because an upgrade was skipped or was
-    /// not finalised.
-    #[error(
-        "{} has format version {found}, and this build supports {SUPPORTED}: first install the \
-         release that added format version {}, and run `troupe upgrade finalize`. The store is \
-         unchanged",
-        dir.display(), found.0 + 1
-    )]
-    OlderFormat { dir: PathBuf, found: FormatVersion },
     /// Files of an existing store are missing. An empty store is deliberately not created in their
     /// place.
     #[error(

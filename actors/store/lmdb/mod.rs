@@ -52,7 +52,7 @@ mod snapshot;
 mod stored_files;
 mod tree;
 
-pub(crate) use checksum_rebuild::rebuild_checksums;
+pub(crate) use checksum_rebuild::{rebuild_checksums, write_checksums_of_pages};
 pub use compact::CompactionStep;
 pub use copy::CopyError;
 pub(crate) use copy::copy_rows;
@@ -61,5 +61,5 @@ pub use databases::LmdbOptions;
 pub use error::{OpenError, Unusable};
 pub(crate) use remains::Remains;
 pub use snapshot::LmdbSnapshot;
-pub(crate) use stored_files::check_stored_format;
+pub(crate) use stored_files::{check_stored_format, lacks_checksums};
 pub use tree::{LmdbTree, PageCheckStep};

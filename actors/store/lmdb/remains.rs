@@ -74,6 +74,16 @@ impl Remains {
         &self.gaps
     }
 
+    /// Adds key ranges in which rows may be missing although their pages are intact.
+    pub(crate) fn add_gaps(&mut self, gaps: Vec<Gap>) {
+        self.gaps.extend(gaps);
+    }
+
+    /// Returns the first damage that was found in the files, if any.
+    pub(crate) fn damage(&self) -> Option<Damage> {
+        self.files.damage.clone()
+    }
+
     /// Returns the total size in bytes of the pages that the damaged environment uses.
     pub(crate) fn used_bytes(&self) -> u64 {
         used_bytes(&self.files.header.meta, &self.files.trees)
@@ -124,11 +134,7 @@ impl Remains {
                 for row in self.stored_rows(*root, all, false) {
                     let (key, value) = row?;
                     if self.is_damaged(&value) {
-                        gaps.push(Gap {
-                            keyspace,
-                            low: key.to_vec(),
-                            high: Some([key, &[0]].concat()),
-                        });
+                        gaps.push(Gap::of_row(keyspace, key));
                     }
                 }
             }

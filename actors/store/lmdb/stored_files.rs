@@ -18,6 +18,7 @@ use super::page_map::{PageMap, Pages};
 use super::page_set::PageSet;
 use crate::keys::environment::{self, FORMAT_KEY};
 use crate::keys::name_of;
+use crate::migration::{FORMER_IDEMPOTENCY_NAME, WITHOUT_CHECKSUMS};
 use crate::rows::Keyspace;
 use crate::{Damage, platform};
 use std::collections::BTreeSet;
@@ -60,6 +61,20 @@ pub(super) struct StoredFiles {
     pub(super) tags: Vec<Option<PageTag>>,
     /// The first damage that was found. LMDB must not open the files if there is any.
     pub(super) damage: Option<Damage>,
+    pub(super) checksum_source: ChecksumSource,
+}
+
+/// Where the page checksums of [`StoredFiles`] come from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum ChecksumSource {
+    /// `data.sums` is intact.
+    File,
+    /// `data.sums` is damaged, so the checksums were computed from the pages. The digest in the
+    /// header has confirmed them.
+    Pages,
+    /// Both files are damaged. Only the intact sectors of `data.sums` were read, and the pages of
+    /// the other sectors count as damaged.
+    IntactSectors,
 }
 
 /// The result of reading one page from the disk and comparing it with its checksum.
@@ -76,31 +91,75 @@ impl StoredFiles {
     /// [`check_stored_format`].
     ///
     /// # Errors
-    /// [`OpenError::Unusable`] if the checksum file or LMDB's main tree is damaged. Other damage is
+    /// [`OpenError::Unusable`] if the checksum file has no usable header, or if LMDB's main
+    /// tree cannot be verified.
+    /// Other damage is
     /// not an error, and is returned in [`StoredFiles::damage`].
     pub(super) fn read(dir: &Path, verification: Verification) -> Result<StoredFiles, OpenError> {
         let io = |source| OpenError::io(dir, source);
         let data = File::open(dir.join(data_file::NAME)).map_err(io)?;
-        let (header, table) = read_checksums(dir)?;
+        let refusal = |error| match error {
+            ReadError::Io(source) => OpenError::io(dir, source),
+            ReadError::Damaged(fault) => OpenError::unusable(dir, Unusable::Checksums(fault)),
+        };
+        let header = checksum_file::read_header(dir).map_err(refusal)?;
         let meta = header.meta;
-        let mut damage = check_meta_pages(dir, &data, &meta)?;
+        let read = |table, source| {
+            StoredFiles::read_with(dir, &data, header.clone(), table, source, verification)
+        };
 
-        let mut map =
-            PageMap::new(&data, meta.page_bytes(), meta.pages(), Some(table)).map_err(io)?;
-        let mut tags = Vec::new();
-        if verification == Verification::AllPages {
-            tags = identify_all_pages(&data, &mut map).map_err(io)?;
+        let stored = checksum_file::read_table(dir, meta.pages()).map_err(refusal);
+        let has_bad_sectors = stored.is_err();
+        let error = match stored.and_then(|table| read(table, ChecksumSource::File)) {
+            Err(error @ OpenError::Unusable { .. }) if fits(&data, &meta).map_err(io)? => error,
+            result => return result,
+        };
+
+        // If the pages match the digest, they are all intact, and only `data.sums` is wrong.
+        let computed = compute_checksums(&map_unverified(&data, &meta).map_err(io)?, meta);
+        match computed {
+            Ok((computed, table)) if computed.digest == header.digest => {
+                let files = read(table, ChecksumSource::Pages)?;
+                log::error!(
+                    "{}: `data.sums` was damaged, and is restored from the pages, which are \
+                     intact: check the disk",
+                    dir.display()
+                );
+                Ok(files)
+            }
+            _ if has_bad_sectors => {
+                let table = checksum_file::read_intact_checksums(dir, meta.pages()).map_err(io)?;
+                read(table, ChecksumSource::IntactSectors).or(Err(error))
+            }
+            _ => Err(error),
+        }
+    }
+
+    fn read_with(
+        dir: &Path,
+        data: &File,
+        header: Header,
+        table: ChecksumTable,
+        checksum_source: ChecksumSource,
+        verification: Verification,
+    ) -> Result<StoredFiles, OpenError> {
+        let io = |source| OpenError::io(dir, source);
+        let meta = header.meta;
+        let mut damage = check_meta_pages(dir, data, &meta)?;
+        let has_all_checksums = checksum_source != ChecksumSource::IntactSectors;
+        if !has_all_checksums {
+            damage.get_or_insert_with(|| Damage::new("`data.sums` and `data.mdb` are damaged"));
         }
 
-        let outdated = || {
-            let fault = "has checksums that are out of date".to_owned();
-            OpenError::unusable(dir, Unusable::Checksums(fault))
-        };
-        let trees = match read_keyspace_trees(map.pages(), &meta) {
-            Ok(trees) => trees,
-            Err(_) if matches_digest(&data, &header) => return Err(outdated()),
-            Err(damage) => return Err(OpenError::unusable(dir, Unusable::Structure(damage))),
-        };
+        let mut map =
+            PageMap::new(data, meta.page_bytes(), meta.pages(), Some(table)).map_err(io)?;
+        let mut tags = Vec::new();
+        if verification == Verification::AllPages {
+            tags = identify_all_pages(data, &mut map).map_err(io)?;
+        }
+
+        let trees = read_keyspace_trees(map.pages(), &meta)
+            .map_err(|damage| OpenError::unusable(dir, Unusable::Structure(damage)))?;
         let live = match read_live_pages(map.pages(), &meta) {
             Ok(live) => Some(live),
             Err(found) => {
@@ -110,8 +169,9 @@ impl StoredFiles {
         };
 
         if let Some(live) = &live {
-            if digest_of_live(live, map.checksums()) != header.digest {
-                return Err(outdated());
+            if has_all_checksums && digest_of_live(live, map.checksums()) != header.digest {
+                let fault = "has checksums that are out of date".to_owned();
+                return Err(OpenError::unusable(dir, Unusable::Checksums(fault)));
             }
             let is_lost = |page: &u64| {
                 *page >= map.count() || tags.get(*page as usize).is_some_and(Option::is_none)
@@ -131,6 +191,7 @@ impl StoredFiles {
             live,
             tags,
             damage,
+            checksum_source,
         })
     }
 }
@@ -150,11 +211,30 @@ pub(super) fn read_keyspace_trees(pages: Pages<'_>, meta: &Meta) -> Result<Keysp
     }
     for keyspace in Keyspace::ALL {
         let tree = TreeId::Rows(keyspace);
-        let record = pages.get(meta.main_tree().root, name_of(keyspace).as_bytes())?;
+        let name = stored_name(pages, meta, keyspace)?;
+        let record = pages.get(meta.main_tree().root, name.as_bytes())?;
         let record = record.ok_or_else(|| Damage::new(format!("`data.mdb` has lost {tree}")))?;
         trees[keyspace.index()] = TreeRecord::decode(tree, record);
     }
     Ok(trees)
+}
+
+/// Returns the name that `keyspace` has in the main tree of this file.
+pub(super) fn stored_name(
+    pages: Pages<'_>,
+    meta: &Meta,
+    keyspace: Keyspace,
+) -> Result<&'static str, Damage> {
+    let former = FORMER_IDEMPOTENCY_NAME;
+    let has_former_name = keyspace == Keyspace::IdempotencyRecords
+        && pages
+            .get(meta.main_tree().root, former.as_bytes())?
+            .is_some();
+    Ok(if has_former_name {
+        former
+    } else {
+        name_of(keyspace)
+    })
 }
 
 /// Returns the set of pages in use, which are all pages except the meta pages and the pages on
@@ -219,50 +299,44 @@ pub(super) fn read_page_states(
     }
 }
 
-/// Checks that this build supports the format version of the store in `dir`, without changing any
+/// Checks that this build can open the format version of the store in `dir`, without changing any
 /// file. The check also succeeds if the store is missing, or is too damaged for its version to be
 /// read.
 pub(crate) fn check_stored_format(dir: &Path) -> Result<(), OpenError> {
-    // A store that was written before `data.sums` was introduced has its format version only in
-    // `data.mdb`.
-    let read_unverified = || {
-        let data = File::open(dir.join(data_file::NAME)).ok()?;
-        let meta = read_unverified_meta(&data).ok()??;
-        let map = PageMap::new(&data, meta.page_bytes(), meta.pages(), None).ok()?;
-        let pages = map.pages();
-        let record = pages.get(meta.main_tree().root, environment::NAME.as_bytes());
-        let tree = TreeRecord::decode(TreeId::Rows(Keyspace::Environment), record.ok()??);
-        let row = pages.get(tree.root, FORMAT_KEY).ok()??;
-        environment::decode_format(row).map(|_| row.to_vec())
-    };
-    let row = match checksum_file::read_header(dir) {
-        Ok(header) => header.copied_row(FORMAT_KEY).flatten().map(<[u8]>::to_vec),
-        Err(_) => match read_unverified() {
+    let found = match checksum_file::read_header(dir) {
+        Ok(header) => header.format(),
+        Err(_) => match read_unverified_format(dir) {
             None => return Ok(()),
-            row => row,
+            found => found,
         },
     };
 
     let dir = dir.to_path_buf();
-    match row.as_deref().and_then(environment::decode_format) {
+    match found {
         None | Some(UNFINISHED) => Err(OpenError::Unfinished { dir }),
-        Some(found) if found < FormatVersion::FIRST => {
-            Err(OpenError::UnreleasedFormat { dir, found })
-        }
-        Some(found) if found < SUPPORTED.oldest => Err(OpenError::OlderFormat { dir, found }),
+        Some(found) if found < WITHOUT_CHECKSUMS => Err(OpenError::UnreleasedFormat { dir, found }),
         Some(found) if found > SUPPORTED.newest => Err(OpenError::NewerFormat { dir, found }),
         Some(_) => Ok(()),
     }
 }
 
-fn read_checksums(dir: &Path) -> Result<(Header, ChecksumTable), OpenError> {
-    let refusal = |error| match error {
-        ReadError::Io(source) => OpenError::io(dir, source),
-        ReadError::Damaged(fault) => OpenError::unusable(dir, Unusable::Checksums(fault)),
-    };
-    let header = checksum_file::read_header(dir).map_err(refusal)?;
-    let table = checksum_file::read_table(dir, header.meta.pages()).map_err(refusal)?;
-    Ok((header, table))
+/// Returns whether the store in `dir` has the format version without page checksums. Its
+/// `data.sums`, if any, is left from an interrupted migration, and the old build may have run since.
+pub(crate) fn lacks_checksums(dir: &Path) -> bool {
+    let old = Some(WITHOUT_CHECKSUMS);
+    let header = checksum_file::read_header(dir).ok();
+    header.is_none_or(|header| header.format() == old) && read_unverified_format(dir) == old
+}
+
+/// Reads the format version from the newest commit of `data.mdb` in `dir`, without checksums.
+fn read_unverified_format(dir: &Path) -> Option<FormatVersion> {
+    let data = File::open(dir.join(data_file::NAME)).ok()?;
+    let meta = read_unverified_meta(&data).ok()??;
+    let map = PageMap::new(&data, meta.page_bytes(), meta.pages(), None).ok()?;
+    let pages = map.pages();
+    let record = pages.get(meta.main_tree().root, environment::NAME.as_bytes());
+    let tree = TreeRecord::decode(TreeId::Rows(Keyspace::Environment), record.ok()??);
+    environment::decode_format(pages.get(tree.root, FORMAT_KEY).ok()??)
 }
 
 /// Compares the meta pages of `data.mdb` with the `sealed` commit that `data.sums` describes. LMDB
@@ -334,19 +408,26 @@ pub(super) fn read_copied_rows(
     Ok(rows)
 }
 
-/// Recomputes the page checksums of `data`, and returns whether their digest equals the digest in
-/// the header `sealed`. If so, all pages are intact, and any stored checksum that does not match
-/// its page is out of date. Reads the whole file.
-fn matches_digest(mut data: &File, sealed: &Header) -> bool {
-    // Read the file with system calls first, because an unreadable sector would raise SIGBUS if it
-    // were accessed through the memory map.
-    if io::copy(&mut data, &mut io::sink()).is_err() {
-        return false;
+/// Returns whether the commit `meta` can belong to `data`. LMDB leaves only a few allocated pages
+/// unwritten, so a commit never has more than twice the pages of its file.
+pub(super) fn fits(data: &File, meta: &Meta) -> io::Result<bool> {
+    Ok(meta.pages() <= 2 * data.metadata()?.len() / meta.page_bytes() as u64)
+}
+
+/// Maps the pages of the commit `meta` without checksums. Reads the whole file with system calls
+/// first, because an unreadable page would raise SIGBUS if it were accessed through the map.
+pub(super) fn map_unverified(data: &File, meta: &Meta) -> io::Result<PageMap> {
+    let mut map = PageMap::new(data, meta.page_bytes(), meta.pages(), None)?;
+    let mut bytes = vec![0; meta.page_bytes()];
+    let mut unreadable = BTreeSet::new();
+    for page in 0..map.count() {
+        match data.read_exact_at(&mut bytes, page * meta.page_bytes() as u64) {
+            Err(error) if is_lost(&error) => _ = unreadable.insert(page),
+            read => read?,
+        }
     }
-    let meta = sealed.meta;
-    PageMap::new(data, meta.page_bytes(), meta.pages(), None).is_ok_and(|map| {
-        compute_checksums(&map, meta).is_ok_and(|(header, _)| header.digest == sealed.digest)
-    })
+    map.set_unreadable(unreadable);
+    Ok(map)
 }
 
 /// Computes the header and the checksum table of `data.sums` for the commit `meta`, from the

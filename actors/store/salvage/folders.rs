@@ -17,7 +17,7 @@ use crate::journalled::{StoreOptions, files_folder, marks, store_folder};
 use crate::lmdb::databases::lock_folder;
 use crate::lmdb::replacement::remove_folder;
 use crate::lmdb::{self, LmdbOptions, LmdbTree, OpenError, Remains, Unusable, data_file, reserve};
-use crate::{CommitError, Damage};
+use crate::{CommitError, Damage, migration};
 use rustix::fs::statvfs;
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -150,7 +150,8 @@ pub(crate) fn salvage(
         dir.display()
     );
     let _in_use = lock_folder(&dir)?;
-    let remains = Remains::survey(&dir)?;
+    let mut remains = Remains::survey(&dir)?;
+    remains.add_gaps(migration::find_gaps(&dir, &remains)?);
 
     let losses = stage(home, |staged| copy_store(&dir, &remains, staged, options))?;
     let report = format!("The store was salvaged because it was damaged: {damage}.\n{losses}");
@@ -230,13 +231,19 @@ fn copy_store(
     }
     let tree = create_tree(staged, options, Some(remains.page_bytes()))?;
     let copy = || super::copy(remains, remains.gaps(), journal.as_ref(), &tree);
-    copy().map_err(|error| match error {
+    let losses = copy().map_err(|error| match error {
         // The estimate was too low, because it omits the new store's disk reserve and free pages.
         SalvageError::Unwritten(CommitError::DiskFull) => SalvageError::NoSpace {
             needed_bytes: 2 * needed_bytes,
         },
         error => error,
-    })
+    })?;
+
+    // A lost record may contain a Paxos promise on which peers rely.
+    match losses.journal_gap() {
+        Some(gap) if !options.may_resume_epoch => Err(SalvageError::Journal(gap.into())),
+        Some(_) | None => Ok(losses),
+    }
 }
 
 fn create_journal(staged: &Path, header: JournalHeader) -> Result<(), SalvageError> {

@@ -4,6 +4,7 @@
 use super::Gap;
 use super::names::PartitionNames;
 use crate::StoreError;
+use crate::journal::recovery::JournalGap;
 use crate::keys::{idempotency, items, names, shards, summary};
 use crate::partition::PartitionState;
 use crate::rows::{Keyspace, RowView};
@@ -22,12 +23,29 @@ pub struct Losses {
     /// The number of report lines that were dropped because the report already had
     /// [`SALVAGE_REPORT_LINES_MAX`] lines.
     omitted_lines: usize,
+    journal_gap: Option<JournalGap>,
 }
 
 impl Losses {
     /// Returns the shards that have lost rows, in ascending order.
     pub fn shards(&self) -> impl ExactSizeIterator<Item = ShardIndex> {
         self.shards.iter().copied()
+    }
+
+    /// Returns the first gap in the journal, if the journal has lost records.
+    pub(super) fn journal_gap(&self) -> Option<JournalGap> {
+        self.journal_gap
+    }
+
+    /// Records that the journal has lost records. Marks all shards, because nothing else tells
+    /// which rows those records changed.
+    pub(super) fn add_journal_gap(&mut self, gap: JournalGap) {
+        self.journal_gap = Some(gap);
+        self.shards.extend(ShardIndex::all());
+        self.add_line(format!(
+            "some of the last writes before the node stopped, to any items, buckets or access keys, \
+             so repeat recent deletions of keys and permissions (journal: {gap})"
+        ));
     }
 
     /// Records the loss of an item whose row was found but cannot be copied, because the row is
@@ -46,11 +64,7 @@ impl Losses {
     /// Records the loss of a row of shard metadata, idempotency records or commit history that has
     /// failed its own checksum.
     pub(super) fn add_row(&mut self, keyspace: Keyspace, key: &[u8]) {
-        self.add_gaps_of_other_rows(&[Gap {
-            keyspace,
-            low: key.to_vec(),
-            high: Some([key, &[0]].concat()),
-        }]);
+        self.add_gaps_of_other_rows(&[Gap::of_row(keyspace, key)]);
     }
 
     /// Determines which shards have lost items, and records them.
@@ -239,17 +253,8 @@ fn has_state(
 }
 
 fn has_items_of(gap: &Gap, shard: ShardIndex) -> bool {
-    let first = Segment { shard, index: 0 }.first();
-    let end = Segment {
-        shard,
-        index: u8::MAX,
-    }
-    .end();
-    gap.overlaps(
-        Keyspace::Items,
-        &first.0,
-        end.as_ref().map(|end| &end.0[..]),
-    )
+    let items = Gap::of_items(shard);
+    gap.overlaps(Keyspace::Items, &items.low, items.high.as_deref())
 }
 
 fn has_metadata_of(gap: &Gap, shard: ShardIndex) -> bool {

@@ -12,6 +12,9 @@
 //! | history | Subscribers whose history stamps refer to a lost row start over. |
 //! | control | The salvage fails, because a node must not forget a permission or a Paxos promise. |
 //!
+//! A lost journal record may have contained any rows, including those of the control plane. All
+//! shards are then marked, and only a node without peers uses the result.
+//!
 //! The new tree continues the commit sequence of the old tree. Peers therefore do not conclude that
 //! the whole node has lost data, and only the marked shards stop counting towards read quorums.
 //! `docs/design/storage-faults.md` explains why this is safe.
@@ -29,16 +32,18 @@ use crate::journal::log::{ReplayStart, read_unapplied};
 use crate::journal::{JournalError, JournalFile, JournalHeader};
 use crate::journalled::{JournalledSnapshot, marks};
 use crate::keys::environment::{self, APPLIED_KEY, FORMAT_KEY, JOURNAL_KEY, OPENING_KEY};
-use crate::keys::summary::COMPLETE_KEY;
+use crate::keys::summary::{self as summary_keys, COMPLETE_KEY, SEGMENTS};
 use crate::keys::{idempotency, shards};
 use crate::lmdb::OpenError;
 use crate::memtable::Memtable;
 use crate::rows::{Keyspace, RowChange, RowView};
-use crate::segments::SummaryChange;
+use crate::segments::{Segment, SummaryChange};
 use crate::timelines::Timelines;
 use crate::tree::Tree;
-use crate::{CommitError, Damage, StoreError, summary};
+use crate::{CommitError, Damage, StoreError, migration, summary};
 use std::ops::Bound;
+use troupe_base::format::SUPPORTED;
+use troupe_base::ids::ShardIndex;
 use troupe_base::limits::CHECKPOINT_STEP_BYTES_MAX;
 
 /// A range of keys in which a damaged tree may lack rows.
@@ -86,6 +91,28 @@ pub enum SalvageError {
 }
 
 impl Gap {
+    /// Returns the gap that contains only `key`.
+    pub(crate) fn of_row(keyspace: Keyspace, key: &[u8]) -> Gap {
+        Gap {
+            keyspace,
+            low: key.to_vec(),
+            high: Some([key, &[0]].concat()),
+        }
+    }
+
+    /// Returns the gap that contains all items of `shard`.
+    pub(crate) fn of_items(shard: ShardIndex) -> Gap {
+        let last = Segment {
+            shard,
+            index: u8::MAX,
+        };
+        Gap {
+            keyspace: Keyspace::Items,
+            low: Segment { shard, index: 0 }.first().0.to_vec(),
+            high: last.end().map(|end| end.0.to_vec()),
+        }
+    }
+
     /// Whether the gap includes a key of `keyspace` from `low`, inclusive, to `high`, exclusive.
     fn overlaps(&self, keyspace: Keyspace, low: &[u8], high: Option<&[u8]>) -> bool {
         self.keyspace == keyspace
@@ -117,12 +144,17 @@ pub fn copy(
 ) -> Result<Losses, SalvageError> {
     check_essential_rows(gaps)?;
     let mut memtable = Memtable::default();
-    let replayed = replay(&source, journal, &mut memtable)?;
+    let mut losses = Losses::default();
+    let replayed = replay(&source, journal, &mut memtable, &mut losses)?;
+    let mut gaps = gaps.to_vec();
+    if losses.journal_gap().is_some() {
+        gaps.extend(names::gaps_of_lost_records(&source, &memtable)?);
+    }
+    let gaps = &gaps;
     let journalled_sums = SummaryChange::of_records(memtable.summaries())?;
     let view = JournalledSnapshot::over_memtable(memtable, source);
 
-    let mut losses = Losses::default();
-    let names = names::PartitionNames::recover(&view, gaps)?;
+    let names = names::PartitionNames::recover(&view, gaps, &journalled_sums)?;
     let digests = items::copy(&view, &names, destination, &mut losses)?;
     for keyspace in [
         Keyspace::Shards,
@@ -140,7 +172,8 @@ pub fn copy(
     mark_shards(&losses, destination)?;
 
     destination.apply(&mut std::iter::once(summary::completion_row().change()))?;
-    marks::write_format(destination, environment::read_format(&view)?)?;
+    let format = environment::read_format(&view)?.max(SUPPORTED.oldest);
+    marks::write_format(destination, format)?;
     if let Some((header, start)) = replayed {
         marks::write_opening(destination, header, start.openings)?;
         let applied = marks::encode_applied(start.applied, start.written);
@@ -155,6 +188,12 @@ pub fn copy(
 /// The existence of a journal does not prove this: when an on-disk snapshot is first opened, it
 /// records its journal before it computes the summary.
 fn has_summary(view: &impl RowView, gaps: &[Gap]) -> Result<bool, StoreError> {
+    // This version did not mark its summary, but stored all of it in one transaction.
+    if environment::read_format(view)? == migration::WITHOUT_CHECKSUMS {
+        let mut sums = view.range(Keyspace::Environment, summary_keys::bounds(SEGMENTS), false)?;
+        return Ok(sums.next().is_some());
+    }
+
     let hides_row = |gap: &Gap| gap.contains(Keyspace::Environment, COMPLETE_KEY);
     Ok(!gaps.iter().any(hides_row) && summary::is_complete(view)?)
 }
@@ -181,18 +220,22 @@ fn check_essential_rows(gaps: &[Gap]) -> Result<(), SalvageError> {
 
 /// Reads the journal records that have not been applied to `source` into `memtable`. Returns the
 /// journal's header and the journal position that the new tree must record once it contains those
-/// records. Returns `None` if the tree has no journal.
-fn replay(
+/// records. Returns `None` if the tree has no journal. Lost records are added to `losses`.
+pub(crate) fn replay(
     source: &impl RowView,
     journal: Option<&impl JournalFile>,
     memtable: &mut Memtable,
+    losses: &mut Losses,
 ) -> Result<Option<(JournalHeader, ReplayStart)>, JournalError> {
     let Some(header) = marks::journal_of(source)? else {
         return Ok(None);
     };
     let journal = journal.ok_or(JournalError::Foreign)?;
     let known = marks::read(source, header)?;
-    let start = read_unapplied(journal, header, known, |record| memtable.insert(&record))?;
+    let (start, gap) = read_unapplied(journal, header, known, |record| memtable.insert(&record))?;
+    if let Some(gap) = gap {
+        losses.add_journal_gap(gap);
+    }
     Ok(Some((header, start)))
 }
 
@@ -236,7 +279,7 @@ fn copy_keyspace(
 
 /// Returns whether a row passes its row-level checksum. Always returns `true` for the rows of the
 /// control plane, which have no such checksum.
-fn is_intact(keyspace: Keyspace, key: &[u8], value: &[u8]) -> bool {
+pub(crate) fn is_intact(keyspace: Keyspace, key: &[u8], value: &[u8]) -> bool {
     match keyspace {
         Keyspace::Shards => shards::shard_of(key).is_some_and(|shard| {
             if key == shards::key(shard) {

@@ -7,9 +7,11 @@
 use super::Gap;
 use crate::StoreError;
 use crate::keys::buckets::{self, TAG_BYTES};
-use crate::keys::{names, partitions, summary};
+use crate::keys::{items, names, partitions, summary};
+use crate::memtable::Memtable;
 use crate::rows::{Keyspace, RowView};
-use std::collections::BTreeMap;
+use crate::segments::SummaryChange;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use troupe_base::ids::{BucketId, Partition, PartitionHash, PartitionKey};
 
@@ -25,10 +27,14 @@ pub(super) struct PartitionNames {
 impl PartitionNames {
     /// Reads all bucket ids, and checks all rows of the keyspace `names`. If any of those rows are
     /// lost or damaged, scans the partition index and `unlisted` to recover the affected partition
-    /// names.
-    pub(super) fn recover(view: &impl RowView, gaps: &[Gap]) -> Result<PartitionNames, StoreError> {
+    /// names. `journalled` contains the summary changes from the journal.
+    pub(super) fn recover(
+        view: &impl RowView,
+        gaps: &[Gap],
+        journalled: &SummaryChange,
+    ) -> Result<PartitionNames, StoreError> {
         let mut found = PartitionNames {
-            buckets: read_buckets(view)?,
+            buckets: read_buckets(view, journalled)?,
             recovered: BTreeMap::new(),
         };
 
@@ -38,11 +44,7 @@ impl PartitionNames {
         for row in view.range(Keyspace::Names, all(), false)? {
             let (key, row) = row?;
             if names::hash_of(key).is_none_or(|hash| found.decode(hash, row).is_none()) {
-                lost.push(Gap {
-                    keyspace: Keyspace::Names,
-                    low: key.to_vec(),
-                    high: Some([key, &[0]].concat()),
-                });
+                lost.push(Gap::of_row(Keyspace::Names, key));
             }
         }
         if lost.is_empty() {
@@ -112,8 +114,31 @@ impl PartitionNames {
     }
 }
 
-fn read_buckets(view: &impl RowView) -> Result<BTreeMap<Vec<u8>, BucketId>, StoreError> {
-    let mut ids = Vec::new();
+/// Returns a gap in `names` for each partition that has items in the journal but no name in `tree`,
+/// because a lost record may have created the partition.
+pub(super) fn gaps_of_lost_records(
+    tree: &impl RowView,
+    journalled: &Memtable,
+) -> Result<Vec<Gap>, StoreError> {
+    let hashes_in = |keyspace| -> BTreeSet<PartitionHash> {
+        let rows = journalled.after(None);
+        let rows = rows.filter(|row| row.keyspace == keyspace);
+        rows.filter_map(|row| items::hash_of(row.key)).collect()
+    };
+    let mut gaps = Vec::new();
+    for hash in hashes_in(Keyspace::Items).difference(&hashes_in(Keyspace::Names)) {
+        if tree.row(Keyspace::Names, &hash.0)?.is_none() {
+            gaps.push(Gap::of_row(Keyspace::Names, &hash.0));
+        }
+    }
+    Ok(gaps)
+}
+
+fn read_buckets(
+    view: &impl RowView,
+    journalled: &SummaryChange,
+) -> Result<BTreeMap<Vec<u8>, BucketId>, StoreError> {
+    let mut ids: Vec<BucketId> = journalled.totals.keys().map(|(id, _)| *id).collect();
     let all = (Bound::Unbounded, Bound::Unbounded);
     for row in view.range(Keyspace::Buckets, all, false)? {
         let (tag, row) = row?;

@@ -3,14 +3,18 @@
 //!
 //! A crash may lose or tear any sector written after the last sync, so the journal ends at the
 //! first missing or damaged record. After a crash, intact records beyond that point are either old
-//! or were not synced either. But if such a record names the missing record as *durable*, the disk
-//! has lost synced data. The journal is then corrupt, and recovery fails.
+//! or were not synced either. But if such a record names the missing record as *durable*, or if the
+//! missing record was confirmed, the disk has lost synced data. The journal is then corrupt, and
+//! recovery fails. An unreadable block counts as a block of zeros, so it matters only if a needed
+//! record was in it.
 
 use super::correction;
 use super::header::HEADER_BYTES;
 use super::record::{self, RecordHead};
-use super::{JournalFile, Lsn, SECTOR_BYTES};
+use super::{BLOCK_BYTES, JournalFile, Lsn, SECTOR_BYTES, blocks_of};
+use crate::platform::is_unreadable;
 use std::io;
+use std::ops::Range;
 
 /// The size of each read during the scan.
 const WINDOW_BYTES: usize = 1 << 20;
@@ -50,10 +54,10 @@ pub enum JournalGap {
         /// The file offset of the record `later`.
         later_at: u64,
     },
-    /// The journal is older than the tree: the tree contains rows of records that the journal
-    /// lacks.
+    /// The journal ends too early: it lacks records that were confirmed, or of which the tree
+    /// contains rows.
     #[error(
-        "it ends before record {missing} at byte {expected_at}, yet rows up to record {written} are in the tree"
+        "it ends before record {missing} at byte {expected_at}, yet record {written} was durable"
     )]
     Older {
         /// The sequence number of the first missing record.
@@ -61,19 +65,22 @@ pub enum JournalGap {
         /// The file offset at which the missing record should begin, or 0 if the preceding record
         /// is not in the journal either.
         expected_at: u64,
-        /// The sequence number of the last record of which the tree may contain rows.
+        /// The sequence number of the last record that is known to have been synced.
         written: u64,
     },
 }
 
-/// Scans the whole journal file, and returns every intact record that has the store id
-/// `environment`.
-pub(crate) fn scan<F: JournalFile>(
-    file: &F,
-    environment: u64,
-    capacity: u64,
-) -> io::Result<Vec<IntactRecord>> {
-    let mut found = Vec::new();
+/// The result of a [`scan`].
+#[derive(Debug, Default)]
+pub(crate) struct Scan {
+    pub(crate) records: Vec<IntactRecord>,
+    /// The file offsets of the blocks that the disk cannot read.
+    pub(crate) unreadable: Vec<Range<u64>>,
+}
+
+/// Scans the whole journal file for the intact records that have the store id `environment`.
+pub(crate) fn scan<F: JournalFile>(file: &F, environment: u64, capacity: u64) -> io::Result<Scan> {
+    let mut found = Scan::default();
     let mut window = Vec::new();
     let mut window_at = 0;
     let end = HEADER_BYTES + capacity;
@@ -82,20 +89,20 @@ pub(crate) fn scan<F: JournalFile>(
     while offset + SECTOR_BYTES as u64 <= end {
         let window_end = window_at + window.len() as u64;
         if offset < window_at || offset + SECTOR_BYTES as u64 > window_end {
-            window.resize(WINDOW_BYTES.min((end - offset) as usize), 0);
-            file.read_at(&mut window, offset)?;
-            window_at = offset;
+            window_at = offset - offset % BLOCK_BYTES;
+            window.resize(WINDOW_BYTES.min((end - window_at) as usize), 0);
+            read_or_zeros(file, &mut window, window_at, &mut found.unreadable)?;
         }
 
         if record::may_begin(&window[(offset - window_at) as usize..], environment)
-            && let Some(record) = correction::read(file, offset, end)?
+            && let Some(record) = if_readable(correction::read(file, offset, end))?.flatten()
             && record.head.environment == environment
         {
             let intact = IntactRecord {
                 head: record.head,
                 offset,
             };
-            found.push(intact);
+            found.records.push(intact);
             offset = intact.end();
         } else {
             offset += SECTOR_BYTES as u64;
@@ -104,9 +111,66 @@ pub(crate) fn scan<F: JournalFile>(
     Ok(found)
 }
 
+/// Fills `bytes` from `offset` on. Each unreadable block is filled with zeros, and is added to
+/// `unreadable`.
+fn read_or_zeros(
+    file: &impl JournalFile,
+    bytes: &mut [u8],
+    offset: u64,
+    unreadable: &mut Vec<Range<u64>>,
+) -> io::Result<()> {
+    if if_readable(file.read_at(bytes, offset))?.is_some() {
+        return Ok(());
+    }
+    for block in blocks_of(offset..offset + bytes.len() as u64) {
+        let part = &mut bytes[(block.start - offset) as usize..(block.end - offset) as usize];
+        if if_readable(file.read_at(part, block.start))?.is_none() {
+            part.fill(0);
+            unreadable.push(block);
+        }
+    }
+    Ok(())
+}
+
+/// Turns the error of a read into `None` if it means that the disk cannot return the bytes.
+fn if_readable<T>(read: io::Result<T>) -> io::Result<Option<T>> {
+    match read {
+        Err(error) if is_unreadable(&error) => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+/// Like [`follow`], but for a salvage after a [`JournalGap`]: skips the missing records.
+pub(crate) fn follow_across_gaps(
+    mut found: Vec<IntactRecord>,
+    applied: Lsn,
+    written: u64,
+) -> Vec<IntactRecord> {
+    found.retain(|record| record.head.stamp.opening >= applied.opening);
+    let durable = found.iter().map(|record| record.head.durable);
+    let durable = durable.fold(written, u64::max);
+    found.sort_unstable_by_key(|found| {
+        let stamp = found.head.stamp;
+        (stamp.sequence, std::cmp::Reverse(stamp.opening))
+    });
+
+    // Beyond `durable`, a gap is the result of a crash, and ends the journal as usual.
+    let mut last = applied;
+    found.retain(|record| {
+        let stamp = record.head.stamp;
+        let next = last.sequence + 1..=last.sequence.max(durable) + 1;
+        let follows = next.contains(&stamp.sequence) && stamp.opening >= last.opening;
+        if follows {
+            last = stamp;
+        }
+        follows
+    });
+    found
+}
+
 /// Selects the records to replay from `found`: the records that follow `applied` with consecutive
-/// sequence numbers. The chain must reach at least `written`, because the tree may already contain
-/// rows of the records up to that number.
+/// sequence numbers. The chain must reach at least `written`, because the records up to that
+/// number are known to have been synced.
 ///
 /// # Errors
 /// [`JournalGap`] if durable records are missing.
@@ -153,7 +217,6 @@ pub(crate) fn follow(
         });
     }
 
-    // The tree contains rows of records that the journal lacks.
     if last.sequence < written {
         return Err(JournalGap::Older {
             missing,

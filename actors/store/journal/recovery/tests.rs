@@ -280,8 +280,91 @@ fn a_journal_that_is_older_than_its_tree_is_refused() {
 #[test]
 fn records_of_another_environment_are_not_seen() {
     let disk = filled(5);
-    assert_eq!(scan(&disk, HEADER.environment, CAPACITY).unwrap().len(), 5);
-    assert_eq!(scan(&disk, HEADER.environment + 1, CAPACITY).unwrap(), []);
+    assert_eq!(
+        scan(&disk, HEADER.environment, CAPACITY)
+            .unwrap()
+            .records
+            .len(),
+        5
+    );
+    assert_eq!(
+        scan(&disk, HEADER.environment + 1, CAPACITY)
+            .unwrap()
+            .records,
+        []
+    );
+}
+
+/// A disk with a block that cannot be read, or written in part, until all of it is overwritten.
+#[derive(Debug)]
+struct BadBlock {
+    disk: Disk,
+    block: Mutex<Range<u64>>,
+    confirmed: Lsn,
+}
+
+impl BadBlock {
+    fn check(&self, offset: u64, bytes: usize) -> io::Result<()> {
+        let block = self.block.lock().unwrap();
+        if block.start < offset + bytes as u64 && offset < block.end {
+            return Err(rustix::io::Errno::IO.into());
+        }
+        Ok(())
+    }
+}
+
+impl JournalFile for BadBlock {
+    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+        self.check(offset, bytes.len())?;
+        self.disk.read_at(bytes, offset)
+    }
+
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let mut block = self.block.lock().unwrap();
+        if offset <= block.start && block.end <= offset + bytes.len() as u64 {
+            *block = 0..0;
+        }
+        drop(block);
+        self.check(offset, bytes.len())?;
+        self.disk.write_at(bytes, offset)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.disk.sync()
+    }
+
+    fn confirmed(&self) -> Option<Lsn> {
+        Some(self.confirmed)
+    }
+}
+
+#[test]
+fn an_unreadable_block_matters_only_if_it_has_a_needed_record() {
+    // Each block has room for four records.
+    for (records, applied, block, is_needed) in [
+        (4, 0, 1, false),
+        (6, 4, 0, false),
+        (6, 6, 1, false),
+        (6, 3, 0, true),
+        (5, 0, 1, true),
+    ] {
+        let start = HEADER_BYTES + block * BLOCK_BYTES;
+        let file = BadBlock {
+            disk: filled(records),
+            block: Mutex::new(start..start + BLOCK_BYTES),
+            confirmed: stamp(1, records),
+        };
+        let mut replayed = 0;
+        match Journal::replay(file, HEADER, known(stamp(1, applied), 1), |_, _| {
+            replayed += 1
+        }) {
+            Ok(journal) => {
+                assert!(!is_needed && replayed == records - applied);
+                journal.file().write_at(&[1; SECTOR_BYTES], start).unwrap();
+            }
+            Err(error) => assert!(is_needed && matches!(error, ReplayError::Gap(_)), "{error}"),
+        }
+    }
 }
 
 /// An operation on a journal.
@@ -356,7 +439,7 @@ proptest! {
                     journal = again;
                     // Positions restart with the new ring.
                     let mut ends = Vec::new();
-                    let found = scan(&disk, HEADER.environment, CAPACITY).unwrap();
+                    let found = scan(&disk, HEADER.environment, CAPACITY).unwrap().records;
                     for (stamp, _, _) in &live {
                         let at = found.iter().find(|found| found.head.stamp == *stamp).unwrap();
                         ends.push(at.end() - HEADER_BYTES);

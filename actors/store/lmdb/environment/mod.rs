@@ -30,8 +30,8 @@ use super::page_map::{PageMap, RecentPages};
 use super::page_set::PageSet;
 use super::reserve::DiskReserve;
 use super::stored_files::{
-    KeyspaceTrees, PageState, StoredFiles, Verification, read_copied_rows, read_keyspace_trees,
-    read_meta, read_page_states,
+    ChecksumSource, KeyspaceTrees, PageState, StoredFiles, Verification, read_copied_rows,
+    read_keyspace_trees, read_meta, read_page_states, stored_name,
 };
 use crate::rows::{Keyspace, RowChange};
 use crate::{Damage, platform};
@@ -44,6 +44,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
+use troupe_base::format::FormatVersion;
 use troupe_base::limits::CHECKSUM_FILE_HEADROOM_PAGES;
 use troupe_base::{lock, whole_file};
 
@@ -137,6 +138,7 @@ impl Environment {
             trees,
             live,
             damage,
+            checksum_source,
             ..
         } = files;
         if let Some(damage) = damage {
@@ -145,7 +147,11 @@ impl Environment {
 
         let io = |source| OpenError::io(dir, source);
         let reserve = DiskReserve::find(dir).map_err(io)?;
-        let checksums = ChecksumFile::open(dir).map_err(io)?;
+        let checksums = ChecksumFile::open(dir, header.meta.pages()).map_err(io)?;
+        if checksum_source == ChecksumSource::Pages {
+            let restore = || checksums.restore(&header, map.checksums(), 0..header.meta.pages());
+            reserve.release_if_needed(restore).map_err(io)?;
+        }
         let return_to_sealed = || return_to_sealed_commit(dir, &checksums, &header);
         let data = reserve.release_if_needed(return_to_sealed).map_err(io)?;
 
@@ -157,6 +163,12 @@ impl Environment {
             // If another process has LMDB's lock file open, that file still contains the id of the
             // discarded commit.
             return Err(OpenError::InUse { dir: dir.into() });
+        }
+
+        let mut names = [""; Keyspace::ALL.len()];
+        for keyspace in Keyspace::ALL {
+            names[keyspace.index()] = stored_name(map.pages(), &header.meta, keyspace)
+                .map_err(|damage| OpenError::damaged(dir, damage))?;
         }
 
         let is_new = header.meta.transaction() == 0;
@@ -173,7 +185,7 @@ impl Environment {
                 earlier: Vec::new(),
                 is_ahead: false,
             }),
-            tables: Databases::open(&env).map_err(lmdb)?,
+            tables: Databases::open(&env, names).map_err(lmdb)?,
             map_bytes: env.info().map_size as u64,
             env,
             data,
@@ -319,7 +331,7 @@ impl Environment {
         let pages = self.data.metadata()?.len() / before.map.page_bytes() as u64;
         let checksums = &mut writer.checksums;
         let wanted = pages + CHECKSUM_FILE_HEADROOM_PAGES;
-        match checksums.extend_to(before.map.checksums(), wanted) {
+        match checksums.extend_to(&before.header, before.map.checksums(), wanted) {
             Err(error) if DiskReserve::is_lack_of_space(&error) => {
                 if checksums.covers(pages) {
                     return Ok(());
@@ -462,6 +474,10 @@ impl SealedCommit {
         self.trees[keyspace.index()].root
     }
 
+    pub(super) fn format(&self) -> Option<FormatVersion> {
+        self.header.format()
+    }
+
     /// Returns the number of pages in the commit, used or free.
     pub(super) fn pages(&self) -> u64 {
         self.header.meta.pages()
@@ -503,7 +519,7 @@ fn return_to_sealed_commit(
 ) -> io::Result<File> {
     // Write the header again. If the previous process failed to sync the header, it may exist only
     // in the page cache.
-    checksums.write_header(header)?;
+    checksums.rewrite_headers(header)?;
 
     // Always overwrite the other meta page. It may contain an unsealed commit on the disk even if
     // the page cache shows otherwise.

@@ -18,9 +18,9 @@ use super::{packing, replacement};
 use crate::epoch::{CloseEvidence, FileIdentity};
 use crate::integrity::{lost_files, shutdown_marker};
 use crate::keys::environment::{self, CLEAN_KEY, EPOCH_KEY, FORMAT_KEY};
-use crate::rows::{Keyspace, RowChange};
+use crate::rows::{Keyspace, OwnedRow, RowChange};
 use crate::tree::{SpaceNeed, Tree};
-use crate::{CommitError, Epoch, FailureCause, StoreError};
+use crate::{CommitError, Epoch, FailureCause, StoreError, migration};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -478,7 +478,8 @@ fn read_files(dir: &Path) -> Result<StoredFiles, OpenError> {
 
 /// Determines and stores the epoch of a store that is being opened. The previous epoch is resumed
 /// if the same data file was shut down cleanly, and otherwise `fresh` begins a new epoch. In both
-/// cases the clean-shutdown marker and row are durably removed.
+/// cases the clean-shutdown marker and row are durably removed. The same commit raises a store
+/// whose format version this build no longer writes.
 ///
 /// `data_file` is the identity (inode and change time) that the data file had before it was opened.
 fn begin_epoch(
@@ -506,10 +507,15 @@ fn begin_epoch(
     shutdown_marker::remove(dir).map_err(|source| OpenError::io(dir, source))?;
 
     let encoded = environment::encode_u64(epoch.0);
-    let rows = [
+    let raising = sealed
+        .format()
+        .map(migration::raising_rows)
+        .unwrap_or_default();
+    let mut rows = vec![
         environment_row(CLEAN_KEY, None),
         environment_row(EPOCH_KEY, Some(&encoded)),
     ];
+    rows.extend(raising.iter().map(OwnedRow::change));
     let commit = || env.commit(&rows, |txn| packing::apply(txn, &rows));
     let committed = match commit() {
         // The failed commit has released the disk reserve, so a retry may succeed.

@@ -7,7 +7,7 @@ use crate::rows::RowView;
 use crate::{SequenceNumber, Snapshot, Store, Write};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use troupe_base::format::{FormatVersion, SUPPORTED};
+use troupe_base::format::SUPPORTED;
 use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey, WriterId};
 use troupe_causality::{Context, Dot, Item, Value};
 
@@ -293,8 +293,8 @@ fn a_raised_store_and_its_copy_are_refused_without_a_checkpoint() {
 }
 
 #[test]
-fn a_store_from_before_the_checksums_is_refused_as_old_and_not_as_damaged() {
-    let dir = store_with(FORMAT_KEY, &[0, 0, 0, FormatVersion::FIRST.0 - 1]);
+fn a_store_from_before_the_first_release_is_refused_as_old_and_not_as_damaged() {
+    let dir = store_with(FORMAT_KEY, &[0, 0, 0, migration::WITHOUT_CHECKSUMS.0 - 1]);
     fs::remove_file(dir.path().join("data.sums")).unwrap();
     let files = || {
         let paths = fs::read_dir(dir.path())

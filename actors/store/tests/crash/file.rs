@@ -5,7 +5,7 @@ use super::moment::Moments;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
-use troupe_store::journal::{HEADER_BYTES, JournalFile, JournalHeader, SECTOR_BYTES};
+use troupe_store::journal::{HEADER_BYTES, JournalFile, JournalHeader, Lsn, SECTOR_BYTES};
 
 /// A file in memory. Clones are the same file.
 #[derive(Clone)]
@@ -24,6 +24,8 @@ pub(crate) struct FileState {
     unsynced: BTreeMap<usize, Vec<u8>>,
     /// If the next sync fails: a bit for each unsynced sector that reaches the disk all the same.
     failure: Option<u64>,
+    /// Survives every crash, because only a confirmation that survives can raise a false alarm.
+    confirmed: Option<Lsn>,
 }
 
 impl FileState {
@@ -41,6 +43,7 @@ impl FileState {
             synced: bytes,
             unsynced: BTreeMap::new(),
             failure: None,
+            confirmed: None,
         }
     }
 
@@ -66,7 +69,10 @@ impl FileState {
         for (at, sector) in self.unsynced.iter().filter(|_| keeps()) {
             bytes[*at..at + sector.len()].copy_from_slice(sector);
         }
-        FileState::on_disk(bytes)
+        FileState {
+            confirmed: self.confirmed,
+            ..FileState::on_disk(bytes)
+        }
     }
 }
 
@@ -110,6 +116,16 @@ impl JournalFile for CrashFile {
         }
         self.moments.journal(&state);
         Ok(())
+    }
+
+    fn confirm(&self, last: Lsn) {
+        let mut state = self.lock();
+        state.confirmed = Some(last);
+        self.moments.journal(&state);
+    }
+
+    fn confirmed(&self) -> Option<Lsn> {
+        self.lock().confirmed
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -46,34 +46,88 @@ fn unusable(home: &Path) -> Unusable {
     }
 }
 
+/// Returns a stopped node, and the content that `data.sums` had some commits earlier.
+fn stopped_node_and_older_checksums(random: &mut Random) -> (TempDir, Acknowledged, Vec<u8>) {
+    let (home, mut acknowledged) = stopped_node(random);
+    let older = fs::read(file(home.path(), "data.sums")).unwrap();
+    let store = NodeStore::open_in(home.path(), &options(2)).unwrap();
+    assert!(acknowledged.write(&store, 100, random));
+    store.close_clean().unwrap();
+    (home, acknowledged, older)
+}
+
 #[test]
-fn damaged_checksums_change_nothing_until_they_are_rebuilt() {
+fn damaged_checksums_of_intact_pages_repair_themselves() {
     let mut turn = 0;
-    for_each_seed(7, |random| {
-        let (home, mut acknowledged) = stopped_node(random);
+    for_each_seed(8, |random| {
+        let (home, acknowledged, older) = stopped_node_and_older_checksums(random);
         let home = home.path();
         let path = file(home, "data.sums");
-        let older = fs::read(&path).unwrap();
-        let store = NodeStore::open_in(home, &options(2)).unwrap();
-        assert!(acknowledged.write(&store, 100, random));
-        store.close_clean().unwrap();
-        drop(store);
-
         let mut bytes = fs::read(&path).unwrap();
+        let copy = bytes.len() - 4096;
         turn += 1;
-        match turn % 7 {
+        match turn % 8 {
             0 => bytes[random.below(512)] ^= 1 << random.below(8),
             1 => bytes[4096 + random.below(4096)] ^= 1 << random.below(8),
             2 => bytes[4096..8192].fill(0),
-            3 => bytes.truncate(random.below(8192)),
-            4 => bytes = older,
-            // A write of the checksums is lost, but not the write of the header.
-            5 => bytes[4096..8192].copy_from_slice(&older[4096..8192]),
-            _ => bytes.clear(),
+            3 => bytes.truncate(512 + random.below(7680)),
+            4 => bytes[..copy].fill(0),
+            5 => bytes[copy..].fill(0),
+            // The writes of the checksums or of the header are lost.
+            6 => bytes[4096..8192].copy_from_slice(&older[4096..8192]),
+            _ => bytes[..4096].copy_from_slice(&older[..4096]),
         }
         fs::write(&path, &bytes).unwrap();
-        if bytes.is_empty() {
-            fs::remove_file(&path).unwrap();
+
+        // The repair includes the header's copy, and needs no clean shutdown.
+        assert_eq!(
+            acknowledged.read(&NodeStore::open_in(home, &options(3)).unwrap()),
+            0
+        );
+        let mut bytes = fs::read(&path).unwrap();
+        bytes[..4096].fill(0);
+        fs::write(&path, &bytes).unwrap();
+        assert_eq!(acknowledged.read(&open_repaired(home).unwrap()), 0);
+        assert_eq!(reports(home).unwrap(), []);
+    });
+}
+
+#[test]
+fn a_bad_sector_of_checksums_hides_no_damaged_page() {
+    let mut salvages = 0;
+    for_each_seed(8, |random| {
+        let (home, acknowledged) = stopped_node(random);
+        let home = home.path();
+        damage_an_item(home, random);
+        let path = file(home, "data.sums");
+        let mut bytes = fs::read(&path).unwrap();
+        bytes[4096 + 512 * random.below(4)..][..512].fill(0);
+        fs::write(&path, bytes).unwrap();
+
+        match open_repaired(home) {
+            Ok(store) => {
+                salvages += 1;
+                acknowledged.check_salvaged(&store);
+            }
+            // The sector covers pages without which no salvage is possible.
+            Err(error) => assert!(matches!(error, OpenError::Unusable { .. }), "{error}"),
+        }
+    });
+    assert!(salvages > 0);
+}
+
+#[test]
+fn checksums_without_a_current_header_change_nothing_until_they_are_rebuilt() {
+    let mut turn = 0;
+    for_each_seed(3, |random| {
+        let (home, acknowledged, older) = stopped_node_and_older_checksums(random);
+        let home = home.path();
+        let path = file(home, "data.sums");
+        turn += 1;
+        match turn % 3 {
+            0 => fs::write(&path, vec![0; older.len()]).unwrap(),
+            1 => fs::write(&path, older).unwrap(),
+            _ => fs::remove_file(&path).unwrap(),
         }
 
         let data = fs::read(file(home, "data.mdb")).unwrap();

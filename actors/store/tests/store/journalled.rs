@@ -242,7 +242,7 @@ fn a_missing_or_empty_journal_is_refused_and_not_recreated() {
     assert!(matches!(refusal(dir.path()), JournalError::Lost { .. }));
     assert!(!journal.exists());
     fs::write(&journal, b"").unwrap();
-    assert!(matches!(refusal(dir.path()), JournalError::Foreign));
+    assert!(matches!(refusal(dir.path()), JournalError::Lost { .. }));
     fs::rename(&kept, &journal).unwrap();
     model.check(&open_journalled(dir.path(), 3));
 }

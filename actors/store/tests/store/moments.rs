@@ -133,6 +133,32 @@ fn check(rows_before: usize, steps_meanwhile: usize) {
 }
 
 #[test]
+fn an_idle_store_makes_the_confirmation_of_its_last_record_durable() {
+    let header = JournalHeader {
+        environment: 7,
+        capacity: 64 << 10,
+    };
+    for durability in [Durability::Strict, Durability::Relaxed] {
+        let file = RecordedFile::new(header);
+        let tree = MemoryTree::new(Epoch(1));
+        let store = JournalledStore::recover(tree, file.clone(), header, durability).unwrap();
+        commit(&store, &[Model::default().put("p", "s", Some(b"v"))]);
+        assert_eq!(
+            file.synced_confirmation().sequence,
+            0,
+            "no commit waits for it"
+        );
+        std::thread::scope(|scope| {
+            scope.spawn(|| store.run_syncs().unwrap());
+            while file.synced_confirmation() != store.last_commit() {
+                std::thread::sleep(std::time::Duration::from_millis(10));
+            }
+            store.stop_background();
+        });
+    }
+}
+
+#[test]
 fn a_relaxed_journal_is_synced_in_the_background() {
     let header = JournalHeader {
         environment: 7,

@@ -3,19 +3,21 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
-use troupe_store::journal::{HEADER_BYTES, JournalFile, JournalHeader, SECTOR_BYTES};
+use troupe_store::journal::{HEADER_BYTES, JournalFile, JournalHeader, Lsn, SECTOR_BYTES};
 
 /// A file in memory. Clones are the same file.
 #[derive(Clone, Debug)]
 pub(crate) struct RecordedFile(Arc<Mutex<State>>);
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct State {
     synced: Vec<u8>,
     /// Sectors written since the last sync, by offset.
     unsynced: BTreeMap<usize, Vec<u8>>,
     /// Whether syncs fail.
     is_broken: bool,
+    confirmed: Lsn,
+    synced_confirmation: Lsn,
 }
 
 impl RecordedFile {
@@ -26,14 +28,18 @@ impl RecordedFile {
         synced[..first.len()].copy_from_slice(&first);
         RecordedFile(Arc::new(Mutex::new(State {
             synced,
-            unsynced: BTreeMap::new(),
-            is_broken: false,
+            ..State::default()
         })))
     }
 
     /// The disk fails from now on.
     pub(crate) fn breaks(&self) {
         self.0.lock().unwrap().is_broken = true;
+    }
+
+    /// The confirmation that would survive a power cut.
+    pub(crate) fn synced_confirmation(&self) -> Lsn {
+        self.0.lock().unwrap().synced_confirmation
     }
 
     /// The durable content and the unsynced sectors.
@@ -50,8 +56,7 @@ impl RecordedFile {
         }
         RecordedFile(Arc::new(Mutex::new(State {
             synced,
-            unsynced: BTreeMap::new(),
-            is_broken: false,
+            ..State::default()
         })))
     }
 }
@@ -77,17 +82,23 @@ impl JournalFile for RecordedFile {
         Ok(())
     }
 
+    fn confirm(&self, last: Lsn) {
+        self.0.lock().unwrap().confirmed = last;
+    }
+
+    fn sync_confirmation(&self) {
+        let mut state = self.0.lock().unwrap();
+        state.synced_confirmation = state.confirmed;
+    }
+
     fn sync(&self) -> io::Result<()> {
         if self.0.lock().unwrap().is_broken {
             return Err(io::Error::other("the disk is broken"));
         }
         let synced = self.after_crash(|| true).state().0;
         let mut state = self.0.lock().unwrap();
-        *state = State {
-            synced,
-            unsynced: BTreeMap::new(),
-            is_broken: false,
-        };
+        state.synced = synced;
+        state.unsynced.clear();
         Ok(())
     }
 }
