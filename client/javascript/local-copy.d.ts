@@ -40,6 +40,12 @@ export interface SyncStatus {
   readonly live: boolean
   /** Whether the last attempt to sync failed because no node was available to serve it. */
   readonly offline: boolean
+  /**
+   * Whether the browser has made the site's storage persistent, which the local copy asks for at
+   * its first edit. Otherwise the browser may evict unsent edits when the device runs out of space.
+   * Undefined until the browser has answered, and in browsers that cannot tell.
+   */
+  readonly persistent: boolean | undefined
   /** The number of items with local edits that the server has not confirmed yet. */
   readonly unsent: number
   /**
@@ -53,7 +59,8 @@ export interface SyncStatus {
    *
    * With the code `MaybeSent`, the item may contain the same edit twice, and is held back until
    * `set`, `delete` or `revert` is called. With the code `NeedsMerge`, a conflict is waiting for a
-   * tab that has a `merge` function.
+   * tab that has a `merge` function. With the code `HeldBack`, the edit waits for another edit of
+   * the same `setMany`.
    */
   readonly refused: readonly { readonly sortKey: string; readonly error: SyncError }[]
   /**
@@ -104,6 +111,7 @@ export interface LocalCopyOptions {
    *
    * The function may be async. Local reads and edits continue while it runs, but the local copy
    * receives no changes. If the user edits the item meanwhile, the function is called again.
+   * A `set` of an item that has changed since it was read also calls the function, and waits for it.
    *
    * If the function throws, the error is logged and both values are kept, as they are without a
    * `merge` function. A value then wins over a deletion.
@@ -168,9 +176,9 @@ export class LocalCopy extends EventTarget {
    * seconds, which must be at least a day. Returns the number of deleted receipts. Also works
    * outside a browser.
    *
-   * A device that comes back later keeps its edits. It can apply an edit twice only if it was
-   * restored from a backup, or if it never received the response to its last batch. Choose a period
-   * of months to make that unlikely.
+   * A device that comes back later keeps its edits. It reports `MaybeSent` for unsent edits whose
+   * items have changed, so choose a period of months. It can apply an edit twice only if it had never
+   * seen its receipt, as after a lost response to its very first batch.
    */
   static removeReceipts(
     partition: Partition,
@@ -189,27 +197,49 @@ export class LocalCopy extends EventTarget {
    */
   entries(range?: LocalRange): Promise<[string, LocalItem][]>
   /**
-   * Replaces all values that the item currently has in the local copy with `value`, which does not
-   * expire. The edit is on disk when the call returns. If the device's storage is full, this and
-   * every other edit throws a `K2VError` with the code `DeviceFull`, and changes nothing.
+   * Replaces the values of an item that the application has seen with `value`, which does not
+   * expire. These are the values of `basedOn`. By default, they are the values at the last read of
+   * the item, and an item that was never read is overwritten. A change that has arrived since goes
+   * to `merge`, or stays as a sibling, as if the device had been offline.
+   *
+   * Pass `basedOn` if anything else, such as a `change` listener, may read the item between the
+   * read and the edit. Several edits may be based on one item, and each then replaces the edit
+   * before it.
+   *
+   * The edit is on disk when the call returns. If the device's storage is full, this and every
+   * other edit throws a `K2VError` with the code `DeviceFull`, and changes nothing.
    */
-  set(sortKey: string, value: Value): Promise<void>
+  set(sortKey: string, value: Value, options?: { basedOn?: LocalItem }): Promise<void>
   /**
-   * Sets or deletes several items atomically in the local copy, and fires one `change` event. The
-   * items may reach the server in separate requests. Other calls wait for this call, so import only
-   * a few hundred items at a time.
+   * Sets or deletes several items as `set` does, and fires one `change` event. `basedOn` may have
+   * an item for each. Other calls wait for this call, so import only a few hundred items at a time.
+   *
+   * The server applies the edits together or not at all, and with them those of other calls that
+   * have edited one of the same items and are still unsent. Edits that exceed one transaction (999
+   * items, or 3 MiB of old and new values) are sent in parts, and their deletions only after all
+   * their writes.
    */
-  setMany(entries: Record<string, Edit> | Iterable<readonly [string, Edit]>): Promise<void>
-  delete(sortKey: string): Promise<void>
+  setMany(
+    entries: Record<string, Edit> | Iterable<readonly [string, Edit]>,
+    options?: { basedOn?: Iterable<LocalItem> },
+  ): Promise<void>
+  /** Deletes the values of an item that the application has seen, as `set` defines them. */
+  delete(sortKey: string, options?: { basedOn?: LocalItem }): Promise<void>
   /**
    * Atomically replaces an item with the result of `change`, so that no change from another tab or
-   * device falls between the read and the write. The item keeps its expiry. `change` must not be
-   * async. It is called again if another tab wrote while this tab was frozen.
+   * device falls between the read and the write. The item keeps its expiry. `change` is called
+   * again if the item has changed meanwhile, so it must have no side effects.
+   *
+   * `change` may be async. Reads and edits of other items continue while it runs. Later edits of
+   * the same item wait, so `change` must not await one.
    */
-  update(sortKey: string, change: (item: LocalItem) => Edit): Promise<void>
+  update(sortKey: string, change: (item: LocalItem) => Edit | Promise<Edit>): Promise<void>
   /**
    * Discards an item's unsent edits. If the edits turn out to have reached the server, they are
    * undone there too.
+   *
+   * Reverting a write of a `setMany` also reverts the unsent deletions that would be sent with it,
+   * so that a moved value is not lost. The other writes are still sent.
    *
    * If the server has lost the item, the local copy uploads the item to restore it. `revert`
    * cancels that upload only if the server has rejected it.
@@ -217,8 +247,11 @@ export class LocalCopy extends EventTarget {
   revert(sortKey: string): Promise<void>
   /**
    * Waits until the local copy has received everything that the server had when the call began, and
-   * the server has confirmed or rejected every edit. Keeps waiting through outages and rate
-   * limiting, but throws other errors, such as `Denied`.
+   * the server has confirmed every edit. Keeps waiting through outages and rate limiting, but
+   * throws other errors, such as `Denied`.
+   *
+   * If edits are rejected or held back, syncs everything else, and then throws `Conflict` with the
+   * code `Unsent`. `status.refused` lists these edits.
    */
   sync(options?: CallOptions): Promise<void>
   /**

@@ -5,6 +5,7 @@
 //
 //   record, receipt, merges              the rules for one item, without I/O
 //   disk, step, state, reads, database   the storage that all tabs share
+//   editor, seen, groups                 the application's edits, and what they are based on
 //   connection                           reconnection if the browser drops IndexedDB
 //   stored                               all local copies of a user
 //   leadership, syncer, session          the leader, which is the one tab that syncs
@@ -13,9 +14,10 @@
 //   network, own-watch, shared-stream    the connections that receive these changes
 
 import { checkCount, checked, checkKey, DELETE, listOf, pairsOf, RANGE } from './src/arguments.js'
-import { randomName } from './src/encoding.js'
-import { Denied, InvalidRequest, K2VError, Unavailable } from './src/errors.js'
+import { randomName, toBase64 } from './src/encoding.js'
+import { Conflict, Denied, InvalidRequest, K2VError, Unavailable } from './src/errors.js'
 import { Disk } from './src/local-copy/disk.js'
+import { Editor } from './src/local-copy/editor.js'
 import { KeyRange } from './src/local-copy/key-range.js'
 import { Leadership } from './src/local-copy/leadership.js'
 import { FAREWELL_TIMEOUT_MS, RECEIPT_UNUSED_MIN_SECONDS } from './src/local-copy/limits.js'
@@ -23,8 +25,10 @@ import { readKeys, readRange } from './src/local-copy/reads.js'
 import { RECEIPTS } from './src/local-copy/receipt.js'
 import { valuesOf } from './src/local-copy/record.js'
 import { removeReceipts } from './src/local-copy/remote.js'
+import { Seen } from './src/local-copy/seen.js'
 import { PASSING_REFUSALS } from './src/local-copy/sender.js'
 import { summaryOf } from './src/local-copy/session.js'
+import { HELD_BACK } from './src/local-copy/step.js'
 import { checkSent, databaseName, eraseStored, listStored } from './src/local-copy/stored.js'
 import { Syncer } from './src/local-copy/syncer.js'
 import { Partition } from './src/partition.js'
@@ -33,18 +37,17 @@ import { Content } from './src/values.js'
 export class LocalCopy extends EventTarget {
   #partition
   #disk
-  #hasMerge
+  #editor
+  #seen = new Seen()
+  /** Maps each item that was passed as `basedOn` to the base of its next edit. */
+  #bases = new WeakMap()
   #leadership
   #status
   /** A serialized form of the current status, which is compared to detect status changes. */
   #statusDigest
-  /** The random id of this `LocalCopy` object. Receipts use it to identify the object's edits. */
-  #instance = randomName().slice(0, 8)
-  /**
-   * The promise of the most recent edit. Reads wait for it, so that they see all earlier edits,
-   * even if the caller did not await them.
-   */
-  #lastEdit
+  /** Whether the browser has made the site's storage persistent, or undefined if unknown. */
+  #isPersistent
+  #hasAskedToPersist = false
 
   static async open(partition, options) {
     checkCount('LocalCopy.open', arguments, 2)
@@ -84,7 +87,12 @@ export class LocalCopy extends EventTarget {
     super()
     this.#partition = partition
     this.#disk = disk
-    this.#hasMerge = Boolean(merge)
+    this.#editor = new Editor(disk, this.#seen, {
+      partitionKey: partition.key,
+      merge,
+      instance: randomName().slice(0, 8),
+      expiryTime: () => this.#expiryTime(),
+    })
     disk.onChange = (keys) => this.#announce(keys)
 
     const syncer = new Syncer(partition, disk, merge)
@@ -94,6 +102,7 @@ export class LocalCopy extends EventTarget {
     })
     this.#renewStatus()
     this.#leadership.run().catch((error) => disk.close(error))
+    this.#askBrowser('persisted')
   }
 
   get status() {
@@ -109,8 +118,11 @@ export class LocalCopy extends EventTarget {
   async getMany(sortKeys) {
     checkCount('getMany', arguments, 1)
     const keys = listOf('getMany', sortKeys).map(checkKey)
-    await this.#lastEdit
-    return (await readKeys(this.#disk, keys)).map((record) => this.#itemOf(record))
+    await this.#editor.lastStep
+    const { revision } = this.#disk.state
+    const records = await readKeys(this.#disk, keys)
+    const now = this.#expiryTime()
+    return records.map((record) => this.#handOut(record, now, revision))
   }
 
   async entries(options) {
@@ -120,50 +132,44 @@ export class LocalCopy extends EventTarget {
       'reverse',
       'limit',
     ])
-    await this.#lastEdit
+    await this.#editor.lastStep
+    const { revision } = this.#disk.state
     const now = this.#expiryTime()
-    const records = await readRange(this.#disk, KeyRange.of(bounds), limit, now)
-    return records.map((record) => [record.key, this.#itemOf(record, now)])
+    const range = KeyRange.of(bounds)
+    const records = await readRange(this.#disk, range, limit, now)
+
+    if (records.length < limit) this.#seen.noteListing(range, revision)
+    else if (limit) this.#seen.noteListing(range.through(records.at(-1).key), revision)
+    return records.map((record) => [record.key, this.#handOut(record, now, revision)])
   }
 
-  async set(sortKey, value) {
-    checkEditCount('set', arguments, 2)
-    await this.setMany([[sortKey, value]])
+  async set(sortKey, value, options) {
+    checkCount('set', arguments, 3)
+    await this.#setOne('set', sortKey, value, options)
   }
 
-  async delete(sortKey) {
-    checkCount('delete', arguments, 1)
-    await this.set(sortKey, DELETE)
+  async delete(sortKey, options) {
+    checkCount('delete', arguments, 2)
+    await this.#setOne('delete', sortKey, DELETE, options)
   }
 
-  async setMany(entries) {
-    checkEditCount('setMany', arguments, 1)
-    const values = new Map(
-      pairsOf('setMany', entries).map(([key, value]) => [key, valuesOf(value)]),
-    )
-    const options = { isUpdate: false, hasMerge: this.#hasMerge }
-    await this.#edit([...values.keys()], (record, edit) => {
-      return record.edited(values.get(record.key), edit, this.#expiryTime(), options)
-    })
+  async setMany(entries, options) {
+    checkCount('setMany', arguments, 2)
+    const { basedOn = [] } = checkedEdit('setMany', options, ['basedOn'])
+    await this.#set(pairsOf('setMany', entries), listOf('`basedOn` of setMany', basedOn))
   }
 
-  async update(sortKey, change) {
-    checkEditCount('update', arguments, 2)
-    await this.#edit([sortKey], (record, edit) => {
-      const now = this.#expiryTime()
-      const value = change(this.#itemOf(record, now))
-      if (value instanceof Promise) {
-        throw new InvalidRequest('the function of update must not be async')
-      }
-      return record.edited(valuesOf(value), edit, now, { isUpdate: true, hasMerge: this.#hasMerge })
-    })
+  async update(sortKey, change, options) {
+    checkCount('update', arguments, 3)
+    checkedEdit('update', options, [])
+    this.#beginEdit([sortKey])
+    await this.#editor.update(sortKey, (record, read) => change(this.#itemOf(record, read)))
   }
 
   async revert(sortKey) {
     checkCount('revert', arguments, 1)
-    await this.#edit([sortKey], (record, edit, { refused }) => {
-      return record.reverted(edit, refused.get(sortKey)?.code)
-    })
+    checkEditable(sortKey)
+    await this.#editor.revert(sortKey)
   }
 
   async sync(options) {
@@ -176,7 +182,7 @@ export class LocalCopy extends EventTarget {
       // The result came from a leader of lower rank, from which this tab is taking over. Ask again.
       if (rank < this.#leadership.rank) continue
       if (error) throw errorOf(error)
-      return
+      return checkAccepted(this.#disk.state.refused)
     }
   }
 
@@ -219,19 +225,55 @@ export class LocalCopy extends EventTarget {
     return failedSyncs?.asked >= ticket ? failedSyncs : undefined
   }
 
-  /** Atomically replaces the record of each of `keys` with the result of `change`. */
-  #edit(keys, change) {
-    if (keys.some((key) => checkKey(key).startsWith(RECEIPTS))) {
-      throw new InvalidRequest(`keys that begin with ${RECEIPTS} are reserved for LocalCopy`)
-    }
+  #setOne(method, sortKey, value, options) {
+    const { basedOn } = checkedEdit(method, options, ['basedOn'])
+    if (basedOn !== undefined && basedOn.sortKey !== sortKey) throw wrongBasisError()
+    return this.#set([[sortKey, value]], basedOn ? [basedOn] : [])
+  }
 
-    const editing = this.#disk.write(async (step) => {
-      for (const record of await step.records(keys)) {
-        step.store(record, change(record, step.nextEdit(this.#instance), step.state))
-      }
-    })
-    this.#lastEdit = editing.catch(() => {})
-    return editing
+  #set(entries, items) {
+    const values = new Map(entries.map(([key, value]) => [key, valuesOf(value)]))
+    const given = new Map(items.map((item) => [item?.sortKey, this.#basisOf(item)]))
+    this.#beginEdit([...values.keys()])
+    return this.#editor.set(values, given)
+  }
+
+  /**
+   * Returns the `Basis` (see editor.js) for an edit that is based on `item`. It is derived from the
+   * item's public fields, because a framework may have wrapped the item in a proxy.
+   */
+  #basisOf(item) {
+    const isOwn = item instanceof Content && item.partitionKey === this.#partition.key
+    if (!isOwn) throw wrongBasisError()
+    if (!this.#bases.has(item)) {
+      const read = { values: item.values.map(toBase64), expires: [...item.expires], revision: 0 }
+      this.#bases.set(item, { read })
+    }
+    return this.#bases.get(item)
+  }
+
+  /** Validates the keys of an edit. At the first edit, asks the browser not to evict the storage. */
+  #beginEdit(keys) {
+    keys.forEach(checkEditable)
+    if (this.#hasAskedToPersist) return
+    this.#hasAskedToPersist = true
+    this.#askBrowser('persist')
+  }
+
+  /**
+   * Calls `persist` or `persisted` of the browser's `StorageManager`, and shows the answer in the
+   * status. Nothing waits for the answer, because the browser may ask the user first.
+   */
+  async #askBrowser(method) {
+    try {
+      const answer = await navigator.storage[method]()
+      // The answer to an earlier question may arrive later, and persistence is not taken back.
+      this.#isPersistent ||= answer
+    } catch {
+      // Some browsers lack the method, and workers have only `persisted`.
+      return
+    }
+    this.#announce([])
   }
 
   /**
@@ -242,11 +284,16 @@ export class LocalCopy extends EventTarget {
     return this.#status.live ? 0 : (Date.now() + this.#disk.state.clockOffsetMs) / 1000
   }
 
-  #itemOf(record, now = this.#expiryTime()) {
-    const { key, isUnsent } = record
-    const shown = record.shown(now)
-    const entry = { sk: key, v: shown, expires: shown.map((value) => record.expiryOf(value)) }
-    return Object.assign(new Content(this.#partition.key, entry), { isUnsent })
+  /** Returns the item of `record`, which was read at the state's `revision` or later. */
+  #handOut(record, now, revision) {
+    const read = record.read(now, Math.max(revision, record.changedAt))
+    this.#seen.noteRead(record.key, read)
+    return this.#itemOf(record, read)
+  }
+
+  #itemOf({ key, isUnsent }, { values, expires }) {
+    const content = new Content(this.#partition.key, { sk: key, v: values, expires })
+    return Object.assign(content, { isUnsent })
   }
 
   #announce(keys) {
@@ -262,7 +309,15 @@ export class LocalCopy extends EventTarget {
     const { live, offline, error } = closed.aborted
       ? { live: false, offline: false, error: summaryOf(closed.reason) }
       : this.#leadership.report
-    const status = { live, offline, error, unsent: state.unsent, progress: progressOf(state) }
+    const persistent = this.#isPersistent
+    const status = {
+      live,
+      offline,
+      error,
+      persistent,
+      unsent: state.unsent,
+      progress: progressOf(state),
+    }
 
     const digest = JSON.stringify([status, state.refusalChanges])
     if (digest === this.#statusDigest) return false
@@ -287,13 +342,34 @@ function checkBrowserAndUser(method, user) {
 }
 
 /**
- * Throws if an edit method got more than `most` arguments. The `Partition` methods of the same
- * names take an expiry in an extra argument, which a local copy does not support.
+ * Returns the validated options of an edit method. The `Partition` methods of the same names take
+ * an expiry, which a local copy does not support.
  */
-function checkEditCount(method, { length }, most) {
-  if (length <= most) return
-  const rule = `${method} of a local copy takes no options, and its edits have no expiry`
+function checkedEdit(method, options, names) {
+  if (options?.expiresIn === undefined && options?.expiresAt === undefined) {
+    return checked(method, options, names)
+  }
+  const rule = `${method} of a local copy takes no such options, and its edits have no expiry`
   throw new InvalidRequest(`${rule}: write an item that expires through its \`Partition\``)
+}
+
+function checkEditable(key) {
+  if (!checkKey(key).startsWith(RECEIPTS)) return
+  throw new InvalidRequest(`keys that begin with ${RECEIPTS} are reserved for LocalCopy`)
+}
+
+function wrongBasisError() {
+  return new InvalidRequest('`basedOn` must be the edited item, as this local copy has returned it')
+}
+
+/** Throws if there is any item in `refused`, the Map of the rejected and held-back items. */
+function checkAccepted(refused) {
+  if (!refused.size) return
+  const all = [...refused]
+  const [key, { code, message }] = all.find(([, { code }]) => code !== HELD_BACK.code) ?? all[0]
+  const problem = `the edits of ${all.length} items were rejected or are held back`
+  const example = `such as ${JSON.stringify(key)} with ${code}: ${message}`
+  throw new Conflict(`${problem} (see \`status.refused\`), ${example}`, { code: 'Unsent' })
 }
 
 function progressOf({ progress }) {

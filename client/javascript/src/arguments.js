@@ -84,6 +84,8 @@ const OPTIONS = {
   add: INTEGER,
   all: BOOLEAN,
   allPartitions: BOOLEAN,
+  // Validated by `LocalCopy`.
+  basedOn: { what: 'an item that the local copy has returned', test: () => true, narrows: true },
   bucket: { ...NAME, narrows: true },
   by: INTEGER,
   bytesPerSecond: { ...COUNT, narrows: true },

@@ -20,3 +20,12 @@ export async function aCopyNeedsItsUser(partition: Partition) {
   // @ts-expect-error: `user` is missing.
   await LocalCopy.open(partition, {})
 }
+
+export async function anEditIsBasedOnAnItem(copy: LocalCopy) {
+  const item = await copy.get('milk')
+  await copy.set('milk', '2 litres', { basedOn: item })
+  await copy.setMany({ milk: '1 litre' }, { basedOn: [item] })
+  await copy.update('milk', async (item) => await Promise.resolve(`${item.text()}!`))
+  // @ts-expect-error: the base is an item, not its value.
+  await copy.delete('milk', { basedOn: '2 litres' })
+}

@@ -118,38 +118,16 @@ export class Notebook {
       // Save the edits that were made before the damage was detected as a second note, so that they
       // are not lost.
       await this.copy.set(card.spareId, merged)
-    } else if (!(await this.#replace(item, merged))) {
-      return this.#schedule(id)
     } else {
+      // A change that has arrived since `item` was read goes to `merge`. `set` also sends a note that
+      // was held back as `MaybeSent`, which is safe because Yjs never applies an edit twice.
+      await this.copy.set(id, merged, { basedOn: item })
       // Choose a new spare id. The user may edit the second note, so it must not be overwritten if
       // this note is damaged again.
       card.spareId = newId()
     }
     card.unsavedEdits -= edits
     this.error = undefined
-  }
-
-  /**
-   * Replaces the item's `values` with `value`. Returns `false` and writes nothing if another tab or
-   * device has changed the item since it was read.
-   */
-  async #replace({ sortKey, values }, value) {
-    const changed = new Error('The item has changed.')
-    try {
-      await this.copy.update(sortKey, (item) => {
-        if (indexedDB.cmp(item.values, values) !== 0) throw changed
-        return value
-      })
-    } catch (error) {
-      if (error === changed) return false
-      throw error
-    }
-
-    // The local copy does not resend an edit that it may already have sent. Resending is safe here,
-    // because Yjs never applies an edit twice.
-    const refusal = this.copy.status.refused.find((refusal) => refusal.sortKey === sortKey)
-    if (refusal?.error.code === 'MaybeSent') await this.copy.set(sortKey, value)
-    return true
   }
 
   async #delete(id) {

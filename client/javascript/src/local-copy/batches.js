@@ -5,8 +5,9 @@
 import { randomName } from '../encoding.js'
 import { BATCH_LIFE_MS, RECEIPT_MAX } from './limits.js'
 import { rewind } from './position.js'
-import { newReceiptKey, receiptOf } from './receipt.js'
+import { lastSharedEdit, names, newReceiptKey, receiptOf } from './receipt.js'
 import { ABSENT, etagOf, without } from './record.js'
+import { HELD_BACK } from './step.js'
 
 /**
  * Creates a batch from `records`, records it as the batch in flight, and returns its writes. The
@@ -50,12 +51,16 @@ export async function confirm(step, batch, stamp) {
   const { state } = step
   const isInFlight = batch.id === state.batch?.id
   const writes = await remove(step, batch)
+  const records = await step.records(keysOf(writes))
 
-  for (const [at, record] of (await step.records(keysOf(writes))).entries()) {
+  for (const [at, record] of records.entries()) {
     const confirmed = record.confirmed(writes[at])
     step.store(record, isInFlight ? confirmed.with({ isSent: false }) : confirmed)
     step.forgetRefusal(record.key)
   }
+  if (records.some(({ group }) => group)) step.retry([HELD_BACK.code])
+
+  if (isInFlight) state.receiptNumber = state.batches
   state.position.stamps.push(stamp)
 }
 
@@ -101,8 +106,11 @@ export async function endByReceipt(step, batch, receipt, stamp, now) {
  * whether a batch was applied.
  */
 export async function reviewDoubtful(step, receipt, stamp, now) {
-  const applied = receiptOf(receipt).batch
-  const { doubtful } = step.state
+  const { state } = step
+  const { batch: applied, number } = receiptOf(receipt)
+  if (!isForeign(state, receipt)) state.receiptNumber = Math.max(state.receiptNumber, number)
+
+  const { doubtful } = state
   for (const batch of doubtful) {
     const isInvalidated = etagOf(receipt) !== batch.receiptEtag ||
       now.getTime() > batch.doubtfulUntil
@@ -113,13 +121,35 @@ export async function reviewDoubtful(step, receipt, stamp, now) {
 }
 
 /**
- * Detects that the local copy was restored from a backup, which is the case if the server's
- * `receipt` counts more batches than the local state. If so, abandons all pending batches, switches
- * to a new receipt, and returns true.
+ * Returns whether another copy of this database has written the device's receipt `item`. Such a
+ * copy may be the original of a backup, or another device. All copies write the receipt on the
+ * condition that it is unchanged, so only one of them can continue from the receipt that they had
+ * in common.
  */
-export async function noticeRestore(step, receipt, stamp) {
+export function isForeign(state, item) {
+  const receipt = receiptOf(item)
+  const isNamed = [state.batch, ...state.doubtful].some((batch) =>
+    batch && names(receipt, batch.id)
+  )
+  const isPending = isNamed && receipt.number <= state.batches
+  return receipt.number > state.receiptNumber && !isPending
+}
+
+export function isRemoved(state, item) {
+  return !item?.exists && state.receiptEtag !== ABSENT
+}
+
+/**
+ * Detects from the device's `receipt` item that the database was restored or copied. If so,
+ * abandons all pending batches, switches to a new receipt, and returns true. `lastEdit` is the
+ * database's last edit when it was opened.
+ */
+export async function noticeCopy(step, receipt, lastEdit, stamp) {
   const { state } = step
-  if (receiptOf(receipt).number <= state.batches) return false
+  if (!isForeign(state, receipt)) {
+    state.receiptNumber = Math.max(state.receiptNumber, receiptOf(receipt).number)
+    return false
+  }
 
   if (state.batch) {
     rewind(state.position)
@@ -127,12 +157,46 @@ export async function noticeRestore(step, receipt, stamp) {
   }
   for (const batch of state.doubtful) await remove(step, batch)
 
-  // Use a new receipt, because the device that made the backup may still be using the old one.
-  state.predecessor = receiptOf(receipt)
+  // The other copy may still be in use, so leave the old receipt to it.
+  await inherit(step, receiptOf(receipt), lastEdit)
   state.receipt = newReceiptKey()
   state.receiptEtag = ABSENT
   if (stamp) state.position.stamps.push(stamp)
   return true
+}
+
+/**
+ * Detects that the device's `receipt` item was removed. Another copy of the database may have used
+ * it before.
+ */
+export async function noticeRemoval(step, receipt) {
+  const { state } = step
+  if (!isRemoved(state, receipt)) return
+  state.receiptEtag = ABSENT
+  if (state.unsent && !state.predecessor) await inherit(step, receiptOf(undefined), state.lastEdit)
+}
+
+/**
+ * Forgets the predecessor once the local copy has caught up, and holds back the edits that it may
+ * still send.
+ */
+export async function endInheritance(step) {
+  const { predecessor } = step.state
+  if (!predecessor) return
+  step.state.predecessor = undefined
+  for (const record of await step.records(await step.database.oldestUnsent())) {
+    const isInDoubt = record.isInDoubt || predecessor.number > 0
+    if (record.isInherited) step.store(record, record.with({ isInherited: false, isInDoubt }))
+  }
+}
+
+async function inherit(step, predecessor, lastEdit) {
+  step.state.predecessor = predecessor
+  // An item's `since` is the number after that of the edit that made the item unsent.
+  const lastSince = lastSharedEdit(predecessor, step.state.instances, lastEdit) + 1
+  for (const record of await step.records(await step.database.oldestUnsent())) {
+    step.store(record, record.with({ isInherited: record.since <= lastSince }))
+  }
 }
 
 export function keysOf(writesOrRecords) {

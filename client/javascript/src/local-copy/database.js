@@ -1,7 +1,7 @@
 // The IndexedDB schema of a local copy, and the transactions that read and write it.
 //
 //   store     key                     value
-//   items     the sort key in UTF-8   a record (record.js); indexes list unsent and unmerged items
+//   items     the sort key in UTF-8   a record (record.js); indexes list unsent, unmerged and grouped items
 //   batches   a batch's id            the batch's writes, until its outcome is known
 //   state     the state's revision    the single state object (state.js)
 //
@@ -24,6 +24,8 @@ import { upgraded } from './state.js'
  */
 const VERSION = 2
 const INDEXES = ['since', 'small', 'large', 'unmerged']
+/** The indexes that version 2 has added. No earlier row has their fields. */
+const GROUP_INDEXES = ['groupWrites', 'groupDeletions']
 
 export class Database {
   #connection
@@ -37,12 +39,10 @@ export class Database {
   static async open(name) {
     const request = indexedDB.open(name, VERSION)
     request.onupgradeneeded = ({ oldVersion }) => {
-      if (oldVersion > 0) return
-      const items = request.result.createObjectStore('items')
-      for (const index of INDEXES) items.createIndex(index, index)
-      request.result.createObjectStore('batches')
-      request.result.createObjectStore('state', { keyPath: 'revision' })
-        .createIndex('single', 'single', { unique: true })
+      const items = oldVersion
+        ? request.transaction.objectStore('items')
+        : createStores(request.result)
+      for (const index of GROUP_INDEXES) items.createIndex(index, index)
     }
     return new Database(await resultOf(request))
   }
@@ -102,6 +102,13 @@ export class Database {
    */
   async oldestUnsent(limit, size) {
     const list = (store) => [store.index(size ?? 'since').getAllKeys(null, limit)]
+    const [keys] = await this.#read('items', list)
+    return keys.map(decodeText)
+  }
+
+  /** Returns up to `limit` sort keys of a group's members from one of `GROUP_INDEXES`. */
+  async groupKeys(index, group, limit) {
+    const list = (store) => [store.index(index).getAllKeys(group, limit)]
     const [keys] = await this.#read('items', list)
     return keys.map(decodeText)
   }
@@ -212,6 +219,16 @@ export class Database {
   }
 }
 
+/** Creates the object stores of version 1, and returns the store `items`. */
+function createStores(handle) {
+  const items = handle.createObjectStore('items')
+  for (const index of INDEXES) items.createIndex(index, index)
+  handle.createObjectStore('batches')
+  handle.createObjectStore('state', { keyPath: 'revision' })
+    .createIndex('single', 'single', { unique: true })
+  return items
+}
+
 async function read(handle, storeName, makeRequests) {
   const transaction = handle.transaction(storeName)
   const requests = makeRequests(transaction.objectStore(storeName))
@@ -290,10 +307,12 @@ function rowOf(record) {
   if (!same(local, record.base)) row.local = local
   if (record.since) row[record.isLarge ? 'large' : 'small'] = record.since
   if (record.unmerged) row.unmerged = 1
+  if (record.group) row[local.length ? 'groupWrites' : 'groupDeletions'] = record.group
   return row
 }
 
-function recordOf({ small: _small, large: _large, unmerged: _unmerged, ...fields }) {
+function recordOf({ small: _small, large: _large, unmerged: _unmerged, ...row }) {
+  const { groupWrites: _writes, groupDeletions: _deletions, ...fields } = row
   return new Record({ local: fields.base ?? [], ...fields })
 }
 

@@ -93,6 +93,10 @@ export class Disk {
    * commits first.
    *
    * A power failure may undo a `'relaxed'` step, but not a `'strict'` step or any step before it.
+   *
+   * @template T
+   * @param {(step: Step) => T | Promise<T>} work
+   * @returns {Promise<T>}
    */
   write(work, durability = 'strict') {
     return this.#exclusively(async (isStolen) => {

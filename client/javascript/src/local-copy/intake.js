@@ -5,13 +5,14 @@
 // and restarts the watch.
 
 import { CLOCK_SKEW_MAX_MS } from '../limits.js'
-import { keysOf, noticeRestore } from './batches.js'
+import * as batches from './batches.js'
+import { keysOf } from './batches.js'
 import { KeyRange } from './key-range.js'
 import { STEP_MAX } from './limits.js'
 import { Merges } from './merges.js'
 import { advance, newPosition, see } from './position.js'
 import { accountFor, receiptOf, RECEIPTS } from './receipt.js'
-import { ABSENT, etagOf, remoteItemOf } from './record.js'
+import { ABSENT, etagOf, remoteItemOf, same } from './record.js'
 
 export class Intake {
   /** Whether the local copy has received everything that the server had when the watch began. */
@@ -20,9 +21,14 @@ export class Intake {
   #disk
   #merge
   #signal
+  #readReceipt
 
-  /** Creates the intake for one watch. It stores nothing after `signal` is aborted. */
-  constructor(session, merge, signal) {
+  /**
+   * Creates the intake for one watch. It stores nothing after `signal` is aborted. `readReceipt`
+   * fetches the device's receipt.
+   */
+  constructor(session, merge, signal, readReceipt) {
+    this.#readReceipt = readReceipt
     this.#session = session
     this.#disk = session.disk
     this.#merge = merge
@@ -105,11 +111,13 @@ export class Intake {
     await this.#receive(deletions(keysOf(expired)), cursor)
     if (this.#merge && !this.#session.hasMergedBacklog) await this.#mergeBacklog()
 
-    await this.#write(({ state }) => {
+    await this.#write(async (step) => {
+      const { state } = step
       advance(state.position, cursor, { isReady: true })
       state.contended.clear()
       state.clockOffsetMs = this.#session.caller.now() - Date.now()
-      state.progress = state.predecessor = undefined
+      state.progress = undefined
+      await batches.endInheritance(step)
     })
     this.isReady = this.#session.isFollowing = true
   }
@@ -139,12 +147,46 @@ export class Intake {
     const others = [...items].filter(([key]) => !key.startsWith(RECEIPTS))
     const remoteItems = new Map(others.map(([key, item]) => [key, remoteItemOf(item)]))
 
+    if (await this.#hasConflicts(remoteItems)) await this.#checkForCopies()
     await this.#mergeAndStore(remoteItems, async (step, isLast) => {
       see(step.state.position, cursor)
       if (!isLast) return
       for (const [key, item] of receipts) await this.#hear(step, key, item)
       if (isAll) advance(step.state.position, cursor)
     })
+  }
+
+  async #hasConflicts(items) {
+    if (!this.#disk.state.unsent) return false
+    return (await this.#disk.database.records([...items.keys()])).some((record) =>
+      record.edits.length && !record.isSent && !same(record.base, items.get(record.key).values)
+    )
+  }
+
+  /**
+   * Reads the device's receipt before a merge, because another copy of the database may have sent
+   * the same edit.
+   */
+  async #checkForCopies() {
+    for (;;) {
+      const { receipt, stamp } = await this.#readReceipt()
+      const mustWait = await this.#write(async (step) => {
+        const { state } = step
+        if (state.batch) {
+          const willFail = batches.isForeign(state, receipt) || batches.isRemoved(state, receipt)
+          state.batch.hasSkipped ||= willFail
+          return willFail
+        }
+        await batches.noticeRemoval(step, receipt)
+        await batches.noticeCopy(step, receipt, this.#disk.lastEditAtOpen, stamp)
+        return false
+      })
+      if (!mustWait) return
+
+      // The batch in flight will fail its condition, and only the sender may end that batch.
+      await this.#session.until(({ batch }) => !batch)
+      this.#signal.throwIfAborted()
+    }
   }
 
   /**
@@ -192,7 +234,8 @@ export class Intake {
       this.#session.turns.hear(key, receiptOf(receipt))
     } else if (state.batch) {
       state.batch.hasSkipped = true
-    } else if (!(await noticeRestore(step, receipt))) {
+    } else if (!(await batches.noticeCopy(step, receipt, this.#disk.lastEditAtOpen))) {
+      await batches.noticeRemoval(step, receipt)
       state.receiptEtag = etagOf(receipt)
     }
   }

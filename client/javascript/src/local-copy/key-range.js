@@ -27,6 +27,11 @@ export class KeyRange {
     return this.reverse ? this.#below(utf8(key)) : this.#from(successor(key))
   }
 
+  /** Returns the part of the range that ends with `key` in the range's direction. */
+  through(key) {
+    return this.reverse ? this.#from(utf8(key)) : this.upto(key)
+  }
+
   /** Returns the part of the range whose keys are less than or equal to `key`. */
   upto(key) {
     return this.#below(successor(key))

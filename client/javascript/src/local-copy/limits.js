@@ -13,6 +13,11 @@ export const STEP_MAX = { items: 100, bytes: 1 << 20 }
  */
 export const RANGE_READ_KEYS_MIN = 16
 /**
+ * What a local copy remembers of the application's reads: the values of this many `items`, with at
+ * most this many `bytes` in base64, and for this many ranges of keys (`spans`) when they were read.
+ */
+export const SEEN_MAX = { items: 5_000, bytes: 8 << 20, spans: 10_000 }
+/**
  * How long a tab waits for the write lock while another tab holds it. The tab then steals the lock,
  * and whichever tab commits second repeats its step.
  */
@@ -113,6 +118,12 @@ export const BACKOFF_MS = { base: 250, longest: 15_000 }
  * in base64. A batch is prepared in a single step.
  */
 export const BATCH_MAX = { items: 200, bytes: 256 << 10 }
+/**
+ * The maximum number of items of a `setMany` that is sent atomically, and the total length of their
+ * old and new values in base64. A node accepts 1,000 items in a conditional batch, and the receipt
+ * is one of them. The size is enough to move the largest item, and can be uploaded on a slow link.
+ */
+export const GROUP_MAX = { items: 999, bytes: 4 << 20 }
 /**
  * An item whose values are longer than this in base64 is sent in a batch of its own, because a
  * proxy may reject it.

@@ -2,21 +2,92 @@
 // others.
 
 import { keysOf } from './batches.js'
-import { BATCH_MAX } from './limits.js'
+import * as groups from './groups.js'
+import { BATCH_MAX, LARGE_ITEM_BYTES } from './limits.js'
 import { sizeOf, without } from './record.js'
 
 /**
  * Chooses the items of each batch. Batches of ordinary items, oldest first, alternate with batches
- * of "suspects": large items, and parts of batches that failed. The planner's state is kept only in
- * memory, because losing it is harmless.
+ * of "suspects": large items, and parts of batches that failed. A batch consists of "units", which
+ * it contains completely or not at all. A unit is a group (see groups.js), or else a single item.
+ * The planner's state is kept only in memory, because losing it is harmless.
  */
 export class Planner {
   /** The parts of failed batches that remain to be sent, each as an array of sort keys. */
   #suspects = []
   #isTurnOfSuspects = false
+  /** The groups that exceed one batch, and are sent in parts. */
+  #oversized = new Set()
 
   /** Returns the records to send in the next batch, excluding the sort keys in `held`. */
   async choose(step, held) {
+    for (;;) {
+      const candidates = await this.#candidates(step, held)
+      const { batch, waiting } = await this.#withGroups(step, candidates, new Set(held))
+      if (batch.length || !waiting.length) return batch
+      held = [...held, ...waiting]
+    }
+  }
+
+  unitsOf(records) {
+    const units = new Map()
+    for (const record of records) {
+      const id = this.#isTied(record) ? record.group : record.key
+      if (!units.has(id)) units.set(id, [])
+      units.get(id).push(record)
+    }
+    return [...units.values()]
+  }
+
+  /**
+   * Splits the records of a failed batch into two parts that are sent separately, to isolate the
+   * unit that caused the failure. The units that need the least additional storage are sent first.
+   */
+  split(records) {
+    const units = this.unitsOf(records).sort((a, b) => growthOf(a) - growthOf(b))
+    const shrinking = units.filter((unit) => growthOf(unit) <= 0).length
+    const middle = shrinking > 0 && shrinking < units.length ? shrinking : units.length >> 1
+    this.#suspects.unshift(
+      keysOf(units.slice(0, middle).flat()),
+      keysOf(units.slice(middle).flat()),
+    )
+  }
+
+  /**
+   * Handles a `unit` whose request was too large, for example for a proxy, and returns whether to
+   * retry it in parts. That is the case for a group that exceeds an ordinary batch, unless one
+   * large item may be the cause.
+   */
+  sendInParts(unit) {
+    if (bytesOf(unit) <= BATCH_MAX.bytes || unit.some(({ isLarge }) => isLarge)) return false
+    for (const { group } of unit) this.#oversized.add(group)
+    return true
+  }
+
+  /**
+   * Removes from the parts of failed batches the items that need at least as much additional
+   * storage as the record `refused`, which has exceeded a quota. Returns their sort keys, so that
+   * they can be marked as rejected without being sent.
+   */
+  async takeLarger(step, refused) {
+    if (this.#isTied(refused)) return []
+    const cannotFit = (record) => {
+      // A new item may have hit a limit on the number of items, which does not affect existing
+      // items.
+      const isComparable = (refused.base.length || !record.base.length) && !this.#isTied(record)
+      return record.isSendable && isComparable && record.growth >= refused.growth
+    }
+
+    const larger = keysOf((await step.records(this.#suspects.flat())).filter(cannotFit))
+    this.#suspects = this.#suspects.map((group) => without(group, larger))
+    return larger
+  }
+
+  #isTied({ group }) {
+    return group > 0 && !this.#oversized.has(group)
+  }
+
+  async #candidates(step, held) {
     const excluded = new Set([...held, ...step.state.blocked, ...this.#suspects.flat()])
     const ordinary = await oldest(step, 'small', BATCH_MAX.items, excluded)
 
@@ -35,32 +106,53 @@ export class Planner {
   }
 
   /**
-   * Splits the records of a failed batch into two groups that are sent separately, to isolate the
-   * item that caused the failure. The items that need the least additional storage are sent first.
+   * Returns a `batch` of the units that contain `candidates`, and the keys of the items that are
+   * `waiting`.
    */
-  split(records) {
-    const keys = keysOf([...records].sort((a, b) => a.growth - b.growth))
-    const shrinking = records.filter(({ growth }) => growth <= 0).length
-    const middle = shrinking > 0 && shrinking < keys.length ? shrinking : keys.length >> 1
-    this.#suspects.unshift(keys.slice(0, middle), keys.slice(middle))
+  async #withGroups(step, candidates, held) {
+    const batch = []
+    let bytes = 0
+    let waiting = []
+    const visited = new Set()
+    for (const candidate of candidates) {
+      if (visited.has(candidate.key)) continue
+      const { unit = [], waits = [] } = await this.#unitOf(step, candidate, held)
+      for (const key of [...keysOf(unit), ...waits]) visited.add(key)
+      waiting = waiting.concat(waits)
+
+      const isFull = batch.length + unit.length > BATCH_MAX.items
+      if (!isFull && !isLarge(unit) && bytes + bytesOf(unit) <= BATCH_MAX.bytes) {
+        batch.push(...unit)
+        bytes += bytesOf(unit)
+      } else if (!batch.length) {
+        return { batch: unit, waiting }
+      } else if (unit.length > 1) {
+        this.#suspects.push(keysOf(unit))
+      }
+    }
+    return { batch, waiting }
   }
 
   /**
-   * Removes from the parts of failed batches the items that need at least as much additional
-   * storage as the record `refused`, which has exceeded a quota. Returns their sort keys, so that
-   * they can be marked as rejected without being sent.
+   * Returns the `unit` that contains `record`, or else the keys of the items that have to wait like
+   * `record` (`waits`).
    */
-  async takeLarger(step, refused) {
-    const cannotFit = (record) => {
-      // A new item may have hit a limit on the number of items, which does not affect existing
-      // items.
-      const isComparable = refused.base.length || !record.base.length
-      return record.isSendable && isComparable && record.growth >= refused.growth
+  async #unitOf(step, record, held) {
+    if (!record.group) return { unit: [record] }
+
+    const members = this.#isTied(record) && await groups.members(step, record.group)
+    if (!members) {
+      this.#oversized.add(record.group)
+      const waits = record.local.length ? [] : await groups.waitingDeletions(step, record.group)
+      return waits.length ? { waits } : { unit: [record] }
     }
 
-    const larger = keysOf((await step.records(this.#suspects.flat())).filter(cannotFit))
-    this.#suspects = this.#suspects.map((group) => without(group, larger))
-    return larger
+    const keys = keysOf(members)
+    if (!members.every(({ isSendable }) => isSendable)) {
+      groups.holdBack(step, keys)
+      return { waits: keys }
+    }
+    return keys.some((key) => held.has(key)) ? { waits: keys } : { unit: members }
   }
 
   async #nextSuspects(step, held) {
@@ -71,6 +163,18 @@ export class Planner {
     }
     return undefined
   }
+}
+
+export function isLarge(unit) {
+  return bytesOf(unit) > LARGE_ITEM_BYTES
+}
+
+function bytesOf(unit) {
+  return unit.reduce((bytes, { local }) => bytes + sizeOf(local), 0)
+}
+
+function growthOf(unit) {
+  return unit.reduce((sum, { growth }) => sum + growth, 0)
 }
 
 async function oldest(step, size, count, excluded) {

@@ -8,6 +8,8 @@
 //   instances  the device's latest instances (one per `open`), each with its last edit number
 //   left       the lowest `since` numbers of the items that stayed unsent; if the list is full,
 //              items with higher numbers may have stayed unsent too
+//   of         only in a cancellation: the first half of the cancelled batch's id, which makes the
+//              receipt exactly as long as that batch's, so that it fits into a full account
 //   wants      optional: the keys that other devices should not write, for at most `waitMs`
 
 import { isPair } from '../arguments.js'
@@ -18,7 +20,16 @@ import { same } from './record.js'
 /** The prefix of the sort keys of receipts, the items in which devices record their last batch. */
 export const RECEIPTS = '~copy/'
 
-const EMPTY = { batch: '', number: 0, time: 0, instances: [], left: [], wants: [], waitMs: 0 }
+const EMPTY = {
+  batch: '',
+  number: 0,
+  time: 0,
+  instances: [],
+  left: [],
+  wants: [],
+  waitMs: 0,
+  cancels: '',
+}
 
 export function newReceiptKey() {
   return RECEIPTS + randomName()
@@ -30,12 +41,13 @@ export function newReceiptKey() {
  */
 export function receiptOf(item) {
   try {
-    const { batch, number, time, instances, left, wants = [], waitMs = 0 } = JSON.parse(
+    const { batch, number, time, instances, left, wants = [], waitMs = 0, of = '' } = JSON.parse(
       item.texts()[0],
     )
     const hasLists = [instances, left, wants].every(Array.isArray) && instances.every(isPair)
     const hasNumbers = [number, time, waitMs].every(Number.isFinite)
-    return hasLists && hasNumbers ? { batch, number, time, instances, left, wants, waitMs } : EMPTY
+    if (!hasLists || !hasNumbers) return EMPTY
+    return { batch, number, time, instances, left, wants, waitMs, cancels: of }
   } catch {
     return EMPTY
   }
@@ -52,33 +64,73 @@ export function encodeReceipt(receipt) {
   return toBase64(padded)
 }
 
-/**
- * Adjusts a record that was restored from a backup, so that edits which the original device has
- * already sent are not applied again. Returns the record with the sent values as its base, or
- * marked `isInDoubt` if the original device's `receipt` is inconclusive, or unchanged if nothing
- * was sent.
- *
- * `item` is the server's current item. Edits with a number above `lastEdit` were made after the
- * restore.
- */
-export function accountFor(receipt, record, item, lastEdit) {
-  const { left } = receipt
-  const isUnchanged = item.values.length && item.etag === record.etag
-  if (isUnchanged || left.includes(record.since) || record.forgotten.length) return record
+export function shortId(batchId) {
+  return batchId.slice(0, 8)
+}
 
+/** Returns whether `receipt` was written by the batch `batchId`, or by its cancellation. */
+export function names(receipt, batchId) {
+  return receipt.batch === batchId || receipt.cancels === shortId(batchId)
+}
+
+/**
+ * Returns the number of the last edit that a database with the Map `instances` shares with the
+ * writer of `receipt`. `lastEdit` is the database's last edit when it was opened, which is assumed
+ * if the instances are forgotten.
+ */
+export function lastSharedEdit(receipt, instances, lastEdit) {
+  if (!receipt.number) return Infinity
+  const shared = receipt.instances.filter(([name]) => instances.has(name))
+    .map(([name, number]) => Math.min(number, instances.get(name)))
+  if (shared.length) return Math.max(...shared)
+  return Math.max(instances.size, receipt.instances.length) >= RECEIPT_MAX.instances ? lastEdit : 0
+}
+
+/**
+ * Adjusts a record of a restored or copied database, so that an edit that both databases have is
+ * not applied twice. Returns the record with the sent values as its base if the other database's
+ * `receipt` shows them, or marked `isInDoubt` if the other database may have sent an edit or may
+ * still send it, or else unchanged.
+ *
+ * `item` is the server's current item. Edits with a number above `lastEdit` were made after this
+ * database was opened.
+ */
+export function accountFor(receipt, stored, item, lastEdit) {
+  const { left } = receipt
+  const { isInherited } = stored
+  const record = stored.with({ isInherited: false })
+  const doubted = record.with({ isInDoubt: true })
+  if (record.forgotten.length) return record
+  if (!receipt.number) {
+    const isChanged = !record.maybeSent.length && !same(item.values, record.base)
+    return isInherited && isChanged ? doubted : record
+  }
+
+  const isUnchanged = item.values.length && item.etag === record.etag
+  if (isUnchanged || left.includes(record.since)) return isInherited ? doubted : record
+  // An instance that was open while the database was copied has overwritten the edit that the other
+  // database knows.
   const instances = new Map(receipt.instances)
+  const isOverwritten = record.edits.some(({ instance, number }) =>
+    number > instances.get(instance)
+  )
+  if (isInherited && isOverwritten) return doubted
+
   const mayBeLeft = left.length >= RECEIPT_MAX.left && record.since > left.at(-1)
-  const edits = record.edits.filter((edit) => edit.number <= lastEdit && mayCover(instances, edit))
+  const edits = record.edits.filter((edit) => mayCover(instances, edit, lastEdit))
   for (const edit of edits.reverse()) {
     const values = edit.values ?? record.local
     const isCertain = instances.has(edit.instance) && !mayBeLeft && !record.mayLackEditsAfter(edit)
-    if (isCertain || same(values, item.values)) return record.rebased(values)
+    // With a `merge`, another device may have made an equal edit, and two that add 1 both count.
+    const hasArrived = same(values, item.values) && !record.expectsMerge
+    if (isCertain || hasArrived) return record.rebased(values)
     if (instances.has(edit.instance)) break
   }
-  return edits.length ? record.with({ isInDoubt: true }) : record
+  return edits.length || isInherited ? doubted : record
 }
 
-function mayCover(instances, { instance, number }) {
+function mayCover(instances, { instance, number }, lastEdit) {
   if (instances.has(instance)) return number <= instances.get(instance)
-  return instances.size >= RECEIPT_MAX.instances && number < Math.min(...instances.values())
+  const mayBeForgotten = instances.size >= RECEIPT_MAX.instances && number <= lastEdit
+  return mayBeForgotten && number < Math.min(...instances.values())
 }

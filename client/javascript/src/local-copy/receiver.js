@@ -47,7 +47,7 @@ export class Receiver {
     while (!session.signal.aborted) {
       this.#round = new AbortController()
       const { signal } = this.#round
-      this.#intake = new Intake(session, this.#merge, signal)
+      this.#intake = new Intake(session, this.#merge, signal, () => this.#readReceipt(signal))
 
       try {
         await this.#follow(signal)
@@ -85,6 +85,7 @@ export class Receiver {
       this.#report({ isReceiving: true })
       await this.#reviewDoubtful(signal)
       await this.#intake.apply(changes)
+      if (this.isReady && session.disk.state.predecessor) return this.restart()
       session.receiving.clear()
       this.#report({ isReceiving: !this.isReady })
       this.#askTotal()
@@ -133,10 +134,10 @@ export class Receiver {
   }
 
   async #checkReceipt(signal) {
-    const { state, condition } = this.#session.disk
+    const { state, condition, lastEditAtOpen } = this.#session.disk
     if (!this.hasCheckedReceipt && (state.unsent || state.batch)) {
       const { receipt, stamp } = await this.#readReceipt(signal)
-      await this.#session.write((step) => batches.noticeRestore(step, receipt, stamp))
+      await this.#session.write((step) => batches.noticeCopy(step, receipt, lastEditAtOpen, stamp))
     }
     this.hasCheckedReceipt = true
     condition.notify()

@@ -58,6 +58,11 @@ export class Record {
    */
   isInDoubt = false
   /**
+   * Whether another copy of the database may have the same unsent edit. Only meaningful while the
+   * state has a `predecessor`.
+   */
+  isInherited = false
+  /**
    * Whether the unsent edit was made in a tab that has a `merge` function. If so, a tab without one
    * must not resolve a conflict on this item.
    */
@@ -80,6 +85,10 @@ export class Record {
    * `{ instance, number, values }`. The newest edit has no `values`, because they equal `local`.
    */
   edits = []
+  /** The id that an unsent item shares with the items that must be sent together with it, or 0. */
+  group = 0
+  /** The revision of the state in which `local` last changed. */
+  changedAt = 0
 
   constructor(fields) {
     Object.assign(this, fields)
@@ -156,29 +165,56 @@ export class Record {
     return this.edits.length >= ITEM_EDITS_MAX && edit === this.edits.at(-2)
   }
 
+  /** Returns what the application sees of the item, as a `Read` of seen.js. */
+  read(now, revision) {
+    const values = this.shown(now)
+    return { values, expires: values.map((value) => this.expiryOf(value)), revision }
+  }
+
+  hasChangedSince({ values, revision }, now) {
+    return values ? !same(this.shown(now), values) : this.changedAt > revision
+  }
+
+  /**
+   * Returns the outcome of an edit from `read` to `values`, when the item has changed since that
+   * read. The outcome is the record of a device that made the edit offline, and then received this
+   * record's values. It is undefined if the edit changes nothing. If the read's values are
+   * forgotten, all values stay as siblings.
+   */
+  mergedEdit(read, values, now, merge) {
+    const { key, conflict, etag } = this
+    const base = { base: read.values ?? [], baseExpires: read.expires }
+    const offline = new Record({ key, local: values, own: values, ...base, conflict })
+    if (!offline.differs) return undefined
+
+    const current = { ...this.read(now), etag, tokens: [] }
+    if (!read.values) return offline.received(current).with({ conflict: [] })
+    return offline.received(current, merge)
+  }
+
+  /** Returns the record after an edit with this `outcome` of `mergedEdit`. */
+  editedConcurrently(outcome, edit, now, { hasMerge }) {
+    const { own, expires, conflict } = outcome
+    const local = union(outcome.local, this.#hidden(now))
+    const edits = this.#editsWith(edit)
+    return this.with({ local, own, expires, conflict, expectsMerge: hasMerge, edits })
+      .#withDeferredReviewed(edit)
+  }
+
   /**
    * Returns the record after the user has replaced all visible values with `values`. With
    * `isUpdate`, the record keeps its expiry and `isInDoubt`. Otherwise both are cleared.
    */
   edited(values, edit, now, { isUpdate, hasMerge }) {
-    // Keep the values that are hidden as expired. The device's clock may be wrong, so only the
-    // server removes them.
-    const shown = this.shown(now)
-    const expired = this.base.filter((value) => hasPassed(this.#baseExpiry(value), now))
-    const hidden = same(shown, this.local) ? [] : expired
     const record = this.with({
-      local: union(values, hidden),
+      local: union(values, this.#hidden(now)),
       own: values,
-      expires: isUpdate ? latest(shown.map((value) => this.expiryOf(value))) : null,
+      expires: isUpdate ? latest(this.read(now).expires) : null,
       isInDoubt: this.isInDoubt && isUpdate,
       expectsMerge: hasMerge || (this.expectsMerge && isUpdate),
       edits: this.#editsWith(edit),
     })
-
-    // Process the deferred remote item again, because the edit may have removed the reason to defer
-    // it.
-    if (!this.deferred) return record
-    return record.differs ? record.received(this.deferred) : record.reverted(edit)
+    return record.#withDeferredReviewed(edit)
   }
 
   /**
@@ -301,6 +337,21 @@ export class Record {
     return this.base.length > 1 && !this.isUnsent
   }
 
+  /**
+   * Returns the values that are hidden as expired. An edit keeps them, because the device's clock
+   * may be wrong.
+   */
+  #hidden(now) {
+    const expired = this.base.filter((value) => hasPassed(this.#baseExpiry(value), now))
+    return same(this.shown(now), this.local) ? [] : expired
+  }
+
+  /** Processes the deferred item again after `edit`, which may have removed the reason to defer. */
+  #withDeferredReviewed(edit) {
+    if (!this.deferred) return this
+    return this.differs ? this.received(this.deferred) : this.reverted(edit)
+  }
+
   #isChangedTo(remote) {
     const { base, local, forgotten } = this
     const hasOutlastedLoss = forgotten.length && (same(remote, forgotten) || same(remote, local))
@@ -315,7 +366,9 @@ export class Record {
   #afterMaybeSent(remote) {
     const { maybeSent } = this
     if (!maybeSent.length || same(remote, this.base)) return this
-    return remote.includes(maybeSent[0]) ? this.rebased(maybeSent) : this.with({ isInDoubt: true })
+    // With a `merge`, another device may have made an equal edit, and two that add 1 both count.
+    const hasArrived = remote.includes(maybeSent[0]) && !this.expectsMerge
+    return hasArrived ? this.rebased(maybeSent) : this.with({ isInDoubt: true })
   }
 
   /**

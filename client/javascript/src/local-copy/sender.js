@@ -5,9 +5,9 @@ import { pause } from '../time.js'
 import * as batches from './batches.js'
 import { keysOf } from './batches.js'
 import { BATCH_DELAY_MS, BATCH_MAX, BROKEN_UPLOADS_MAX } from './limits.js'
-import { Planner } from './planner.js'
+import { isLarge, Planner } from './planner.js'
 import { rewind } from './position.js'
-import { encodeReceipt } from './receipt.js'
+import { encodeReceipt, shortId } from './receipt.js'
 import { same, without } from './record.js'
 import * as remote from './remote.js'
 import { summaryOf } from './session.js'
@@ -17,6 +17,7 @@ export const PASSING_REFUSALS = [
   'QuotaExceeded',
   'InsufficientStorage',
   'TooManyConcurrentValues',
+  'HeldBack',
 ]
 export const LASTING_REFUSALS = ['EntityTooLarge', 'KeyTooLong', 'Undeliverable']
 /**
@@ -75,7 +76,11 @@ export class Sender {
   #hasWork(state) {
     const hasStaleError = this.#session.sending.last || this.#turns.lost().length
     const isNeeded = hasSendable(state) || isSyncWaiting(state) || hasStaleError
-    return state.batch || (this.#receiver.isReady && isNeeded)
+    return state.batch || (this.#hasCaughtUp(state) && isNeeded)
+  }
+
+  #hasCaughtUp({ predecessor }) {
+    return this.#receiver.isReady && !predecessor
   }
 
   /**
@@ -90,7 +95,7 @@ export class Sender {
     this.#session.report()
 
     await this.#session.write(({ state }) => {
-      if (!this.#receiver.isReady || hasSendable(state)) return
+      if (!this.#hasCaughtUp(state) || hasSendable(state)) return
       if (this.#receiver.asked > state.answered) {
         state.answered = this.#receiver.asked
         state.answeredRank = this.#session.rank
@@ -115,7 +120,7 @@ export class Sender {
   }
 
   async #prepare(step) {
-    if (!this.#receiver.isReady) return undefined
+    if (!this.#hasCaughtUp(step.state)) return undefined
     const turns = this.#turns
     turns.forget(keysOf((await step.records(turns.lost())).filter((record) => !record.differs)))
     const records = await this.#planner.choose(step, turns.held())
@@ -176,13 +181,22 @@ export class Sender {
       if (isRetried) return
       if (refusal.code === 'AccessDenied') this.#session.isWriteDenied = true
 
-      if (writes.length > 1 && !REFUSALS_OF_ANY_ITEM.includes(refusal.code)) {
-        this.#planner.split(await step.records(keysOf(writes)))
-      } else {
-        for (const write of writes) await this.#markRefused(step, write, refusal)
-      }
+      const records = await step.records(keysOf(writes))
+      const canSplit = this.#planner.unitsOf(records).length > 1
+      if (canSplit && !REFUSALS_OF_ANY_ITEM.includes(refusal.code)) this.#planner.split(records)
+      else await this.#giveUp(step, writes, refusal)
     })
     await this.#session.caller.renewSuspectCredentials(this.#session.signal)
+  }
+
+  /**
+   * Marks the `writes` of a batch that cannot be split as rejected, unless they can be sent in
+   * parts.
+   */
+  async #giveUp(step, writes, refusal) {
+    const isTooLarge = ['EntityTooLarge', UNDELIVERABLE.code].includes(refusal.code)
+    if (isTooLarge && this.#planner.sendInParts(await step.records(keysOf(writes)))) return
+    for (const write of writes) await this.#markRefused(step, write, refusal)
   }
 
   /**
@@ -216,12 +230,12 @@ export class Sender {
     const { partition, disk, signal } = this.#session
     const hasBrokenOffAlone = this.#hasJustBrokenOff
     this.#hasJustBrokenOff = false
-    await this.#cancel()
+    await this.#cancel(batch)
     const { receipt, stamp } = await remote.readReceipt(partition, disk.state.receipt, signal)
 
     await this.#session.write(async (step) => {
       this.#rewind(step)
-      if (await batches.noticeRestore(step, receipt, stamp)) return
+      if (await batches.noticeCopy(step, receipt, disk.lastEditAtOpen, stamp)) return
       const lost = await batches.endByReceipt(
         step,
         batch,
@@ -230,10 +244,8 @@ export class Sender {
         this.#session.caller.now(),
       )
       const records = await step.records(keysOf(lost))
-      if (lost.length > 1) this.#planner.split(records)
-      else if (hasBrokenOffAlone && records[0]?.isLarge) {
-        await this.#countBrokenUpload(step, lost[0])
-      }
+      if (this.#planner.unitsOf(records).length > 1) this.#planner.split(records)
+      else if (hasBrokenOffAlone && isLarge(records)) await this.#countBrokenUpload(step, lost)
     })
   }
 
@@ -241,9 +253,11 @@ export class Sender {
    * Cancels the batch in flight by overwriting the device's receipt, so that a delayed request for
    * the batch fails its condition. Does not throw if the server rejects the cancellation.
    */
-  async #cancel() {
+  async #cancel(batch) {
     const { partition, signal } = this.#session
-    const cancellation = await this.#session.write((step) => this.#receiptWrite(step, '', []))
+    const cancellation = await this.#session.write((step) =>
+      this.#receiptWrite(step, '', [], { of: shortId(batch.id) })
+    )
     try {
       await remote.writeBatch(partition, [cancellation], signal)
     } catch (error) {
@@ -251,13 +265,14 @@ export class Sender {
     }
   }
 
-  async #countBrokenUpload(step, write) {
+  async #countBrokenUpload(step, writes) {
     // The network works, so reset the backoff, which would otherwise delay other items more and
     // more.
     this.#session.sending.clear()
-    const count = (this.#brokenUploads.get(write.key) ?? 0) + 1
-    this.#brokenUploads.set(write.key, count)
-    if (count >= BROKEN_UPLOADS_MAX) await this.#markRefused(step, write, UNDELIVERABLE)
+    const [{ key }] = writes
+    const count = (this.#brokenUploads.get(key) ?? 0) + 1
+    this.#brokenUploads.set(key, count)
+    if (count >= BROKEN_UPLOADS_MAX) await this.#giveUp(step, writes, UNDELIVERABLE)
   }
 
   /**

@@ -43,6 +43,8 @@ export function newState(revision) {
 
     receipt: newReceiptKey(),
     receiptEtag: ABSENT,
+    /** The `number` of the last receipt that this database is known to have written. */
+    receiptNumber: 0,
     batches: 0,
     /**
      * The batch in flight, if any: its `id`, and the `receiptEtag` at the time it was prepared.
@@ -63,8 +65,9 @@ export function newState(revision) {
      */
     instances: new Map(),
     /**
-     * The last receipt of the original device, while a local copy that was restored from that
-     * device's backup catches up.
+     * The last receipt of another copy of this database, such as the original of a backup, until
+     * the local copy has caught up. It is empty if the receipt was removed. Nothing is sent while
+     * it is set.
      */
     predecessor: undefined,
 
@@ -95,5 +98,5 @@ export function newState(revision) {
  */
 export function upgraded({ overtaken, ...state }) {
   // The first libraries that wrote version 1 had another name for `contended`.
-  return { contended: overtaken, ...state }
+  return { contended: overtaken, receiptNumber: state.batches, ...state }
 }

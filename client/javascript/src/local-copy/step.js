@@ -4,6 +4,23 @@
 import { RECEIPT_MAX } from './limits.js'
 import { same, sizeOf } from './record.js'
 
+export const HELD_BACK = {
+  name: 'Conflict',
+  code: 'HeldBack',
+  message: 'this edit waits for an edit of the same `setMany` that was rejected or is held back',
+}
+
+/** The fields of a record that has nothing to send. */
+const SETTLED = {
+  since: 0,
+  own: [],
+  isInDoubt: false,
+  isInherited: false,
+  expectsMerge: false,
+  edits: [],
+  group: 0,
+}
+
 const MAYBE_SENT = {
   name: 'Conflict',
   code: 'MaybeSent',
@@ -33,6 +50,8 @@ export class Step {
      */
     this.database = database
     this.state = state
+    /** The revision that the state has once this step is committed. */
+    this.revision = state.revision + 1
   }
 
   async records(keys) {
@@ -41,25 +60,33 @@ export class Step {
     return keys.map((key) => this.#records.get(key))
   }
 
+  /** Replaces the record `old`, and returns `record` with the bookkeeping fields that it gets. */
   store(old, record) {
     const { key, isUnsent } = record
+    const hasNewValues = !same(record.local, old.local)
+    const changedAt = hasNewValues ? this.revision : old.changedAt
+    const group = record.group || old.group
     record = isUnsent
-      ? record.with({ since: old.since || ++this.state.lastEdit })
-      : record.with({ since: 0, own: [], isInDoubt: false, expectsMerge: false, edits: [] })
+      ? record.with({ since: old.since || ++this.state.lastEdit, group, changedAt })
+      : record.with({ ...SETTLED, changedAt })
     this.state.unsent += isUnsent - old.isUnsent
 
-    const hasNewValues = !same(record.local, old.local)
     const hasNewDetails = record.expires !== old.expires || isUnsent !== old.isUnsent
     if (hasNewValues || hasNewDetails) this.changed.add(key)
+    // The rest of a group may have been rejected only because of the item that now leaves the group.
+    const code = old.group && !isUnsent && this.state.refused.get(key)?.code
+    if (code && code !== HELD_BACK.code) this.retry([code])
     const wasHeldBack = old.isInDoubt || old.deferred
     if (hasNewValues || wasHeldBack || !isUnsent) this.forgetRefusal(key)
     if (record.deferred) this.refuse(key, NEEDS_MERGE)
     else if (record.isInDoubt) this.refuse(key, MAYBE_SENT)
     if (sizeOf(record.base) < sizeOf(old.base)) this.retry(['QuotaExceeded'])
+    if (old.group && wasHeldBack) this.retry([HELD_BACK.code])
 
     const isNeeded = isUnsent || record.local.length || record.forgotten.length
     this.pending.items.set(key, isNeeded ? record : undefined)
     this.#records.set(key, record)
+    return record
   }
 
   /**

@@ -257,6 +257,25 @@ COPY_BATCH_ITEMS_MAX = 500
 COPY_BATCH_BYTES_MAX = 256 << 10
 """The maximum total size of the values that a `LocalCopy` sends in one batch, measured in base64."""
 
+COPY_GROUP_ITEMS_MAX = 999
+"""The maximum number of items of a `set_many` that a `LocalCopy` sends atomically. A node accepts 1,000 items in a
+conditional batch, and the receipt is one of them.
+"""
+
+COPY_GROUP_BYTES_MAX = 4 << 20
+"""The maximum total size of the old and new values of a `set_many` that a `LocalCopy` sends atomically, in base64. This
+is enough to move the largest item, and small enough to upload on a slow link.
+"""
+
+COPY_SEEN_ITEMS_MAX = 5_000
+"""The number of recently read items whose values a `LocalCopy` remembers, as the base of their next edits."""
+
+COPY_SEEN_BYTES_MAX = 8 << 20
+"""The maximum total size of the values that a `LocalCopy` remembers from reads, in base64."""
+
+COPY_SEEN_SPANS_MAX = 10_000
+"""The number of key ranges for which a `LocalCopy` remembers when they were read. Beyond it, neighbours are joined."""
+
 COPY_LARGE_ITEM_BYTES = 64 << 10
 """A `LocalCopy` sends an item larger than this (in base64) in a batch of its own, because a proxy may reject it."""
 

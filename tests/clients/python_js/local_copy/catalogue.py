@@ -21,6 +21,8 @@ SAMPLE = [
     "a_lost_answer_or_a_late_request_and_a_reload_double_nothing",
     "a_replaced_or_deleted_value_stays_gone_beside_that_of_another",
     "signing_out_erases_all_copies_of_the_user_and_unsent_edits_only_on_request",
+    "an_edit_keeps_a_value_that_arrived_after_its_read",
+    "a_move_that_exceeds_a_quota_leaves_its_item_where_it_was",
     "ranges_are_those_of_the_store",
 ]
 """The scenarios that CI also runs with a real node, real processes and Chromium."""

@@ -11,6 +11,7 @@ const changed = new Set()
 const errors = new Set()
 const announcements = []
 const copies = new Map()
+const forms = new Map()
 let mergeGate
 let openMergeGate
 let mergeSeconds = 0
@@ -19,6 +20,7 @@ let bucket
 let bucketName
 let partition
 let lastError
+let asyncCounts
 export let copy
 
 const wordsOf = (item) => [...new Set(item.texts().flatMap((text) => text.split(' ')))].sort()
@@ -113,8 +115,29 @@ const application = {
   /** Returns the name of the error, also of one that comes from the browser. */
   countOrFail: () => application.count().catch((error) => error.name),
 
-  set: (values) =>
-    copy.setMany(Object.entries(values).map(([key, value]) => [key, value ?? DELETE])),
+  /** Makes a separate edit of each item. */
+  async set(values) {
+    await Promise.all(Object.entries(values).map(([key, value]) => application.save(key, value)))
+  },
+
+  setMany(values, names = []) {
+    const entries = Object.entries(values).map(([key, value]) => [key, value ?? DELETE])
+    return copy.setMany(entries, { basedOn: names.map((name) => forms.get(name)) })
+  },
+
+  async read(key, form) {
+    forms.set(form, await copy.get(key))
+    return forms.get(form).texts().sort()
+  },
+
+  async readMany(prefix, length) {
+    await copy.getMany(Array.from({ length }, (_, number) => `${prefix}${number}`))
+  },
+
+  save(key, value, form) {
+    const options = form ? { basedOn: forms.get(form) } : {}
+    return value === null ? copy.delete(key, options) : copy.set(key, value, options)
+  },
 
   setWithExpiry(method) {
     const parameters = { set: ['key', 'x'], setMany: [{ key: 'x' }], update: ['key', () => 'x'] }
@@ -125,7 +148,29 @@ const application = {
 
   openWithoutUser: () => LocalCopy.open(partition, {}),
 
-  updateAsync: (key) => copy.update(key, async () => 'x'),
+  /** Adds 1 when merges are released, fails, and then doubles, in three calls that overlap. */
+  startAsyncCounts() {
+    const add = async (item) => {
+      await Promise.all([mergeGate, copy.get('count')])
+      return item.json() + 1
+    }
+    const changes = [add, () => Promise.reject(new Error('fails')), (item) => item.json() * 2]
+    asyncCounts = Promise.allSettled(changes.map((change) => copy.update('count', change)))
+  },
+
+  awaitAsyncCounts: async () => (await asyncCounts).map(({ status }) => status),
+
+  /** Sets ever longer parts of `text` without awaiting that, while reads of all lengths go on. */
+  async type(key, text) {
+    const calls = []
+    for (let length = 1; length <= text.length; length++) {
+      const others = Array.from({ length: length % 4 * 150 }, (_, number) => `other${number}`)
+      calls.push(copy.getMany([key, ...others]), copy.entries())
+      await calls.at(length % 2 ? -2 : 0)
+      calls.push(copy.set(key, text.slice(0, length)))
+    }
+    await Promise.all(calls)
+  },
 
   /** What reads show of an edit that nobody has awaited. */
   async setAndRead(key, value) {

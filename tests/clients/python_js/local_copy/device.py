@@ -32,6 +32,7 @@ class Application:
         self.copies = {}
         self.background = True
         self.merges = []
+        self.forms = {}
         self.changed = set()
         self.errors = set()
         self.announcements = []
@@ -144,7 +145,27 @@ class Application:
         self.copy.update("count", lambda item: item.json(0) + by)
 
     def set(self, values):
-        self.copy.set_many({key: DELETE if value is None else value for key, value in values.items()})
+        """Makes a separate edit of each item."""
+        for key, value in values.items():
+            self.save(key, value)
+
+    def setMany(self, values, forms=()):
+        values = {key: DELETE if value is None else value for key, value in values.items()}
+        self.copy.set_many(values, based_on=[self.forms[form] for form in forms])
+
+    def read(self, key, form=None):
+        """Returns the item's values, and keeps the item as the `form` on which later edits may be based."""
+        self.forms[form] = self.copy.get(key)
+        return sorted(value.decode() for value in self.forms[form].values)
+
+    def readMany(self, prefix, count):
+        self.copy.get_many(f"{prefix}{number}" for number in range(count))
+
+    def save(self, key, value, form=None):
+        options = {"based_on": self.forms[form]} if form else {}
+        if value is None:
+            return self.copy.delete(key, **options)
+        self.copy.set(key, value, **options)
 
     def setWithExpiry(self, method):
         arguments = {"set": ["key", "x"], "setMany": [{"key": "x"}], "update": ["key", lambda _: "x"]}[method]

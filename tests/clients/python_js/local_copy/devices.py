@@ -56,8 +56,17 @@ class Device:
         return result
 
     def sync(self) -> dict[str, list[str]]:
-        assert self.call("sync", WAIT_SECONDS_MAX) is True, f"{self.name} does not sync: {self.call('status')}"
+        """Syncs all edits that are not rejected or held back, and checks that `sync` fails if there are others."""
+        result = self.call("sync", WAIT_SECONDS_MAX)
+        status = self.call("status")
+        assert result == ("Unsent" if status["refused"] else True), f"{self.name} syncs with {result}: {status}"
         return self.call("entries")
+
+    def copy_to(self, other: "Device") -> "Device":
+        """Replaces the disk of `other` with this device's, as moving to a new phone does. Returns `other`, offline."""
+        other.link.set_up(False)
+        other.restart(self.back_up())
+        return other
 
     def disturb_storage(self, rng: random.Random) -> None:
         """Drops a tab's connections to its storage within the next moments. Only a simulated browser does so."""

@@ -74,7 +74,7 @@ def an_edit_with_an_expiry_or_of_a_receipt_is_refused_whole(_: User, kind) -> No
         assert "its edits have no expiry" in device.call("lastError")
 
     for key in ("~copy/mine", ""):
-        assert device.call("set", {"sound": "x", key: "x"}) == "InvalidRequest"
+        assert device.call("setMany", {"sound": "x", key: "x"}) == "InvalidRequest"
         assert device.call("replace", key, "x") == device.call("delete", key) == "InvalidRequest"
     assert device.call("entries") == {}
 

@@ -5,13 +5,17 @@ merged: each of its values is a single new word, and an edit removes all words t
 `merge` function, and treats all items in that way. Nodes are restarted and moved. With odd seeds they are also rolled
 back: to snapshots (seeds 1, 5, …), or in place and without their knowledge (seeds 3, 7, …).
 
+Edits are also saved long after their reads, pairs of items are set together, and a device's file is copied to a second
+device, which is then used beside the first.
+
 At the end, the devices and the server must have the same data, including every word that no device removed. Unless the
 server was rolled back, they must contain no removed word, the count must be exact, and no device may have received
-`lost`.
+`lost`, and the server must never have half of a pair.
 """
 
 import random
 import time
+from collections import Counter
 from contextlib import suppress
 
 from troupe_k2v import K2VError
@@ -28,6 +32,11 @@ WEIGHTS = {
     "replace": 8,
     "cross": 4,
     "count": 10,
+    "open_form": 8,
+    "save_forms": 6,
+    "save_late": 5,
+    "set_pair": 6,
+    "change_phones": 2,
     "interrupt": 6,
     "hurry": 12,
     "go_down": 3,
@@ -47,7 +56,11 @@ WEIGHTS = {
 class RandomRun:
     """The methods that `WEIGHTS` names are its steps."""
 
-    def __init__(self, user: User, devices: list[Device], rng: random.Random, merges: bool) -> None:
+    def __init__(self, user: User, devices: list[Device], rng: random.Random, merges: bool, kinds: list) -> None:
+        self.kinds = kinds
+        self.forms = []
+        self.pairs = self.accepted_pairs = 0
+        self.rejected_pairs = []
         self.user = user
         self.devices = devices
         self.rng = rng
@@ -97,6 +110,96 @@ class RandomRun:
         if self.merges:
             assert device.call("count") is None
             self.counted += 1
+
+    def open_form(self, device: Device) -> None:
+        key = self.rng.choice([*KEYS, "count"] if self.merges else KEYS)
+        form = f"form{self.rng.getrandbits(32)}"
+        self.forms.append((device, device.tabs[-1], form, key, device.call("read", key, form)))
+
+    def save_forms(self, _: Device) -> None:
+        forms, self.forms = self.forms, []
+        for device, tab, form, key, seen in forms:
+            if tab in device.tabs:
+                self.save(device, key, seen, form, device.tabs.index(tab))
+
+    def save_late(self, device: Device) -> None:
+        """Another device's edit arrives between a read and an edit that does not name its item."""
+        other = self.rng.choice([other for other in self.devices if other is not device])
+        key = self.rng.choice(KEYS)
+        seen = device.call("read", key)
+        self.removed.update(other.call("edit", key, [self.new_word()], 0 if self.merges else 1))
+        for each in (other, device):
+            each.link.set_up(True)
+            each.call("sync", 1)
+        self.save(device, key, seen)
+
+    def save(self, device: Device, key: str, seen: list[str], form: str | None = None, tab: int = -1) -> None:
+        """Counts on from the values that were `seen`, or replaces them with a new word."""
+        if key == "count":
+            # A rollback can leave siblings.
+            if len(seen) <= 1:
+                assert device.call("save", key, str(int(seen[0]) + 1 if seen else 1), form, tab=tab) is None
+                self.counted += 1
+            return
+        self.removed.update(word for value in seen for word in value.split())
+        assert device.call("save", key, self.new_word(), form, tab=tab) is None
+
+    def set_pair(self, device: Device) -> None:
+        """The server rejects some pairs, because their second key is too long."""
+        self.pairs += 1
+        keys = [f"pair{self.pairs}/first", f"pair{self.pairs}/second"]
+        if self.rng.random() < 0.4:
+            keys[1] = keys[1].ljust(1025, "d")
+            self.rejected_pairs.append((device, keys))
+        else:
+            self.accepted_pairs += 1
+        device.call("setMany", dict.fromkeys(keys, "x"))
+
+    def check_pairs(self) -> None:
+        with suppress(K2VError):
+            halves = Counter(key.partition("/")[0] for key in self.user.partition.keys(prefix="pair"))
+            assert {*halves.values()} <= {2}, f"the server has half of a pair: {halves}"
+
+    def withdraw_rejected_pairs(self) -> None:
+        for device, keys in self.rejected_pairs:
+            device.call("setMany", dict.fromkeys(keys))
+        self.rejected_pairs.clear()
+
+    def change_phones(self, device: Device) -> None:
+        """The device's file is copied with unsent edits, and both devices count on. The second is then given up.
+
+        One device sends the edits that both have. The other device discards what it reports as `MaybeSent`.
+        """
+        self.withdraw_rejected_pairs()
+        self.go_down(device)
+        self.count(device)
+        self.add(device)
+        new = device.copy_to(self.kinds[self.devices.index(device)](merge=device.merge))
+        new.link.random.seed(self.rng.random())
+        new.link.odds = FAULT_ODDS
+
+        own_counts = {each: self.rng.randrange(2) if self.merges else 0 for each in (device, new)}
+        phones = self.rng.sample([device, new], 2)
+        for each in phones:
+            if own_counts[each]:
+                self.count(each)
+        for each in phones:
+            each.link.trap = self.rng.choice([None, "reset", "lose", "late"])
+            each.link.set_up(True)
+            each.call("sync", self.rng.choice([0, 0.3]))
+
+        for each in self.rng.sample(phones, 2):
+            each.link.trap = None
+            each.link.set_up(True)
+            wait_until("it syncs", lambda each=each: each.call("sync", 5) in (True, "Unsent"))
+            doubted = [key for key, code in each.call("status")["refused"].items() if code == "MaybeSent"]
+            for key in doubted:
+                each.call("revert", key)
+            if "count" in doubted:
+                self.counted -= own_counts[each]
+            wait_until("it sends the rest", lambda each=each: each.call("sync", 5) is True)
+        new.link.release()
+        new.end()
 
     def interrupt(self, device: Device) -> None:
         """A batch or its answer gets stuck as the link goes down. The user edits on, and the device dies."""
@@ -175,7 +278,7 @@ def play(user: User, python, javascript, seed: int, steps: int = 90) -> None:
     go_back = user.store.roll_back if is_in_place else user.store.restore
     merges = seed % 3 != 0
     devices = [kind(merge="words" if merges else None) for kind in (python, javascript) * 2]
-    random_run = RandomRun(user, devices, rng, merges)
+    random_run = RandomRun(user, devices, rng, merges, [python, javascript] * 2)
     for device in devices:
         device.link.random.seed(rng.random())
         device.link.odds = FAULT_ODDS
@@ -186,6 +289,8 @@ def play(user: User, python, javascript, seed: int, steps: int = 90) -> None:
         if storage_rng.random() < FAULT_ODDS * 2:
             device.disturb_storage(storage_rng)
         getattr(random_run, name)(device)
+        if not restores:
+            random_run.check_pairs()
         if restores and step == snapshot_at:
             save()
         if restores and step in restores_at:
@@ -193,7 +298,10 @@ def play(user: User, python, javascript, seed: int, steps: int = 90) -> None:
             go_back()
         time.sleep(rng.random() * 0.05)
 
+    random_run.withdraw_rejected_pairs()
     items = converge(user, devices)
+    pair_items = sum(key.startswith("pair") for key in items)
+    assert pair_items == 2 * random_run.accepted_pairs, f"{random_run.accepted_pairs} pairs left {pair_items} items"
     count = items.pop("count", ["0"])
     words = {word for values in items.values() for value in values for word in value.split()}
     lost = (random_run.added if restores else random_run.added | random_run.inserted) - random_run.removed - words

@@ -386,6 +386,10 @@ def only_old_receipts_are_removed_and_their_device_may_return(user: User, kind) 
     assert active.call("removeReceipts", 90 * DAY) == 1
     assert len([*user.partition.keys(prefix="~copy/")]) == 1
 
-    discarded.call("count")
+    # Its own batch and another device's edit would have left the same count.
     discarded.link.set_up(True)
+    discarded.sync()
+    assert discarded.call("status")["refused"] == {"count": "MaybeSent"}
+    discarded.call("revert", "count")
+    discarded.call("count")
     assert discarded.sync() == user.items() == {"count": ["3"], "milk": ["bought"]}

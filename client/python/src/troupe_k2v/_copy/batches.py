@@ -12,8 +12,8 @@ from .. import _limits as limits
 from .._items import Item
 from .receipt import Receipt, new_receipt_key
 from .record import ABSENT, ItemWrite, Record, etag_of
-from .state import Batch
-from .step import Step
+from .state import Batch, State
+from .step import HELD_BACK, Step
 
 
 def prepare(step: Step, records: list[Record]) -> tuple[Batch, list[ItemWrite]]:
@@ -58,7 +58,11 @@ def confirm(step: Step, batch: Batch, stamp: str) -> list[ItemWrite]:
         confirmed = record.confirmed(write)
         step.store(record, replace(confirmed, is_sent=False) if is_in_flight else confirmed)
         step.forget_refusal(write.key)
+        if record.group:
+            step.retry(HELD_BACK.code)
 
+    if is_in_flight:
+        step.state.receipt_number = step.state.batches
     step.state.position.stamps.append(stamp)
     return writes
 
@@ -103,6 +107,9 @@ def review_doubtful(step: Step, receipt: Item, stamp: str, now: float) -> bool:
     Confirms the batch that the receipt names, and drops batches that can no longer be applied. Returns whether a batch
     was confirmed.
     """
+    if not is_foreign(step.state, receipt):
+        step.state.receipt_number = max(step.state.receipt_number, Receipt.of(receipt).number)
+
     applied = Receipt.of(receipt).batch
     doubtful = list(step.state.doubtful)
     for batch in doubtful:
@@ -113,14 +120,31 @@ def review_doubtful(step: Step, receipt: Item, stamp: str, now: float) -> bool:
     return any(batch.id == applied for batch in doubtful)
 
 
-def notice_restore(step: Step, receipt: Item | None, stamp: str | None = None) -> bool:
-    """Detects whether the file was restored from a backup, and returns true if so.
+def is_foreign(state: State, item: Item | None) -> bool:
+    """Returns whether another copy of this file has written the device's receipt `item`.
 
-    That is the case if the device's `receipt` item on the server counts more batches than the file does. The local copy
-    then discards its pending batches, and switches to a new receipt key.
+    Such a copy may be the original of a backup, or another device. All copies write the receipt on the condition that
+    it is unchanged, so only one of them can continue from the receipt that they had in common.
+    """
+    receipt = Receipt.of(item)
+    pending = [batch for batch in (state.batch, *state.doubtful) if batch]
+    is_pending = receipt.number <= state.batches and any(receipt.names(batch.id) for batch in pending)
+    return receipt.number > state.receipt_number and not is_pending
+
+
+def is_removed(state: State, item: Item | None) -> bool:
+    return not item and state.receipt_etag != ABSENT
+
+
+def notice_copy(step: Step, receipt: Item | None, last_edit: int, stamp: str | None = None) -> bool:
+    """Detects from the device's `receipt` item whether the file was restored or copied, and returns true if so.
+
+    The local copy then discards its pending batches, and switches to a new receipt key. `last_edit` is the file's last
+    edit when it was opened.
     """
     state = step.state
-    if Receipt.of(receipt).number <= state.batches:
+    if not is_foreign(state, receipt):
+        state.receipt_number = max(state.receipt_number, Receipt.of(receipt).number)
         return False
 
     if state.batch:
@@ -129,13 +153,41 @@ def notice_restore(step: Step, receipt: Item | None, stamp: str | None = None) -
     for batch in list(state.doubtful):
         _remove(step, batch)
 
-    # The device that made the backup may still be in use, so leave the old receipt to that device.
-    state.predecessor = Receipt.of(receipt)
+    # The other copy may still be in use, so leave the old receipt to it.
+    _inherit(step, Receipt.of(receipt), last_edit)
     state.receipt = new_receipt_key()
     state.receipt_etag = ABSENT
     if stamp:
         state.position.stamps.append(stamp)
     return True
+
+
+def notice_removal(step: Step, receipt: Item | None) -> None:
+    """Detects that the device's `receipt` item was removed. Another copy of the file may have used it before."""
+    state = step.state
+    if is_removed(state, receipt):
+        state.receipt_etag = ABSENT
+        if state.unsent and not state.predecessor:
+            _inherit(step, Receipt(), state.last_edit)
+
+
+def end_inheritance(step: Step) -> None:
+    """Forgets the predecessor once the local copy has caught up, and holds back the edits that it may still send."""
+    if not (predecessor := step.state.predecessor):
+        return
+    step.state.predecessor = None
+    for record in step.unsent_records():
+        if record.is_inherited:
+            is_in_doubt = record.is_in_doubt or predecessor.number > 0
+            step.store(record, replace(record, is_inherited=False, is_in_doubt=is_in_doubt))
+
+
+def _inherit(step: Step, predecessor: Receipt, last_edit: int) -> None:
+    step.state.predecessor = predecessor
+    # An item's `since` is the number after that of the edit that made the item unsent.
+    last_since = predecessor.last_shared_edit(step.state.instances, last_edit) + 1
+    for record in step.unsent_records():
+        step.store(record, replace(record, is_inherited=record.since <= last_since))
 
 
 def _remove(step: Step, batch: Batch) -> list[ItemWrite]:

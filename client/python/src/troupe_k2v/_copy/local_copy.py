@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Never, Self
 
@@ -18,17 +18,18 @@ from .. import _wire as wire
 from .._arguments import DELETE, OMITTED, Delete, Duration, Omitted
 from .._asyncio import AsyncPartition
 from .._blocking import Partition
-from .._errors import InvalidRequest
+from .._errors import Conflict, InvalidRequest
 from .._items import Content, Value, encode_text
 from .._partition import BasePartition
-from . import remote, stored
+from . import groups, remote, stored
 from .disk import Disk
 from .receipt import RECEIPTS
-from .receiver import Merge
-from .record import Edit, Record, Values, values_of
+from .receiver import Merge, merger
+from .record import Edit, Read, Record, Values, values_of
+from .seen import Seen
 from .sender import PASSING_REFUSALS, UNDELIVERABLE
 from .status import SyncStatus, error_of
-from .step import KeyRange, Step
+from .step import HELD_BACK, KeyRange, Step
 from .stored import StoredCopy
 from .syncer import OnChange, Syncer
 
@@ -42,6 +43,8 @@ class LocalItem(Content):
 
     is_unsent: bool
     """Whether the item has a local edit that the server has not confirmed."""
+    _reads: list[Read] = field(default_factory=list, kw_only=True, repr=False, compare=False)
+    """One element: the base of the next edit that is based on this item. Each such edit replaces it."""
 
 
 class LocalCopy:
@@ -56,7 +59,9 @@ class LocalCopy:
     `DeviceFull` and changes nothing. The local copy can still be opened, read and erased then.
     """
 
-    def __init__(self, disk: Disk, syncer: Syncer) -> None:
+    def __init__(self, disk: Disk, syncer: Syncer, merge: Merge | None) -> None:
+        self._merge = merge
+        self._seen = Seen()
         self._disk = disk
         self._syncer = syncer
         self._instance = os.urandom(4).hex()
@@ -92,8 +97,9 @@ class LocalCopy:
         process that edits. A process that only reads does not need one.
 
         `on_change` is called after each change of items or of `status`. It receives the keys of the changed items, or
-        `None` if another process has changed items. Both callbacks run in the background thread. Neither may call
-        `sync`, and `merge` must not edit the local copy.
+        `None` if another process has changed items. Both callbacks run in the background thread, and `merge` also runs
+        within a `set` of an item that has changed since it was read. Neither may call `sync`, and `merge` must not edit
+        the local copy.
         """
         arguments.check("partition", partition, BasePartition)
         for name, function in (("merge", merge), ("on_change", on_change)):
@@ -109,7 +115,7 @@ class LocalCopy:
                 unless_opened.pop_all()
         except (sqlite3.Error, OSError) as error:
             raise InvalidRequest(f"{file} cannot be opened: {error}") from error
-        return cls(disk, syncer)
+        return cls(disk, syncer, merge)
 
     @staticmethod
     def list_all(folder: str | os.PathLike[str]) -> list[StoredCopy]:
@@ -145,9 +151,9 @@ class LocalCopy:
         A receipt is the bookkeeping item that each writing device keeps in the partition. `unused_for` must be at least
         a day.
 
-        A device that comes back later keeps its edits, and writes a new receipt. It can apply an edit twice only if it
-        was restored from a backup, or had missed the response to its very last batch. Choose a period of months to make
-        that unlikely.
+        A device that comes back later keeps its edits, and writes a new receipt. It reports `MaybeSent` for unsent
+        edits whose items have changed, so choose a period of months. It can apply an edit twice only if it had never
+        seen its receipt, as after a lost response to its very first batch.
         """
         arguments.check("partition", partition, Partition)
         seconds = arguments.seconds("unused_for", unused_for)
@@ -170,12 +176,13 @@ class LocalCopy:
         A long list is read in several SQLite transactions, so other calls may change items in between.
         """
         keys = [_key(key) for key in arguments.elements("sort_keys", sort_keys)]
-        records: list[Record] = []
+        now = self._expiry_time()
+        items: list[LocalItem] = []
         for first in range(0, len(keys), limits.COPY_STEP_ITEMS):
             with self._disk.step(writes=False) as step:
-                records += map(step.record, keys[first : first + limits.COPY_STEP_ITEMS])
-        now = self._expiry_time()
-        return [self._item(record, now) for record in records]
+                records = [step.record(key) for key in keys[first : first + limits.COPY_STEP_ITEMS]]
+            items += [self._hand_out(record, now, step.state.item_changes) for record in records]
+        return items
 
     def entries(
         self,
@@ -199,32 +206,48 @@ class LocalCopy:
         while True:
             with self._disk.step(writes=False) as step:
                 page = step.page(keys, reverse=reverse, limit=wanted - len(entries))
+            revision = step.state.item_changes
             if not page:
+                if len(entries) < wanted:
+                    self._seen.note_listing(keys, revision)
                 return entries
-            entries += [(record.key, self._item(record, now)) for record in page if record.shown(now)]
-            keys = keys.below(page[-1].key) if reverse else keys.above(page[-1].key)
 
-    def set(self, sort_key: str, value: Value, **options: Never) -> None:
-        """Replaces all values that the item has in the local copy with `value`, which does not expire."""
+            last = page[-1].key
+            self._seen.note_listing(keys.at_least(last) if reverse else keys.at_most(last), revision)
+            entries += [(record.key, self._hand_out(record, now, revision)) for record in page if record.shown(now)]
+            keys = keys.below(last) if reverse else keys.above(last)
+
+    def set(self, sort_key: str, value: Value, *, based_on: LocalItem | Omitted = OMITTED, **options: Never) -> None:
+        """Replaces the values of an item that the application has seen with `value`, which does not expire.
+
+        These are the values of `based_on`, an item that this local copy has returned. By default, they are the values
+        at the last read of the item, and an item that was never read is overwritten. A change that has arrived since
+        goes to `merge`, or stays as a sibling, as if the device had been offline.
+
+        Pass `based_on` if anything else, such as `on_change` or another thread, may read the item between the read and
+        the edit. Several edits may be based on one item, and each then replaces the edit before it.
+        """
         _refuse_options("set", options)
-        self.set_many({_key(sort_key): value})
+        self._set({_key(sort_key): value}, _basis_of(sort_key, based_on))
 
-    def delete(self, sort_key: str) -> None:
-        """Deletes all values that the item has in the local copy."""
-        self.set_many({_key(sort_key): DELETE})
+    def delete(self, sort_key: str, *, based_on: LocalItem | Omitted = OMITTED) -> None:
+        """Deletes the values of an item that the application has seen, as `set` defines them."""
+        self._set({_key(sort_key): DELETE}, _basis_of(sort_key, based_on))
 
-    def set_many(self, values: Mapping[str, Value | Delete], **options: Never) -> None:
-        """Sets or deletes several items atomically, with one disk commit. The server may receive the edits in several
-        batches.
+    def set_many(
+        self, values: Mapping[str, Value | Delete], *, based_on: Iterable[LocalItem] = (), **options: Never
+    ) -> None:
+        """Sets or deletes several items as `set` does, with one disk commit. `based_on` may have an item for each.
+
+        The server applies the edits together or not at all, and with them those of other calls that have edited one of
+        the same items and are still unsent. Edits that exceed one transaction (999 items, or 3 MiB of old and new
+        values) are sent in parts, and their deletions only after all their writes.
         """
         _refuse_options("set_many", options)
         if not isinstance(values, Mapping):
             raise InvalidRequest(f"values must map sort keys to values, and not be a {type(values).__name__}")
-        edits = {_editable(key): values_of(value) for key, value in values.items()}
-
-        with self._disk.step() as step:
-            for key, local in edits.items():
-                self._edit(step, step.record(key), local, self._expiry_time(), is_update=False)
+        items = [arguments.check("based_on", item, LocalItem) for item in arguments.elements("based_on", based_on)]
+        self._set(values, {item.sort_key: item for item in items})
 
     def update(self, sort_key: str, change: Callable[[LocalItem], Value | Delete], **options: Never) -> None:
         """Atomically replaces an item with the result of `change(item)`, and keeps its expiry.
@@ -236,22 +259,36 @@ class LocalCopy:
         with self._disk.step() as step:
             record = step.record(_editable(sort_key))
             now = self._expiry_time()
-            local = values_of(change(self._item(record, now)))
-            self._edit(step, record, local, now, is_update=True)
+            local = values_of(change(self._item(record, record.read(now, step.state.item_changes))))
+            edit = self._next_edit(step)
+            record = step.store(record, record.edited(local, edit, now, is_update=True, has_merge=bool(self._merge)))
+        self._seen.note_edit(record.key, record.read(now, step.state.item_changes))
 
     def revert(self, sort_key: str) -> None:
         """Discards an item's unsent edits. If they turn out to have reached the server already, they are undone there
         too.
 
+        Reverting a write of a `set_many` also reverts the unsent deletions that would be sent with it, so that a moved
+        value is not lost. The other writes are still sent.
+
         An item that the server has lost is still written back to the server, unless the server has rejected that write.
         """
+        reverted = []
         with self._disk.step() as step:
-            record = step.record(_key(sort_key))
-            step.store(record, record.reverted(self._next_edit(step), step.refusal_code(record.key)))
+            for key in (sort_key, *groups.prepare_revert(step, step.record(_key(sort_key)))):
+                record = step.record(key)
+                reverted.append(step.store(record, record.reverted(self._next_edit(step), step.refusal_code(key))))
+
+        for record in reverted:
+            if self._seen.last_read(record.key):
+                self._seen.note_edit(record.key, record.read(self._expiry_time(), step.state.item_changes))
 
     def sync(self, timeout: float | None = None) -> bool:
-        """Waits until the local copy has all changes made on the server before this call, and every local edit is
-        confirmed or rejected.
+        """Waits until the local copy has all changes made on the server before this call, and the server has
+        confirmed every local edit.
+
+        If edits are rejected or held back, syncs everything else, and then raises `Conflict` with the code `Unsent`.
+        `status.refused` lists these edits.
 
         Keeps waiting through outages and rate limiting, and raises other errors, such as `Denied`. Returns false if
         `timeout` seconds pass first. After an error or a timeout, syncing continues only if the local copy was opened
@@ -275,6 +312,7 @@ class LocalCopy:
                 continue
             if result.error:
                 raise error_of(result.error)
+            _check_accepted(self.status)
             return True
 
     def close(self) -> None:
@@ -301,9 +339,70 @@ class LocalCopy:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _edit(self, step: Step, record: Record, values: Values, now: float, *, is_update: bool) -> None:
-        edit = self._next_edit(step)
-        step.store(record, record.edited(values, edit, now, is_update=is_update, has_merge=self._syncer.has_merge))
+    def _set(self, values: Mapping[str, Value | Delete], based_on: dict[str, LocalItem]) -> None:
+        if any(item.partition_key != self._disk.state.partition_key for item in based_on.values()):
+            raise InvalidRequest("based_on must be an item of this local copy")
+        edits = {_editable(key): values_of(value) for key, value in values.items()}
+        reads = {key: based_on[key]._reads[0] if key in based_on else self._seen.last_read(key) for key in edits}
+
+        # `merge` may be slow, so it runs outside any transaction. It runs again for an item that has changed meanwhile.
+        now = self._expiry_time()
+        merged_with: dict[str, Values] = {}
+        outcomes: dict[str, Record | None] = {}
+        while True:
+            with self._disk.step() as step:
+                records = [step.record(key) for key in edits]
+                stale = [
+                    (each, read) for each in records if (read := reads[each.key]) and each.has_changed_since(read, now)
+                ]
+                unmerged = [(record, read) for record, read in stale if merged_with.get(record.key) != record.local]
+                if not unmerged:
+                    written = self._store(
+                        step, records, edits, {each.key: outcomes[each.key] for each, _ in stale}, now
+                    )
+                    break
+
+            for record, read in unmerged:
+                merge = merger(self._merge, step.state.partition_key, record.key)
+                outcomes[record.key] = record.merged_edit(read, edits[record.key], now, merge)
+                merged_with[record.key] = record.local
+
+        for key, read in written.items():
+            if reads[key]:
+                self._seen.note_edit(key, read)
+            if key in based_on:
+                based_on[key]._reads[0] = read
+
+    def _store(
+        self,
+        step: Step,
+        records: list[Record],
+        edits: dict[str, Values],
+        outcomes: dict[str, Record | None],
+        now: float,
+    ) -> dict[str, Read]:
+        """Stores the `edits` of `records`, and returns what the application has seen of each item afterwards.
+
+        `outcomes` has the result of `Record.merged_edit` for each item that has changed since it was read.
+        """
+        group = groups.join(step, records) if len(records) > 1 else 0
+        has_merge = bool(self._merge)
+        written = {}
+        # Items are sent in the order of their edits, and deletions may have to wait for writes.
+        for old in sorted(records, key=lambda record: not edits[record.key]):
+            values = edits[old.key]
+            if old.key not in outcomes:
+                new = old.edited(values, self._next_edit(step), now, is_update=False, has_merge=has_merge)
+            elif outcome := outcomes[old.key]:
+                new = old.edited_concurrently(outcome, self._next_edit(step), now, has_merge=has_merge)
+            else:
+                continue
+
+            changed_at = step.store(old, replace(new, group=group) if group else new).changed_at
+            # After a concurrent edit, the application has seen more than the change before, but not the result.
+            revision = changed_at - 0.5 if old.key in outcomes else max(changed_at, step.state.item_changes)
+            written[old.key] = Read(values, [None] * len(values), revision)
+        return written
 
     def _next_edit(self, step: Step) -> Edit:
         instances = step.state.instances
@@ -321,10 +420,32 @@ class LocalCopy:
         state = self._disk.state
         return 0 if state.health.live else time.time() + state.clock_offset
 
-    def _item(self, record: Record, now: float) -> LocalItem:
-        shown = record.shown(now)
-        entry = {"sk": record.key, "v": shown, "expires": [record.expiry_of(value) for value in shown]}
-        return LocalItem(**vars(wire.content(self._disk.state.partition_key, entry)), is_unsent=record.is_unsent)
+    def _hand_out(self, record: Record, now: float, revision: int) -> LocalItem:
+        read = record.read(now, revision)
+        self._seen.note_read(record.key, read)
+        return self._item(record, read)
+
+    def _item(self, record: Record, read: Read) -> LocalItem:
+        content = wire.content(
+            self._disk.state.partition_key, {"sk": record.key, "v": read.values, "expires": read.expires}
+        )
+        return LocalItem(**vars(content), is_unsent=record.is_unsent, _reads=[read])
+
+
+def _basis_of(sort_key: str, based_on: LocalItem | Omitted) -> dict[str, LocalItem]:
+    if based_on is OMITTED:
+        return {}
+    if arguments.check("based_on", based_on, LocalItem).sort_key != sort_key:
+        raise InvalidRequest(f"based_on must be the item {sort_key!r}, as this local copy has returned it")
+    return {sort_key: based_on}
+
+
+def _check_accepted(status: SyncStatus) -> None:
+    if not status.refused:
+        return
+    key, error = min(status.refused.items(), key=lambda refusal: refusal[1].code == HELD_BACK.code)
+    problem = f"the edits of {len(status.refused)} items were rejected or are held back (see `status.refused`)"
+    raise Conflict(f"{problem}, such as {key!r} with {error.code}: {error.message}", code="Unsent")
 
 
 def _refuse_options(method: str, options: Mapping[str, object]) -> None:
@@ -333,7 +454,7 @@ def _refuse_options(method: str, options: Mapping[str, object]) -> None:
     The `Partition` methods with the same names accept an expiry, so callers may pass one here by mistake.
     """
     if options:
-        rule = f"{method} of a local copy takes no options, and its edits have no expiry"
+        rule = f"{method} of a local copy takes no such options, and its edits have no expiry"
         raise InvalidRequest(f"{rule}: write an item that expires through its `Partition`")
 
 

@@ -39,6 +39,10 @@ class Receipt:
     wants: list[str] = field(default_factory=list)
     """The keys of contended items that other devices are asked not to write, for at most `wait_ms` milliseconds."""
     wait_ms: int = 0
+    cancels: str = ""
+    """The first half of the id of the batch that this receipt has cancelled. It is stored as `of`, which makes a
+    cancellation exactly as long as a batch's receipt, so that it fits into a full account.
+    """
 
     @classmethod
     def of(cls, item: Item | None) -> Self:
@@ -56,6 +60,7 @@ class Receipt:
                 [int(since) for since in fields["left"]],
                 [str(key) for key in fields.get("wants", [])],
                 int(fields.get("waitMs", 0)),
+                str(fields.get("of", "")),
             )
         except (ValueError, LookupError, TypeError, OverflowError, RecursionError):
             return cls()
@@ -69,40 +74,76 @@ class Receipt:
             "instances": instances,
             "left": self.left,
         }
+        if self.cancels:
+            fields["of"] = self.cancels
         if self.wants:
             fields |= {"wants": self.wants, "waitMs": self.wait_ms}
 
         body = wire.body(fields)
         return body.ljust(math.ceil(len(body) / limits.COPY_RECEIPT_BLOCK_BYTES) * limits.COPY_RECEIPT_BLOCK_BYTES)
 
-    def account_for(self, record: Record, item: RemoteItem, last_edit: int) -> Record:
-        """Adjusts a record that was restored from a backup, so that edits sent by the original device are not applied
-        twice.
+    def names(self, batch_id: str) -> bool:
+        """Returns whether this receipt was written by the batch `batch_id`, or by its cancellation."""
+        return self.batch == batch_id or self.cancels == short_id(batch_id)
 
-        `self` is the original device's last receipt. If it shows that an edit was sent, that edit's values become the
-        record's merge base. If this cannot be determined, the record is marked `is_in_doubt`.
+    def last_shared_edit(self, instances: dict[str, int], last_edit: int) -> float:
+        """Returns the number of the last edit that a file with these `instances` shares with this receipt's writer.
 
-        `item` is the server's current item. Edits with numbers above `last_edit` were made after the restore.
+        `last_edit` is the file's last edit when it was opened, which is assumed if the instances are forgotten.
         """
-        is_unchanged = item.values and item.etag == record.etag
-        if is_unchanged or record.since in self.left or record.forgotten:
+        if not self.number:
+            return math.inf
+        if shared := [
+            min(number, self.instances[name]) for name, number in instances.items() if name in self.instances
+        ]:
+            return max(shared)
+        return last_edit if max(len(instances), len(self.instances)) >= limits.COPY_INSTANCES_MAX else 0
+
+    def account_for(self, record: Record, item: RemoteItem, last_edit: int) -> Record:
+        """Adjusts a record of a restored or copied file, so that an edit that both files have is not applied twice.
+
+        `self` is the other file's last receipt. If it shows that an edit was sent, that edit's values become the
+        record's merge base. If the other file may have sent an edit, or may still send it, the record is marked
+        `is_in_doubt`.
+
+        `item` is the server's current item. Edits with numbers above `last_edit` were made after this file was opened.
+        """
+        is_inherited = record.is_inherited
+        record = replace(record, is_inherited=False)
+        doubted = replace(record, is_in_doubt=True)
+        if record.forgotten:
             return record
+        if not self.number:
+            return doubted if is_inherited and not record.maybe_sent and item.values != record.base else record
+
+        is_unchanged = item.values and item.etag == record.etag
+        if is_unchanged or record.since in self.left:
+            return doubted if is_inherited else record
+        # An instance that was open while the file was copied has overwritten the edit that the other file knows.
+        if is_inherited and any(edit.number > self.instances.get(edit.instance, math.inf) for edit in record.edits):
+            return doubted
 
         may_be_left = len(self.left) >= limits.COPY_RECEIPT_LEFT_MAX and record.since > self.left[-1]
-        edits = [edit for edit in record.edits if edit.number <= last_edit and self._may_cover(edit)]
+        edits = [edit for edit in record.edits if self._may_cover(edit, last_edit)]
         for edit in reversed(edits):
             values = record.local if edit.values is None else edit.values
             is_certain = edit.instance in self.instances and not may_be_left and not record.may_lack_edits_after(edit)
-            if is_certain or values == item.values:
+            # With a `merge`, another device may have made an equal edit, and two edits that add 1 both count.
+            if is_certain or (values == item.values and not record.expects_merge):
                 return record.rebased(values)
             if edit.instance in self.instances:
                 break
-        return replace(record, is_in_doubt=True) if edits else record
+        return doubted if edits or is_inherited else record
 
-    def _may_cover(self, edit: Edit) -> bool:
+    def _may_cover(self, edit: Edit, last_edit: int) -> bool:
         if edit.instance in self.instances:
             return edit.number <= self.instances[edit.instance]
-        return len(self.instances) >= limits.COPY_INSTANCES_MAX and edit.number < min(self.instances.values())
+        may_be_forgotten = len(self.instances) >= limits.COPY_INSTANCES_MAX and edit.number <= last_edit
+        return may_be_forgotten and edit.number < min(self.instances.values())
+
+
+def short_id(batch_id: str) -> str:
+    return batch_id[:8]
 
 
 def new_receipt_key() -> str:

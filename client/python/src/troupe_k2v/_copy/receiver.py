@@ -5,7 +5,6 @@ import time
 from collections.abc import Callable
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
-from functools import partial
 from itertools import groupby
 from typing import TypeAlias
 
@@ -18,7 +17,7 @@ from .._items import Change, Content, CursorMoved, Item, ItemChanged, Prune, Rea
 from . import batches, remote, shared_stream
 from .position import Position
 from .receipt import RECEIPTS, Receipt
-from .record import ABSENT, Record, RemoteItem, Values, etag_of, values_of
+from .record import ABSENT, MergeValues, Record, RemoteItem, Values, etag_of, values_of
 from .session import Session
 from .status import SyncProgress
 from .step import KeyRange, Step
@@ -39,6 +38,18 @@ class MergeBase(Content):
 Merge: TypeAlias = Callable[[MergeBase, Content, Content], Value | Delete]
 
 Inbox: TypeAlias = asyncio.Queue[Change | Exception]
+
+
+def merger(merge: Merge | None, partition_key: str, key: str) -> MergeValues | None:
+    """Adapts the application's `merge` function, if there is one, to the values of the item `key`."""
+    if not merge:
+        return None
+
+    def call(base: Values | None, *sides: Values) -> Values:
+        old, ours, others = (wire.content(partition_key, {"sk": key, "v": side}) for side in (base or [], *sides))
+        return values_of(merge(MergeBase(**vars(old), is_unknown=base is None), ours, others))
+
+    return call
 
 
 class Receiver:
@@ -130,7 +141,7 @@ class Receiver:
         if not self.has_checked_receipt and (state.unsent or state.batch):
             receipt, stamp = await remote.read_receipt(self._partition, state.receipt)
             with self._disk.step() as step:
-                batches.notice_restore(step, receipt, stamp)
+                batches.notice_copy(step, receipt, self._disk.last_edit_at_open, stamp)
         self.has_checked_receipt = True
         self._session.signal.notify()
 
@@ -149,6 +160,9 @@ class Receiver:
                     self.is_ready = False
                     return
                 await self._apply(changes)
+                if self.is_ready and self._disk.state.predecessor:
+                    self.is_ready = False
+                    return
                 if not all(isinstance(change, CursorMoved) for change in changes):
                     self._idle_at = asyncio.get_running_loop().time() + limits.COPY_QUIET_BEFORE_IDLE
 
@@ -286,7 +300,8 @@ class Receiver:
             state.position.advance(ready.cursor, is_ready=True)
             state.contended = []
             state.clock_offset = round(self._partition._caller.node_time() - time.time())
-            state.progress = state.predecessor = None
+            state.progress = None
+            batches.end_inheritance(step)
         self.is_ready = self._session.is_following = True
 
     async def _merge_backlog(self) -> None:
@@ -317,7 +332,34 @@ class Receiver:
                 if is_all:
                     step.state.position.advance(last.cursor)
 
-        await self._merge_and_store({key: RemoteItem.of(item) for key, item in items.items()}, end_step)
+        remote_items = {key: RemoteItem.of(item) for key, item in items.items()}
+        if self._has_conflicts(remote_items):
+            await self._check_for_copies()
+        await self._merge_and_store(remote_items, end_step)
+
+    def _has_conflicts(self, items: dict[str, RemoteItem]) -> bool:
+        if not self._disk.state.unsent:
+            return False
+        with self._disk.step(writes=False) as step:
+            records = map(step.record, items)
+            return any(each.edits and not each.is_sent and each.base != items[each.key].values for each in records)
+
+    async def _check_for_copies(self) -> None:
+        """Reads the device's receipt before a merge, because another copy of the file may have sent the same edit."""
+        while True:
+            receipt, stamp = await remote.read_receipt(self._partition, self._disk.state.receipt)
+            with self._disk.step() as step:
+                state = step.state
+                if not state.batch:
+                    batches.notice_removal(step, receipt)
+                    batches.notice_copy(step, receipt, self._disk.last_edit_at_open, stamp)
+                    return
+                if not batches.is_foreign(state, receipt) and not batches.is_removed(state, receipt):
+                    return
+
+            # The batch in flight will fail its condition, and only the sender may end that batch.
+            self.has_skipped = True
+            await self._session.signal.until(lambda: not self._disk.state.batch)
 
     async def _merge_and_store(
         self, items: dict[str, RemoteItem], end_step: Callable[[Step, bool], None] = lambda *_: None
@@ -346,12 +388,7 @@ class Receiver:
     def _merged(self, record: Record, item: RemoteItem) -> Record:
         if predecessor := self._disk.state.predecessor:
             record = predecessor.account_for(record, item, self._disk.last_edit_at_open)
-        return record.received(item, partial(self._call_merge, record.key) if self._merge else None)
-
-    def _call_merge(self, key: str, base: Values | None, *sides: Values) -> Values:
-        assert self._merge
-        old, ours, others = (wire.content(self._partition.key, {"sk": key, "v": side}) for side in (base or [], *sides))
-        return values_of(self._merge(MergeBase(**vars(old), is_unknown=base is None), ours, others))
+        return record.received(item, merger(self._merge, self._partition.key, record.key))
 
     def _store(self, step: Step, merged: list[tuple[Record, Record]]) -> list[str]:
         """Saves each (old, new) pair in `merged` whose record still equals `old`, and updates the sync progress.
@@ -380,5 +417,6 @@ class Receiver:
                 self._session.turns.hear(key, Receipt.of(item))
             elif state.batch:
                 self.has_skipped = True
-            elif not batches.notice_restore(step, item):
+            elif not batches.notice_copy(step, item, self._disk.last_edit_at_open):
+                batches.notice_removal(step, item)
                 state.receipt_etag = etag_of(item)

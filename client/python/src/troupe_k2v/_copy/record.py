@@ -78,6 +78,16 @@ class RemoteItem(NamedTuple):
         )
 
 
+class Read(NamedTuple):
+    """An item as the application last saw it, by reading or writing it."""
+
+    values: Values | None
+    """`None` if the values are no longer remembered. Only `revision` then shows whether the item has changed since."""
+    expires: list[float | None]
+    revision: float
+    """The application has seen the item's changes up to this value of `Record.changed_at`."""
+
+
 @dataclass(frozen=True)
 class Record:
     """The stored state of one item in a local copy: its local values, its merge base, and its sync flags."""
@@ -111,6 +121,8 @@ class Record:
 
     The item is not sent until the application sets or reverts it.
     """
+    is_inherited: bool = False
+    """Whether another copy of the file may have the same unsent edit. Only meaningful with `State.predecessor`."""
     expects_merge: bool = False
     """Whether the unsent edit was made by a process with a `merge` function. A process without one must then leave a
     conflict unresolved.
@@ -128,6 +140,10 @@ class Record:
     since: int = 0
     """The value of the local copy's edit counter when the item became unsent, or 0. Items are sent in this order."""
     edits: list[Edit] = field(default_factory=list)
+    group: int = 0
+    """The id that an unsent item shares with the items that must be sent together with it, or 0."""
+    changed_at: int = 0
+    """The value of `State.item_changes` after `local` last changed."""
 
     @property
     def differs(self) -> bool:
@@ -172,31 +188,60 @@ class Record:
     def may_lack_edits_after(self, edit: Edit) -> bool:
         return len(self.edits) >= limits.COPY_ITEM_EDITS_MAX and edit == self.edits[-2]
 
+    def read(self, now: float, revision: float) -> Read:
+        shown = self.shown(now)
+        return Read(shown, [*map(self.expiry_of, shown)], revision)
+
+    def has_changed_since(self, read: Read, now: float) -> bool:
+        return self.changed_at > read.revision if read.values is None else self.shown(now) != read.values
+
+    def merged_edit(self, read: Read, values: Values, now: float, merge: MergeValues | None) -> "Record | None":
+        """Returns the outcome of an edit from `read` to `values`, when the item has changed since that read.
+
+        The outcome is the record of a device that made the edit offline, and then received this record's values. It is
+        `None` if the edit changes nothing. If the read's values are forgotten, all values stay as siblings.
+        """
+        offline = Record(
+            self.key, values, values, base=read.values or [], base_expires=read.expires, conflict=self.conflict
+        )
+        if not offline.differs:
+            return None
+
+        shown = self.shown(now)
+        current = RemoteItem(shown, [*map(self.expiry_of, shown)], self.etag, [])
+        if read.values is None:
+            return replace(offline.received(current, None), conflict=[])
+        return offline.received(current, merge)
+
+    def edited_concurrently(self, outcome: "Record", edit: Edit, now: float, *, has_merge: bool) -> "Record":
+        """Returns the record after an edit with this `outcome` of `merged_edit`."""
+        record = replace(
+            self,
+            local=sorted({*outcome.local, *self._hidden(now)}),
+            own=outcome.own,
+            expires=outcome.expires,
+            conflict=outcome.conflict,
+            expects_merge=has_merge,
+            edits=self._edits_with(edit),
+        )
+        return record._with_deferred_reviewed(edit)
+
     def edited(self, values: Values, edit: Edit, now: float, *, is_update: bool, has_merge: bool) -> "Record":
         """Returns the record after the application has replaced all visible values with `values`.
 
         If `is_update` is set, the edit was derived from the old values, so their expiry and the `is_in_doubt` flag are
         kept.
         """
-        # The device's clock may be wrong, so keep the values that only look expired. The server removes them when they
-        # expire.
-        shown = self.shown(now)
-        expired = [value for value in self.base if has_passed(self._base_expiry(value), now)]
-        hidden = expired if shown != self.local else []
         record = replace(
             self,
-            local=sorted({*values, *hidden}),
+            local=sorted({*values, *self._hidden(now)}),
             own=values,
-            expires=latest(map(self.expiry_of, shown)) if is_update else None,
+            expires=latest(map(self.expiry_of, self.shown(now))) if is_update else None,
             is_in_doubt=self.is_in_doubt and is_update,
             expects_merge=has_merge or (self.expects_merge and is_update),
             edits=self._edits_with(edit),
         )
-
-        # Re-evaluate a deferred conflict, because the edit may have removed the reason for deferring it.
-        if not self.deferred:
-            return record
-        return record.received(self.deferred, None) if record.differs else record.reverted(edit)
+        return record._with_deferred_reviewed(edit)
 
     def reverted(self, edit: Edit, refusal: str | None = None) -> "Record":
         """Returns the record with its unsent edits discarded.
@@ -299,6 +344,17 @@ class Record:
             edits=self.edits[-1:],
         )
 
+    def _hidden(self, now: float) -> Values:
+        """Returns the values that only look expired, which an edit keeps because the device's clock may be wrong."""
+        expired = [value for value in self.base if has_passed(self._base_expiry(value), now)]
+        return expired if self.shown(now) != self.local else []
+
+    def _with_deferred_reviewed(self, edit: Edit) -> "Record":
+        """Re-evaluates a deferred conflict after `edit`, which may have removed the reason for deferring it."""
+        if not self.deferred:
+            return self
+        return self.received(self.deferred, None) if self.differs else self.reverted(edit)
+
     def _has_lost_base(self) -> bool:
         return bool(self.forgotten) and not self.base
 
@@ -317,7 +373,9 @@ class Record:
     def _after_maybe_sent(self, remote: Values) -> Self:
         if not self.maybe_sent or remote == self.base:
             return self
-        return self.rebased(self.maybe_sent) if self.maybe_sent[0] in remote else replace(self, is_in_doubt=True)
+        # With a `merge`, another device may have made an equal edit, and two edits that add 1 both count.
+        has_arrived = self.maybe_sent[0] in remote and not self.expects_merge
+        return self.rebased(self.maybe_sent) if has_arrived else replace(self, is_in_doubt=True)
 
     def _without_outlived(self, remote: Values) -> Self:
         """Returns the record without the expiring base values that have disappeared from the server's values, `remote`.

@@ -12,7 +12,7 @@ from .. import _limits as limits
 from .._errors import K2VError, PreconditionFailed
 from . import batches, remote
 from .planner import Planner, is_large
-from .receipt import Receipt
+from .receipt import Receipt, short_id
 from .receiver import Receiver
 from .record import ItemWrite, encoded
 from .session import Session
@@ -26,7 +26,7 @@ REFUSALS_OF_CREDENTIALS = ("AccessDenied", "QuotaExceeded")
 REFUSALS_OF_ANY_ITEM = ("AccessDenied", "InsufficientStorage")
 """The error codes that apply to every item of a batch, so that splitting the batch would not help."""
 
-PASSING_REFUSALS = ("AccessDenied", "QuotaExceeded", "InsufficientStorage", "TooManyConcurrentValues")
+PASSING_REFUSALS = ("AccessDenied", "QuotaExceeded", "InsufficientStorage", "TooManyConcurrentValues", "HeldBack")
 LASTING_REFUSALS = ("EntityTooLarge", "KeyTooLong", "Undeliverable")
 
 UNDELIVERABLE = SyncError(
@@ -65,7 +65,7 @@ class Sender:
         state = self._disk.state
         has_stale_error = bool(self._session.sending.last or self._turns.lost(1))
         is_needed = state.unsent > state.blocked or state.asked > state.answered or has_stale_error
-        return bool(state.batch) or (self._receiver.is_ready and is_needed)
+        return bool(state.batch) or (self._receiver.is_ready and not state.predecessor and is_needed)
 
     async def _work(self) -> None:
         state = self._disk.state
@@ -166,11 +166,19 @@ class Sender:
             if refusal.code == "AccessDenied":
                 self._session.is_write_denied = True
 
-            if len(writes) > 1 and refusal.code not in REFUSALS_OF_ANY_ITEM:
-                self._planner.split([step.record(write.key) for write in writes])
-                return
-            for write in writes:
-                self._mark_refused(step, write, refusal)
+            records = [step.record(write.key) for write in writes]
+            if len(self._planner.units_of(records)) > 1 and refusal.code not in REFUSALS_OF_ANY_ITEM:
+                self._planner.split(records)
+            else:
+                self._give_up(step, writes, refusal)
+
+    def _give_up(self, step: Step, writes: list[ItemWrite], refusal: SyncError) -> None:
+        """Marks the `writes` of a batch that cannot be split as rejected, unless they can be sent in parts."""
+        is_too_large = refusal.code in ("EntityTooLarge", UNDELIVERABLE.code)
+        if is_too_large and self._planner.send_in_parts([step.record(write.key) for write in writes]):
+            return
+        for write in writes:
+            self._mark_refused(step, write, refusal)
 
     def _renew_credentials(self) -> bool:
         """Marks the credentials for renewal after a rejected batch, and returns whether they will be renewed.
@@ -204,14 +212,14 @@ class Sender:
         receipt, stamp = await remote.read_receipt(self._partition, self._disk.state.receipt)
 
         with self._ending() as step:
-            if batches.notice_restore(step, receipt, stamp):
+            if batches.notice_copy(step, receipt, self._disk.last_edit_at_open, stamp):
                 return
             lost = batches.end_by_receipt(step, batch, receipt, stamp, self._partition._caller.node_time())
             records = [step.record(write.key) for write in lost]
-            if has_broken_off_alone and len(lost) == 1 and is_large(records[0]):
-                self._count_broken_upload(step, lost[0])
-            elif len(lost) > 1:
+            if len(self._planner.units_of(records)) > 1:
                 self._planner.split(records)
+            elif has_broken_off_alone and is_large(*records):
+                self._count_broken_upload(step, lost)
 
     async def _cancel(self, batch: Batch) -> None:
         """Overwrites the device's receipt item, so that a delayed request for `batch` fails its ETag condition.
@@ -220,19 +228,20 @@ class Sender:
         """
         with self._disk.step(writes=False) as step:
             cancellation = batches.receipt_for(step, "", (), self._partition._caller.node_time())
+        cancellation = replace(cancellation, cancels=short_id(batch.id))
         try:
             await remote.write_batch(self._partition, [_receipt_write(step, batch, cancellation)])
         except K2VError as error:
             if not isinstance(error, PreconditionFailed) and not _refusal_in(error):
                 raise
 
-    def _count_broken_upload(self, step: Step, write: ItemWrite) -> None:
+    def _count_broken_upload(self, step: Step, writes: list[ItemWrite]) -> None:
         # The cancellation got through, so the network works. Reset the backoff, so that other items are not delayed
         # further.
         self._session.sending.clear()
-        self._broken_uploads[write.key] += 1
-        if self._broken_uploads[write.key] >= limits.COPY_BROKEN_UPLOADS_MAX:
-            self._mark_refused(step, write, UNDELIVERABLE)
+        self._broken_uploads[writes[0].key] += 1
+        if self._broken_uploads[writes[0].key] >= limits.COPY_BROKEN_UPLOADS_MAX:
+            self._give_up(step, writes, UNDELIVERABLE)
 
     @contextmanager
     def _ending(self) -> Iterator[Step]:

@@ -95,6 +95,8 @@ class State:
 
     receipt: str = field(default_factory=new_receipt_key)
     receipt_etag: str = ABSENT
+    receipt_number: int = 0
+    """The `number` of the last receipt that this file is known to have written."""
     batches: int = 0
     batch: Batch | None = None
     """The batch in flight, from just before it is sent until its result is known."""
@@ -107,10 +109,10 @@ class State:
     instances: dict[str, int] = field(default_factory=dict)
     """Maps the ids of the most recent instances (one per `LocalCopy.open`) to the number of their last edit."""
     predecessor: Receipt | None = None
-    """The original device's last receipt, if this file was restored from a backup. It shows which edits were already
-    sent.
+    """The last receipt of another copy of this file, such as the original of a backup. It shows which edits were
+    already sent. It is empty if the receipt was removed, so that nothing shows this.
 
-    Cleared once the local copy has caught up.
+    Nothing is sent while it is set. Cleared once the local copy has caught up.
     """
 
     unsent: int = 0
@@ -156,6 +158,7 @@ class State:
         # The first libraries that wrote version 1 had another name for this field.
         if "overtaken" in fields:
             fields["contended"] = fields.pop("overtaken")
+        fields.setdefault("receipt_number", fields["batches"])
 
         parts = {"progress": SyncProgress, "batch": Batch, "predecessor": Receipt, "failure": SyncError}
         for name, kind in parts.items():

@@ -48,6 +48,7 @@ class SyncStatus:
 
     * `Undeliverable`: requests with this large item break off while other requests succeed, as at a proxy's size limit.
     * `MaybeSent`: the server may already have the edit, so the item is held back until `set`, `delete` or `revert`.
+    * `HeldBack`: the edit waits for another edit of the same `set_many`.
     * `NeedsMerge`: a conflict is waiting for a process that has a `merge` function.
     """
     error: SyncError | None

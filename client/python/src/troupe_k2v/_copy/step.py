@@ -3,7 +3,7 @@
 import json
 import re
 import sqlite3
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from contextlib import closing
 from dataclasses import astuple, dataclass, replace
 from typing import Self
@@ -29,6 +29,15 @@ SCHEMA = [
     "CREATE INDEX IF NOT EXISTS blocked ON refusals (code) WHERE NOT is_due",
 ]
 
+GROUPS_SCHEMA = [
+    "CREATE TABLE IF NOT EXISTS troupe_k2v_groups (key TEXT PRIMARY KEY, id INTEGER, is_deletion INTEGER)",
+    "CREATE INDEX IF NOT EXISTS troupe_k2v_members ON troupe_k2v_groups (id, is_deletion, key)",
+]
+"""The index of `Record.group`. It is created with the first group, so that opening an older file writes nothing."""
+
+HELD_BACK = SyncError(
+    "Conflict", "HeldBack", "this edit waits for an edit of the same `set_many` that was rejected or is held back"
+)
 MAYBE_SENT = SyncError(
     "Conflict", "MaybeSent", "the server may already have an edit of this item: check it, and then set or revert it"
 )
@@ -72,6 +81,7 @@ class Step:
         self.changed: set[str] = set()
         """The keys of the items whose state, as the application sees it, has changed in this transaction."""
         self.is_erased = False
+        self._has_groups_table = False
         self._execute = database.execute
 
     def record(self, key: str) -> Record:
@@ -96,17 +106,33 @@ class Step:
                     break
         return records
 
-    def store(self, old: Record, new: Record) -> None:
+    def store(self, old: Record, new: Record) -> Record:
+        """Replaces the record `old` with `new`, and returns `new` with the bookkeeping fields that this method sets."""
         was_unsent = old.is_unsent
         is_unsent = new.is_unsent
+        changed_at = old.changed_at if new.local == old.local else self.state.item_changes + 1
         if is_unsent:
-            new = replace(new, since=old.since or self.next_edit_number())
-        elif was_unsent or new.edits or new.expects_merge:
-            new = replace(new, since=0, own=[], is_in_doubt=False, expects_merge=False, edits=[])
+            since = old.since or self.next_edit_number()
+            new = replace(new, since=since, group=new.group or old.group, changed_at=changed_at)
+        else:
+            new = replace(
+                new,
+                since=0,
+                own=[],
+                is_in_doubt=False,
+                is_inherited=False,
+                expects_merge=False,
+                edits=[],
+                group=0,
+                changed_at=changed_at,
+            )
         self.state.unsent += is_unsent - was_unsent
 
         if (new.local, new.expires, is_unsent) != (old.local, old.expires, was_unsent):
             self.changed.add(new.key)
+        # The rest of a group may have been rejected only because of the item that now leaves the group.
+        if old.group and not is_unsent and (code := self.refusal_code(new.key)) and code != HELD_BACK.code:
+            self.retry(code)
         was_held_back = old.is_in_doubt or old.deferred
         if was_unsent and (new.local != old.local or was_held_back or not is_unsent):
             self.forget_refusal(new.key)
@@ -116,12 +142,17 @@ class Step:
             self.refuse(new.key, MAYBE_SENT)
         if size_of(new.base) < size_of(old.base):
             self.retry("QuotaExceeded")
+        if old.group and was_held_back:
+            self.retry(HELD_BACK.code)
+        if old.group or new.group:
+            self._index_group(new)
 
         if is_unsent or new.local or new.forgotten:
             row = [new.key, new.since or None, size_of(new.local), bool(new.unmerged), _encode(new)]
             self._execute("REPLACE INTO items VALUES (?, ?, ?, ?, ?)", row)
         else:
             self._execute("DELETE FROM items WHERE key = ?", [new.key])
+        return new
 
     def next_edit_number(self) -> int:
         self.state.last_edit += 1
@@ -145,6 +176,22 @@ class Step:
             SELECT key, size FROM items LEFT JOIN refusals USING (key)
             WHERE since IS NOT NULL AND is_due IS NOT 0 ORDER BY since
         """)
+
+    def unsent_records(self) -> Iterator[Record]:
+        return (self.record(key) for key, _ in self.oldest_unsent(self.state.unsent))
+
+    def group_keys(self, group: int, *, are_deletions: bool | None = None, limit: int = -1) -> list[str]:
+        """Returns the keys of a group's writes and then those of its deletions, or only one of the two kinds."""
+        kinds = [False, True] if are_deletions is None else [are_deletions, are_deletions]
+        query = """
+            SELECT key FROM troupe_k2v_groups WHERE id = ? AND is_deletion BETWEEN ? AND ?
+            ORDER BY is_deletion, key LIMIT ?
+        """
+        return [key for (key,) in self._execute(query, [group, *kinds, limit])]
+
+    def is_blocked(self, key: str) -> bool:
+        """Returns whether the item is rejected or held back, and not due for a retry."""
+        return bool(self._execute("SELECT 1 FROM refusals WHERE key = ? AND NOT is_due", [key]).fetchone())
 
     def refusal_code(self, key: str) -> str | None:
         row = self._execute("SELECT code FROM refusals WHERE key = ?", [key]).fetchone()
@@ -185,6 +232,16 @@ class Step:
             if is_own_table(table):
                 self._execute(f"DELETE FROM {table}")
         self.is_erased = True
+
+    def _index_group(self, record: Record) -> None:
+        if not record.group:
+            self._execute("DELETE FROM troupe_k2v_groups WHERE key = ?", [record.key])
+            return
+
+        for statement in () if self._has_groups_table else GROUPS_SCHEMA:
+            self._execute(statement)
+        self._has_groups_table = True
+        self._execute("REPLACE INTO troupe_k2v_groups VALUES (?, ?, ?)", [record.key, record.group, not record.local])
 
 
 def is_own_table(name: str) -> bool:

@@ -28,7 +28,6 @@ class Syncer:
     def __init__(
         self, partition: AsyncPartition, disk: Disk, merge: Merge | None, on_change: OnChange | None, background: bool
     ) -> None:
-        self.has_merge = merge is not None
         self._partition = partition
         self._disk = disk
         self._merge = merge
@@ -37,7 +36,7 @@ class Syncer:
         self._signal = Signal()
         self._is_closed = False
         self._session: Session | None = None
-        self._best_rank = Rank.FULL if self.has_merge else Rank.CANNOT_MERGE
+        self._best_rank = Rank.FULL if merge else Rank.CANNOT_MERGE
         self._rank_while_waiting = self._best_rank
 
         # If no process is syncing, the health that the previous leader saved is stale, so reset it.

@@ -248,6 +248,18 @@ AbortSignal.timeout = (ms) => {
   return controller.signal
 }
 
+/** A profile's `grantsPersistence` is the answer to `persist`. Without it, the user never answers. */
+const storage = {
+  persisted: () => Promise.resolve(Boolean(loop.tab.profile.isPersistent)),
+  persist() {
+    const { profile } = loop.tab
+    profile.isPersistent = profile.settings.grantsPersistence
+    return new Promise((resolve) =>
+      profile.isPersistent === undefined || resolve(profile.isPersistent)
+    )
+  },
+}
+
 const globals = {
   fetch,
   indexedDB,
@@ -263,7 +275,7 @@ const globals = {
   // As in most pages. With it, a pause would also end by the real clock.
   SharedArrayBuffer: undefined,
   location: { origin: 'http://page' },
-  navigator: { userAgent: 'Mozilla/5.0', locks: { request: requestLock } },
+  navigator: { userAgent: 'Mozilla/5.0', locks: { request: requestLock }, storage },
   performance: {
     now: () => loop.now,
     getEntries: () => {

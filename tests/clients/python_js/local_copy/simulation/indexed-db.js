@@ -209,8 +209,9 @@ class Transaction {
       const copy = structuredClone(value)
       return request((store) => put(store, copy, key ?? copy[store.keyPath], mayReplace))
     }
-    const listKeys = (store, field) =>
+    const listKeys = (store, field, only) =>
       sorted(store).filter(({ value }) => value[field] !== undefined)
+        .filter(({ value }) => only === null || value[field] === only)
         .sort((one, other) => compare(one.value[field], other.value[field]))
         .map(({ key }) => key)
 
@@ -221,8 +222,8 @@ class Transaction {
       openCursor: (range) =>
         request((store, pending) => this.#cursor(pending, sorted(store, range))),
       index: (field) => ({
-        getAllKeys: (_, limit) =>
-          request((store) => listKeys(store, field).slice(0, limit || undefined)),
+        getAllKeys: (only = null, limit) =>
+          request((store) => listKeys(store, field, only).slice(0, limit || undefined)),
       }),
       add: (value) => write(value, undefined, false),
       put: (value, key) => write(value, key, true),

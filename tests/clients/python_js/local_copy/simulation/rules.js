@@ -42,6 +42,16 @@ const changes = {
   confirmed: (record, write) => record.confirmed(write),
   accountFor: (record, receipt, item, lastEdit) => accountFor(receipt, record, item, lastEdit),
 
+  async editedConcurrently(record, read, values, edit, now, hasMerge) {
+    const merges = new Merges('', merge)
+    const offline = new Record({ key: record.key, conflict: record.conflict })
+    const mergeValues = hasMerge ? (...sides) => merges.resultFor(offline, sides) : undefined
+    record.mergedEdit(read, values, now, mergeValues)
+    await merges.run()
+    const outcome = record.mergedEdit(read, values, now, mergeValues)
+    return outcome ? record.editedConcurrently(outcome, edit, now, { hasMerge }) : record
+  },
+
   async received(record, item, hasMerge) {
     const merges = new Merges('', merge)
     const mergeValues = hasMerge ? (...sides) => merges.resultFor(record, sides) : undefined

@@ -376,12 +376,25 @@ def only_a_node_that_keeps_answering_without_cors_is_blamed_for_that(user: User,
 
 
 @in_a_browser
+def the_first_edit_asks_for_persistent_storage_and_does_not_wait_for_the_answer(user: User, kind) -> None:
+    for answer in (True, False, None):
+        device = kind()
+        device.configure(**{} if answer is None else {"grantsPersistence": answer})
+        device.sync()
+        assert device.call("status")["persistent"] is False
+
+        device.call("count")
+        assert device.call("status")["persistent"] is bool(answer)
+        device.restart()
+        assert device.call("status")["persistent"] is bool(answer)
+
+
+@in_a_browser
 def a_read_shows_the_edits_before_it_and_during_it(user: User, kind) -> None:
     device = kind()
     device.link.set_up(False)
     device.configure(diskMs=1)
     assert device.call("setAndRead", "z", "not awaited") == ["not awaited"] * 2
-    assert device.call("updateAsync", "z") == "InvalidRequest"
 
     assert device.call("setAndClose", "z", "before closing") is None
     device.open_copy()

@@ -16,7 +16,7 @@ from types import SimpleNamespace
 
 from troupe_k2v._copy.position import Position
 from troupe_k2v._copy.receipt import Receipt
-from troupe_k2v._copy.record import ABSENT, Edit, ItemWrite, Record, RemoteItem, encoded
+from troupe_k2v._copy.record import ABSENT, Edit, ItemWrite, Read, Record, RemoteItem, encoded
 
 from ..catalogue import with_both_kinds
 from ..devices import Device
@@ -104,7 +104,7 @@ def plain(value):
         value = {**vars(value), "instances": [*value.instances.items()]}
     elif isinstance(value, Record | Position):
         value = vars(value)
-    elif isinstance(value, Edit | ItemWrite | RemoteItem):
+    elif isinstance(value, Edit | ItemWrite | Read | RemoteItem):
         value = value._asdict()
 
     if isinstance(value, dict):
@@ -164,12 +164,13 @@ def receipt_case() -> tuple[dict, dict]:
     forgotten = VALUES[:1] if random.random() < 0.1 else []
     etag = random.choice(["one", ABSENT])
     record = Record("key", local, local, random.choice(EXPIRIES), etag=etag, forgotten=forgotten, since=7, edits=edits)
+    record = replace(record, is_inherited=random.random() < 0.5, maybe_sent=local if random.random() < 0.1 else [])
 
     instances = {edit.instance: edit.number + random.randint(-1, 1) for edit in edits if random.random() < 0.5}
     for number in range(random.choice([0, 31, 32]) - len(instances)):
         instances[f"later{number}"] = 9 + number
     left = sorted(random.sample(range(1, random.choice([7, 12])), random.choice([0, 0, 4, 5])))
-    receipt = Receipt("id", 1, 1, instances, left)
+    receipt = Receipt("id", 1, 1, instances, left) if random.random() < 0.9 else Receipt()
 
     item = remote_item()
     last_edit = random.choice([*numbers, 99, 99])
@@ -188,7 +189,7 @@ class RecordWalk:
 
     def cases(self, count: int) -> list[tuple[dict, dict]]:
         weights = {self.edit: self.edit_weight, self.receive: 5, self.send: 3, self.revert: 1, self.lose_base: 1}
-        weights[self.doubt] = 1
+        weights |= {self.doubt: 1, self.edit_concurrently: 2}
         return [case for step in random.choices([*weights], [*weights.values()], k=count) if (case := step())]
 
     def edit(self):
@@ -196,6 +197,15 @@ class RecordWalk:
         is_update, has_merge = random.choices([False, True], k=2)
         after = self.record.edited(*parameters, is_update=is_update, has_merge=has_merge)
         return self.take(after, "edited", *parameters, is_update, has_merge)
+
+    def edit_concurrently(self):
+        seen = remote_item()
+        read = Read(seen.values, seen.expires, 0) if random.random() < 0.8 else Read(None, [], 0)
+        values, edit, now = random.sample(VALUES, random.choice([0, 1, 1])), self.next_edit(), random.choice(TIMES)
+        has_merge = random.random() < 0.5
+        outcome = self.record.merged_edit(read, values, now, merge if has_merge else None)
+        after = self.record.edited_concurrently(outcome, edit, now, has_merge=has_merge) if outcome else self.record
+        return self.take(after, "editedConcurrently", read, values, edit, now, has_merge)
 
     def revert(self):
         parameters = self.next_edit(), random.choice([None, "AccessDenied", "QuotaExceeded"])
@@ -306,7 +316,8 @@ class Days:
     def edit(self, device: Device, rng: random.Random) -> None:
         value = rng.choice(["1", "2", "3", None])
         key = rng.choice(self.KEYS)
-        device.call(*rng.choice([("set", {key: value}), ("replace", key, value)]))
+        pair = dict.fromkeys(rng.sample(self.KEYS, 2), value)
+        device.call(*rng.choice([("set", {key: value}), ("replace", key, value), ("setMany", pair)]))
 
     def revert(self, device: Device, rng: random.Random) -> None:
         device.call("revert", rng.choice(self.KEYS))
