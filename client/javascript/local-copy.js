@@ -287,7 +287,7 @@ export class LocalCopy extends EventTarget {
   /** Returns the item of `record`, which was read at the state's `revision` or later. */
   #handOut(record, now, revision) {
     const read = record.read(now, Math.max(revision, record.changedAt))
-    this.#seen.noteRead(record.key, read)
+    this.#editor.noteRead(record.key, read)
     return this.#itemOf(record, read)
   }
 

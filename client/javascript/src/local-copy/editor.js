@@ -144,6 +144,19 @@ export class Editor {
   }
 
   /**
+   * Records a read. If an edit of the item is waiting for the application, the read lacks that edit,
+   * so the next edit is based on the read and not on the waiting edit.
+   *
+   * @param {string} key
+   * @param {Read} read
+   */
+  noteRead(key, read) {
+    this.#seen.noteRead(key, read)
+    const pending = this.#pending.get(key)
+    if (pending?.edit.hasWaited) pending.basis = { read }
+  }
+
+  /**
    * Returns the function that `Record.mergedEdit` takes to merge an edit of `record`, if any.
    *
    * @param {Merges} merges
@@ -188,10 +201,11 @@ export class Editor {
     try {
       let writing = attempt()
       this.lastStep = writing.catch(() => {})
-      while (await writing.then(() => false, waitOut)) writing = attempt()
+      while (await writing.then(() => false, (thrown) => edit.waitOut(thrown))) writing = attempt()
 
       for (const [key, read] of await writing) {
-        this.#seen.noteEdit(key, read)
+        const isReadSince = bases.has(key) && bases.get(key) !== this.#pending.get(key)?.basis
+        if (!isReadSince) this.#seen.noteEdit(key, read)
         for (const basis of [bases.get(key), given?.get(key)]) if (basis) basis.read = read
       }
     } finally {
@@ -203,9 +217,22 @@ export class Editor {
 
 class PendingEdit {
   isOver = false
+  hasWaited = false
   /** @type {(value?: unknown) => void} */
   #resolve = () => {}
   end = new Promise((resolve) => (this.#resolve = resolve))
+
+  /**
+   * Waits for a `Suspension` and returns true. Throws anything else.
+   *
+   * @param {unknown} thrown
+   */
+  async waitOut(thrown) {
+    if (!(thrown instanceof Suspension)) throw thrown
+    this.hasWaited = true
+    await thrown.wait()
+    return true
+  }
 
   finish() {
     this.isOver = true
@@ -219,15 +246,4 @@ class Suspension {
   constructor(wait) {
     this.wait = wait
   }
-}
-
-/**
- * Waits for a `Suspension` and returns true. Throws anything else.
- *
- * @param {unknown} thrown
- */
-async function waitOut(thrown) {
-  if (!(thrown instanceof Suspension)) throw thrown
-  await thrown.wait()
-  return true
 }

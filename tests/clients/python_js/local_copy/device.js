@@ -158,6 +158,13 @@ const application = {
     asyncCounts = Promise.allSettled(changes.map((change) => copy.update('count', change)))
   },
 
+  /** Adds 1 with `get` and `set`, and leaves the edit to `awaitAsyncCounts`. */
+  async startSave(isRead) {
+    if (isRead) forms.set('count', await copy.get('count'))
+    const saving = copy.set('count', forms.get('count').json() + 1)
+    asyncCounts = Promise.allSettled([asyncCounts, saving])
+  },
+
   awaitAsyncCounts: async () => (await asyncCounts).map(({ status }) => status),
 
   /** Sets ever longer parts of `text` without awaiting that, while reads of all lengths go on. */

@@ -115,6 +115,21 @@ def an_async_update_is_atomic_and_holds_up_only_later_edits_of_its_item(user: Us
 
 
 @in_a_browser
+def a_read_while_an_edit_waits_for_its_merge_is_the_base_of_the_next_edit(user: User, kind) -> None:
+    device = kind()
+    arrive(device, {"count": "100"})
+    device.call("read", "count", "count")
+    arrive(device, {"count": "110"})
+    device.call("holdMerges")
+    for is_read_again in (False, True):
+        device.call("startSave", is_read_again)
+
+    device.call("releaseMerges")
+    device.call("awaitAsyncCounts")
+    assert device.sync() == user.items() == {"count": ["112"]}
+
+
+@in_a_browser
 def edits_that_are_not_awaited_follow_each_other_whatever_is_read_in_between(user: User, kind) -> None:
     device = kind(merge=None)
     arrive(device, {"note": "draft"})

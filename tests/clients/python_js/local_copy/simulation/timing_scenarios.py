@@ -136,7 +136,7 @@ def each_kind_of_refusal_is_narrowed_down_only_if_it_may_concern_one_item(user: 
 
         # `sync` sends it again at once, unless it is too large.
         device.link.any_fault = lambda _: None
-        assert device.call("sync", 1) is True
+        assert device.call("sync", 1) == ("Unsent" if code == "EntityTooLarge" else True)
         assert device.call("status")["unsent"] == (code == "EntityTooLarge"), fault
         device.call("close")
 
@@ -170,7 +170,7 @@ def a_refusal_concerns_only_the_value_that_was_sent_and_hides_no_change(user: Us
     for count, keys in ((30, ["count", "other"]), (40, ["other", "count"])):
         changes = dict.fromkeys(keys, str(count))
         during_next_batch(device, lambda changes=changes: user.partition.set_many(changes), "full")
-        device.call("set", {"count": str(user.partition.get("count").json() + 1), "unchanged": str(count)})
+        device.call("set", {"count": str(int(*device.call("read", "count")) + 1), "unchanged": str(count)})
         time.sleep(1)
         assert device.call("entries")["count"] == [str(count + 1)]
         assert device.sync() == user.items()
