@@ -36,7 +36,7 @@ WEIGHTS = {
     "save_forms": 6,
     "save_late": 5,
     "set_pair": 6,
-    "change_phones": 2,
+    "change_phones": 5,
     "interrupt": 6,
     "hurry": 12,
     "go_down": 3,
