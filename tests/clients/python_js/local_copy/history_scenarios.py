@@ -220,5 +220,10 @@ def collected_deletions_spare_their_neighbours_and_unsent_edits(user: User, kind
     for key in ("101", "103", "166", "167", "168"):
         user.partition.delete(key)
     user.await_collection()
-    assert come_back(device) == user.items()
+    come_back(device)
+
+    # Without its receipt, the device cannot rule out that a copy of its file has sent the edit.
+    assert device.call("status")["refused"] == {"000": "MaybeSent"}
+    device.call("set", {"000": device.call("read", "000")[0]})
+    assert device.sync() == user.items()
     assert user.items()["000"] == ["new"] and len(user.items()) == 217
