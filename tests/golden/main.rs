@@ -5,12 +5,13 @@
 //!
 //! | file | content | module |
 //! |---|---|---|
-//! | `files.tar.zst` | the data directory of a node that was killed, a snapshot, and two backup repositories | [`record`] writes, [`stored`] reads |
+//! | `files.tar.zst` | the data directory of a node that was killed, a snapshot, two backup repositories, an export and a profile | [`record`] writes, [`stored`] reads |
 //! | `answers.json` | that node's responses, and the state that its clients kept | [`record`] writes, [`stored`] reads |
 //! | `messages.jsonl` | a sample of each variant of each message between nodes | [`messages`] |
 //! | `names.txt` | the public names | [`names`] |
 
 mod messages;
+mod migration;
 mod names;
 mod record;
 mod sampler;
@@ -21,8 +22,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 
-/// The folder of each version. If it is asked for, that of this version is written first.
+/// Returns the folder of each numbered version.
 fn versions() -> Vec<PathBuf> {
+    folders_with("messages.jsonl")
+}
+
+/// Returns the folders that have `file`. If it is asked for, that of this version is written first.
+fn folders_with(file: &str) -> Vec<PathBuf> {
     static WRITE: Once = Once::new();
     if std::env::var_os("TROUPE_TEST_WRITE_GOLDEN").is_some() {
         WRITE.call_once(|| write(env!("CARGO_PKG_VERSION")));
@@ -30,7 +36,7 @@ fn versions() -> Vec<PathBuf> {
     let paths = fs::read_dir(in_repository("tests/golden"))
         .unwrap()
         .map(|entry| entry.unwrap().path());
-    paths.filter(|path| path.is_dir()).collect()
+    paths.filter(|path| path.join(file).exists()).collect()
 }
 
 fn write(version: &str) {
@@ -39,18 +45,22 @@ fn write(version: &str) {
         "the golden files of a release never change, and CHANGELOG.md does not call {version} unreleased: raise the \
          version in Cargo.toml, and begin its entry with `## [VERSION] - Unreleased`"
     );
-    let (archive, answers) = record::files_and_answers();
-    let files = [
-        ("files.tar.zst", archive),
-        ("answers.json", format!("{answers:#}\n").into_bytes()),
-        ("messages.jsonl", lines(messages::samples())),
-        ("names.txt", lines(names::all())),
-    ];
     let folder = in_repository("tests/golden").join(version);
     fs::create_dir_all(&folder).unwrap();
-    for (name, bytes) in files {
-        fs::write(folder.join(name), bytes).unwrap();
-    }
+    let save = |name, bytes| fs::write(folder.join(name), bytes).unwrap();
+
+    let (archive, answers) = record::files_and_answers();
+    save("files.tar.zst", archive);
+    save(
+        "answers.json",
+        format!(
+            "{answers:#}
+"
+        )
+        .into_bytes(),
+    );
+    save("messages.jsonl", lines(messages::samples()));
+    save("names.txt", lines(names::all()));
 }
 
 fn lines(rows: impl IntoIterator<Item = impl ToString>) -> Vec<u8> {

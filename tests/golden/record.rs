@@ -11,9 +11,10 @@ use std::ops::Bound;
 use std::path::Path;
 use troupe_base::limits::DELETED_RUN_ROWS_MIN;
 use troupe_harness::home::find;
-use troupe_harness::{BUCKET, Client, Config, Home, Node, PROVISIONED, base64, now_s, wait_until};
-use troupe_store::Epoch;
-use troupe_store::lmdb::{LmdbOptions, LmdbTree};
+use troupe_harness::{
+    BUCKET, Client, Config, Credentials, Home, Node, PROVISIONED, base64, now_s, wait_until,
+};
+use troupe_store::journalled::NodeStore;
 use troupe_store::rows::{Keyspace, RowView};
 use troupe_store::tree::Tree;
 
@@ -44,6 +45,10 @@ pub(crate) fn files_and_answers() -> (Vec<u8>, Value) {
     fs::rename(snapshot.trim(), node.home.path().join("snapshot")).unwrap();
     let admin_token = stored::succeed(&node, "admin-token create script --scope ListKeys");
     let backed_up = items(&node.client());
+    let Credentials { key_id, secret, .. } = &node.credentials;
+    let key = format!("--key-id {key_id} --secret {secret} --bucket {BUCKET}");
+    stored::k2v_cli(&node, &format!("profile add home {key}"));
+    stored::k2v_cli(&node, "export --file export.jsonl");
 
     let node = Node::server(node.stop(), &Config::new(1), &[]);
     configure(&node, "journal");
@@ -60,7 +65,7 @@ pub(crate) fn files_and_answers() -> (Vec<u8>, Value) {
     });
     let home = node.kill();
     let archive = pack(home.path());
-    check_coverage(&find(&home.path().join("meta"), "data.mdb").unwrap());
+    check_coverage(&home.path().join("meta"));
     (archive, answers)
 }
 
@@ -214,19 +219,16 @@ fn pack(home: &Path) -> Vec<u8> {
     archive.into_inner().unwrap().finish().unwrap()
 }
 
-fn check_coverage(data_file: &Path) {
+fn check_coverage(meta: &Path) {
+    let data_file = find(meta, "data.mdb").unwrap();
     let is_applied =
         memchr::memmem::find(&fs::read(data_file).unwrap(), b"imported-journal").is_some();
     assert!(
         !is_applied,
         "a checkpoint has emptied the journal: try again on an idle machine"
     );
-    let options = LmdbOptions {
-        map_size: 1 << 30,
-        fresh_epoch: Epoch(1),
-    };
-    let tree = LmdbTree::open(data_file.parent().unwrap(), &options).unwrap();
-    let view = tree.view().unwrap();
+    let store = NodeStore::open_in(meta, &stored::OPTIONS).unwrap();
+    let view = store.tree().view().unwrap();
     for keyspace in Keyspace::ALL {
         let mut rows = view
             .range(keyspace, (Bound::Unbounded, Bound::Unbounded), false)

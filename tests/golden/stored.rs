@@ -1,20 +1,32 @@
 //! Starts this build on the files that [`crate::record`] wrote. The tests do not depend on the
 //! current date.
 
-use crate::{check_kept, read, text, versions};
+use crate::{check_kept, folders_with, read, text};
 use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
+use troupe_base::format::SUPPORTED;
 use troupe_harness::{
-    Client, Config, Home, Node, Ran, Response, check_error, faketime, free_address, run,
-    wait_for_status,
+    Client, Config, Home, Node, PROVISIONED, Ran, Response, binary, check_error, faketime,
+    free_address, run, unconfigured, wait_for_status,
 };
+use troupe_store::Epoch;
+use troupe_store::journalled::{Durability, StoreOptions};
 
 /// Tombstones stay for centuries, and a node accepts signatures whatever its date is.
 const TIMELESS: &str =
     "[troupe]\ntombstone_delay_seconds = 4000000000\nclock_skew_seconds_max = 4000000000";
+
+/// The options with which a test opens a store itself.
+pub(crate) const OPTIONS: StoreOptions = StoreOptions {
+    map_size: 64 << 20,
+    durability: Durability::Strict,
+    journal_bytes_max: 1 << 20,
+    fresh_epoch: Epoch(1),
+    may_resume_epoch: false,
+};
 
 /// The values of each item with their expiries, sorted.
 pub(crate) fn items(client: &Client) -> Value {
@@ -62,8 +74,26 @@ pub(crate) fn succeed(node: &Node, line: &str) -> Value {
     ran.json()
 }
 
+/// Runs `k2v-cli LINE` with the node's directory as the user's home, and returns its output.
+pub(crate) fn k2v_cli(node: &Node, line: &str) -> String {
+    let mut command = unconfigured(&binary().with_file_name("k2v-cli"));
+    command
+        .args(line.split_whitespace())
+        .args(["--endpoint", &format!("http://{}", node.addr)])
+        .current_dir(node.home.path())
+        .env("HOME", node.home.path())
+        .env_remove("XDG_CONFIG_HOME");
+    let ran = run(command);
+    assert!(ran.is_success(), "{line}: {ran:?}");
+    ran.text()
+}
+
+fn releases() -> Vec<PathBuf> {
+    folders_with("files.tar.zst")
+}
+
 /// The files of a version as an upgrade finds them, and its answers.
-fn unpack(version: &Path) -> (Home, Value) {
+pub(crate) fn unpack(version: &Path) -> (Home, Value) {
     println!("reading {}", version.display());
     let home = Home::new();
     let archive = zstd::Decoder::new(File::open(version.join("files.tar.zst")).unwrap()).unwrap();
@@ -79,7 +109,7 @@ fn unpack(version: &Path) -> (Home, Value) {
     (home, read(&version.join("answers.json")).parse().unwrap())
 }
 
-fn start(home: Home, environment: &[(String, String)]) -> Node {
+pub(crate) fn start(home: Home, environment: &[(String, String)]) -> Node {
     let config = Config::new(1).ending_with(TIMELESS);
     let mut node = Node::server_unawaited(home, &config, &[], environment);
     node.wait_until_it_responds();
@@ -89,7 +119,7 @@ fn start(home: Home, environment: &[(String, String)]) -> Node {
 
 #[test]
 fn a_killed_node_starts_with_all_its_data_and_its_clients_carry_on() {
-    for version in versions() {
+    for version in releases() {
         let (home, answers) = unpack(&version);
         let admin = free_address();
         let node = start(
@@ -137,6 +167,9 @@ fn a_killed_node_starts_with_all_its_data_and_its_clients_carry_on() {
                 .expect(204);
         }
         succeed(&node, "bucket create new");
+        succeed(&node, "upgrade finalize --yes");
+        let status = succeed(&node, "upgrade status");
+        assert_eq!(status["formatVersion"], SUPPORTED.newest.0);
 
         // Old and new records now share the journal. Then a clean stop brings both into the tree.
         let written = items(&client);
@@ -193,7 +226,7 @@ fn users(client: &Client, state: &Value) -> [Client; 2] {
 #[ignore = "needs libfaketime"]
 fn a_repeated_request_gets_its_recorded_result_and_a_job_is_delivered() {
     let library = faketime().expect("libfaketime is installed");
-    for version in versions() {
+    for version in releases() {
         let (home, answers) = unpack(&version);
         let time = jiff::Timestamp::from_second(answers["time"].as_i64().unwrap() + 10).unwrap();
         let time = time.strftime("@%F %T").to_string();
@@ -233,7 +266,7 @@ fn a_repeated_request_gets_its_recorded_result_and_a_job_is_delivered() {
 
 #[test]
 fn a_node_starts_from_a_snapshot() {
-    for version in versions() {
+    for version in releases() {
         let (files, answers) = unpack(&version);
         let home = Home::new();
         fs::rename(files.path().join("snapshot"), home.path().join("meta")).unwrap();
@@ -242,8 +275,19 @@ fn a_node_starts_from_a_snapshot() {
 }
 
 #[test]
+fn an_export_is_imported_with_the_credentials_of_a_saved_profile() {
+    for version in releases() {
+        let (home, answers) = unpack(&version);
+        fs::remove_dir_all(home.path().join("meta")).unwrap();
+        let node = Node::server(home, &Config::new(1), PROVISIONED);
+        k2v_cli(&node, "import export.jsonl --profile home");
+        assert_eq!(items(&node.client()), answers["backedUp"]);
+    }
+}
+
+#[test]
 fn a_plain_and_an_encrypted_continuous_backup_are_restored_into_a_new_cluster() {
-    for version in versions() {
+    for version in releases() {
         let (mut home, answers) = unpack(&version);
         for repository in ["plain", "continuous --identity identity"] {
             fs::remove_dir_all(home.path().join("meta")).unwrap();
