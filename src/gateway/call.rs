@@ -139,7 +139,7 @@ impl Call {
             },
             Call::ReadIndex => &Properties {
                 effect: Effect::Read,
-                parameters: &["prefix", "start", "end", "limit", "reverse"],
+                parameters: &["prefix", "start", "end", "limit", "reverse", "receipts"],
                 headers: &[],
                 body: BodyKind::Unused,
             },

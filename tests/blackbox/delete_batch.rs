@@ -107,3 +107,26 @@ fn queries_that_mean_nothing_are_refused_and_delete_nothing() {
         json!([])
     );
 }
+
+#[test]
+fn only_an_ordered_deletion_skips_receipts() {
+    let node = shared_node();
+    let client = node.client();
+    let pk = unique("ordered");
+    let keys: Vec<String> = (0..2_100).map(|number| format!("{number:04}")).collect();
+    client.fill(&pk, &keys.iter().map(String::as_str).collect::<Vec<_>>());
+    client.fill(&pk, &["~copy/1", "~copy/2", "~job/no job"]);
+    let deleted = |query| {
+        let answer = client.delete_batch(&json!([query])).expect(200).json();
+        answer[0]["deletedItems"].clone()
+    };
+
+    let plain = json!({ "partitionKey": pk });
+    let ordered = json!({ "partitionKey": pk, "ordered": true });
+    client.delete_batch(&json!([plain, ordered])).expect(400);
+    assert_eq!(deleted(ordered), 2_101);
+    let one_receipt =
+        json!({ "partitionKey": pk, "start": "~copy/1", "singleItem": true, "ordered": true });
+    assert_eq!(deleted(one_receipt), 1);
+    assert_eq!(deleted(plain), 1);
+}

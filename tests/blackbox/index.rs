@@ -330,3 +330,26 @@ fn buckets_do_not_share_partitions() {
     check_page(&two, &[], &[], None);
     two.get("pk", "sk").expect(404);
 }
+
+#[test]
+fn receipts_are_counted_unless_the_request_excludes_them() {
+    let node = shared_node();
+    let client = in_own_bucket(&node, "receipts");
+    let receipts: Vec<String> = (0..1_100).map(|number| format!("~copy/{number}")).collect();
+    let receipts: Vec<&str> = receipts.iter().map(String::as_str).collect();
+
+    // The receipts of these partitions fit into a small part of a page, a large part, and no page.
+    for (pk, count) in [("a", 1), ("b", 50), ("c", 1_100)] {
+        client.fill(pk, &["item"]);
+        client.fill(pk, &receipts[..count]);
+        client.fill(&format!("{pk}/emptied"), &receipts[..count]);
+    }
+    client.write("a", "~copy/large", None, vec![0; 300_000]);
+
+    check_counters(&client, "b/emptied", [50, 0, 50, 390]);
+    let index = client.index(&[("receipts", "false")]).expect(200).json();
+    let expected = ["a", "b", "c"]
+        .map(|pk| json!({ "pk": pk, "entries": 1, "conflicts": 0, "values": 1, "bytes": 4 }));
+    assert_eq!(index["partitionKeys"], json!(expected));
+    client.index(&[("receipts", "no")]).expect(400);
+}

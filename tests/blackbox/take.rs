@@ -1,6 +1,7 @@
 //! Take hands each value to at most one client.
 
 use serde_json::{Value, json};
+use std::time::UNIX_EPOCH;
 use troupe_harness::{Client, Response, base64, check_error, shared_node, unique};
 
 fn take(client: &Client, pk: &str, body: &Value) -> Response {
@@ -181,4 +182,35 @@ fn racing_takers_share_a_queue_and_stop_only_when_it_is_empty() {
     });
     done.sort();
     assert_eq!(done, jobs);
+}
+
+#[test]
+fn a_cancelled_take_puts_its_items_back_once_and_keeps_newer_values() {
+    let node = shared_node();
+    let client = node.client();
+    let pk = unique("cancel");
+    let now = UNIX_EPOCH.elapsed().unwrap().as_millis();
+    let request = |digit: &str, cancel: bool| json!({ "id": format!("{now}-{}", digit.repeat(24)), "limit": 2, "cancel": cancel });
+    client.fill(&pk, &["a", "b", "c"]);
+
+    // A cancellation that arrives first takes nothing, and neither does the delayed take.
+    assert!(taken_keys(&client, &pk, &request("1", true)).is_empty());
+    assert!(taken_keys(&client, &pk, &request("1", false)).is_empty());
+
+    assert_eq!(taken_keys(&client, &pk, &request("2", false)), ["a", "b"]);
+    client.put(&pk, "b", None, "newer").expect(204);
+    assert!(taken_keys(&client, &pk, &request("2", true)).is_empty());
+    assert!(client.read(&pk, "a").holds(&[Some("a")]));
+    assert!(client.read(&pk, "b").holds(&[Some("b"), Some("newer")]));
+
+    // A retry of the cancellation does not bring back what another take has got since.
+    assert_eq!(taken_keys(&client, &pk, &json!({})), ["a"]);
+    assert!(taken_keys(&client, &pk, &request("2", true)).is_empty());
+    assert!(client.read(&pk, "a").holds(&[None]));
+
+    for (field, value) in [("id", Value::Null), ("wait", json!(1)), ("lease", json!(1))] {
+        let mut invalid = request("3", true);
+        invalid[field] = value;
+        take(&client, &pk, &invalid).expect(400);
+    }
 }

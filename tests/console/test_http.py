@@ -386,10 +386,14 @@ class Contents(unittest.TestCase):
         self.assertIn('>&lt;b&gt;5</a> <span class="badge neutral">leased', page.replace("<bdi>", "").replace("</bdi>", ""))
         self.assertEqual((counts(pk="mail")[1][3], counts(pk="no queue")[1]), (("Dead", "unknown"), []))
 
-    def test_the_receipts_of_local_copies_are_labelled(self):
-        node.put("dev", [("synced", "milk", b"x"), ("synced", "~copy/0f", b"{}")])
+    def test_the_receipts_of_local_copies_are_shown_only_on_request(self):
+        node.put("dev", [("synced", "milk", b"x"), ("synced", "~copy/0f", b"{}"), ("synced-empty", "~copy/0f", b"{}")])
         page = operator.get(page_path("/browse", bucket="dev", pk="synced")).text
+        self.assertEqual(("milk" in page, "~copy/" in page), (True, False))
+        page = operator.get(page_path("/browse", bucket="dev", pk="synced", prefix="~copy/")).text
         self.assertEqual(page.count("receipt of a local copy"), 1)
+        page = operator.get(page_path("/browse", bucket="dev", prefix="synced")).text
+        self.assertEqual(('<td class="num">1</td>' in page, "synced-empty" in page), (True, False))
 
     def test_a_search_that_finds_nothing_ends_and_can_be_continued(self):
         node.put("dev", [("haystack", f"{number:05}", b"v") for number in range(17_000)] + [("haystack", "16999", b"needle")])

@@ -36,6 +36,9 @@ pub struct JobKey<'k> {
 }
 
 impl<'k> JobKey<'k> {
+    /// The prefix of the sort key of every job.
+    pub const PREFIX: &'static str = PREFIX;
+
     /// The maximum length of a job's name in bytes. It leaves room in the sort key for the other
     /// parts.
     pub const NAME_BYTES_MAX: usize = SORT_KEY_BYTES_MAX - 64;

@@ -15,6 +15,7 @@
 mod answer;
 mod history;
 mod job_key;
+pub mod receipt;
 mod selection;
 #[cfg(test)]
 mod tests;

@@ -6,6 +6,7 @@
 
 pub use super::job_key::JobKey;
 
+use super::receipt;
 use serde::{Deserialize, Deserializer, Serialize};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, Partition, SortKey};
@@ -139,7 +140,7 @@ pub struct TakeQuery {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TakeKind {
     /// Deletes the first items of the range. Jobs are skipped unless the range's lower bound starts
-    /// with the prefix of job keys.
+    /// with the prefix of job keys. Receipts are skipped unless the range can contain nothing else.
     Delete(KeyRange),
     /// Leases the jobs that are due, by moving their due time to the end of the lease. A job
     /// becomes available again unless it is deleted before then.
@@ -314,11 +315,12 @@ impl TakeKind {
 
     /// Returns whether a take of this kind may take the item with `sort_key`. A lease takes only
     /// jobs. A deleting take skips jobs, unless its range's lower bound starts with the prefix of
-    /// job keys.
+    /// job keys. It also skips the receipts that its range [hides](receipt::is_hidden).
     pub fn offers(&self, sort_key: &str) -> bool {
         let is_job = JobKey::parse(sort_key).is_some();
         match self {
-            TakeKind::Delete(range) => !is_job || JobKey::begins(range),
+            TakeKind::Delete(range) if is_job => JobKey::begins(range),
+            TakeKind::Delete(range) => !receipt::is_hidden(sort_key, range),
             TakeKind::Lease { .. } => is_job,
         }
     }

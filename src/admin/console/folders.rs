@@ -66,7 +66,8 @@ pub(super) async fn fold<E>(
     }
 
     let rest = read(range).await?;
-    let next = rest.rows.into_iter().next().map(|(key, _)| key);
+    let first = rest.rows.into_iter().next().map(|(key, _)| key);
+    let next = first.or(rest.next);
     Ok(ListingPage { rows, next })
 }
 

@@ -5,7 +5,7 @@
 use super::limits::{INDEX_READ_ROWS_MAX, ITEMS_BYTES_MAX, SCANNED_PAGES_MAX};
 use actix_web::HttpResponse;
 use std::hash::{Hash, Hasher};
-use troupe_base::ids::{BucketId, ItemKey, Partition, SortKey};
+use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, SortKey};
 use troupe_base::limits::PAGE_BYTES_MAX;
 use troupe_causality::{ETag, Expiry, Item, Value};
 use troupe_control::Control;
@@ -14,7 +14,9 @@ use troupe_gateway::budget::Share;
 use troupe_gateway::http::k2v::rules::{
     check_layout, check_serving, check_still_open, checked_value,
 };
-use troupe_gateway::http::k2v::{Listing, Seconds, requested_expiry, set_if, transaction_of};
+use troupe_gateway::http::k2v::{
+    Listing, Seconds, requested_expiry, set_if, transaction_of, without_receipts,
+};
 use troupe_gateway::http::{ApiError, ResponseBudget, attach_share_if_any};
 use troupe_quorum::index::IndexEntry;
 use troupe_quorum::page::items::{ItemFilter, ItemsReader, ReadProgress};
@@ -102,7 +104,7 @@ impl ConsoleItems {
     }
 
     /// Lists the first [`INDEX_READ_ROWS_MAX`] partitions in `range` with their counters, like the
-    /// K2V call `ReadIndex`.
+    /// K2V call `ReadIndex`. The receipts of local copies are not counted.
     pub(super) async fn partitions(
         &self,
         bucket: BucketId,
@@ -113,12 +115,18 @@ impl ConsoleItems {
             .replicas
             .index(bucket, range, Some(INDEX_READ_ROWS_MAX));
         let mut rows = Vec::new();
-        loop {
+        let next = loop {
             match index.next().await? {
                 IndexEntry::Partition(key, counters, _) => rows.push((key, counters)),
-                IndexEntry::End(next) => return Ok(ListingPage { rows, next }),
+                IndexEntry::End(next) => break next,
             }
-        }
+        };
+
+        let partition = |key: &str| Some(Partition::new(bucket, PartitionKey::new(key).ok()?));
+        let read =
+            async |bytes_max| without_receipts(&self.replicas, partition, &rows, bytes_max).await;
+        let (rows, _) = self.memory.read(PAGE_BYTES_MAX, read).await?;
+        Ok(ListingPage { rows, next })
     }
 
     /// Lists items of a partition, like one query of the K2V call `ReadBatch`. Keeps only the

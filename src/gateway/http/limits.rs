@@ -76,6 +76,15 @@ pub(crate) const QUERIES_PER_REQUEST: usize = 10;
 /// If the results are larger, fewer are read at a time.
 pub(crate) const SIDE_BY_SIDE_MAX: usize = 64;
 
+/// The maximum number of queries of an ordered `DeleteBatch` that run concurrently. Each query
+/// keeps the keys of one page in memory.
+pub(crate) const ORDERED_QUERIES_AT_ONCE: usize = 8;
+
+/// The maximum number of takes with which an ordered `DeleteBatch` removes the jobs that its
+/// listing has missed. If producers keep the queue from becoming empty for that long, the call
+/// fails with 503.
+pub(crate) const JOB_SWEEPS_MAX: usize = 1000;
+
 /// The response memory that a `Take` reserves for each requested item, in bytes, up to the size of
 /// one page in total. If the first item is larger, the `Take` reserves more and starts again. The
 /// amount for a single item is small enough not to count against the memory budget.

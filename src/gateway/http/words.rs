@@ -20,9 +20,10 @@ pub(crate) const NON_MONOTONIC_HEADER: HeaderName =
 
 /// The names of all query parameters, JSON fields and conditional headers of the API, in lower case
 /// and without separators. Must stay sorted for binary search.
-const NAMES: [&str; 55] = [
+const NAMES: [&str; 58] = [
     "add",
     "allpartitions",
+    "cancel",
     "causalitytoken",
     "conflictsonly",
     "ct",
@@ -47,6 +48,7 @@ const NAMES: [&str; 55] = [
     "min",
     "now",
     "ops",
+    "ordered",
     "partitionkey",
     "partitions",
     "pipeline",
@@ -54,6 +56,7 @@ const NAMES: [&str; 55] = [
     "pollrange",
     "prefix",
     "prune",
+    "receipts",
     "requeue",
     "reverse",
     "revoke",

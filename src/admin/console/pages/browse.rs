@@ -24,6 +24,7 @@ use troupe_base::ids::{BucketId, Partition, PartitionKey};
 use troupe_causality::Item;
 use troupe_gateway::http::ApiError;
 use troupe_gateway::http::k2v::Listing;
+use troupe_quorum::message::receipt;
 use troupe_store::range::KeyRange;
 
 /// The query fields that determine what the Browse page lists, and in which format.
@@ -225,9 +226,11 @@ async fn partition(
     let query = &visit.query;
     let conflicts_only = query.has("conflicts");
     let with_deleted = query.has("deleted");
+    let range = listing.range().map_err(ApiError::from)?;
     let summary = |sort_key: &str, item: &Item<'_>| {
         let is_wanted = !conflicts_only || item.values().len() > 1;
-        is_wanted.then(|| ItemSummary::of(sort_key, item))
+        let is_shown = is_wanted && !receipt::is_hidden(sort_key, &range);
+        is_shown.then(|| ItemSummary::of(sort_key, item))
     };
 
     let read = async || {

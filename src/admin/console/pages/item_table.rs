@@ -9,11 +9,8 @@ use crate::console::widgets::{Tone, badge, count, counted, size, when};
 use crate::dates::rfc3339;
 use maud::{Html, html};
 use troupe_causality::Item;
+use troupe_quorum::message::receipt::is_receipt;
 use troupe_quorum::message::transaction::JobKey;
-
-/// The sort key prefix of receipts. A receipt is the item in which a device's `LocalCopy` records
-/// its last batch.
-const RECEIPT_PREFIX: &str = "~copy/";
 
 /// The part of an item that is shown in an item list.
 #[derive(Hash)]
@@ -37,7 +34,7 @@ struct ValueSummary {
 impl ItemSummary {
     pub(super) fn of(sort_key: &str, item: &Item<'_>) -> ItemSummary {
         // A receipt's fields are not application data, so they do not become columns.
-        let is_receipt = sort_key.starts_with(RECEIPT_PREFIX);
+        let is_receipt = is_receipt(sort_key);
         let summarise = |bytes: &[u8]| ValueSummary {
             beginning: bytes[..bytes.len().min(CELL_BYTES_MAX + 4)].to_vec(),
             bytes: bytes.len(),
@@ -112,7 +109,7 @@ pub(super) fn item_rows(
 fn label(sort_key: &str, href: &str, item: &ItemSummary) -> Html {
     html! {
         @if let Some(job) = JobKey::parse(sort_key) { (queue::label(&job, href)) } @else { a.key href=(href) { (cell(sort_key)) } }
-        @if sort_key.starts_with(RECEIPT_PREFIX) { " " (badge(Tone::Neutral, "receipt of a local copy")) }
+        @if is_receipt(sort_key) { " " (badge(Tone::Neutral, "receipt of a local copy")) }
         @if item.siblings > 1 { " " (badge(Tone::Warning, &counted(item.siblings as u64, "sibling"))) }
         @if let Some(unix_ms) = item.expires { " " span.badge.neutral { "expires " (when(&rfc3339(unix_ms))) } }
         @if item.siblings > item.values.len() { small { "the first " (item.values.len()) " are shown" } }

@@ -1,8 +1,10 @@
 //! DeleteBatch: deletes every item of a range. Each tombstone replaces exactly the values that were
-//! read, so a value that is written concurrently survives.
+//! read, so a value that is written concurrently survives. Queries with `ordered` are run by
+//! [`ordered_deletion`] instead.
 
 use super::hang_up::despite_hang_up;
 use super::listing::{Listing, push_bounds, single_item};
+use super::ordered_deletion;
 use super::request::{null_is_false, parse_list, range_query};
 use super::service::{Admitted, CallResult, Service, json_ok};
 use crate::http::error::ApiError;
@@ -30,12 +32,26 @@ pub(super) async fn serve(
 ) -> Result<CallResult, ApiError> {
     let queries = request.parse(parse_delete_batch).await?;
     request.count_queries(queries.iter().map(|query| &query.partition))?;
-    let memory = service.response_budget(request);
+    let transactor = service.transactor(request, &request.grant);
     let service = service.clone();
-    let grant = request.grant.clone();
     CallResult::later(async move {
-        let answer = delete_batch(&service, &grant, &memory, &queries).await?;
-        Ok(json_ok(answer))
+        // Hide the counts from a caller without read permission, who could otherwise discover sort
+        // keys by narrowing the range.
+        let grant = &transactor.grant;
+        let shows_counts = grant.may_read();
+        if shows_counts {
+            grant.require_read()?;
+        }
+
+        let mut counts = if queries.iter().any(|query| query.is_ordered) {
+            ordered_deletion::delete(&transactor, &queries).await?
+        } else {
+            delete_batch(&service, grant, &transactor.memory, &queries).await?
+        };
+        if !shows_counts {
+            counts.fill(0);
+        }
+        Ok(json_ok(delete_batch_answer(&queries, &counts)))
     })
 }
 
@@ -49,16 +65,21 @@ range_query! {
         /// `prefix` or `end`.
         #[serde(default, deserialize_with = "null_is_false")]
         single_item: bool,
+        /// Whether to delete with transactions, and to skip receipts. It must be the same in all
+        /// queries of a request.
+        #[serde(default, deserialize_with = "null_is_false")]
+        ordered: bool,
     }
 }
 
 /// A validated query of a DeleteBatch request.
 #[derive(Debug)]
 pub struct DeleteQuery {
-    partition: Partition,
-    listing: Listing,
-    range: KeyRange,
-    is_single_item: bool,
+    pub(super) partition: Partition,
+    pub(super) listing: Listing,
+    pub(super) range: KeyRange,
+    pub(super) is_single_item: bool,
+    is_ordered: bool,
 }
 
 impl DeleteQuery {
@@ -75,6 +96,7 @@ impl DeleteQuery {
             listing,
             range,
             is_single_item: query.single_item,
+            is_ordered: query.ordered,
         })
     }
 }
@@ -82,6 +104,13 @@ impl DeleteQuery {
 /// Parses and validates all queries in the body of a DeleteBatch request.
 pub fn parse_delete_batch(body: &[u8], grant: &Grant) -> Result<Vec<DeleteQuery>, ApiError> {
     let queries: Vec<RawQuery> = parse_list(body, BATCH_QUERIES_MAX)?;
+    if queries.iter().any(|one| one.ordered != queries[0].ordered) {
+        return Err(ApiError::Field {
+            name: "ordered",
+            rule: "must be the same in all queries: send two requests",
+        });
+    }
+
     let length = queries.len();
     let validated = queries.into_iter().enumerate().map(|(at, query)| {
         DeleteQuery::new(query, grant).map_err(|cause| cause.in_element(at, length))
@@ -89,22 +118,15 @@ pub fn parse_delete_batch(body: &[u8], grant: &Grant) -> Result<Vec<DeleteQuery>
     validated.collect()
 }
 
-/// Runs the queries of a DeleteBatch and returns the response body. Small queries run concurrently,
-/// and a large query runs page by page, so memory use does not depend on the number of deleted
-/// items.
+/// Runs the queries of a DeleteBatch and returns the number of deleted items for each query. Small
+/// queries run concurrently, and a large query runs page by page, so memory use does not depend on
+/// the number of deleted items.
 async fn delete_batch(
     service: &Service,
     grant: &Grant,
     memory: &ResponseBudget,
     queries: &[DeleteQuery],
-) -> Result<Vec<u8>, ApiError> {
-    // Hide the counts from a caller without read permission, who could otherwise discover sort keys
-    // by narrowing the range.
-    let shows_counts = grant.may_read();
-    if shows_counts {
-        grant.require_read()?;
-    }
-
+) -> Result<Vec<u64>, ApiError> {
     let mut call = DeleteCall {
         service,
         grant,
@@ -136,11 +158,7 @@ async fn delete_batch(
     {
         return Err(ApiError::BatchCutOff);
     }
-
-    if !shows_counts {
-        counts.fill(0);
-    }
-    Ok(delete_batch_answer(queries, &counts))
+    Ok(counts)
 }
 
 /// Builds the JSON body of a DeleteBatch response, which lists each query with the number of items
@@ -298,7 +316,7 @@ impl DeleteCall<'_> {
 
 /// Reads the next page of a range, and returns the read's progress and a tombstone for each item
 /// that has a value. The tombstones are not written yet.
-async fn next_page(
+pub(super) async fn next_page(
     replicas: &Replicas,
     memory: &ResponseBudget,
     partition: &Partition,

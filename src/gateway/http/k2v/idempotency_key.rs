@@ -43,6 +43,16 @@ pub(super) fn idempotency(
     }))
 }
 
+/// Returns the idempotency key of a further transaction that the request with the key `once` makes.
+/// `step` numbers these transactions.
+pub(super) fn idempotency_of_step(once: Idempotency, step: u64) -> Idempotency {
+    let hash = hash_of(&[&once.id.hash, &step.to_be_bytes()]);
+    Idempotency {
+        id: TransactionId { hash, ..once.id },
+        ..once
+    }
+}
+
 /// Returns how many milliseconds a request may still wait, so that its last attempt happens before
 /// its idempotency key expires.
 pub(super) fn wait_ms_max(once: Idempotency) -> u64 {
@@ -86,5 +96,9 @@ mod tests {
             (7, "5938ef32af619ac36626885157883231")
         );
         assert_eq!(hex::encode(once.fingerprint), "4704e0ccd115bf05");
+        assert_eq!(
+            hex::encode(idempotency_of_step(once, 1).id.hash),
+            "2195fe23f687d4665263380c6c6bb27b"
+        );
     }
 }

@@ -3,10 +3,14 @@
 
 use super::listing::{Listing, push_bounds, push_tail};
 use super::pages::{PageEnd, Pages, json_response};
+use super::receipt_counts::without_receipts;
 use super::service::{Admitted, CallResult, Service};
 use crate::http::error::ApiError;
+use crate::http::grant::Grant;
 use crate::http::json::{push_bool, push_number, push_optional_number, push_string};
+use crate::http::limits::SIDE_BY_SIDE_MAX;
 use crate::http::query::Query;
+use troupe_data_plane::Replicas;
 use troupe_quorum::ReadError;
 use troupe_quorum::index::{IndexEntry, IndexPages};
 use troupe_quorum::page::{PageBudget, PageLimits};
@@ -15,6 +19,7 @@ use troupe_store::partition::PartitionCounters;
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<CallResult, ApiError> {
     request.count(None);
     let listing = parse_read_index(&request.query)?;
+    let with_receipts = truth_value("receipts", request.query.receipts.as_deref())?;
     let index = service.replicas.index(
         request.grant.bucket(),
         request.grant.partition_range(&listing)?,
@@ -23,6 +28,12 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<CallRes
     let pages = ReadIndexPages {
         head: Some(listing),
         index,
+        replicas: service.replicas.clone(),
+        grant: request.grant.clone(),
+        with_receipts: with_receipts.unwrap_or(true),
+        unwritten: Vec::new(),
+        is_at_end: false,
+        next_start: None,
         has_rows: false,
     };
     CallResult::later(json_response(pages, service.response_budget(request)))
@@ -37,16 +48,7 @@ pub fn parse_read_index(query: &Query<'_>) -> Result<Listing, ApiError> {
             rule: "must be a whole number that is not negative",
         })?),
     };
-    let reverse = match query.reverse.as_deref() {
-        None | Some("false") => false,
-        Some("true") => true,
-        Some(_) => {
-            return Err(ApiError::Parameter {
-                name: "reverse",
-                rule: "must be true or false",
-            });
-        }
-    };
+    let reverse = truth_value("reverse", query.reverse.as_deref())?.unwrap_or(false);
 
     Ok(Listing {
         prefix: query.prefix.as_deref().map(str::to_owned),
@@ -54,6 +56,15 @@ pub fn parse_read_index(query: &Query<'_>) -> Result<Listing, ApiError> {
         end: query.end.as_deref().map(str::to_owned),
         limit,
         reverse,
+    })
+}
+
+/// Parses the query parameter `name`, which must be `true` or `false` if it is given.
+fn truth_value(name: &'static str, text: Option<&str>) -> Result<Option<bool>, ApiError> {
+    let parsed = text.map(str::parse).transpose();
+    parsed.map_err(|_| ApiError::Parameter {
+        name,
+        rule: "must be true or false",
     })
 }
 
@@ -71,28 +82,66 @@ struct ReadIndexPages {
     /// The request's parameters, which the first page echoes. `None` after the first page.
     head: Option<Listing>,
     index: IndexPages,
+    replicas: Replicas,
+    grant: Grant,
+    /// Whether the counters include the receipts of local copies.
+    with_receipts: bool,
+    /// The rows that were read from the index, but are not in the response yet. They are kept here
+    /// because a page is resumed after [`ReadError::TooLarge`].
+    unwritten: Vec<(String, PartitionCounters)>,
+    /// Whether the index has no rows beyond `unwritten`.
+    is_at_end: bool,
+    next_start: Option<String>,
     has_rows: bool,
 }
 
+impl ReadIndexPages {
+    /// Returns the next rows of the response. The list can be empty although more rows follow.
+    async fn next_rows(
+        &mut self,
+        item_bytes_max: usize,
+    ) -> Result<Vec<(String, PartitionCounters)>, ReadError> {
+        while !self.is_at_end && self.unwritten.len() < SIDE_BY_SIDE_MAX {
+            match self.index.next().await? {
+                IndexEntry::Partition(key, counters, _) => self.unwritten.push((key, counters)),
+                IndexEntry::End(next_start) => {
+                    self.next_start = next_start;
+                    self.is_at_end = true;
+                }
+            }
+        }
+
+        if !self.with_receipts {
+            let partition = |key: &str| self.grant.partition(key).ok();
+            self.unwritten =
+                without_receipts(&self.replicas, partition, &self.unwritten, item_bytes_max)
+                    .await?;
+        }
+        Ok(std::mem::take(&mut self.unwritten))
+    }
+}
+
 impl Pages for ReadIndexPages {
-    async fn next_page(&mut self, out: &mut Vec<u8>, _: usize) -> Result<PageEnd, ReadError> {
+    async fn next_page(
+        &mut self,
+        out: &mut Vec<u8>,
+        item_bytes_max: usize,
+    ) -> Result<PageEnd, ReadError> {
         if let Some(listing) = self.head.take() {
             push_head(out, &listing);
         }
         let mut budget = PageBudget::new(PageLimits::default());
         while !budget.is_spent() {
-            match self.index.next().await? {
-                IndexEntry::Partition(key, counters, _) => {
-                    if std::mem::replace(&mut self.has_rows, true) {
-                        out.push(b',');
-                    }
-                    budget.take(key.len());
-                    push_row(out, &key, counters);
+            for (key, counters) in self.next_rows(item_bytes_max).await? {
+                if std::mem::replace(&mut self.has_rows, true) {
+                    out.push(b',');
                 }
-                IndexEntry::End(next_start) => {
-                    push_tail(out, next_start.as_deref());
-                    return Ok(PageEnd::Last);
-                }
+                budget.take(key.len());
+                push_row(out, &key, counters);
+            }
+            if self.is_at_end {
+                push_tail(out, self.next_start.as_deref());
+                return Ok(PageEnd::Last);
             }
         }
         Ok(PageEnd::More)

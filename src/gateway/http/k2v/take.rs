@@ -1,13 +1,14 @@
 //! Take: atomically returns and deletes the first items of a range, or leases the queue jobs that
-//! are due. The call can wait until an item is available.
+//! are due. The call can wait until an item is available, and can cancel an earlier take.
 
-use super::idempotency_key::{idempotency, wait_ms_max};
+use super::hang_up::despite_hang_up;
+use super::idempotency_key::{idempotency, idempotency_of_step, wait_ms_max};
 use super::item_json::push_live_values;
 use super::listing::{Listing, single_item};
 use super::request::{null_is_false, parse};
 use super::seconds::Seconds;
 use super::service::{Admitted, CallResult, Service, json_ok};
-use super::transactor::Transactor;
+use super::transactor::{Transactor, transaction_of};
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::json::{push_list, push_number, push_string};
@@ -16,16 +17,22 @@ use crate::http::response_budget::attach_share_if_any;
 use actix_web::HttpResponse;
 use serde::Deserialize;
 use serde_json::json;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 use troupe_base::ids::{Partition, SortKey};
 use troupe_base::job::Stop;
-use troupe_base::limits::{JOB_DELAY_MS_MAX, PAGE_BYTES_MAX, TAKE_ITEMS_MAX};
+use troupe_base::limits::{
+    CONDITIONAL_ITEMS_MAX, JOB_DELAY_MS_MAX, PAGE_BYTES_MAX, TAKE_ITEMS_MAX,
+};
+use troupe_causality::Expiry;
 use troupe_quorum::ReadError;
 use troupe_quorum::message::transaction::{
-    Idempotency, JobKey, OperationResult, TakeKind, TakeQuery, Transaction, TransactionBody,
+    Idempotency, ItemAction, ItemOperation, JobKey, OperationResult, TakeKind, TakeQuery,
+    Transaction, TransactionBody,
 };
-use troupe_shard::PollError;
+use troupe_shard::{PollError, UnknownCause, WriteError};
+use troupe_store::range::KeyRange;
 
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<CallResult, ApiError> {
     request.grant.require_read()?;
@@ -39,6 +46,17 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<CallRes
     if let TakeKind::Lease { .. } = take.kind {
         service.replicas.time().now().latest?;
     }
+    if take.is_cancellation {
+        let cancellation = take.cancel(service.transactor(request, &request.grant));
+        return CallResult::later(async move {
+            let stopped = ApiError::TransactionUnknown(WriteError::Unknown(UnknownCause::Stopping));
+            despite_hang_up(cancellation)
+                .await
+                .unwrap_or(Err(stopped))?;
+            Ok(json_ok(br#"{"items":[]}"#.to_vec()))
+        });
+    }
+
     let is_poll = !take.wait.is_zero();
     let answer = Box::pin(take.run(
         service.transactor(request, &request.grant),
@@ -59,6 +77,8 @@ pub struct RequestedTake {
     kind: TakeKind,
     items_max: usize,
     wait: Duration,
+    /// Whether the request cancels the take with the same idempotency key.
+    is_cancellation: bool,
 }
 
 impl RequestedTake {
@@ -97,6 +117,29 @@ impl RequestedTake {
         }
     }
 
+    /// Cancels the take that has this request's idempotency key. Puts back the items that the take
+    /// has deleted, and prevents a delayed attempt from taking any.
+    async fn cancel(mut self, transactor: Transactor) -> Result<(), ApiError> {
+        // A take of an empty range returns the recorded result of the idempotency key, or else
+        // records an empty result.
+        self.kind = TakeKind::Delete(KeyRange {
+            low: Bound::Included(vec![0]),
+            high: Bound::Excluded(vec![0]),
+            descending: false,
+        });
+        let (items, _share) = Box::pin(transactor.run(&mut self.transaction(false))).await?;
+
+        // Each transaction has an idempotency key of its own. Otherwise a retry could put an item
+        // back again after another client has taken it.
+        let operations: Vec<_> = items.into_iter().flat_map(reinsertions).collect();
+        for (step, operations) in (0..).zip(operations.chunks(CONDITIONAL_ITEMS_MAX)) {
+            let once = self.once.map(|once| idempotency_of_step(once, step));
+            let mut transaction = transaction_of(self.partition.clone(), once, operations.to_vec());
+            Box::pin(transactor.run(&mut transaction)).await?;
+        }
+        Ok(())
+    }
+
     fn transaction(&self, will_wait: bool) -> Arc<Transaction> {
         Arc::new(Transaction {
             partition: self.partition.clone(),
@@ -133,6 +176,26 @@ impl RequestedTake {
     }
 }
 
+/// Returns the operations that store the values of a taken item again. They replace only the take's
+/// tombstone, so a value that was written since then remains as a sibling.
+fn reinsertions(taken: OperationResult) -> impl Iterator<Item = ItemOperation> {
+    let context = taken.item_version.context;
+    taken.values.into_iter().filter_map(move |value| {
+        // Keep only the time of the expiry, because the leader rejects a time to live that began
+        // long ago.
+        let expiry = value.expiry().map(Expiry::unix_ms).and_then(Expiry::at_ms);
+        Some(ItemOperation {
+            sort_key: taken.sort_key.clone()?,
+            condition: None,
+            wants_values: false,
+            action: Some(ItemAction::Insert(
+                context.clone(),
+                value.with_expiry(expiry),
+            )),
+        })
+    })
+}
+
 /// The JSON body of a Take request. Unknown fields are rejected, because ignoring a misspelt bound
 /// would delete items outside the intended range.
 #[derive(Default, Deserialize)]
@@ -160,6 +223,10 @@ pub(super) struct RawTake {
     wait: Option<Seconds>,
     /// The idempotency key, which makes the request safe to retry.
     id: Option<String>,
+    /// Whether to cancel the take that has the same `id` and range, and put its items back. Cannot
+    /// be combined with `lease` or `wait`.
+    #[serde(deserialize_with = "null_is_false")]
+    cancel: bool,
 }
 
 /// Parses and validates the body of a Take request.
@@ -169,6 +236,14 @@ pub fn parse_take(
     partition: Partition,
 ) -> Result<RequestedTake, ApiError> {
     let take: RawTake = parse(body)?;
+    let is_cancellable = take.id.is_some() && take.lease.is_none() && take.wait.is_none();
+    if take.cancel && !is_cancellable {
+        return Err(ApiError::Field {
+            name: "cancel",
+            rule: "needs the 'id' of a take, and takes neither 'lease' nor 'wait'",
+        });
+    }
+
     let listing = Listing {
         prefix: take.prefix,
         start: take.start,
@@ -203,8 +278,8 @@ pub fn parse_take(
         wait.ms_within("wait", 0..=POLL_TIMEOUT_S_MAX * 1000)
     })?;
 
-    // The fingerprint covers all fields except `wait`, because a client ends its wait by retrying
-    // the request without `wait`.
+    // The fingerprint covers all fields except `wait` and `cancel`, because a client ends its wait
+    // by retrying the request without `wait`, or with `cancel`.
     let content = json!([
         listing.prefix,
         listing.start,
@@ -228,5 +303,6 @@ pub fn parse_take(
         kind,
         items_max,
         wait: Duration::from_millis(wait_ms),
+        is_cancellation: take.cancel,
     })
 }
