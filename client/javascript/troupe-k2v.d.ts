@@ -168,6 +168,8 @@ export interface WatchOptions {
    * a list of partitions.
    */
   prune?: boolean
+  /** Whether to deliver the receipts of local copies too. */
+  receipts?: boolean
   /** Called with the error whenever the watch fails and is about to reconnect. */
   onInterruption?: (error: K2VError) => void
 }
@@ -387,7 +389,7 @@ export class Bucket {
     options?: CallOptions,
   ): Promise<(Item | undefined)[]>
   /** Streams the partitions that have live items. */
-  partitions(options?: ListOptions): AsyncGenerator<PartitionInfo, void>
+  partitions(options?: ListOptions & ReceiptOptions): AsyncGenerator<PartitionInfo, void>
   /**
    * Streams the current content of up to 64 partitions and then every change, over one connection.
    * The events are `reset`, an `item` for each existing item, `ready`, and then an `item` for each
@@ -544,6 +546,9 @@ export interface Partition {
   /**
    * Writes a value without a condition (K2V's plain write). The value replaces the values that the
    * causality token `token` covers. Any other values remain next to it as concurrent values.
+   *
+   * Throws `OutcomeUnknown` if the response is lost. The write is not retried then, because another
+   * client may already have deleted the value.
    */
   insert(
     sortKey: string,
@@ -587,16 +592,18 @@ export interface Partition {
    * range stays empty for `wait` seconds (default 0). `prefix`, `start` and `end` must not be empty
    * strings.
    *
-   * The items are lost if the caller crashes or aborts, and after `OutcomeUnknown`. Use a `Queue`
-   * if that is not acceptable.
+   * An aborted call puts its items back before it rejects. The items are lost if the caller
+   * crashes, and after `OutcomeUnknown`. Use a `Queue` if that is not acceptable.
    */
   take(
     options?: RangeOptions & { reverse?: boolean; limit?: number; wait?: number },
   ): Promise<Content[]>
   /**
    * Deletes the items in a range, which needs a non-empty `prefix`, `start` or `end`. With `all`,
-   * deletes the whole partition. Returns the number of items found, which a concurrent call may
-   * count too. An item that is written, touched or leased during the call may remain.
+   * deletes the whole partition. Returns the number of deleted items.
+   *
+   * The deletion is ordered with the partition's transactions, so it leaves no item that existed
+   * when the call began. The receipts of local copies stay, unless `prefix` selects them.
    */
   deleteRange(
     options:
@@ -604,11 +611,15 @@ export interface Partition {
       & ({ prefix: string } | { start: string } | { end: string } | { all: true }),
   ): Promise<number>
   /** Streams the live items of a range. */
-  items(options?: ListOptions & { conflictsOnly?: boolean }): AsyncGenerator<Item, void>
+  items(
+    options?: ListOptions & ReceiptOptions & { conflictsOnly?: boolean },
+  ): AsyncGenerator<Item, void>
   /** Streams the live items of a range in pages. Each array is fetched with one request. */
-  pages(options?: ListOptions & { conflictsOnly?: boolean }): AsyncGenerator<Item[], void>
+  pages(
+    options?: ListOptions & ReceiptOptions & { conflictsOnly?: boolean },
+  ): AsyncGenerator<Item[], void>
   /** Streams the sort keys of a range's live items. No values are transferred. */
-  keys(options?: ListOptions): AsyncGenerator<string, void>
+  keys(options?: ListOptions & ReceiptOptions): AsyncGenerator<string, void>
   /** Streams the partition's content, then every change. See `Bucket.watch`. */
   watch(options?: WatchOptions): AsyncGenerator<Change, void>
   /**
@@ -619,6 +630,14 @@ export interface Partition {
     sortKey: string,
     options?: { method?: 'GET' | 'HEAD' | 'PUT' | 'DELETE'; expiresIn?: number },
   ): Promise<string>
+}
+
+export interface ReceiptOptions {
+  /**
+   * Whether to list or count the receipts of local copies as items. A listing of items also
+   * includes them if its `prefix` begins with `~copy/`.
+   */
+  receipts?: boolean
 }
 
 export interface LeaseOptions {
@@ -748,8 +767,9 @@ export interface Job extends Content {
   /** Acknowledges the job, which deletes it from the queue. */
   ack(options?: CallOptions): Promise<boolean>
   /**
-   * Returns the job to the queue, where it becomes due after `delay` seconds, or at once by
-   * default. If this was its last attempt, the job moves to `deadLetter` immediately instead.
+   * Returns the job to the queue, where it becomes due after `delay` seconds. The default is 10 s
+   * after the first attempt, and doubles with each further attempt, up to an hour. If this was its
+   * last attempt, the job moves to `deadLetter` immediately instead.
    */
   retry(options?: CallOptions & { delay?: number }): Promise<boolean>
   /** Extends the job's lease to `lease` seconds from now. Defaults to the queue's `lease`. */

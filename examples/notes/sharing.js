@@ -239,8 +239,10 @@ async function removeHiddenWrites(prefix) {
   for await (const { sortKey, expires } of notes.items()) {
     if (expires.some((time) => time !== null)) await notes.touch(sortKey, { expiresIn: NEVER })
   }
-  for await (const { partitionKey } of kv.partitions({ prefix })) {
-    if (partitionKey !== notes.key) await kv.partition(partitionKey).deleteRange({ all: true })
+  for await (const { partitionKey } of kv.partitions({ prefix, receipts: true })) {
+    if (partitionKey === notes.key) continue
+    await kv.partition(partitionKey).deleteRange({ all: true })
+    await kv.partition(partitionKey).deleteRange({ prefix: '~copy/' })
   }
 }
 

@@ -41,6 +41,38 @@ fn content(binary: &Binary) -> Vec<String> {
 }
 
 #[test]
+fn only_lossless_and_protocol_commands_treat_receipts_as_items() {
+    let node = shared_node();
+    let binary = Binary::at(&node, &unique("receipts"));
+    for command in [
+        "set cart tea {}",
+        "set cart ~copy/1 {}",
+        "set old ~copy/1 {}",
+    ] {
+        binary.ok(command);
+    }
+    let check_lines = |command: &str, lines: usize| {
+        let output = binary.ok(command);
+        assert_eq!(output.text().lines().count(), lines, "{command}");
+    };
+
+    check_lines("ls -o raw", 1);
+    check_lines("ls cart -o raw", 1);
+    check_lines("export --format jsonl", 1);
+    check_lines("read-index -o raw", 2);
+    check_lines("read-range cart -o raw", 2);
+    check_lines("export", 3);
+
+    binary.ok("rm cart --all --yes");
+    check_lines("ls cart --prefix ~copy/ -o raw", 1);
+    check_lines("export", 2);
+    binary.ok("rm --partition-prefix old --yes");
+    check_lines("export", 1);
+    binary.ok("rm --all-partitions --yes");
+    check_lines("export", 0);
+}
+
+#[test]
 fn an_import_restores_the_export_and_is_idempotent() {
     let node = shared_node();
     let one = Binary::at(&node, &unique("one"));

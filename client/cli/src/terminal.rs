@@ -183,7 +183,7 @@ pub(crate) async fn bar(
     }
     let mut range = KeyRange::all();
     range.prefix = prefix.map(str::to_owned);
-    let partitions = bucket.partitions().range(range);
+    let partitions = bucket.partitions().receipts().range(range);
     let items = partitions.try_fold(0_u64, async |sum, partition| {
         Ok(sum.saturating_add(partition.entries))
     });

@@ -271,9 +271,14 @@ impl<'a> Cursor<'a> {
                 .unwrap_or(Upcoming::Paged(PAGE_SIZE))
             {
                 Upcoming::Read(items) => Some(stream::iter(items).map(Ok).boxed()),
-                Upcoming::Paged(size) => self
-                    .bucket
-                    .map(|bucket| bucket.items(pk).tombstones().page_size(size).boxed()),
+                Upcoming::Paged(size) => self.bucket.map(|bucket| {
+                    bucket
+                        .items(pk)
+                        .receipts()
+                        .tombstones()
+                        .page_size(size)
+                        .boxed()
+                }),
             },
         );
     }

@@ -49,13 +49,12 @@ export async function applyAll(partition, operations) {
 }
 
 /**
- * Deletes all items in `range` using transactions, which are ordered with the partition's other
- * transactions. `deleteRange` is not used because a value that is touched during that call would
- * survive.
+ * Deletes all items in `range` using transactions. `deleteRange` is not used because it is not
+ * retried after a lost response.
  */
 export async function deleteAll(partition, range = {}) {
   const deletions = []
-  for await (const sortKey of partition.keys(range)) {
+  for await (const sortKey of partition.keys({ ...range, receipts: true })) {
     if (deletions.push({ sortKey, delete: true }) === OPERATIONS_MAX) {
       await split(partition, deletions.splice(0))
     }

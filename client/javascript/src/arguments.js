@@ -41,7 +41,7 @@ export const OPERATION = [
   'expiresIn',
   'expiresAt',
 ]
-export const WATCH = ['since', 'prune', 'onInterruption', 'signal']
+export const WATCH = ['since', 'prune', 'receipts', 'onInterruption', 'signal']
 export const QUEUE = ['lease', 'maxAttempts', 'deadLetter', 'onInterruption']
 export const BUCKET = [
   'url',
@@ -153,6 +153,7 @@ const OPTIONS = {
   pipelining: BOOLEAN,
   prefix: { ...STRING, narrows: true },
   prune: BOOLEAN,
+  receipts: BOOLEAN,
   read: { ...BOOLEAN, narrows: true },
   region: NAME,
   requestsPerSecond: { ...COUNT, narrows: true },

@@ -126,7 +126,8 @@ export class Bucket {
 
   async *partitions(options) {
     checkCount('partitions', arguments, 1)
-    for await (const page of this.#index(checked('partitions', options, LISTING))) yield* page
+    const { receipts, ...listing } = checked('partitions', options, [...LISTING, 'receipts'])
+    for await (const page of this.#index(listing, receipts ? {} : { receipts: false })) yield* page
   }
 
   async deletePartitions(prefix, options) {
@@ -164,7 +165,7 @@ export class Bucket {
   }
 
   /** Lists partitions, and yields them one page at a time. */
-  #index({ prefix, end, reverse, signal, ...paging }) {
+  #index({ prefix, end, reverse, signal, ...paging }, filter) {
     const parse = ({ text }) => {
       const { partitionKeys, nextStart } = JSON.parse(text)
       return [
@@ -176,7 +177,7 @@ export class Bucket {
       this.#caller.call({
         method: 'GET',
         safety: READ,
-        query: { prefix, start, end, reverse, limit },
+        query: { prefix, start, end, reverse, limit, ...filter },
         signal,
       }, parse)
     return paginate(fetchPage, paging)

@@ -31,13 +31,13 @@ export const READ = 'read'
  */
 export const IDENTIFIED_WRITE = 'identified write'
 /**
- * The `safety` of a write without an idempotency key that may still be retried. At worst, a retry
- * stores the same value twice.
+ * The `safety` of a write without an idempotency key that may still be retried, such as a deletion
+ * with a causality token.
  */
 export const RETRYABLE_WRITE = 'repeatable write'
 /**
- * The `safety` of a write that must not be retried once it may have been applied. A retry could add
- * a concurrent value, or delete newer items.
+ * The `safety` of a write that must not be retried once it may have been applied. A retry could
+ * delete newer items, or store a value again that another client has deleted since.
  */
 export const SINGLE_WRITE = 'single write'
 

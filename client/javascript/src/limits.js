@@ -77,12 +77,17 @@ export const CLOCK_SKEW_MAX_MS = 30_000
  */
 export const WAIT_GRACE_MS = 10_000
 /**
- * How long a stopped worker waits for the response to its take request in flight. It is less than
- * the 10 s after which Docker kills a container.
+ * How long a stopped worker waits for the response to its take request in flight, and an aborted
+ * take until its items are put back. It is less than the 10 s after which Docker kills a container.
  */
 export const STOP_GRACE_MS = 5_000
 /** The default lease of a lock or a job. */
 export const LEASE_SECONDS = 30
+/**
+ * How long `retry` delays a job by default. The delay doubles with each attempt, so that the
+ * attempts outlast a short outage of whatever the job needs.
+ */
+export const JOB_RETRY_SECONDS = { first: 10, longest: 3600 }
 /**
  * The maximum number of attempts of a call without an idempotency key, and of any call from a
  * client that has never reached a node. The last attempt's error is thrown.

@@ -4,8 +4,9 @@ import { ACTIONS, checked, checkKey, DELETE, ENTRY, OPERATION } from './argument
 import { Throttle } from './attempts.js'
 import { identified, IDENTIFIED_WRITE, READ, RETRYABLE_WRITE, SINGLE_WRITE } from './call.js'
 import { InvalidRequest } from './errors.js'
-import { BACKOFF_MS, PAGE_SIZE, REQUEST_WAIT_MAX_MS } from './limits.js'
-import { backoff, clamp, roundSeconds } from './time.js'
+import { BACKOFF_MS, PAGE_SIZE, REQUEST_WAIT_MAX_MS, STOP_GRACE_MS } from './limits.js'
+import { Wait } from './outage.js'
+import { backoff, clamp, roundSeconds, within } from './time.js'
 import { Content, encodeExpiry, encodeValue } from './values.js'
 
 /**
@@ -14,7 +15,8 @@ import { Content, encodeExpiry, encodeValue } from './values.js'
  * POST.
  */
 export function write(caller, entries, signal) {
-  const safety = entries.every((entry) => entry.ct) ? RETRYABLE_WRITE : SINGLE_WRITE
+  const onlyDeletes = entries.every((entry) => entry.ct && entry.v === null)
+  const safety = onlyDeletes ? RETRYABLE_WRITE : SINGLE_WRITE
   const call = {
     method: 'POST',
     safety,
@@ -105,6 +107,35 @@ export async function take(caller, partitionKey, selection, { until, signal }, p
     // Back off, because a node that is shutting down responds without waiting.
     await backoff(1, BACKOFF_MS, signal)
   }
+}
+
+/**
+ * Takes the items of `range` without a lease, like `take`. If `signal` is aborted while a node may
+ * have received the request, puts the items back before it rejects.
+ */
+export async function takeItems(caller, partitionKey, range, { until, signal }) {
+  signal?.throwIfAborted()
+  const wait = new Wait(Infinity, signal)
+  const parse = (entry) => new Content(partitionKey, entry)
+  try {
+    return await take(caller, partitionKey, range, { until, signal: wait.ended }, parse)
+  } catch (error) {
+    if (signal?.aborted && wait.inDoubtWrite) await putBack(caller, wait.inDoubtWrite, range)
+    throw error
+  } finally {
+    wait.end()
+  }
+}
+
+/**
+ * Cancels an aborted take, which puts back any items that it has taken. Returns after
+ * `STOP_GRACE_MS` at the latest, and leaves the request running in that case.
+ */
+function putBack(caller, call, selection) {
+  const warn = (error) =>
+    console.warn(`troupe-k2v: an aborted take may have lost its items: ${error.message}`)
+  const cancel = () => closeTake(caller, call, { ...selection, cancel: true }, undefined, Object)
+  return within(STOP_GRACE_MS, undefined, () => cancel().catch(warn)).catch(() => {})
 }
 
 /**

@@ -36,10 +36,10 @@ export async function outlast({ until, signal, stop, report }, attempt) {
 }
 
 /**
- * The state of one `outlast` call. Decides when the wait times out, and tracks whether any of its
- * requests, which run one at a time, may have been applied.
+ * The state of one `outlast` call or one take. Decides when the wait times out, and tracks whether
+ * any of its requests, which run one at a time, may have been applied.
  */
-class Wait {
+export class Wait {
   #ending = new AbortController()
   #stopping = new AbortController()
   ended = this.#ending.signal

@@ -26,9 +26,10 @@ import {
   UPDATE_BACKOFF_MS,
   UPDATE_ROUNDS_MAX,
 } from './limits.js'
-import { paginate, take, transact, write } from './operations.js'
+import { paginate, takeItems, transact, write } from './operations.js'
+import { isReceipt, skipReceipts } from './receipts.js'
 import { after, backoff, clamp } from './time.js'
-import { Content, encodeExpiry, encodeValue, Item } from './values.js'
+import { encodeExpiry, encodeValue, Item } from './values.js'
 import { follow } from './watch.js'
 
 export class Partition {
@@ -219,13 +220,7 @@ export class Partition {
       'signal',
     ])
     checkNotEmpty('take', range, RANGE)
-    return take(
-      this.#caller,
-      this.key,
-      range,
-      { until: after(wait), signal },
-      (entry) => new Content(this.key, entry),
-    )
+    return takeItems(this.#caller, this.key, range, { until: after(wait), signal })
   }
 
   async deleteRange(options) {
@@ -233,7 +228,7 @@ export class Partition {
     options = checked('deleteRange', options, [...RANGE, 'all', 'signal'])
     checkScope('deleteRange', options, RANGE, 'all')
     const { prefix, start, end, signal } = options
-    const body = JSON.stringify([{ partitionKey: this.key, prefix, start, end }])
+    const body = JSON.stringify([{ partitionKey: this.key, prefix, start, end, ordered: true }])
     const call = { method: 'POST', safety: SINGLE_WRITE, query: { delete: '' }, body, signal }
     return this.#caller.call(call, ({ text }) => JSON.parse(text)[0].deletedItems)
   }
@@ -243,6 +238,7 @@ export class Partition {
     const { conflictsOnly, ...listing } = checked('a listing', options, [
       ...LISTING,
       'conflictsOnly',
+      'receipts',
     ])
     yield* this.#list(listing, { conflictsOnly, etags: true }, (entry) => new Item(this.key, entry))
   }
@@ -251,7 +247,7 @@ export class Partition {
     checkCount('keys', arguments, 1)
     for await (
       const page of this.#list(
-        checked('keys', options, LISTING),
+        checked('keys', options, [...LISTING, 'receipts']),
         { keysOnly: true },
         ({ sk }) => sk,
       )
@@ -313,10 +309,12 @@ export class Partition {
     })
   }
 
-  #list({ prefix, end, reverse, signal, ...paging }, flags, parseEntry) {
+  #list({ prefix, end, reverse, receipts, signal, ...paging }, flags, parseEntry) {
     const parse = ({ text }) => {
       const [{ items, nextStart }] = JSON.parse(text)
-      return [items.map(parseEntry), nextStart]
+      if (receipts || isReceipt(prefix)) return [items.map(parseEntry), nextStart]
+      const page = items.filter(({ sk }) => !isReceipt(sk))
+      return [page.map(parseEntry), skipReceipts(nextStart, reverse)]
     }
     const query = { partitionKey: this.key, prefix, end, reverse, ...flags }
     return paginate(

@@ -4,7 +4,7 @@
 import { checkCount, checked, QUEUE } from './arguments.js'
 import { randomName, utf8 } from './encoding.js'
 import { InvalidRequest, LeaseLost, refusedFor } from './errors.js'
-import { LEASE_SECONDS } from './limits.js'
+import { JOB_RETRY_SECONDS, LEASE_SECONDS } from './limits.js'
 import { applyOnLease, closeTake, take } from './operations.js'
 import { mayPass, outlast, warn } from './outage.js'
 import { Partition } from './partition.js'
@@ -221,7 +221,9 @@ class Job extends Content {
 
   async retry(options) {
     checkCount('retry', arguments, 1)
-    const { delay, signal } = checked('retry', options, ['delay', 'signal'])
+    const { first, longest } = JOB_RETRY_SECONDS
+    const usualDelay = Math.min(first * 2 ** (this.attempts - 1), longest)
+    const { delay = usualDelay, signal } = checked('retry', options, ['delay', 'signal'])
     if (this.#deadLetter) return this.#finish(() => this.#giveUp(signal))
     // Do not keep the job's new key, so that an `ack` in a `finally` block does not delete the job.
     return this.#finish(async () => (await this.#requeue({ delay }, signal)) !== undefined)

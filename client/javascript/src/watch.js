@@ -5,6 +5,7 @@ import { inAnswer, parsing, READ } from './call.js'
 import { fromBase64, utf8 } from './encoding.js'
 import { isTransient, SlowDown, Unavailable } from './errors.js'
 import { BACKOFF_MS, RESPONSE_BYTES_MAX } from './limits.js'
+import { isReceipt } from './receipts.js'
 import { backoff } from './time.js'
 import { Item } from './values.js'
 
@@ -12,7 +13,7 @@ import { Item } from './values.js'
  * Yields the changes of a watch. After a lost connection or a node failure, reconnects and resumes
  * from the last cursor.
  */
-export async function* follow(caller, scope, { since, prune, signal, onInterruption }) {
+export async function* follow(caller, scope, { since, prune, receipts, signal, onInterruption }) {
   let cursor = since
   let isEstablished = false
   let failures = 0
@@ -27,7 +28,8 @@ export async function* follow(caller, scope, { since, prune, signal, onInterrupt
         const hasAdvanced = change.cursor !== cursor && ['item', 'prune'].includes(change.kind)
         if (change.kind === 'ready' || hasAdvanced) failures = 0
         cursor = change.cursor
-        yield change
+        if (receipts || !isReceipt(change.item?.sortKey)) yield change
+        else if (hasAdvanced) yield { kind: 'cursor', cursor }
       }
     } catch (error) {
       if (signal?.aborted) return

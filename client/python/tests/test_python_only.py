@@ -212,6 +212,19 @@ class Connections(ClusterTest):
                 self.assertRaises(KeyboardInterrupt, self.items.get, "0")
             self.assertEqual(self.items.get(str(n)).json(), n)
 
+    def test_an_interrupted_take_loses_no_item(self) -> None:
+        def interrupt_once_taken(*_: object) -> None:
+            patch.stop()
+            while self.items.get("0"):
+                time.sleep(0.01)
+            raise KeyboardInterrupt
+
+        patch = mock.patch("troupe_k2v._blocking._receive", interrupt_once_taken)
+        with mock.patch("troupe_k2v._limits.STOP_GRACE", 300):
+            patch.start()
+            self.assertRaises(KeyboardInterrupt, self.items.take, limit=120)
+        self.assertEqual(len([*self.items.keys()]), 120)
+
     def test_a_call_that_is_cancelled_in_any_turn_leaves_its_answer_to_no_other(self) -> None:
         async def cancel_and_read() -> list[int]:
             async with AsyncBucket(os.environ["K2V_BUCKET"], ENDPOINTS[1:], KEY) as kv:

@@ -141,9 +141,9 @@ impl Bucket {
     /// Writes a value. With a token, it replaces the values that the token covers. Without one, it
     /// is added as a concurrent value.
     ///
-    /// If the response is lost, a write with a token is retried and one without is not, unless the
-    /// [retry policy](crate::RetryPolicy) says otherwise. A retry can store the same value twice,
-    /// but readers see it once.
+    /// If the response is lost, the call fails with [`Error::OutcomeUnknown`], unless the
+    /// [retry policy](crate::RetryWrites) says otherwise. A retry could store a value again that
+    /// another client has already deleted.
     ///
     /// # Errors
     /// [`Error::TooManyConcurrentValues`] if the item holds too many concurrent values to take one more;
@@ -212,9 +212,9 @@ impl Bucket {
     /// Writes several values, in any partitions, in one request. The server validates all writes
     /// before it applies any of them.
     ///
-    /// The batch is retried like [`insert_item`](Self::insert_item), and counts as a write with a
-    /// token if each of its operations has a token. If any operation has a condition or an expiry,
-    /// the batch is sent with [`write_batch`](Self::write_batch).
+    /// The batch is [retried](crate::RetryWrites) only if each of its operations would be. If any
+    /// operation has a condition or an expiry, the batch is sent with
+    /// [`write_batch`](Self::write_batch).
     ///
     /// # Errors
     /// As [`insert_item`](Self::insert_item).
@@ -266,6 +266,9 @@ impl Bucket {
     /// Deletes several ranges or items, in any partitions, and returns the number of deleted items
     /// for each query.
     ///
+    /// This is K2V's DeleteBatch: an item survives if it is written or touched during the call.
+    /// [`delete_ranges`](Self::delete_ranges) leaves no such item.
+    ///
     /// The request is not retried once the server may have received it, except with
     /// [`RetryWrites::Always`](crate::RetryWrites). A retry would return different counts, and
     /// would also delete items that were written in between.
@@ -283,21 +286,33 @@ impl Bucket {
     /// # }
     /// ```
     pub fn delete_batch(&self, queries: &[BatchDelete]) -> CallFuture<Vec<u64>> {
-        let checked = queries
-            .iter()
-            .try_for_each(|query| check_bounds([&query.prefix, &query.start, &query.end]));
-        let deletion = self.delete_batch_unchecked(queries);
-        CallFuture::new(async move {
-            checked?;
-            deletion.await
-        })
+        let call = Call::delete_batch(&self.name, queries);
+        self.delete(check_deletions(queries).and(call), queries.len())
+    }
+
+    /// Deletes several ranges or items with transactions, and returns the number of deleted items
+    /// for each query.
+    ///
+    /// The deletion is ordered with each partition's other transactions, so it leaves no item that
+    /// existed when the call began. A large range is deleted in several transactions.
+    /// [Receipts](crate::RECEIPT_PREFIX) stay, unless a query's prefix selects them. A server other
+    /// than Troupe runs the call as a [`delete_batch`](Self::delete_batch).
+    ///
+    /// # Errors
+    /// As [`delete_batch`](Self::delete_batch).
+    pub fn delete_ranges(&self, queries: &[BatchDelete]) -> CallFuture<Vec<u64>> {
+        let call = Call::delete_ranges(&self.name, queries);
+        self.delete(check_deletions(queries).and(call), queries.len())
     }
 
     /// Works like [`Self::delete_batch`], but accepts an empty string as a prefix, start or end, as
     /// the K2V protocol does.
     pub(crate) fn delete_batch_unchecked(&self, queries: &[BatchDelete]) -> CallFuture<Vec<u64>> {
-        let count = queries.len();
-        let call = Call::delete_batch(&self.name, queries);
+        self.delete(Call::delete_batch(&self.name, queries), queries.len())
+    }
+
+    /// Sends a `DeleteBatch` call that has `count` queries.
+    fn delete(&self, call: Result<Call, InvalidArgument>, count: usize) -> CallFuture<Vec<u64>> {
         self.write(call, move |answer| {
             answer.json(|body| parse_deleted(body, count))
         })
@@ -344,7 +359,7 @@ impl Bucket {
 
     /// Returns a future that sends the read `call` and parses the response with `parse`. If `call`
     /// is an error, the future fails with that error without sending anything.
-    fn read<T>(
+    pub(crate) fn read<T>(
         &self,
         call: Result<Call, InvalidArgument>,
         parse: impl FnOnce(CallResponse) -> Result<T, Error> + Send + 'static,
@@ -363,4 +378,10 @@ impl Bucket {
         let client = self.client.clone();
         CallFuture::new(async move { client.write(&call?, parse).await })
     }
+}
+
+/// Returns an error if a query has an empty prefix, start or end.
+fn check_deletions(queries: &[BatchDelete]) -> Result<(), InvalidArgument> {
+    let check = |query: &BatchDelete| check_bounds([&query.prefix, &query.start, &query.end]);
+    queries.iter().try_for_each(check)
 }

@@ -253,6 +253,16 @@ impl Call {
 
     /// Lists the partitions of a bucket.
     pub fn read_index(bucket: &str, range: &KeyRange) -> Result<Self, InvalidArgument> {
+        Self::list_partitions(bucket, range, true)
+    }
+
+    /// Builds a `ReadIndex` call. Its counters include the receipts of local copies only if
+    /// `with_receipts` is set.
+    pub(crate) fn list_partitions(
+        bucket: &str,
+        range: &KeyRange,
+        with_receipts: bool,
+    ) -> Result<Self, InvalidArgument> {
         let mut call = Self::new("ReadIndex", Method::GET, bucket_path(bucket)?, Safety::Read);
         let limit = range.limit.map(|limit| limit.to_string());
         call.query = query(
@@ -260,6 +270,7 @@ impl Call {
                 ("end", range.end.as_deref()),
                 ("limit", limit.as_deref()),
                 ("prefix", range.prefix.as_deref()),
+                ("receipts", (!with_receipts).then_some("false")),
                 ("reverse", range.reverse.then_some("true")),
                 ("start", range.start.as_deref()),
             ]
@@ -306,6 +317,19 @@ impl Call {
             Safety::BlindWrite,
         )
         .with_json(&queries)
+    }
+
+    /// Builds a `DeleteBatch` call whose queries are `ordered`.
+    pub(crate) fn delete_ranges(
+        bucket: &str,
+        queries: &[BatchDelete],
+    ) -> Result<Self, InvalidArgument> {
+        let ordered = queries.iter().map(|query| {
+            let mut query = json!(query);
+            query["ordered"] = true.into();
+            query
+        });
+        Self::delete_batch(bucket, queries)?.with_json(&ordered.collect::<Vec<_>>())
     }
 
     /// Builds a `PollRange` call. Without `seen`, it reads the range and returns a marker. With
@@ -530,7 +554,8 @@ fn write_safety<'a>(ops: impl IntoIterator<Item = &'a BatchInsert>) -> Safety {
     let safety = |op: &BatchInsert| match (&op.condition, &op.token) {
         (Some(_), _) => Safety::ConditionalWrite,
         (None, None) => Safety::BlindWrite,
-        (None, Some(_)) => Safety::CoveredWrite,
+        (None, Some(_)) if op.value.is_tombstone() => Safety::CoveredWrite,
+        (None, Some(_)) => Safety::ReplacingWrite,
     };
     ops.into_iter()
         .map(safety)
@@ -702,7 +727,7 @@ mod tests {
     }
 
     #[test]
-    fn only_writes_whose_duplicates_are_removed_count_as_covered() {
+    fn only_deletions_with_a_token_count_as_covered() {
         let token = CausalityToken::from("tok");
         let safety = |call: Result<Call, InvalidArgument>| call.unwrap().safety;
         assert_eq!(safety(Call::read_item("b", "p", "s")), Safety::Read);
@@ -712,7 +737,7 @@ mod tests {
         );
         assert_eq!(
             safety(Call::insert_item("b", "p", "s", "v", Some(&token))),
-            Safety::CoveredWrite
+            Safety::ReplacingWrite
         );
         assert_eq!(
             safety(Call::delete_item("b", "p", "s", &token)),

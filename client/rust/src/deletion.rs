@@ -59,6 +59,7 @@ impl Bucket {
     async fn delete_listed(&self, prefix: &str) -> Result<Option<u64>, Error> {
         let mut chunks = self
             .partitions()
+            .receipts()
             .prefix(prefix)
             .map_ok(|partition| BatchDelete::all(partition.partition_key))
             .try_chunks(DELETION_PARTITIONS_MAX);

@@ -7,6 +7,7 @@ use crate::error::{Error, InvalidResponse};
 use crate::http_client::HttpClient;
 use crate::item::{Entry, WireEntry};
 use crate::poll::{Changes, PollRange};
+use crate::receipts::is_receipt;
 use crate::throttle::Throttle;
 use crate::token::SeenMarker;
 use crate::{limits, trace};
@@ -120,6 +121,11 @@ impl Events {
         self.with(|subscriber| subscriber.request.prune = true)
     }
 
+    /// Makes the watch also deliver the [receipts](crate::RECEIPT_PREFIX) of local copies.
+    pub fn receipts(self) -> Self {
+        self.with(|subscriber| subscriber.with_receipts = true)
+    }
+
     /// Calls `callback` with each error that the stream retries.
     pub fn on_interruption(self, callback: impl FnMut(&Error) + Send + 'static) -> Self {
         self.with(|subscriber| subscriber.on_interruption = Box::new(callback))
@@ -160,8 +166,10 @@ impl Bucket {
     /// This method uses long polling, so it works with any K2V server. The initial listing includes
     /// tombstones, and restarts from the beginning if it is interrupted.
     pub fn watch(&self, pk: impl Into<String>, range: PollRange) -> Events {
-        self.events(WireWatch::default())
-            .with(|subscriber| subscriber.polled = Some((pk.into(), range)))
+        self.events(WireWatch::default()).with(|subscriber| {
+            subscriber.with_receipts = range.prefix.as_deref().is_some_and(is_receipt);
+            subscriber.polled = Some((pk.into(), range));
+        })
     }
 
     /// Watches the given partitions on one connection. The stream first returns their current
@@ -218,6 +226,7 @@ impl Bucket {
             is_established: false,
             failures_in_a_row: 0,
             polled: None,
+            with_receipts: false,
             reason: ResetReason::New,
             owed: VecDeque::new(),
             on_interruption: Box::new(|_| {}),
@@ -242,6 +251,7 @@ struct Subscriber {
     /// The partition key and range to watch by long polling. `None` if the watch uses server-sent
     /// events.
     polled: Option<(String, PollRange)>,
+    with_receipts: bool,
     /// The reason to report in the [`Event::Reset`] that follows a poll without a seen marker.
     reason: ResetReason,
     /// Events that were received but not yet returned to the caller.
@@ -286,8 +296,12 @@ impl Subscriber {
     async fn next(&mut self) -> Result<Event, Error> {
         let mut throttle = Throttle::within(Duration::MAX);
         loop {
-            if let Some(event) = self.owed.pop_front() {
-                return Ok(event);
+            while let Some(event) = self.owed.pop_front() {
+                let is_receipt =
+                    matches!(&event, Event::Item { entry, .. } if is_receipt(&entry.sort_key));
+                if self.with_receipts || !is_receipt {
+                    return Ok(event);
+                }
             }
 
             let received = match self.polled.clone() {

@@ -123,10 +123,9 @@
 //! [deadline](field@RetryPolicy::deadline).
 //!
 //! Reads are retried, with backoff and jitter, when the server returns 503 or the connection fails.
-//! Writes with a causality token are retried too, because at worst a retry stores the same value
-//! twice. That is harmless, because a read returns equal siblings as one value, and the next write
-//! replaces both. Other writes are retried only if they certainly had no effect. [`RetryPolicy`]
-//! and [`RetryWrites`] change this behaviour.
+//! Deletions with a causality token are retried too. Other plain writes are retried only if they
+//! certainly had no effect, because a retry could store a value again that another client has
+//! deleted since the first attempt. [`RetryPolicy`] and [`RetryWrites`] change this behaviour.
 //!
 //! A call that exceeds the rate limit of its credentials waits as long as the server asks. If the
 //! wait would last beyond the call's deadline, the call fails with [`Error::SlowDown`]. Use
@@ -192,6 +191,7 @@ mod poll;
 mod queue;
 mod range;
 mod rate_limit;
+mod receipts;
 mod resolver;
 mod retry;
 mod seconds;
@@ -199,6 +199,7 @@ mod seconds;
 mod session_store;
 mod setting;
 mod sign;
+mod take;
 mod throttle;
 mod token;
 mod trace;
@@ -231,6 +232,7 @@ pub use poll::{Changes, PollRange};
 pub use queue::{Job, Queue, QueueStats};
 pub use range::{KeyRange, Page};
 pub use rate_limit::{ItemLimits, RateLimit, RateLimitResult};
+pub use receipts::RECEIPT_PREFIX;
 pub use retry::{RetryPolicy, RetryWrites};
 pub use seconds::Seconds;
 #[cfg(feature = "tower-sessions")]

@@ -146,6 +146,15 @@ pub const WAITED_MIN: Duration = Duration::from_secs(2);
 /// The default lease duration of a lock or a job.
 pub const LEASE: Duration = Duration::from_secs(30);
 
+/// How long [`Job::retry_later`](crate::Job::retry_later) delays a job after its first attempt. The
+/// delay doubles with each further attempt, so that the attempts outlast a short outage of whatever
+/// the job needs.
+pub const JOB_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// The longest delay of [`Job::retry_later`](crate::Job::retry_later), so that a job runs within an
+/// hour after a long outage has ended.
+pub const JOB_RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
+
 /// The backoff after a failed renewal of a lock's lease. Renewals are retried until the lease
 /// expires.
 pub const RENEWAL_BACKOFF: Duration = Duration::from_millis(250);

@@ -328,6 +328,8 @@ pub(crate) struct WireTake<'a> {
     pub(crate) lease: Option<Seconds>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) wait: Option<Seconds>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) cancel: bool,
 }
 
 #[derive(Deserialize)]

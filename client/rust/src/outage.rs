@@ -105,9 +105,14 @@ impl Wait {
 
         tokio::select! {
             biased;
-            result = WAIT.scope(self.clone(), calls) => result,
+            result = self.track(calls) => result,
             () = overdue => Err(self.give_up(after)),
         }
+    }
+
+    /// Runs `calls` without a timeout, and records their progress in this wait.
+    pub(crate) fn track<F: Future>(&self, calls: F) -> impl Future<Output = F::Output> + use<F> {
+        WAIT.scope(self.clone(), calls)
     }
 
     /// Ends the wait, so that no further attempt is sent. Returns the idempotency key of a write

@@ -1,13 +1,14 @@
 //! Streams that list items or partitions by fetching one page at a time. Only one page is kept in
 //! memory.
 
-use crate::batch::{BatchRead, PartitionCounts, parse_keys};
+use crate::batch::{self, BatchRead, PartitionCounts, parse_keys};
 use crate::bucket::Bucket;
 use crate::call::Call;
 use crate::error::{Error, InvalidResponse};
 use crate::item::Entry;
 use crate::limits;
 use crate::range::{KeyRange, Page};
+use crate::receipts::skip_receipts;
 use futures_util::stream::{self, BoxStream, Stream};
 use futures_util::{StreamExt, TryStreamExt};
 use std::fmt;
@@ -92,6 +93,12 @@ macro_rules! range_methods {
             self
         }
 
+        /// Lists or counts the [receipts](crate::RECEIPT_PREFIX) of local copies like other items.
+        pub fn receipts(mut self) -> Self {
+            self.with_receipts = true;
+            self
+        }
+
         /// Sets the number of results per request (default 1,000). If a page exceeds
         /// [`response_bytes_max`](crate::ClientBuilder::response_bytes_max), the page size is
         /// halved until the page fits.
@@ -111,6 +118,7 @@ macro_rules! range_methods {
 pub struct Items {
     bucket: Bucket,
     query: BatchRead,
+    with_receipts: bool,
     page_size: u64,
     pages: Option<Pages<Entry>>,
 }
@@ -142,6 +150,7 @@ impl Items {
         let Self {
             bucket,
             query,
+            with_receipts,
             page_size,
             ..
         } = self;
@@ -149,12 +158,18 @@ impl Items {
             let call = Call::read_keys(
                 &bucket.name,
                 &BatchRead {
-                    range,
+                    range: range.clone(),
                     ..query.clone()
                 },
             );
             let client = bucket.client.clone();
-            async move { client.send(&call?).await?.json(parse_keys) }
+            async move {
+                let page = client.send(&call?).await?.json(parse_keys)?;
+                if with_receipts {
+                    return Ok(page);
+                }
+                Ok(skip_receipts(page, &range, String::as_str))
+            }
         });
         pages.0
     }
@@ -162,13 +177,23 @@ impl Items {
     fn begin(&self) -> Pages<Entry> {
         let bucket = self.bucket.clone();
         let query = self.query.clone();
+        let with_receipts = self.with_receipts;
         Pages::new(query.range.clone(), self.page_size, move |range| {
             let bucket = bucket.clone();
             let query = BatchRead {
                 range,
                 ..query.clone()
             };
-            async move { Ok(bucket.read_batch(&[query]).await?.remove(0)) }
+            async move {
+                let page = bucket
+                    .read_batch(std::slice::from_ref(&query))
+                    .await?
+                    .remove(0);
+                if with_receipts {
+                    return Ok(page);
+                }
+                Ok(skip_receipts(page, &query.range, |entry| &entry.sort_key))
+            }
         })
     }
 }
@@ -191,6 +216,7 @@ impl Stream for Items {
 pub struct Partitions {
     bucket: Bucket,
     range: KeyRange,
+    with_receipts: bool,
     page_size: u64,
     pages: Option<Pages<PartitionCounts>>,
 }
@@ -200,9 +226,10 @@ impl Partitions {
 
     fn begin(&self) -> Pages<PartitionCounts> {
         let bucket = self.bucket.clone();
+        let with_receipts = self.with_receipts;
         Pages::new(self.range.clone(), self.page_size, move |range| {
-            let bucket = bucket.clone();
-            async move { bucket.read_index(&range).await }
+            let call = Call::list_partitions(&bucket.name, &range, with_receipts);
+            bucket.read(call, |answer| answer.json(batch::parse))
         })
     }
 }
@@ -233,6 +260,7 @@ impl Bucket {
         Items {
             bucket: self.clone(),
             query: BatchRead::range(pk, KeyRange::all()),
+            with_receipts: false,
             page_size: limits::PAGE_SIZE,
             pages: None,
         }
@@ -256,6 +284,7 @@ impl Bucket {
         Partitions {
             bucket: self.clone(),
             range: KeyRange::all(),
+            with_receipts: false,
             page_size: limits::PAGE_SIZE,
             pages: None,
         }

@@ -8,13 +8,13 @@ use crate::events::Events;
 use crate::future::CallFuture;
 use crate::item::Item;
 use crate::json::TryIntoData;
-use crate::op::{Taken, WireTake};
+use crate::limits;
+use crate::op::WireTake;
 use crate::pages::Items;
-use crate::range::{KeyRange, check_bounds};
+use crate::range::KeyRange;
 use crate::throttle::Throttle;
 use crate::token::CausalityToken;
 use crate::write::Insert;
-use crate::{limits, op};
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, TryFutureExt};
 use http::Method;
@@ -98,43 +98,16 @@ impl Partition {
         Insert::new(&self.bucket, op.map_err(InvalidArgument::Value))
     }
 
-    /// Deletes the items whose sort keys begin with `prefix`, and returns their number. For other
-    /// ranges and the whole partition, see [`Bucket::delete_batch`].
+    /// Deletes the items whose sort keys begin with `prefix`, and returns their number. For the
+    /// guarantees, other ranges and the whole partition, see [`Bucket::delete_ranges`].
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if the prefix is empty.
     pub fn delete_prefix(&self, prefix: impl Into<String>) -> CallFuture<u64> {
         let deletion = self
             .bucket
-            .delete_batch(&[BatchDelete::all(self.key()).prefix(prefix)]);
+            .delete_ranges(&[BatchDelete::all(self.key()).prefix(prefix)]);
         CallFuture::new(deletion.map_ok(|deleted| deleted.into_iter().sum()))
-    }
-
-    /// Atomically reads and deletes the first items of a range, so that each value is returned to
-    /// at most one client.
-    ///
-    /// Takes one item unless the range has a limit, which can be at most 1,000. The call may return
-    /// fewer items than the limit, but returns no items only if the range is empty.
-    ///
-    /// # Errors
-    /// After [`Error::OutcomeUnknown`], or if the future is dropped, items may have been deleted
-    /// without any client receiving them. Use a [`Queue`](crate::Queue) if no item may be lost.
-    /// [`Error::InvalidArgument`] if the prefix, start or end of the range is an empty string.
-    pub fn take(&self, range: &KeyRange) -> CallFuture<Vec<Taken>> {
-        self.take_waiting(range, Duration::ZERO)
-    }
-
-    /// Atomically reads and deletes the first items of a range, like [`take`](Self::take). If the
-    /// range is empty, waits up to `wait` for an item to appear.
-    pub fn take_waiting(&self, range: &KeyRange, wait: Duration) -> CallFuture<Vec<Taken>> {
-        let partition = self.clone();
-        let range = range.clone();
-        CallFuture::new(async move {
-            check_bounds([&range.prefix, &range.start, &range.end])?;
-            partition
-                .send_take(&range, None, wait, op::parse_taken)
-                .await
-        })
     }
 
     /// Waits until the item has changed since the read or write that returned `token`, and returns
@@ -244,6 +217,7 @@ impl Partition {
                 range,
                 lease: lease.map(Into::into),
                 wait: (!part.is_zero()).then(|| part.into()),
+                cancel: false,
             };
             let call = Call::take(&self.bucket.name, &self.key, &take)?;
 

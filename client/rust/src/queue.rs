@@ -11,6 +11,7 @@ use crate::op::{Op, WirePage, WireTake};
 use crate::outage::{Reporter, Wait};
 use crate::partition::Partition;
 use crate::range::KeyRange;
+use crate::retry::jittered_backoff;
 use crate::seconds::Seconds;
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
@@ -272,6 +273,7 @@ impl Queue {
             range,
             lease: Some(self.lease.into()),
             wait: None,
+            cancel: false,
         };
         let call = Call {
             line: CallQueue::Leases,
@@ -479,6 +481,14 @@ impl Job {
         let mut lease = self.lease.lock().await;
         let result = self.queue.partition.delete(&lease.key).on_lease().await;
         self.settled(&mut lease, result)
+    }
+
+    /// Returns the job to the queue like [`retry`](Self::retry), with a delay of 10 s after the
+    /// first attempt. The delay doubles with each further attempt, up to an hour.
+    pub async fn retry_later(self) -> Result<bool, Error> {
+        let first = limits::JOB_RETRY_DELAY;
+        let delay = jittered_backoff(first, limits::JOB_RETRY_DELAY_MAX, self.attempts, 1.0);
+        self.retry(delay).await
     }
 
     /// Returns the job to the queue, where it becomes due again after `delay`. If this was the

@@ -2,19 +2,13 @@
 //!
 //! The policy depends on what a retry can do to the data. A read is always safe to retry. A write
 //! with an unknown outcome (503, or a connection that broke after the request was sent) may have
-//! been applied, so a retry may add the *same* value again as a sibling. Readers see identical
-//! siblings once, and the next write with a causality token replaces both. A write *without* a
-//! token usually comes from a client that never reads. Nothing would remove its duplicates, which
-//! count against the server's limit on concurrent values, so by default such a write is not
-//! retried.
+//! been applied, and its retry is a new write. If another client has read and deleted the value of
+//! the first attempt, the retry brings that value back. So by default, a plain write of a value is
+//! not retried. The retry of a deletion with a causality token can only add a tombstone.
 //!
 //! Every call is retried if it certainly had no effect, because it was not sent or because the
 //! server's 503 has the header `x-troupe-applied: no`. Writes with an idempotency key have their
 //! own rules, in `client/once.rs`. 429 responses are handled in `throttle.rs`.
-//!
-//! A retry is visible in one case: if another client read the value of the first attempt and
-//! overwrote it before the retry, the retried value reappears beside the newer value. Nothing is
-//! lost, but there is a conflict to resolve. [`RetryWrites::Never`] avoids that too.
 
 use std::time::Duration;
 
@@ -28,8 +22,12 @@ pub enum RetryWrites {
     /// Retry no plain write whose outcome is unknown. The call fails with
     /// [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown).
     Never,
-    /// Retry writes that carry a causality token, and batches in which every operation has a token.
+    /// Retry only deletions that carry a causality token, and batches of such deletions.
     #[default]
+    Deletions,
+    /// Retry writes that carry a causality token, and batches in which every operation has a token.
+    ///
+    /// If another client replaces or deletes the value between two attempts, the value reappears.
     WithToken,
     /// Retry every plain write.
     ///
@@ -155,6 +153,7 @@ impl RetryPolicy {
     fn tolerates_retry(&self, safety: Safety) -> bool {
         match self.retry_writes {
             RetryWrites::Never => safety.is_idempotent(),
+            RetryWrites::Deletions => safety.is_idempotent() || safety == Safety::CoveredWrite,
             RetryWrites::WithToken => safety != Safety::BlindWrite,
             RetryWrites::Always => true,
         }
@@ -195,9 +194,11 @@ impl Default for RetryPolicy {
 pub(crate) enum Safety {
     /// The call changes nothing, so it is always safe to retry.
     Read,
-    /// A write with a causality token. A retry leaves at most a duplicate value, which the next
-    /// write with a token removes.
+    /// A write whose retry cannot bring a value back, such as a deletion with a causality token.
     CoveredWrite,
+    /// A write of a value with a causality token. A retry stores the value again, even if another
+    /// client has deleted it since the first attempt.
+    ReplacingWrite,
     /// A write without a causality token. A retry may leave a duplicate concurrent value that
     /// nothing removes.
     BlindWrite,
@@ -260,7 +261,12 @@ mod tests {
 
     use super::*;
 
-    const ALL_SAFETIES: [Safety; 3] = [Safety::Read, Safety::CoveredWrite, Safety::BlindWrite];
+    const ALL_SAFETIES: [Safety; 4] = [
+        Safety::Read,
+        Safety::CoveredWrite,
+        Safety::ReplacingWrite,
+        Safety::BlindWrite,
+    ];
 
     fn at_the_same_server(made: u32) -> Attempts {
         Attempts {
@@ -324,20 +330,28 @@ mod tests {
                 ALL_SAFETIES.map(|safety| policy.decision(attempts, safety, failure, 0.5));
             decisions.map(|decision| decision == RetryDecision::RetryAfter(Duration::ZERO))
         };
-        assert_eq!(repeated(Failure::NotSent), [true; 3]);
-        assert_eq!(repeated(Failure::Untrusted), [true; 3]);
-        assert_eq!(repeated(Failure::OutcomeUnknown), [true, true, false]);
-        assert_eq!(repeated(Failure::TimedOut), [true, true, false]);
-        assert_eq!(repeated(Failure::Final), [false; 3]);
+        assert_eq!(repeated(Failure::NotSent), [true; 4]);
+        assert_eq!(repeated(Failure::Untrusted), [true; 4]);
+        assert_eq!(
+            repeated(Failure::OutcomeUnknown),
+            [true, true, false, false]
+        );
+        assert_eq!(repeated(Failure::TimedOut), [true, true, false, false]);
+        assert_eq!(repeated(Failure::Final), [false; 4]);
     }
 
     #[test]
     fn a_write_of_unknown_outcome_is_retried_as_the_policy_says() {
         check(RetryWrites::Never, Failure::OutcomeUnknown, &[Safety::Read]);
         check(
-            RetryWrites::WithToken,
+            RetryWrites::Deletions,
             Failure::OutcomeUnknown,
             &[Safety::Read, Safety::CoveredWrite],
+        );
+        check(
+            RetryWrites::WithToken,
+            Failure::OutcomeUnknown,
+            &[Safety::Read, Safety::CoveredWrite, Safety::ReplacingWrite],
         );
         check(RetryWrites::Always, Failure::OutcomeUnknown, &ALL_SAFETIES);
     }

@@ -12,7 +12,6 @@ use std::task::{Context, Poll};
 use crate::batch::{BatchInsert, check_count};
 use crate::bucket::Bucket;
 use crate::call::Call;
-use crate::client::CallResponse;
 use crate::error::{Error, InvalidArgument, InvalidResponse};
 use crate::expiry::{Expiry, expiry_methods};
 use crate::future::{CallFuture, Deferred};
@@ -71,9 +70,9 @@ impl InsertOptions {
             expiry: self.expiry,
             ..self.op?
         };
-        let call = Call::write(&bucket.name, &op)?;
-        bucket.require_extensions(&[op]).await?;
-        bucket.client.write(&call, CallResponse::written).await
+        // Send a batch of one write, because proxies retry a PUT whose response was lost, but not a
+        // POST.
+        Ok(bucket.write_batch(&[op]).await?.remove(0))
     }
 }
 
@@ -114,7 +113,7 @@ impl Bucket {
             };
             bucket
                 .client
-                .write(&call, |answer| answer.json(parse))
+                .write(&call, |answer| answer.written(parse))
                 .await
         })
     }

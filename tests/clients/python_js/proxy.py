@@ -31,6 +31,7 @@ With the following faults, the request reaches the node:
     lose          closes the connection instead of responding
     cut-N         closes the connection after N bytes of the response body
     hold          delays the response until the endpoint gets another script
+    hold-fail     delays the response in the same way, and then returns 502
     bad-gateway   returns 502
     garble        returns 200 with HTML
     gate          delays a request whose body contains "gated" until the endpoint gets another script
@@ -90,7 +91,8 @@ PIPELINE_REFUSALS = {
 }
 RAW_ANSWERS = {"alert": b"\x15\x03\x03\x00\x02\x02\x32", "bad-request": b"HTTP/1.0 400 Bad Request\r\n\r\nNo.\n"}
 OTHER_FAULTS = (
-    "pass reset skew lose cut- hold bad-gateway garble gate far thin repeat trace limit compress plain misdate"
+    "pass reset skew lose cut- hold hold-fail bad-gateway garble gate far thin repeat trace limit compress plain "
+    "misdate"
 ).split()
 
 
@@ -190,7 +192,7 @@ class FaultyProxy(Handler):
             headers = [(name, value) for name, value in headers if not name.startswith("x-troupe-")]
         if fault == "misdate":
             headers = [(name, "Fri, 01 Jan 2100 00:00:00 GMT" if name == "date" else value) for name, value in headers]
-        if fault == "hold":
+        if fault in ("hold", "hold-fail"):
             script.replaced.wait()
         if fault == "lose":
             self.close_connection = True
@@ -200,7 +202,7 @@ class FaultyProxy(Handler):
             self.wfile.write(content[: int(fault.removeprefix("cut-"))])
         elif fault == "garble":
             self.answer(200, OPEN_TO_PAGES, b"<html>")
-        elif fault == "bad-gateway":
+        elif fault in ("bad-gateway", "hold-fail"):
             self.answer(502, OPEN_TO_PAGES, b"<h1>Bad Gateway</h1>")
         elif fault == "thin":
             self.begin(response.status, headers, ("content-length", str(len(content))))

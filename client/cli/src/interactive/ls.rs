@@ -6,11 +6,13 @@ use crate::output::{Cell, Column, Format, Line, Row, bytes, key, list, style};
 use crate::session::Session;
 use clap::Args;
 use futures_util::TryStreamExt;
-use k2v_client::{BatchRead, Bucket, Items, KeyRange, PartitionCounts};
+use k2v_client::{BatchRead, Bucket, Items, PartitionCounts, Partitions};
 
 /// List partitions, or the items of a partition
 ///
 /// `-o raw` prints only the keys. A Troupe server then does not send the values at all.
+///
+/// The receipts of local copies are not counted, and are listed only with `--prefix '~copy/'`.
 #[derive(Debug, Args)]
 pub(crate) struct Ls {
     /// The partition key; without it, the partitions themselves are listed
@@ -38,12 +40,12 @@ impl Ls {
         range.limit = self.limit;
         range.reverse = self.reverse;
         let Some(pk) = &self.pk else {
-            return list_partitions(session, &bucket, range).await;
+            return list_partitions(session, bucket.partitions().range(range)).await;
         };
         let mut query = BatchRead::range(pk, range);
         query.conflicts_only = self.conflicts_only;
         query.tombstones = self.tombstones;
-        list_items(session, &bucket, &query).await
+        list_items(session, pk, items(&bucket, &query)).await
     }
 }
 
@@ -62,18 +64,18 @@ pub(crate) fn items(bucket: &Bucket, query: &BatchRead) -> Items {
 
 pub(crate) async fn list_items(
     session: &mut Session,
-    bucket: &Bucket,
-    query: &BatchRead,
+    pk: &str,
+    items: Items,
 ) -> Result<(), Failure> {
     let out = &mut session.out;
     if out.format() == Some(Format::Raw) {
-        let mut keys = items(bucket, query).keys();
+        let mut keys = items.keys();
         while let Some(key) = keys.try_next().await? {
             out.line(&key)?;
         }
         return Ok(());
     }
-    let lines = items(bucket, query).map_ok(|entry| Line::new(&query.partition_key, entry));
+    let lines = items.map_ok(|entry| Line::new(pk, entry));
     list(out, lines)
         .await
         .map(|rows| remark_if_empty(session, rows))
@@ -81,10 +83,9 @@ pub(crate) async fn list_items(
 
 pub(crate) async fn list_partitions(
     session: &mut Session,
-    bucket: &Bucket,
-    range: KeyRange,
+    partitions: Partitions,
 ) -> Result<(), Failure> {
-    list(&mut session.out, bucket.partitions().range(range))
+    list(&mut session.out, partitions)
         .await
         .map(|rows| remark_if_empty(session, rows))
 }

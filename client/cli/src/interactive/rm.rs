@@ -10,13 +10,14 @@ use futures_util::TryStreamExt;
 use k2v_client::limits::DELETION_PARTITIONS_MAX;
 use k2v_client::{
     BatchDelete, Bucket, CausalityToken, ETag, Error, InvalidArgument, KeyRange, PartitionCounts,
-    Partitions,
+    Partitions, RECEIPT_PREFIX,
 };
 
 /// Delete items
 ///
 /// `rm PK SK…` deletes items; `rm PK --prefix X`, `--start`, `--end` or `--all` deletes a range;
-/// `rm --all-partitions` empties the bucket. A value that is written concurrently may survive.
+/// `rm --all-partitions` empties the bucket. No item that existed when the command began is left. A
+/// range keeps the receipts of local copies, unless --prefix begins with ~copy/.
 ///
 /// `rm --partition-prefix X` deletes all partitions whose keys begin with X, such as the partitions
 /// of one account. It finishes only when another pass, one second later, finds nothing to delete.
@@ -140,7 +141,7 @@ impl Rm {
         }
 
         let deleted = bucket
-            .delete_batch(&[self.span.batch_delete(pk)])
+            .delete_ranges(&[self.span.batch_delete(pk)])
             .await
             .map_err(Failure::write)?;
         report(session, deleted.into_iter().sum())
@@ -154,7 +155,7 @@ impl Rm {
         }
 
         let bucket = session.bucket()?;
-        let listing = bucket.partitions().prefix(prefix);
+        let listing = bucket.partitions().receipts().prefix(prefix);
         if self.dry_run {
             return list(session, listing).await;
         }
@@ -188,13 +189,8 @@ impl Rm {
     /// With `--all` the number comes from the index. Otherwise the range is read and counted.
     async fn count(&self, bucket: &Bucket, pk: &str) -> Result<u64, Error> {
         if self.all {
-            let page = bucket
-                .read_index(&KeyRange::all().start(pk).limit(1))
-                .await?;
-            let found = page
-                .items
-                .into_iter()
-                .find(|partition| partition.partition_key == pk);
+            let only_this = KeyRange::all().start(pk).end(format!("{pk}\0"));
+            let found = bucket.partitions().range(only_this).try_next().await?;
             return Ok(found.map_or(0, |partition| partition.entries));
         }
         bucket
@@ -254,7 +250,7 @@ pub(super) async fn run(
     let bucket = session.bucket()?;
     let name = key(bucket.name()).into_owned();
     if is_dry_run {
-        return list(session, bucket.partitions()).await;
+        return list(session, bucket.partitions().receipts()).await;
     }
 
     if !is_granted {
@@ -264,7 +260,7 @@ pub(super) async fn run(
                  bucket only with --yes",
             ));
         }
-        let (partitions, items) = count_all(bucket.partitions()).await?;
+        let (partitions, items) = count_all(bucket.partitions().receipts()).await?;
         let partitions = count(partitions, "partition");
         let items = count(items, "item");
         session.terminal.confirm(&format!(
@@ -296,7 +292,10 @@ async fn count_all(listing: Partitions) -> Result<(u64, u64), Failure> {
 /// result, so that the count can be reported even after a failure.
 async fn delete_all(session: &Session, bucket: &Bucket) -> (u64, Result<(), Failure>) {
     let counter = session.terminal.counter();
-    let mut chunks = bucket.partitions().try_chunks(DELETION_PARTITIONS_MAX);
+    let mut chunks = bucket
+        .partitions()
+        .receipts()
+        .try_chunks(DELETION_PARTITIONS_MAX);
     let mut deleted = 0;
     let done = loop {
         let partitions = match chunks.try_next().await {
@@ -307,8 +306,9 @@ async fn delete_all(session: &Session, bucket: &Bucket) -> (u64, Result<(), Fail
         let queries: Vec<_> = partitions
             .into_iter()
             .map(|partition| BatchDelete::all(partition.partition_key))
+            .flat_map(|items| [items.clone(), items.prefix(RECEIPT_PREFIX)])
             .collect();
-        match bucket.delete_batch(&queries).await {
+        match bucket.delete_ranges(&queries).await {
             Ok(counts) => deleted += counts.into_iter().sum::<u64>(),
             Err(error) => break Err(Failure::write(error)),
         }

@@ -31,12 +31,12 @@ impl ReadIndex {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let bucket = session.bucket()?;
         let format = self.output.format(&session.out);
+        let partitions = bucket.partitions().receipts().range(self.page.key_range());
         if matches!(format, Format::Jsonl | Format::Raw) {
-            return ls::list_partitions(session, &bucket, self.page.key_range()).await;
+            return ls::list_partitions(session, partitions).await;
         }
 
         let out = &mut session.out;
-        let partitions = bucket.partitions().range(self.page.key_range());
         if self.page.is_streamable() {
             return print(out, format, Head::NextKey(None), partitions).await;
         }
@@ -134,6 +134,8 @@ pub(crate) struct List {
 impl List {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let bucket = session.bucket()?;
-        ls::list_items(session, &bucket, &self.filter.batch_read(self.address.pk())).await
+        let query = self.filter.batch_read(self.address.pk());
+        let items = ls::items(&bucket, &query).receipts();
+        ls::list_items(session, &query.partition_key, items).await
     }
 }

@@ -33,13 +33,13 @@ impl ReadRange {
         let bucket = session.bucket()?;
         let query = self.filter.batch_read(self.address.pk());
         let format = self.output.format(&session.out);
+        let items = ls::items(&bucket, &query).receipts();
         if matches!(format, Format::Jsonl | Format::Raw) {
-            return ls::list_items(session, &bucket, &query).await;
+            return ls::list_items(session, &query.partition_key, items).await;
         }
 
         let out = &mut session.out;
         if self.filter.page.is_streamable() {
-            let items = ls::items(&bucket, &query);
             return print_entries(out, format, Head::NextKey(None), items).await;
         }
 
@@ -52,7 +52,7 @@ impl ReadRange {
         } = match query.range.limit {
             Some(_) => bucket.read_batch(&[query]).await?.remove(0),
             None => Page {
-                items: ls::items(&bucket, &query).try_collect().await?,
+                items: items.try_collect().await?,
                 next_start: None,
             },
         };

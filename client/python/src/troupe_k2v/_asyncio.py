@@ -29,6 +29,7 @@ from ._effects import (
     Send,
     Steps,
     Stream,
+    Undoable,
     Watchdog,
     in_thread,
 )
@@ -39,6 +40,7 @@ from ._signals import TERMINATION
 P = ParamSpec("P")
 T = TypeVar("T")
 S = TypeVar("S")
+V = TypeVar("V")
 
 
 class LoopState:
@@ -64,6 +66,9 @@ class ThreadStates(threading.local):
 
 
 _STATES = ThreadStates()
+
+_UNDOING: set[asyncio.Task[None]] = set()
+"""The tasks that are undoing cancelled operations. An event loop keeps only weak references to its tasks."""
 
 
 def _state(caller: Caller) -> LoopState:
@@ -278,6 +283,35 @@ def as_method(operation: Callable[Concatenate[S, P], Steps[T]]) -> Callable[Conc
     return method
 
 
+def as_undoable_method(
+    operation: Callable[Concatenate[S, P], Undoable[T]],
+) -> Callable[Concatenate[S, P], Coroutine[Any, Any, T]]:
+    """Like `as_method`, but undoes the operation if it is cancelled.
+
+    The cancellation waits for that for at most `STOP_GRACE`. The undoing runs in a task of its own, so it continues
+    after that time, and after a second cancellation.
+    """
+
+    async def run(caller: Caller, steps: Steps[V]) -> V:
+        with closing(steps):
+            result: V = await _run(caller, steps)
+        return result
+
+    @functools.wraps(operation)
+    async def method(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        steps, undo = operation(self, *args, **kwargs)
+        try:
+            return await run(self._caller, steps)
+        except asyncio.CancelledError:
+            undoing = asyncio.create_task(run(self._caller, undo()))
+            _UNDOING.add(undoing)
+            undoing.add_done_callback(_UNDOING.discard)
+            await asyncio.wait([undoing], timeout=limits.STOP_GRACE)
+            raise
+
+    return method
+
+
 def as_stream(
     operation: Callable[Concatenate[S, P], Stream[T]],
 ) -> Callable[Concatenate[S, P], AsyncGenerator[T, None]]:
@@ -306,7 +340,7 @@ class AsyncPartition(_partition.BasePartition):
     replace = as_method(_partition.replace)
     update = as_method(_partition.update)
     resolve = as_method(_partition.resolve)
-    take = as_method(_partition.take)
+    take = as_undoable_method(_partition.take)
     delete_range = as_method(_partition.delete_range)
     items = as_stream(_partition.items)
     keys = as_stream(_partition.keys)

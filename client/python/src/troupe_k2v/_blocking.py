@@ -1,6 +1,7 @@
 """The blocking client: the driver that performs the effects (I/O and waits) of operations, and the public classes."""
 
 import functools
+import logging
 import socket
 import threading
 import time
@@ -22,6 +23,7 @@ from ._effects import (
     Send,
     Steps,
     Stream,
+    Undoable,
     bounded,
     in_thread,
 )
@@ -117,6 +119,29 @@ def as_method(operation: Callable[Concatenate[S, P], Steps[T]]) -> Callable[Conc
     return method
 
 
+def as_undoable_method(operation: Callable[Concatenate[S, P], Undoable[T]]) -> Callable[Concatenate[S, P], T]:
+    """Like `as_method`, but undoes the operation if a signal handler interrupts it, as Ctrl-C does."""
+
+    @functools.wraps(operation)
+    def method(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        steps, undo = operation(self, *args, **kwargs)
+        try:
+            with closing(steps):
+                result: T = _run(steps)
+            return result
+        except K2VError:
+            raise
+        except BaseException:
+            try:
+                with closing(bounded(undo(), time.monotonic() + limits.STOP_GRACE, Unavailable)) as undoing:
+                    _run(undoing)
+            except Unavailable as error:
+                logging.getLogger("troupe_k2v").warning("an interrupted call could not be undone: %s", error)
+            raise
+
+    return method
+
+
 def as_stream(
     operation: Callable[Concatenate[S, P], Stream[T]],
 ) -> Callable[Concatenate[S, P], Generator[T, None, None]]:
@@ -145,7 +170,7 @@ class Partition(_partition.BasePartition):
     replace = as_method(_partition.replace)
     update = as_method(_partition.update)
     resolve = as_method(_partition.resolve)
-    take = as_method(_partition.take)
+    take = as_undoable_method(_partition.take)
     delete_range = as_method(_partition.delete_range)
     items = as_stream(_partition.items)
     keys = as_stream(_partition.keys)

@@ -214,10 +214,16 @@ def partitions(
     end: str | Omitted = OMITTED,
     reverse: bool = False,
     limit: int | None = None,
+    receipts: bool = False,
     page_size: int = limits.PAGE_SIZE,
 ) -> Stream[PartitionInfo]:
-    """Streams the partitions that have live items, from `start` up to, but not including, `end`."""
+    """Streams the partitions that have live items, from `start` up to, but not including, `end`.
+
+    The receipts of local copies count as items only with `receipts=True`, which also saves a read of each partition.
+    """
     bounds = arguments.bounds(prefix, start, end)
+    if not arguments.check("receipts", receipts, bool):
+        bounds["receipts"] = "false"
     if arguments.check("reverse", reverse, bool):
         bounds["reverse"] = "true"
     return _index(self, bounds, limit, page_size).entries()
@@ -279,6 +285,7 @@ def watch(
     all_partitions: bool = False,
     since: str | None = None,
     prune: bool = False,
+    receipts: bool = False,
     on_interruption: Callable[[K2VError], object] | None = None,
 ) -> Stream[Change]:
     """Streams the current items of some partitions, and then every change to them.
@@ -292,6 +299,8 @@ def watch(
 
     With `prune` and a list of partitions, resuming from an expired cursor yields only the changed items and `Prune`
     events, instead of a `Reset` and a full listing.
+
+    The receipts of local copies are delivered only with `receipts=True`.
     """
     arguments.check("all_partitions", all_partitions, bool)
     if (partitions is not OMITTED) + (prefix is not OMITTED) + all_partitions != 1:
@@ -305,7 +314,7 @@ def watch(
         ]
         if not scope["partitions"]:
             raise InvalidRequest("the list of partitions to watch must not be empty")
-    return follow(self._caller, scope, since, prune, on_interruption)
+    return follow(self._caller, scope, since, prune, on_interruption, receipts=receipts)
 
 
 def _parse_url(url: str, source: str) -> tuple[str, str, Credentials, str]:

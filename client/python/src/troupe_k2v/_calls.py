@@ -62,9 +62,11 @@ class Safety(enum.Enum):
 
     READ = enum.auto()
     RETRYABLE_WRITE = enum.auto()
-    """A write that is safe to retry. At worst, a retry stores the same value twice."""
+    """A write that is safe to retry without an idempotency key, such as a deletion with a causality token."""
     SINGLE_WRITE = enum.auto()
-    """A write that is not safe to retry, because a retry may add a duplicate sibling or delete more items."""
+    """A write that is not safe to retry. A retry may delete more items, or store a value again that another client has
+    deleted since the first attempt.
+    """
     IDENTIFIED_WRITE = enum.auto()
     """A write with an idempotency key. It is safe to retry: it is applied at most once, and all attempts get the same
     result.

@@ -162,6 +162,11 @@ the operation.
 Steps: TypeAlias = Generator[Effect, Any, T]
 """An operation with one result: a generator that yields effects for the driver to perform, and returns a `T`."""
 
+Undoable: TypeAlias = tuple[Steps[T], Callable[[], Steps[None]]]
+"""An operation, and a function that returns the steps that undo it. The driver runs these steps if the operation is
+cancelled or interrupted.
+"""
+
 Watchdog: TypeAlias = Callable[[], Steps[bool]]
 """A check whether the node being read from has stopped responding.
 

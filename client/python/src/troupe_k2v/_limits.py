@@ -30,13 +30,22 @@ OPERATIONS_MAX = 1000
 LEASE = 30.0
 """The default lease duration of a lock or a job, which is how long it stays unavailable after its holder crashes."""
 
+JOB_RETRY_DELAY = 10.0
+"""How long `retry` delays a job by default after its first attempt. The delay doubles with each further attempt, so
+that the attempts outlast a short outage of whatever the job needs.
+"""
+
+JOB_RETRY_DELAY_MAX = 3600.0
+"""The longest default delay of `retry`, so that a job runs within an hour after a long outage has ended."""
+
 WAIT_GRACE = 10.0
 """How long a lock or queue call keeps waiting for an unresponsive cluster after its `wait` has elapsed, before it
 fails.
 """
 
 STOP_GRACE = 5.0
-"""How long a stopping worker tries to learn the result of its interrupted request for a job.
+"""How long a stopping worker tries to learn the result of its interrupted request for a job, and how long a
+cancelled take waits until its items are put back.
 
 This is long enough to fail over from a frozen node, and shorter than Docker's grace period for stopping a container.
 """

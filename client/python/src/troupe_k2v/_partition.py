@@ -1,5 +1,6 @@
 """The operations on a partition, written as generators. `Partition` and `AsyncPartition` expose them as methods."""
 
+import logging
 import math
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -10,11 +11,12 @@ from . import _arguments as arguments
 from . import _limits as limits
 from . import _wire as wire
 from ._arguments import DELETE, NEVER, OMITTED, Delete, Duration, ExpiresAt, ExpiresIn, Omitted
-from ._calls import TOKEN, Answer, Call, Caller, InDoubt, Safety, Throttle, backoff
-from ._effects import CallQueue, Emit, Steps, Stream
+from ._calls import Answer, Call, Caller, InDoubt, Safety, Throttle, backoff
+from ._effects import CallQueue, Emit, Steps, Stream, Undoable
 from ._errors import Conflict, InvalidRequest, K2VError, PreconditionFailed, SlowDown
 from ._items import Change, Content, Item, Value, Version, Write, encode_value
 from ._paging import Pager
+from ._receipts import is_receipt, skip_receipts
 from ._transaction import Op, OpResult, send, write
 from ._watch import follow
 
@@ -150,7 +152,7 @@ def delete(
         return result.existed
     if etag is not OMITTED:
         raise InvalidRequest("delete takes a token or an ETag, not both")
-    yield from _write_with_token(self, sort_key, DELETE, token, {})
+    yield from _write_plain(self, Write(self.key, sort_key, DELETE, token=token))
     return None
 
 
@@ -204,13 +206,14 @@ def insert(
     """Makes a plain K2V write, which replaces only the values that the causality token `token` covers.
 
     All other values of the item remain as siblings of the new value. Without `token`, nothing is replaced.
+
+    Raises `OutcomeUnknown` if the response is lost. The write is not retried then, because another client may already
+    have deleted the value.
     """
     data = encode_value(value)
-    if token is not OMITTED:
-        return _write_with_token(self, sort_key, data, token, arguments.expiry(expires_in, expires_at))
-    # Send a batch of one write as a POST, because proxies retry a PUT whose response was lost.
-    call = wire.batch_call([Write(self.key, sort_key, data, expires_in=expires_in, expires_at=expires_at)])
-    return self._caller.call(call, lambda answer: wire.versions(answer, 1)[0])
+    return _write_plain(
+        self, Write(self.key, sort_key, data, token=token, expires_in=expires_in, expires_at=expires_at)
+    )
 
 
 def create(
@@ -300,8 +303,11 @@ def resolve(
         item = yield from get(self, sort_key)
         if len(item.values) + item.has_tombstone <= 1:
             return item
-        expiry = arguments.expiry(*_kept(item, expires_in, expires_at))
-        yield from _write_with_token(self, sort_key, _result(merge(item)), item.token, expiry)
+        data, (kept_in, kept_at) = _result(merge(item)), _kept(item, expires_in, expires_at)
+        if data is DELETE:
+            yield from delete(self, sort_key, token=item.token)
+        else:
+            yield from insert(self, sort_key, data, token=item.token, expires_in=kept_in, expires_at=kept_at)
         if rounds:
             yield backoff(rounds, limits.UPDATE_BACKOFF_BASE, limits.UPDATE_BACKOFF_MAX)
     raise Conflict(f"other writers keep adding values to {sort_key!r}")
@@ -316,19 +322,29 @@ def take(
     reverse: bool = False,
     limit: int = 1,
     wait: Duration = 0,
-) -> Steps[list[Content]]:
+) -> Undoable[list[Content]]:
     """Atomically reads and deletes the first items of a key range, so that each item goes to at most one client.
 
-    Returns up to `limit` items (at most 1,000). The list is empty only if the range stayed empty for `wait`. Items are
-    lost if the caller crashes, is cancelled or gets `OutcomeUnknown`. Use a `Queue` if items must not be lost.
+    Returns up to `limit` items (at most 1,000). The list is empty only if the range stayed empty for `wait`. A call
+    that is cancelled or interrupted puts its items back. Items are lost if the caller crashes or gets `OutcomeUnknown`.
+    Use a `Queue` if items must not be lost.
     """
+
+    def put_back() -> Steps[None]:
+        try:
+            if in_doubt.idempotency_key:
+                yield from close_take(self, {**query, "cancel": True}, in_doubt.idempotency_key, dict)
+        except K2VError as error:
+            logging.getLogger("troupe_k2v").warning("a cancelled take may have lost its items: %s", error)
+
+    in_doubt = InDoubt()
     query = {
         **arguments.bounds_to_delete(prefix, start, end),
         "reverse": arguments.check("reverse", reverse, bool),
         "limit": arguments.count("limit", limit, least=1),
     }
     until = time.monotonic() + arguments.seconds_or_zero("wait", wait)
-    return take_until(self, query, until, lambda entry: wire.content(self.key, entry), InDoubt())
+    return take_until(self, query, until, lambda entry: wire.content(self.key, entry), in_doubt), put_back
 
 
 def take_until(
@@ -372,16 +388,17 @@ def delete_range(
     end: str | Omitted = OMITTED,
     all: bool = False,
 ) -> Steps[int]:
-    """Deletes the items in a key range, or the whole partition with `all=True`. Returns the number of items found.
+    """Deletes the items in a key range, or the whole partition with `all=True`. Returns the number of deleted items.
 
-    Concurrent calls may count the same items.
+    The deletion is ordered with the partition's transactions, so it leaves no item that existed when the call began. A
+    large range is deleted in several transactions. The receipts of local copies stay, unless `prefix` selects them.
     """
     bounds = arguments.bounds_to_delete(prefix, start, end)
     if arguments.check("all", all, bool) == bool(bounds):
         raise InvalidRequest(
             "delete_range takes either a prefix, a start or an end, or all=True for the whole partition"
         )
-    body = wire.body([{"partitionKey": self.key, **bounds}])
+    body = wire.body([{"partitionKey": self.key, **bounds, "ordered": True}])
     call = Call("POST", Safety.SINGLE_WRITE, query={"delete": ""}, body=body)
     return self._caller.call(call, lambda answer: int(answer.json()[0]["deletedItems"]))
 
@@ -395,10 +412,11 @@ def pages(
     reverse: bool = False,
     limit: int | None = None,
     conflicts_only: bool = False,
+    receipts: bool = False,
     page_size: int = limits.PAGE_SIZE,
 ) -> Stream[list[Item]]:
     """Streams the live items from `start` up to, but not including, `end`, as one list per request."""
-    pager = _pager(self, arguments.bounds(prefix, start, end), reverse, limit, conflicts_only, page_size)
+    pager = _pager(self, arguments.bounds(prefix, start, end), reverse, limit, conflicts_only, receipts, page_size)
     while page := (yield from pager.next_page()):
         yield Emit(page)
 
@@ -412,10 +430,15 @@ def items(
     reverse: bool = False,
     limit: int | None = None,
     conflicts_only: bool = False,
+    receipts: bool = False,
     page_size: int = limits.PAGE_SIZE,
 ) -> Stream[Item]:
-    """Streams the live items from `start` up to, but not including, `end`, in the order of their keys' bytes."""
-    return _pager(self, arguments.bounds(prefix, start, end), reverse, limit, conflicts_only, page_size).entries()
+    """Streams the live items from `start` up to, but not including, `end`, in the order of their keys' bytes.
+
+    The receipts of local copies are listed only with `receipts=True`, or if `prefix` begins with `~copy/`.
+    """
+    bounds = arguments.bounds(prefix, start, end)
+    return _pager(self, bounds, reverse, limit, conflicts_only, receipts, page_size).entries()
 
 
 def keys(
@@ -426,10 +449,11 @@ def keys(
     end: str | Omitted = OMITTED,
     reverse: bool = False,
     limit: int | None = None,
+    receipts: bool = False,
     page_size: int = limits.PAGE_SIZE,
 ) -> Stream[str]:
     """Streams the sort keys of the live items in a range, like `items`, but without transferring the values."""
-    return key_pager(self, arguments.bounds(prefix, start, end), reverse, limit, page_size).entries()
+    return key_pager(self, arguments.bounds(prefix, start, end), reverse, limit, page_size, receipts).entries()
 
 
 def key_pager(
@@ -438,8 +462,10 @@ def key_pager(
     reverse: bool = False,
     limit: int | None = None,
     page_size: int = limits.PAGE_SIZE,
+    receipts: bool = True,
 ) -> Pager[str]:
-    return _search(self, {**bounds, "keysOnly": True}, reverse, limit, page_size, lambda entry: str(entry["sk"]))
+    query = {**bounds, "keysOnly": True}
+    return _search(self, query, reverse, limit, receipts, page_size, lambda entry: str(entry["sk"]))
 
 
 def watch(
@@ -447,10 +473,11 @@ def watch(
     *,
     since: str | None = None,
     prune: bool = False,
+    receipts: bool = False,
     on_interruption: Callable[[K2VError], object] | None = None,
 ) -> Stream[Change]:
     """Streams the partition's content, then every change. See the bucket's `watch`."""
-    return follow(self._caller, {"partitions": [self.key]}, since, prune, on_interruption)
+    return follow(self._caller, {"partitions": [self.key]}, since, prune, on_interruption, receipts=receipts)
 
 
 def _take(
@@ -477,17 +504,9 @@ def _kept(item: Item, expires_in: ExpiresIn, expires_at: ExpiresAt) -> tuple[Exp
     return OMITTED, max(times) if times and len(times) == len(item.expires) else NEVER
 
 
-def _write_with_token(
-    self: BasePartition, sort_key: str, data: bytes | Delete, token: str, expiry: Mapping[str, float]
-) -> Steps[Version]:
-    """Writes or deletes an item with a causality token. The token makes the request safe for the client or a proxy to
-    retry.
-    """
-    query, headers = {"sort_key": arguments.key("the sort key", sort_key)}, {TOKEN: arguments.key("token", token)}
-    if data is DELETE:
-        return self._caller.call(Call("DELETE", Safety.RETRYABLE_WRITE, self.key, query, headers), wire.version)
-    query |= {name: str(seconds) for name, seconds in expiry.items()}
-    return self._caller.call(Call("PUT", Safety.RETRYABLE_WRITE, self.key, query, headers, data), wire.version)
+def _write_plain(self: BasePartition, entry: Write) -> Steps[Version]:
+    """Sends a plain write as a batch of one, because proxies retry a PUT whose response was lost, but not a POST."""
+    return self._caller.call(wire.batch_call([entry]), lambda answer: wire.versions(answer, 1)[0])
 
 
 def _pager(
@@ -496,10 +515,11 @@ def _pager(
     reverse: bool,
     limit: int | None,
     conflicts_only: bool,
+    receipts: bool,
     page_size: int,
 ) -> Pager[Item]:
     query = {**bounds, "conflictsOnly": arguments.check("conflicts_only", conflicts_only, bool), "etags": True}
-    return _search(self, query, reverse, limit, page_size, lambda entry: wire.listed_item(self.key, entry))
+    return _search(self, query, reverse, limit, receipts, page_size, lambda entry: wire.listed_item(self.key, entry))
 
 
 def _search(
@@ -507,16 +527,21 @@ def _search(
     query: Mapping[str, Any],
     reverse: bool,
     limit: int | None,
+    receipts: bool,
     page_size: int,
     parse_entry: Callable[[Any], T],
 ) -> Pager[T]:
     def parse(answer: Answer) -> tuple[list[T], str | None]:
         result: Any = answer.json()[0]
-        return [parse_entry(entry) for entry in result["items"]], result["nextStart"]
+        if with_receipts:
+            return [parse_entry(entry) for entry in result["items"]], result["nextStart"]
+        page = [parse_entry(entry) for entry in result["items"] if not is_receipt(entry["sk"])]
+        return page, skip_receipts(result["nextStart"], reverse)
 
     def fetch(start: str | None, size: int) -> Steps[tuple[list[T], str | None]]:
         body = wire.body([{**query, **wire.given(partitionKey=self.key, reverse=reverse, start=start, limit=size)}])
         return self._caller.call(Call("POST", Safety.READ, query={"search": ""}, body=body), parse)
 
     arguments.check("reverse", reverse, bool)
+    with_receipts = arguments.check("receipts", receipts, bool) or is_receipt(query.get("prefix", ""))
     return Pager(fetch, query.get("start"), limit, page_size)

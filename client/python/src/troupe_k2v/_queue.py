@@ -244,8 +244,10 @@ def ack(self: BaseJob) -> Steps[bool]:
     return _finish(self, remove)
 
 
-def retry(self: BaseJob, delay: Duration = 0) -> Steps[bool]:
+def retry(self: BaseJob, delay: Duration | Omitted = OMITTED) -> Steps[bool]:
     """Returns the job to the queue, to become due after `delay`. A later `ack` does nothing.
+
+    The default delay is 10 s after the first attempt, and doubles with each further attempt, up to an hour.
 
     After the job's last attempt, moves it to the dead-letter queue immediately. Returns false in the same cases as
     `ack`.
@@ -258,6 +260,8 @@ def retry(self: BaseJob, delay: Duration = 0) -> Steps[bool]:
             yield from _move(self, dead_letter)
         return is_held
 
+    if delay is OMITTED:
+        delay = min(limits.JOB_RETRY_DELAY * 2 ** min(self.attempts - 1, 20), limits.JOB_RETRY_DELAY_MAX)
     arguments.seconds_or_zero("delay", delay)
     if (dead_letter := self._queue._dead_letter) and self.attempts >= self._queue._max_attempts:
         return _finish(self, lambda: give_up(dead_letter))

@@ -12,6 +12,7 @@ from ._calls import PARSE_ERRORS, Call, Caller, Safety, Throttle, backoff, garbl
 from ._effects import Emit, Stream
 from ._errors import K2VError, SlowDown, Unavailable
 from ._items import Change, CursorMoved, ItemChanged, Prune, Ready, Reset
+from ._receipts import is_receipt
 from ._signals import reraise_if_from_handler
 
 
@@ -58,7 +59,10 @@ def follow(
     prune: bool,
     on_interruption: Callable[[K2VError], object] | None,
     on_bytes: Callable[[], object] = lambda: None,
+    *,
+    receipts: bool = True,
 ) -> Stream[Change]:
+    arguments.check("receipts", receipts, bool)
     if cursor is not None:
         cursor = arguments.check("since", cursor, str)
     arguments.check("prune", prune, bool)
@@ -90,6 +94,8 @@ def follow(
                         except PARSE_ERRORS as error:
                             raise garbled(call, headers, error) from error
                         has_advanced = isinstance(change, ItemChanged | Prune) and parser.cursor != cursor
+                        if not receipts and isinstance(change, ItemChanged) and is_receipt(change.item.sort_key):
+                            change = CursorMoved(parser.cursor) if has_advanced else None
                         cursor = parser.cursor
                         if has_advanced or isinstance(change, Ready):
                             failures = 0

@@ -53,7 +53,7 @@ def batch_call(writes: Iterable[Write]) -> Call:
     The request is a POST, which proxies do not retry by themselves.
     """
     entries = [batch_entry(write) for write in writes]
-    is_safe_to_retry = all("ct" in entry for entry in entries)
+    is_safe_to_retry = all("ct" in entry and entry["v"] is None for entry in entries)
     safety = Safety.RETRYABLE_WRITE if is_safe_to_retry else Safety.SINGLE_WRITE
     if any("if" in entry for entry in entries):
         safety = Safety.IDENTIFIED_WRITE
@@ -75,10 +75,6 @@ def read_item(partition_key: str, sort_key: str, answer: Answer) -> Item:
     times = answer.headers.get("x-troupe-expires", "").replace(",", " ").split()
     expires = [None if time == "never" else float(time) for time in times]
     return Item(partition_key, sort_key, *_siblings(values, expires), answer.headers[TOKEN], answer.headers[ETAG])
-
-
-def version(answer: Answer) -> Version:
-    return Version(answer.headers[TOKEN], answer.headers[ETAG])
 
 
 def versions(answer: Answer, count: int) -> list[Version]:

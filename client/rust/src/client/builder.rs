@@ -11,6 +11,7 @@ use crate::limits;
 use crate::retry::RetryPolicy;
 use crate::setting::cleaned;
 use crate::sign::Signer;
+use crate::take::Cancellations;
 use crate::trace::TraceSource;
 use http::HeaderValue;
 use std::sync::Arc;
@@ -358,6 +359,7 @@ impl ClientBuilder {
                 lines: super::call_queue::Lines::new(),
                 progress: super::deadline::QueueProgress::new(),
                 pipelines: Pipelines::new(self.pipelining),
+                cancellations: Cancellations::default(),
                 was_answered: AtomicBool::new(false),
                 has_seen_etag: AtomicBool::new(false),
                 signing_clock: Clock::default(),

@@ -25,6 +25,7 @@ use crate::http_client::HttpClient;
 use crate::limits;
 use crate::retry::RetryPolicy;
 use crate::sign::{Signer, ToSign};
+use crate::take::Cancellations;
 use crate::trace::TraceSource;
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE, DATE, HOST, USER_AGENT};
@@ -53,6 +54,7 @@ struct Inner {
     lines: call_queue::Lines,
     progress: deadline::QueueProgress,
     pipelines: pipeline::Pipelines,
+    cancellations: Cancellations,
     request_timeout: Duration,
     response_bytes_max: usize,
     retry: RetryPolicy,
@@ -118,6 +120,10 @@ impl K2vClient {
         {
             self.inner.node_clock.adopt(date);
         }
+    }
+
+    pub(crate) fn cancellations(&self) -> &Cancellations {
+        &self.inner.cancellations
     }
 
     pub(crate) fn retry_policy(&self) -> &RetryPolicy {

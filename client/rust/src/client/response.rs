@@ -8,7 +8,7 @@ use serde::Deserialize;
 use crate::call::{CAUSALITY_TOKEN, Call};
 use crate::error::{Error, FailedCondition, InvalidResponse, RemoteError};
 use crate::expiry;
-use crate::item::{Item, Value, Written, parse_values};
+use crate::item::{Item, Value, parse_values};
 use crate::retry::Safety;
 use crate::throttle::retry_after;
 use crate::token::{CausalityToken, ETag};
@@ -56,17 +56,16 @@ impl CallResponse {
         }
     }
 
-    /// Returns the causality token and ETag from the response to a write. Fails if the status is
-    /// not 204, or if either header is missing.
-    pub(crate) fn written(self) -> Result<Written, Error> {
-        let etag = etag_of(&self.headers).ok_or_else(|| self.invalid(InvalidResponse::NoETag));
-        let token = token_of(&self.headers).ok_or_else(|| self.invalid(InvalidResponse::NoToken));
-        self.nothing()?;
-        let etag = etag?;
-        Ok(Written {
-            token: token?,
-            etag,
-        })
+    /// Parses the response to an `InsertBatch` that asks for tokens. A server without Troupe's
+    /// extensions ignores that request, and responds with 204.
+    pub(crate) fn written<T>(
+        self,
+        parse: impl FnOnce(&[u8]) -> Result<T, InvalidResponse>,
+    ) -> Result<T, Error> {
+        if self.status == StatusCode::NO_CONTENT {
+            return Err(self.invalid(InvalidResponse::NoETag));
+        }
+        self.json(parse)
     }
 
     pub(crate) fn json<T>(

@@ -333,6 +333,9 @@ impl Driver {
         let events = given(events, step.options.get("prune"), |events, _| {
             events.prune()
         });
+        let events = given(events, step.options.get("receipts"), |events, _| {
+            events.receipts()
+        });
         let events = given(events, self.reporter(step), Events::on_interruption);
         Object::Watch(slot(events))
     }

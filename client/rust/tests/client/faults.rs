@@ -186,7 +186,7 @@ async fn a_refused_retry_does_not_hide_that_the_first_attempt_may_have_been_appl
 #[tokio::test]
 async fn a_retried_insert_is_shown_once_and_cleared_by_the_next_write() {
     let server = Server::start().await;
-    let bucket = server.bucket();
+    let bucket = bucket(&server, RetryWrites::WithToken);
     bucket.insert_item("p", "s", "old", None).await.unwrap();
     let old = bucket.read_item("p", "s").await.unwrap();
     server.inject(&[Fault::HangUpAfterwards]);

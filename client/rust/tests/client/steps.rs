@@ -173,6 +173,9 @@ impl Objects {
             }
             "partitions" => {
                 let listing = bucket.partitions().range(step.range());
+                let listing = given(listing, step.options.get("receipts"), |all, _| {
+                    all.receipts()
+                });
                 let found = listing.page_size(step.page_size()).map_ok(
                     |counts| json!({"partition_key": counts.partition_key, "entries": counts.entries}),
                 );
@@ -199,10 +202,11 @@ impl Objects {
     async fn read(&self, bucket: &Bucket, items: &Partition, step: &Step) -> Result<Json, Error> {
         let key = || step.text(0);
         let listing = || {
-            items
-                .items()
-                .range(step.range())
-                .page_size(step.page_size())
+            let listing = items.items().range(step.range());
+            let listing = listing.page_size(step.page_size());
+            given(listing, step.options.get("receipts"), |all, _| {
+                all.receipts()
+            })
         };
         Ok(match step.call.as_str() {
             "get" => self.item(key(), items.get(key()).await?),
@@ -416,13 +420,15 @@ async fn call_job(slot: &mut Option<Job>, lease: Duration, step: &Step) -> Resul
         return Ok(false.into());
     };
     let lease = step.seconds("lease").unwrap_or(lease);
-    let delay = step.seconds("delay").unwrap_or_default();
     Ok(match step.call.as_str() {
         "text" => utf8(&job.value).into(),
         "json" => job.json()?,
         "extend" => job.extend(lease).await?.into(),
         "ack" => slot.take().unwrap().ack().await?.into(),
-        "retry" => slot.take().unwrap().retry(delay).await?.into(),
+        "retry" => match step.seconds("delay") {
+            Some(delay) => slot.take().unwrap().retry(delay).await?.into(),
+            None => slot.take().unwrap().retry_later().await?.into(),
+        },
         other => panic!("there is no step {other}"),
     })
 }
@@ -435,7 +441,7 @@ async fn delete_range(bucket: &Bucket, items: &Partition, step: &Step) -> Result
     let range = given(BatchDelete::all(items.key()), prefix, BatchDelete::prefix);
     let range = given(range, start, BatchDelete::start);
     let range = given(range, end, BatchDelete::end);
-    Ok(bucket.delete_batch(&[range]).await?[0])
+    Ok(bucket.delete_ranges(&[range]).await?[0])
 }
 
 fn delegation(step: &Step) -> Delegation {

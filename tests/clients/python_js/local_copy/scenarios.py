@@ -239,6 +239,7 @@ def a_backlog_is_split_and_deletions_are_followed_after_their_tombstones(user: U
         device.link.set_up(False)
     # As when the account is deleted. The receipts go too.
     user.partition.delete_range(all=True)
+    user.partition.delete_range(prefix="~copy/")
     user.await_collection()
     for device in devices:
         device.link.set_up(True)

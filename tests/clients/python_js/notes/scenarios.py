@@ -17,13 +17,13 @@ KEEP_CREDENTIALS = """async (notebook) => {
 READ = "(key) => kept.partition(key).get('any').then(() => 'allowed', (error) => error.code)"
 WRITE = "(key) => kept.partition(key).set('any', 'x').then(() => 'allowed', (error) => error.code)"
 HIDE_WRITES = """async () => {
-  await kept.partition('notebooks/ann/Home/junk').set('a', 'x')
+  await kept.partition('notebooks/ann/Home/junk').setMany({ a: 'x', '~copy/a': 'x' })
   const notes = kept.partition('notebooks/ann/Home/notes')
   await notes.touch((await notes.keys().next()).value, { expiresIn: 3600 })
   await notes.set('~copy/junk', 'x')
 }"""
 COUNT_HIDDEN_WRITES = """async () => {
-  const items = (name) => Array.fromAsync(kept.partition(`notebooks/ann/Home/${name}`).items())
+  const items = (name) => Array.fromAsync(kept.partition(`notebooks/ann/Home/${name}`).items({ receipts: true }))
   const isHidden = (item) => item.expires[0] || item.sortKey === '~copy/junk'
   return (await items('junk')).length + (await items('notes')).filter(isHidden).length
 }"""

@@ -45,7 +45,7 @@ def calls_without_an_id_make_five_attempts(client: Client) -> None:
         (step("get", "a"), "lost", "unavailable"),
         (step("get_many", ["a"]), "unapplied", "unavailable"),
         (step("insert", "a", "x"), "unapplied", "unavailable"),
-        (step("insert", "a", "x", token="t1"), "lost", "unknown"),
+        (step("delete", "a", token="t1"), "lost", "unknown"),
         (step("watch", 1), "unapplied", "unavailable"),
     ]:
         trial = client.run(Node([fault] * 9), call)
@@ -192,7 +192,7 @@ def only_a_recorded_refusal_resolves_a_lost_answer(client: Client) -> None:
 
     # Without an id, nothing is recorded.
     node = Node(["reset", Fault(403, "QuotaExceeded")])
-    assert client.run(node, step("insert", "a", "x", token="t1")).last.error == "unknown"
+    assert client.run(node, step("delete", "a", token="t1")).last.error == "unknown"
 
 
 def doubt_outlasts_the_attempts_after_it(client: Client) -> None:
@@ -203,7 +203,7 @@ def doubt_outlasts_the_attempts_after_it(client: Client) -> None:
                 assert trial.last.result in (1, "unknown") and trial.node.store.live() == {"a": "1"}
                 assert len(ids(trial.node.attempts)) == 1
 
-        for call in (step("incr", "a"), step("insert", "a", "x", token="t1")):
+        for call in (step("incr", "a"), step("delete", "a", token="t1")):
             for script in (["lost", between, "denied"], [between, "lost", "denied"], ["lost", *[between] * 99]):
                 assert client.run(Node(script), call, deadline=8).last.error == "unknown"
 
@@ -219,11 +219,12 @@ def doubt_outlasts_the_attempts_after_it(client: Client) -> None:
 
 def one_entry_decides_how_a_batch_is_retried(client: Client) -> None:
     plain = {"key": "a", "value": "x"}
-    covered = [{"key": "b", "value": "x", "token": "t2"}, {"key": "c", "value": "x", "token": "t3"}]
+    covered = [{"key": "b", "value": "delete", "token": "t2"}, {"key": "c", "value": "delete", "token": "t3"}]
     conditional = {"key": "new", "value": "x", "condition": "absent"}
     for entries, error, changes in [
         (covered, None, 2),
         ([plain, *covered], "unknown", 1),
+        ([plain | {"token": "t1"}, *covered], "unknown", 1),
         ([plain | {"expires_in": 5}, covered[0]], "unknown", 1),
         ([conditional, *covered], None, 1),
         ([conditional, plain, covered[0]], None, 1),
@@ -1138,6 +1139,12 @@ def job_that_is_gone_is_reported_once(client: Client) -> None:
     for at, script, reported in [(1, [], []), (25, [], []), (1, [None, slow(12)], ["lease_lost"])]:
         trial = client.run(losing(at, script), step("work", 1, 100, then="leave"))
         assert trial.reported == reported and trial.node.attempts[-1].at < 31
+
+
+def retry_waits_longer_with_each_attempt(client: Client) -> None:
+    for earlier_attempts, delay in [(0, 10), (1, 20), (3, 80), (9, 3600), (5000, 3600)]:
+        trial = client.run(Node(jobs=[Job("first", attempts=earlier_attempts)]), step("take_jobs"), step("retry"))
+        assert trial.node.sent("transact")[-1].request.op["delay"] == delay
 
 
 def spent_job_becomes_a_dead_letter(client: Client) -> None:

@@ -19,7 +19,7 @@ LONG_LEASE = 300
 # After these, a client asks its function for other credentials.
 RENEWING = ("expired", "disabled")
 
-READ, IDENTIFIED, REPEATABLE, SINGLE = "read", "identified write", "write with a token", "write without one"
+READ, IDENTIFIED, REPEATABLE, SINGLE = "read", "identified write", "deletion with a token", "other plain write"
 
 
 def sweep(
@@ -154,9 +154,11 @@ def writes_without_a_token_follow_the_rules(client: Client) -> None:
 
 
 def writes_with_a_token_follow_the_rules(client: Client) -> None:
-    check_call(client, step("insert", "a", "x", token="t1"), REPEATABLE, ...)
-    check_call(client, step("delete", "a", token="t1"), REPEATABLE, ..., depth=1)
-    check_call(client, step("write", {"key": "a", "value": "x", "token": "t1"}), REPEATABLE, ..., depth=1)
+    deletion, insertion = {"key": "a", "value": "delete", "token": "t1"}, {"key": "b", "value": "x", "token": "t2"}
+    check_call(client, step("delete", "a", token="t1"), REPEATABLE, ...)
+    check_call(client, step("write", deletion), REPEATABLE, ..., depth=1)
+    check_call(client, step("insert", "a", "x", token="t1"), SINGLE, ..., depth=2)
+    check_call(client, step("write", deletion, insertion), SINGLE, ..., depth=1)
     check_call(client, step("revoke", "users/"), REPEATABLE, None, depth=1)
     check_call(client, step("revoke", subject="bob"), REPEATABLE, None, depth=1)
 
@@ -333,7 +335,7 @@ def concurrent_calls_follow_the_rules(client: Client) -> None:
 def calls_move_to_the_next_endpoint(client: Client) -> None:
     """At once. Only a 429 and a correction keep a call at its node."""
     calls = [(step("get", "a"), READ), (step("incr", "a"), IDENTIFIED), (step("take"), IDENTIFIED)]
-    calls += [(step("insert", "a", "x", token="t1"), REPEATABLE), (step("insert", "a", "x"), SINGLE)]
+    calls += [(step("delete", "a", token="t1"), REPEATABLE), (step("insert", "a", "x"), SINGLE)]
     for call, safety in calls:
         for fault in FAULTS.keys() - {"refused", "silent"}:
             trial = client.run(Node([fault], ITEMS), call, endpoints=3, renewable=True)

@@ -22,6 +22,14 @@ pub(super) struct RecordOptions {
     sk_field: Option<String>,
 }
 
+impl RecordOptions {
+    /// Returns whether the export has the lossless format. Only that format includes the receipts
+    /// of local copies.
+    pub(super) fn is_lossless(&self) -> bool {
+        self.format.is_none()
+    }
+}
+
 pub(super) struct Conversion<'a> {
     options: &'a RecordOptions,
     format: RecordFormat,

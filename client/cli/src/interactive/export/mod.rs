@@ -174,7 +174,7 @@ impl Export {
             let mut range = KeyRange::all();
             range.prefix.clone_from(&self.prefix);
             range.start = last.as_ref().map(|line| line.pk.clone());
-            let mut partitions = bucket.partitions().range(range);
+            let mut partitions = bucket.partitions().receipts().range(range);
             while let Some(partition) = partitions.try_next().await? {
                 let pk = partition.partition_key;
                 exported += self
@@ -211,6 +211,9 @@ impl Export {
         bar: &ProgressBar,
     ) -> Result<u64, Failure> {
         let mut items = bucket.items(pk);
+        if self.records.is_lossless() {
+            items = items.receipts();
+        }
         if self.tombstones {
             items = items.tombstones();
         }

@@ -75,7 +75,7 @@ class Namespace:
     def clear(self) -> Steps[int]:
         """Deletes all items of the namespace, and returns how many existed.
 
-        Uses transactions, because `delete_range` would leave an item alive if it is touched concurrently.
+        Uses transactions, because `delete_range` is not retried after a lost response.
         """
         existed, pager = 0, _partition.key_pager(self.partition, {})
         while page := (yield from pager.next_page()):

@@ -95,7 +95,7 @@ def queue_redelivers_until_acknowledged(stage, items) -> None:
     [first] = hasty.take(wait=60)
     [second] = queue.take(wait=60)
     equal([first.extend(), first.ack(), first.retry()], [False] * 3)
-    equal([second.retry(), second.ack()], [True, False])
+    equal([second.retry(delay=0), second.ack()], [True, False])
 
     # Behind a distant proxy, the automatic renewals run back to back. They must not starve `extend`. A renewal that
     # becomes due while `extend` runs must not shorten the new lease, which would change the job's key.
@@ -128,7 +128,7 @@ def queue_moves_failing_jobs_to_dead_letters(kv, key, items) -> None:
     dead = kv[f"{key}/dead"]
     queue = Queue(items, lease=600, max_attempts=2, dead_letter=dead)
     poison = queue.put("poison")
-    assert queue.take(wait=60)[0].retry()
+    assert queue.take(wait=60)[0].retry(delay=0)
     [last] = queue.take(wait=60)
     equal([last.retry(delay=3600), last.retry(), items.keys()], [True, False, []])
 

@@ -1,9 +1,11 @@
 """Scenarios that read and write items on healthy nodes."""
 
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
-from remote import DELETE, NEVER, op, write
-from stage import CLIENT, RACERS, equal, fails, increment, outcome, race, texts, until, vectors
+from remote import DELETE, NEVER, Queue, op, write
+from stage import CLIENT, RACERS, equal, fails, increment, outcome, race, texts, until, until_ready, vectors
 
 FAR_FUTURE = 4_000_000_000
 
@@ -311,3 +313,52 @@ def widest_action_must_be_spelt_out(stage, kv, key, items) -> None:
     equal(everywhere[key].get("a").text(), "1")
     equal(stage.closing(kv.watch(all_partitions=True)).next().kind, "reset")
     equal(items.delete_range(all=True), 2)
+
+
+def receipts_are_not_items(stage, kv, key, items) -> None:
+    def counts(**options) -> list[tuple[str, int]]:
+        return [(row.partition_key, row.entries) for row in kv.partitions(prefix=key, **options)]
+
+    # The user's keys lie on both sides of the receipts, which are too large to be counted with other partitions.
+    own, receipts = ["a", "~copy", "~copy0", "é"], ["~copy/", "~copy/01", "~copy/02"]
+    items.set_many({name: name for name in own} | {name: "x" * 20_000 for name in receipts})
+    kv[f"{key}/emptied"].set("~copy/01", "{}")
+
+    for page_size in (1, 2, 9):
+        equal(items.keys(page_size=page_size), own)
+        equal(texts(items.items(page_size=page_size, reverse=True)), own[::-1])
+    equal((items.keys(prefix="~cop"), items.keys(start="~copy/", limit=1)), (own[1:3], ["~copy0"]))
+    equal((items.keys(prefix="~copy/"), len(items.items(receipts=True))), (receipts, 7))
+    equal((counts(page_size=1), counts(receipts=True)), ([(key, 4)], [(key, 7), (f"{key}/emptied", 1)]))
+    equal(sorted(until_ready(stage.closing(items.watch())).values()), own)
+    equal(len(until_ready(stage.closing(items.watch(receipts=True)))), 7)
+
+    equal([texts(items.take(reverse=True)) for _ in range(3)], [["é"], ["~copy0"], ["~copy"]])
+    equal((items.delete_range(all=True), items.take(), counts()), (1, [], []))
+    equal(items.keys(prefix="~copy/"), receipts)
+    equal((len(items.take(prefix="~copy/")), items.delete_range(prefix="~copy/0")), (1, 2))
+
+
+def range_deletion_is_ordered_with_transactions(stage, key, items) -> None:
+    names, is_over = [f"session{number}" for number in range(RACERS)], threading.Event()
+
+    def renew_session(name: str) -> None:
+        while not is_over.is_set():
+            items.touch(name, expires_in=3600)
+
+    def move_job() -> None:
+        queue = Queue(stage.open()[key], on_interruption=lambda _: None)
+        while not is_over.is_set():
+            for job in queue.take():
+                job.retry(delay=0)
+
+    with ThreadPoolExecutor(RACERS + 1) as pool:
+        racers = [*(pool.submit(renew_session, name) for name in names), pool.submit(move_job)]
+        try:
+            for _ in range(10):
+                items.transact([op("enqueue", "job", value="x"), *(op("set", name, value="x") for name in names)])
+                equal((items.delete_range(all=True), items.keys()), (RACERS + 1, []))
+        finally:
+            is_over.set()
+    for racer in racers:
+        racer.result()

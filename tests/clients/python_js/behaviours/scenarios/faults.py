@@ -80,13 +80,54 @@ def lost_answer_is_retried_only_if_safe(stage, items) -> None:
     for loss in LOSSES:
         proxy = Proxy(f"{loss},pass,{loss}+")
         lossy = stage.behind(proxy)
-        lossy.insert("a", loss, token=items.get("a").token)
-        equal(items.get("a").text(), loss)
+        lossy.delete("a", token=items.set("a", "1").token)
+        equal(items.get("a").exists, False)
         fails("OutcomeUnknown", lossy.insert, "b", "2")
         equal(proxy.writes(), 3)
 
     # The attempts after the first are certainly not applied, but the first is.
-    fails("OutcomeUnknown", stage.behind(f"{LOSSES[0]},refuse+").insert, "c", "3", token=items.get("c").token)
+    fails("OutcomeUnknown", stage.behind(f"{LOSSES[0]},refuse+").delete, "c", token=items.get("c").token)
+
+
+def lost_answer_revives_no_deleted_value(stage, key, items) -> None:
+    for call in ("insert", "write", "resolve"):
+        proxy = Proxy("hold-fail")
+        kv = stage.open([proxy.url], **PATIENT)
+        items.insert(call, "1")
+        items.insert(call, "2")
+        token = items.get(call).token
+        if call == "insert":
+            writing = kv[key].insert.start(call, "mail", token=token)
+        elif call == "write":
+            writing = kv.write.start([write(key, call, "mail", token=token)])
+        else:
+            writing = kv[key].resolve.start(call, lambda _: "mail")
+
+        until(lambda: items.get(call).values == [b"mail"])  # noqa: B023
+        items.delete(call)
+        proxy.set_script("pass")
+        equal((outcome(writing), items.get(call).exists), ("OutcomeUnknown", False))
+
+
+@slow
+def cancelled_take_loses_no_item(stage, items) -> None:
+    def cancel_after_taking(cutoff: float) -> bool:
+        """Returns false if the machine was too busy to take the items before the cutoff."""
+        proxy = Proxy("hold")
+        taking = stage.behind(proxy, **PATIENT).take.start(end="c", limit=9, wait=60, cutoff=cutoff)
+        until(lambda: taking.done() or not items.keys(end="c"))
+        was_taken = not items.keys(end="c")
+        equal(outcome(taking), "Cancelled")
+        until(lambda: len(items.keys()) == 3)
+        proxy.set_script("pass")
+        return was_taken
+
+    items.set_many({"a": "1", "c": "4"}, expires_in=3600)
+    items.insert("b", "2")
+    items.insert("b", "3")
+    before = [(sorted(item.values), item.expires, item.has_tombstone) for item in items.items()]
+    assert any(cancel_after_taking(cutoff) for cutoff in (0.5, 4, 30))
+    until(lambda: [(sorted(item.values), item.expires, item.has_tombstone) for item in items.items()] == before)
 
 
 def lost_answer_is_applied_once(stage, key, items) -> None:
