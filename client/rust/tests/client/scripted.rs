@@ -457,6 +457,9 @@ fn batch_entry(entry: &Json) -> Json {
     let mut fields = entry.clone();
     fields["partition_key"] = "p".into();
     fields["sort_key"] = entry["key"].clone();
+    if entry["value"] == "delete" {
+        fields["value"] = json!({"$": "delete"});
+    }
     fields
 }
 
