@@ -1,7 +1,7 @@
 //! Seen markers: the cursors that record which changes of a shard a range poller has already
 //! received.
 
-use super::seal::{Binding, MarkerKeys, SealError, SealPurpose, TokenKey, open};
+use super::seal::{Binding, MarkerKeys, SealError, TokenKey};
 use super::stamp::{HistoryStamp, STAMPED};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{PartitionHash, WriterId};
@@ -146,8 +146,7 @@ impl TokenKey {
     /// Encrypts and authenticates `marker`, and returns the text for the client. The text is valid
     /// for any range of `partition`, and for no other partition.
     pub fn seal_marker(&self, partition: PartitionHash, marker: &SeenMarker) -> String {
-        self.seal(
-            SealPurpose::Marker,
+        self.seal_marker_pairs(
             Binding {
                 partition,
                 sort_key: None,
@@ -180,13 +179,7 @@ impl MarkerKeys {
             partition,
             sort_key: None,
         };
-        let seen = open(
-            &self.0,
-            SealPurpose::Marker,
-            binding,
-            MARKER_BYTES_MAX,
-            text,
-        )?;
+        let seen = self.open_pairs(binding, MARKER_BYTES_MAX, text)?;
         Ok(SeenMarker { seen })
     }
 }

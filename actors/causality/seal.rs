@@ -7,6 +7,7 @@ use std::fmt;
 use std::hash::Hasher;
 use std::sync::Arc;
 use subtle::ConstantTimeEq;
+use troupe_base::format::FormatVersion;
 use troupe_base::ids::{PartitionHash, WriterId};
 
 /// The cluster's key for *sealing* (authenticating) causality tokens and seen markers. Clients can
@@ -22,6 +23,12 @@ use troupe_base::ids::{PartitionHash, WriterId};
 /// The pairs of a seen marker are also encrypted, because its sequence numbers reveal the times of
 /// writes to other partitions. The MAC serves as the nonce (SIV: Rogaway, Shrimpton, "Deterministic
 /// Authenticated-Encryption", EUROCRYPT 2006).
+///
+/// From format version 13 on, a seen marker is *portable*: `issuer's mac u64, sealed marker`. The
+/// inner part is sealed with a key that every backup contains (see [`MarkerKeys::portable`]), so a
+/// restored cluster can read it. The issuer's MAC covers the inner part, and needs the secret key,
+/// so the holder of a backup cannot forge a marker for the issuing cluster. The length of a marker
+/// tells the two formats apart.
 #[derive(Clone)]
 pub struct TokenKey(Arc<DerivedKeys>);
 
@@ -32,22 +39,29 @@ pub struct TokenKey(Arc<DerivedKeys>);
 struct DerivedKeys {
     tokens: Vec<SipKey>,
     markers: MarkerKeys,
+    /// The key for the inner part of new seen markers, or `None` if they are not portable yet.
+    portable: Option<SipKey>,
 }
 
-/// The part of a [`TokenKey`] that verifies and decrypts seen markers and event ids. A backup
-/// stores these keys as a secret. They cannot create or verify causality tokens.
+/// The part of a [`TokenKey`] that verifies and decrypts seen markers and event ids. The keys are
+/// secret unless they come from [`MarkerKeys::portable`]. They cannot create or verify causality
+/// tokens.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct MarkerKeys(pub(super) Vec<SipKey>);
+pub struct MarkerKeys(Vec<SipKey>);
 
 type SipKey = [u8; 16];
 
 /// Domain separator, so that a token is never accepted as a marker or the reverse.
 #[derive(Clone, Copy)]
-pub(super) enum SealPurpose {
+enum SealPurpose {
     Token,
     Marker,
+    /// Seals the inner part of a portable seen marker.
+    Portable,
     /// Generates the key stream that encrypts a seen marker.
     KeyStream,
+    /// Proves which cluster has issued a portable seen marker.
+    Issuer,
 }
 
 /// The item or partition that a causality token or seen marker is valid for.
@@ -96,51 +110,142 @@ impl TokenKey {
         self
     }
 
+    /// Selects the format of new seen markers for the cluster's `active` format version. Markers of
+    /// both formats are always accepted.
+    #[must_use]
+    pub fn in_format(mut self, active: FormatVersion) -> TokenKey {
+        let derived = Arc::make_mut(&mut self.0);
+        derived.portable = has_portable_markers(active).then(|| portable(&derived.markers.0[0]));
+        self
+    }
+
     pub fn marker_keys(&self) -> &MarkerKeys {
         &self.0.markers
     }
 
-    pub(super) fn keys(&self, purpose: SealPurpose) -> &[SipKey] {
-        match purpose {
-            SealPurpose::Token => &self.0.tokens,
-            SealPurpose::Marker | SealPurpose::KeyStream => &self.0.markers.0,
-        }
-    }
-
-    pub(super) fn seal(
+    pub(super) fn seal_token_pairs(
         &self,
-        purpose: SealPurpose,
         binding: Binding<'_>,
         pairs: &[(WriterId, u64)],
     ) -> String {
-        let mut bytes = Vec::with_capacity(MAC_BYTES + pairs.len() * PAIR_BYTES);
-        bytes.extend_from_slice(&[0; MAC_BYTES]);
-        for (writer, time) in pairs {
-            bytes.extend_from_slice(&writer.0.to_be_bytes());
-            bytes.extend_from_slice(&time.to_be_bytes());
-        }
+        URL_SAFE_NO_PAD.encode(seal(&self.0.tokens[0], SealPurpose::Token, binding, pairs))
+    }
 
-        let key = &SipHasher24::new_with_key(&self.keys(purpose)[0]);
-        let mac = mac(key, purpose, binding, &bytes[MAC_BYTES..]);
-        bytes[..MAC_BYTES].copy_from_slice(&mac);
-        apply_key_stream(key, purpose, binding, mac, &mut bytes[MAC_BYTES..]);
-        URL_SAFE_NO_PAD.encode(bytes)
+    pub(super) fn open_token_pairs(
+        &self,
+        binding: Binding<'_>,
+        bytes_max: usize,
+        text: &str,
+    ) -> Result<Vec<(WriterId, u64)>, SealError> {
+        open(
+            &self.0.tokens,
+            SealPurpose::Token,
+            binding,
+            &mut decode(text, bytes_max)?,
+        )
+    }
+
+    pub(super) fn seal_marker_pairs(
+        &self,
+        binding: Binding<'_>,
+        pairs: &[(WriterId, u64)],
+    ) -> String {
+        let secret = &self.0.markers.0[0];
+        let Some(portable) = &self.0.portable else {
+            return URL_SAFE_NO_PAD.encode(seal(secret, SealPurpose::Marker, binding, pairs));
+        };
+
+        let inner = seal(portable, SealPurpose::Portable, binding, pairs);
+        URL_SAFE_NO_PAD.encode([&issuer_mac(secret, binding, &inner), &inner[..]].concat())
     }
 }
 
-pub(super) fn open(
-    keys: &[SipKey],
+impl MarkerKeys {
+    /// Derives the keys that read portable seen markers, for a backup without secrets. The derived
+    /// keys cannot create a marker that this cluster accepts.
+    #[must_use]
+    pub fn portable(&self) -> MarkerKeys {
+        MarkerKeys(self.0.iter().map(portable).collect())
+    }
+
+    pub(super) fn open_pairs(
+        &self,
+        binding: Binding<'_>,
+        bytes_max: usize,
+        text: &str,
+    ) -> Result<Vec<(WriterId, u64)>, SealError> {
+        let mut bytes = decode(text, bytes_max)?;
+        if bytes.is_empty() || !bytes.len().is_multiple_of(PAIR_BYTES) {
+            return open(&self.0, SealPurpose::Marker, binding, &mut bytes);
+        }
+
+        // If none of these keys has issued the marker, they may be the portable keys of a backup.
+        let (mac, inner) = bytes.split_at_mut(MAC_BYTES);
+        let is_issuer = |key: &&SipKey| bool::from(issuer_mac(key, binding, inner)[..].ct_eq(mac));
+        match self.0.iter().find(is_issuer) {
+            Some(secret) => open(&[portable(secret)], SealPurpose::Portable, binding, inner),
+            None => open(&self.0, SealPurpose::Portable, binding, inner),
+        }
+    }
+}
+
+/// Returns whether seen markers are portable in the format `version`.
+fn has_portable_markers(version: FormatVersion) -> bool {
+    version >= FormatVersion::V0_2
+}
+
+/// Derives the key for the inner part of portable markers from a `secret` marker key.
+fn portable(secret: &SipKey) -> SipKey {
+    let digest = Sha256::new_with_prefix("portable")
+        .chain_update(secret)
+        .finalize();
+    std::array::from_fn(|at| digest[at])
+}
+
+fn issuer_mac(secret: &SipKey, binding: Binding<'_>, inner: &[u8]) -> [u8; MAC_BYTES] {
+    mac(
+        &SipHasher24::new_with_key(secret),
+        SealPurpose::Issuer,
+        binding,
+        inner,
+    )
+}
+
+fn seal(
+    key: &SipKey,
     purpose: SealPurpose,
     binding: Binding<'_>,
-    bytes_max: usize,
-    text: &str,
-) -> Result<Vec<(WriterId, u64)>, SealError> {
+    pairs: &[(WriterId, u64)],
+) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(MAC_BYTES + pairs.len() * PAIR_BYTES);
+    bytes.extend_from_slice(&[0; MAC_BYTES]);
+    for (writer, time) in pairs {
+        bytes.extend_from_slice(&writer.0.to_be_bytes());
+        bytes.extend_from_slice(&time.to_be_bytes());
+    }
+
+    let key = &SipHasher24::new_with_key(key);
+    let mac = mac(key, purpose, binding, &bytes[MAC_BYTES..]);
+    bytes[..MAC_BYTES].copy_from_slice(&mac);
+    apply_key_stream(key, purpose, binding, mac, &mut bytes[MAC_BYTES..]);
+    bytes
+}
+
+fn decode(text: &str, bytes_max: usize) -> Result<Vec<u8>, SealError> {
     if text.len() > bytes_max.div_ceil(3) * 4 {
         return Err(SealError::TooLong);
     }
-    let mut bytes = URL_SAFE_NO_PAD
+    URL_SAFE_NO_PAD
         .decode(text)
-        .map_err(|_| SealError::Alphabet)?;
+        .map_err(|_| SealError::Alphabet)
+}
+
+fn open(
+    keys: &[SipKey],
+    purpose: SealPurpose,
+    binding: Binding<'_>,
+    bytes: &mut [u8],
+) -> Result<Vec<(WriterId, u64)>, SealError> {
     let (&mut mac, body) = bytes
         .split_first_chunk_mut::<MAC_BYTES>()
         .ok_or(SealError::Length)?;
@@ -172,7 +277,9 @@ fn mac(
     mac.write(match purpose {
         SealPurpose::Token => b"t",
         SealPurpose::Marker => b"m",
+        SealPurpose::Portable => b"p",
         SealPurpose::KeyStream => b"s",
+        SealPurpose::Issuer => b"i",
     });
 
     mac.write(&binding.partition.0);
@@ -193,7 +300,9 @@ fn apply_key_stream(
     nonce: [u8; MAC_BYTES],
     body: &mut [u8],
 ) {
-    let SealPurpose::Marker = purpose else { return };
+    let (SealPurpose::Marker | SealPurpose::Portable) = purpose else {
+        return;
+    };
     for (word, number) in body.chunks_mut(MAC_BYTES).zip(0_u64..) {
         let stream = mac(
             key,

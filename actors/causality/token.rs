@@ -1,6 +1,6 @@
 //! Causality tokens: the context of an item, sealed for that item.
 
-use super::seal::{Binding, SealError, SealPurpose, TokenKey, open};
+use super::seal::{Binding, SealError, TokenKey};
 use super::{Context, Item};
 use troupe_base::ids::{PartitionHash, WriterId};
 use troupe_base::limits::{TOKEN_BYTES_MAX, TOKEN_WRITERS_MAX};
@@ -78,7 +78,7 @@ impl TokenKey {
             partition,
             sort_key: Some(sort_key),
         };
-        self.seal(SealPurpose::Token, binding, context.pairs())
+        self.seal_token_pairs(binding, context.pairs())
     }
 
     /// Returns the causality token that a read of `item` gives to the client. Besides the item's
@@ -118,13 +118,7 @@ impl TokenKey {
             partition,
             sort_key: Some(sort_key),
         };
-        let mut pairs = open(
-            self.keys(SealPurpose::Token),
-            SealPurpose::Token,
-            binding,
-            TOKEN_BYTES_MAX,
-            token,
-        )?;
+        let mut pairs = self.open_token_pairs(binding, TOKEN_BYTES_MAX, token)?;
 
         // The number of expired values is encoded as a pair, but is not part of the context.
         let expired = match pairs.iter().position(|(writer, _)| *writer == EXPIRED) {

@@ -358,7 +358,9 @@ impl ControlSnapshot {
             .oldest()
             .map_or(spare, |secret| &secret.token_key);
         let others = state.secrets.iter().skip(1).map(|secret| &secret.token_key);
-        let token_key = TokenKey::new(sealing).opening(others);
+        let token_key = TokenKey::new(sealing)
+            .opening(others)
+            .in_format(state.format.active);
 
         let layout_history = state.layouts.values().cloned().collect();
         let staged = state

@@ -16,7 +16,7 @@ use std::time::Duration;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, ShardIndex, SortKey};
 use troupe_base::process::used_shards;
-use troupe_causality::{Frontier, HistoryStamp, Item, MarkerKeys, StoreChange, Value};
+use troupe_causality::{ETag, Frontier, HistoryStamp, Item, MarkerKeys, StoreChange, Value};
 use troupe_control::layout::ShardSet;
 use troupe_polls::stamps::fresh_stamp;
 use troupe_quorum::ReadError;
@@ -41,6 +41,13 @@ pub struct ClusterHistory {
     pub current: Vec<HistoryEntry>,
     /// The entries for all older timelines. There can be many, but they rarely change.
     pub past: Vec<HistoryEntry>,
+}
+
+impl ClusterHistory {
+    /// Returns whether the history has no commits, so that it confirms no history stamp.
+    pub fn is_empty(&self) -> bool {
+        self.current.is_empty() && self.past.is_empty()
+    }
 }
 
 /// The data that a backup saves so that subscribers' history stamps for one of its buckets can be
@@ -135,8 +142,9 @@ impl Replicas {
         Ok(ClusterHistory { current, past })
     }
 
-    /// Stores `backup` as the origin of `bucket`, replacing any earlier origin. Call this after a
-    /// restore has written every item of the backup to `bucket`.
+    /// Stores `backup` as the origin of `bucket`. Call this after a restore has written the items
+    /// of the backup to `bucket`. If any item is missing, the backup's history must be empty. Only a
+    /// backup with a history replaces an earlier origin.
     ///
     /// # Errors
     /// The same as [`Replicas::write`].
@@ -150,9 +158,12 @@ impl Replicas {
         let restored = stamp.await.map_err(unread)?.read;
 
         let (partition, key) = item_of(bucket);
-        let context_of = |item: &Item<'_>| item.token_context();
-        let earlier = self.read_item(&partition, &key, usize::MAX, context_of);
-        let (context, _) = earlier.await.map_err(unread)?;
+        let state_of = |item: &Item<'_>| (item.token_context(), item.etag() != ETag::ABSENT);
+        let earlier = self.read_item(&partition, &key, usize::MAX, state_of);
+        let ((context, has_origin), _) = earlier.await.map_err(unread)?;
+        if has_origin && backup.history.is_empty() {
+            return Ok(());
+        }
 
         let shard = partition.shard();
         let write = ItemWrite {

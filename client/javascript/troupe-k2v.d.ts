@@ -332,6 +332,11 @@ export type Change =
     kind: 'reset'
     partitionKey: string | null
     reason: 'new' | 'expired' | 'lost'
+    /**
+     * Whether the reason is `lost` because the cursor is from another bucket or cluster. Your items
+     * may belong to that other store, so do not write them back.
+     */
+    isForeign: boolean
     cursor: string | undefined
   }
   /**

@@ -22,9 +22,9 @@ use troupe_quorum::message::HistoryEntry;
 pub(crate) struct Catalog {
     pub(crate) buckets: Vec<BucketEntry>,
     pub(crate) keys: Vec<KeyEntry>,
-    /// The secret keys for seen markers and event ids. A restored cluster needs them to read the
-    /// history stamps that the original cluster issued. `None` if the backup omits secrets or
-    /// covers only selected buckets.
+    /// The keys with which a restored cluster reads the seen markers and event ids that the
+    /// original cluster issued. If the backup omits secrets or covers only selected buckets, these
+    /// are the [portable keys](MarkerKeys::portable), or `None` if release 0.1.0 made the backup.
     pub(crate) marker_keys: Option<MarkerKeys>,
     /// The rarely changing `past` entries of the [`troupe_data_plane::ClusterHistory`]. The
     /// manifest stores the `current` entries.
@@ -80,6 +80,7 @@ impl Catalog {
             is_imported: control.imported.contains(&Imported::Key(key.id)),
             limits: key.limits,
         };
+        let marker_keys = control.token_key.marker_keys();
         Catalog {
             buckets: control
                 .buckets()
@@ -87,7 +88,11 @@ impl Catalog {
                 .map(|bucket| BucketEntry::of(control, bucket))
                 .collect(),
             keys: control.keys().into_iter().map(key).collect(),
-            marker_keys: with_secrets.then(|| control.token_key.marker_keys().clone()),
+            marker_keys: Some(if with_secrets {
+                marker_keys.clone()
+            } else {
+                marker_keys.portable()
+            }),
             past_history: Vec::new(),
             issued_ahead_ms: None,
         }

@@ -3,6 +3,7 @@
 use super::{bytes, context, dot, key};
 use crate::{Context, Item, MarkerError, SeenMarker, TokenError, TokenKey, Value};
 use proptest::prelude::*;
+use troupe_base::format::FormatVersion;
 use troupe_base::ids::{PartitionHash, WriterId};
 use troupe_base::limits::{MARKER_BYTES_MAX, TOKEN_BYTES_MAX};
 
@@ -134,6 +135,44 @@ fn a_marker_is_valid_only_for_its_partition() {
         key().open_marker(ELSEWHERE, &text),
         Err(MarkerError::Forged)
     );
+}
+
+#[test]
+fn a_portable_marker_is_read_with_the_keys_of_any_backup_and_by_nobody_else() {
+    let text = key()
+        .in_format(FormatVersion::V0_2)
+        .seal_marker(HERE, &marker());
+    let other = TokenKey::new(&[8; 32]);
+    for (cluster, opened) in [(key(), Ok(marker())), (other, Err(MarkerError::Forged))] {
+        let secret = cluster.marker_keys();
+        for keys in [secret, &secret.portable()] {
+            assert_eq!(keys.open(HERE, &text), opened);
+            assert_eq!(keys.open(ELSEWHERE, &text), Err(MarkerError::Forged));
+        }
+    }
+}
+
+/// The holder of a backup can seal any inner part, but cannot compute the issuer's MAC for it.
+#[test]
+fn a_cluster_rejects_a_portable_marker_without_its_own_mac() {
+    let key = key().in_format(FormatVersion::V0_2);
+    let [one, other] = [marker(), SeenMarker::default()].map(|it| key.seal_marker(HERE, &it));
+    let spliced = format!("{}{}", &other[..8], &one[8..]);
+    assert_eq!(
+        key.marker_keys().portable().open(HERE, &spliced),
+        Ok(marker())
+    );
+    assert_eq!(key.open_marker(HERE, &spliced), Err(MarkerError::Forged));
+}
+
+#[test]
+fn markers_are_portable_only_once_all_nodes_can_read_them() {
+    let text = key()
+        .in_format(FormatVersion::FIRST)
+        .seal_marker(HERE, &marker());
+    assert_eq!(text, key().seal_marker(HERE, &marker()));
+    let upgraded = key().in_format(FormatVersion::V0_2);
+    assert_eq!(upgraded.open_marker(HERE, &text), Ok(marker()));
 }
 
 #[test]

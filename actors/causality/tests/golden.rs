@@ -77,7 +77,19 @@ fn the_text_of_a_marker_never_changes() {
     };
     let text = "SXHrC8DnqA3smUztTILcis4Ze5PmG5VG9kBZEZ7Rda00Ryuth6-Qww";
     assert_eq!(key().seal_marker(PartitionHash([5; 16]), &marker), text);
-    assert_eq!(key().open_marker(PartitionHash([5; 16]), text), Ok(marker));
+
+    let portable = "8H-ysRxE44vBkISz0sxVPEoy421jB70nAN4BFNbD9Nwqe-Z54dXpR-XY7gfKljPh";
+    let upgraded = key().in_format(troupe_base::format::FormatVersion::V0_2);
+    assert_eq!(
+        upgraded.seal_marker(PartitionHash([5; 16]), &marker),
+        portable
+    );
+    for text in [text, portable] {
+        assert_eq!(
+            key().open_marker(PartitionHash([5; 16]), text),
+            Ok(marker.clone())
+        );
+    }
 }
 
 #[test]

@@ -58,6 +58,9 @@ pub enum ResetReason {
     /// The cluster may have lost writes. If an item is missing from the listing, the client may
     /// have its last copy.
     Lost,
+    /// The client's event id is from another bucket or cluster. The gateway reports this instead of
+    /// the feed's `New`.
+    Foreign,
 }
 
 /// The size in bytes of the items emitted since the last position event.

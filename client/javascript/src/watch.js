@@ -122,6 +122,7 @@ function parseChange({ name, data, cursor }) {
       kind: name,
       partitionKey: body.pk,
       reason: ['new', 'expired'].includes(body.reason) ? body.reason : 'lost',
+      isForeign: body.foreign === true,
       cursor,
     }
   }

@@ -444,7 +444,7 @@ impl RunState<'_> {
 
         // Read the commit history before the items. Otherwise the history could cover writes that
         // are missing from the backup.
-        let history = if is_due && self.run.has_secrets() {
+        let history = if is_due {
             cluster.ask(Request::History).await?
         } else {
             ClusterHistory::default()
@@ -599,10 +599,10 @@ impl RunState<'_> {
         if !contents.is_whole {
             catalog.narrow_secrets_to(ids);
         }
-        // Omit the marker keys from a backup of selected buckets. They are valid for all buckets,
-        // and a history stamp forged with them would sign out all users.
-        if !self.run.options.buckets.is_empty() {
-            catalog.marker_keys = None;
+        // Omit the secret marker keys from a backup of selected buckets. They are valid for all
+        // buckets, and a history stamp forged with them would sign out all users.
+        if !self.run.options.buckets.is_empty() && self.run.has_secrets() {
+            catalog.marker_keys = catalog.marker_keys.map(|keys| keys.portable());
         }
         catalog.past_history = history.past;
         let followed = contents.buckets.keys().map(|id| self.followed(*id));

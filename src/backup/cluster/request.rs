@@ -97,7 +97,7 @@ pub(crate) enum Request {
     DeletedKeys,
     /// Reads the cluster's commit history. The response is a [`troupe_data_plane::ClusterHistory`].
     History,
-    /// Records that every item of a backup has been restored to the bucket. The response is `()`.
+    /// Records from which backup the bucket has been restored. The response is `()`.
     /// See [`troupe_data_plane::Replicas::set_origin`].
     SetOrigin(BucketId, BackupHistory),
     /// Reads the permissions that this cluster has explicitly denied to each access key. Covers the

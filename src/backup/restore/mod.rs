@@ -52,9 +52,9 @@ use troupe_data_plane::{BackupHistory, ClusterHistory};
 const NEWER_BUCKETS: &str =
     "Some buckets have newer backups. Restore each afterwards with `--bucket NAME --mode exact`.";
 
-const NO_MARKER_KEYS: &str = "The backup holds no secrets or was made with --bucket, so all local copies will mistake this \
-     restore for a loss of data, and write back what was deleted since their last sync. For a \
-     planned move, back up all buckets, encrypted or with --plaintext-secrets.";
+const NO_MARKER_KEYS: &str = "Release 0.1.0 made this backup without secrets or with --bucket, so local copies will not \
+     recognise the restored buckets, and will stop syncing until their applications accept them. \
+     For a planned move, finalise the upgrade and make a new backup.";
 
 const SIGNED_OUT: &str = "Temporary credentials from before the restore are refused, in all buckets \
     of the keys that it restores.";
@@ -356,20 +356,19 @@ impl<'a> Restore<'a> {
 
     /// Makes the restored bucket `id` adopt the backup's commit history, so that it recognizes the
     /// history stamps of clients' local copies. Does nothing if the backup lacks the marker keys,
-    /// or if the bucket is restored in place.
+    /// if only some partitions are restored, or if the bucket is restored in place.
     ///
-    /// Also does nothing unless the bucket now contains all items of the backup. Otherwise devices
-    /// would delete the missing items from their local copies, which may be the last copies.
+    /// Unless the bucket now contains all items of the backup, it adopts an empty history, so that
+    /// devices recognize it but are told `lost`. Otherwise they would delete the missing items from
+    /// their local copies, which may be the last copies.
     async fn adopt_history(
         &self,
         part: &Part,
         id: BucketId,
         counts: RestoreCounts,
     ) -> Result<(), BackupError> {
-        let is_whole = self.options.partitions == PartitionFilter::All
-            && counts.kept == 0
-            && part.objects.is_complete();
-        let Some(marker_keys) = self.marker_keys.clone().filter(|_| is_whole) else {
+        let has_all_partitions = self.options.partitions == PartitionFilter::All;
+        let Some(marker_keys) = self.marker_keys.clone().filter(|_| has_all_partitions) else {
             return Ok(());
         };
 
@@ -379,10 +378,15 @@ impl<'a> Restore<'a> {
             return Ok(());
         }
 
+        let is_whole = counts.kept == 0 && part.objects.is_complete();
         let backup = BackupHistory {
             bucket: source,
             marker_keys,
-            history: self.history.clone(),
+            history: if is_whole {
+                self.history.clone()
+            } else {
+                ClusterHistory::default()
+            },
         };
         self.cluster.ask(Request::SetOrigin(id, backup)).await
     }

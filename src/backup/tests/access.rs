@@ -486,7 +486,6 @@ async fn a_backup_of_some_buckets_has_only_the_secrets_that_they_need() {
         world.create().await.unwrap();
         let mut held = newest_catalog(&world).await;
         assert_eq!((held.keys.len(), held.buckets.len()), (4, 2));
-        assert_eq!(held.marker_keys.is_some(), buckets.is_empty());
         held.keys.retain(|key| key.secret.is_some());
         assert!(
             held.keys.iter().map(|key| &key.id).eq(&secrets),
@@ -729,14 +728,14 @@ async fn keys_are_created_only_if_they_never_were_there_and_all_are_restricted_f
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_bucket_adopts_the_history_only_if_it_is_another_one_and_has_all_items() {
+async fn a_bucket_gets_an_origin_only_if_it_is_another_one_and_has_all_partitions() {
     let (world, time) = backed_up(original()).await;
     let partition = key(0, 0).0;
     for (is_same_cluster, id, partitions, kept, adopts) in [
         (false, BUCKET, PartitionFilter::All, 0, true),
         (true, OTHER, PartitionFilter::All, 0, true),
         (true, BUCKET, PartitionFilter::All, 0, false),
-        (false, BUCKET, PartitionFilter::All, 1, false),
+        (false, BUCKET, PartitionFilter::All, 1, true),
         (
             false,
             BUCKET,

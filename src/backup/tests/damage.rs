@@ -382,6 +382,7 @@ async fn an_incomplete_restore_does_not_adopt_the_history_of_the_backup() {
     let name = Name::Catalog(manifest.run, manifest.contents);
     let mut catalog: Catalog = world.repository.get(name).await.unwrap();
     catalog.marker_keys = Some(troupe_causality::MarkerKeys::default());
+    catalog.past_history = vec![Default::default()];
     world.repository.put(name, &catalog).await.unwrap();
 
     let adopts = async || {
@@ -389,7 +390,9 @@ async fn an_incomplete_restore_does_not_adopt_the_history_of_the_backup() {
         let seen = Rc::clone(&has_adopted);
         let target = Live(Model::new(0));
         target.0.intercept(move |request, answer| {
-            seen.set(seen.get() || matches!(request, Request::SetOrigin(..)));
+            if let Request::SetOrigin(_, backup) = request {
+                seen.set(seen.get() || !backup.history.is_empty());
+            }
             Ok(answer)
         });
         restore(&world, &target, &skipping()).await.unwrap();

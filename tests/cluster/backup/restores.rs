@@ -1,7 +1,7 @@
 use super::repository::{AUTH_KEY, IDENTITY, RECIPIENT, Repository, fill, items, text, written};
 use serde_json::{Value, json};
 use troupe_harness::{
-    Admin, BUCKET, Cluster, Node, base64, binary, check_error, now_s, wait_for_status,
+    Admin, BUCKET, Cluster, Node, base64, binary, check_error, now_s, wait_for_status, wait_until,
 };
 
 /// What `bucket info` shows of a bucket's settings.
@@ -121,13 +121,27 @@ fn a_whole_restore_into_another_cluster_is_a_loss_only_for_those_who_have_seen_m
         (ids, json!({ "seenMarker": page["seenMarker"] }))
     };
     fill(&old.client(), "p", 2, 1, 4);
+    wait_until("the cluster issues portable markers", || {
+        let status = old
+            .admin()
+            .get("/troupe/v1/GetUpgradeStatus", &[])
+            .expect(200)
+            .json();
+        (status["formatVersion"] != 12)
+            .then_some(())
+            .ok_or(status.to_string())
+    });
     let before = cursors();
-    repository.run(&old.cli, "create --plaintext-secrets");
-    let of_one_bucket = Repository::folder();
-    of_one_bucket.run(
-        &old.cli,
-        &format!("create --plaintext-secrets --bucket {bucket}"),
-    );
+    repository.run(&old.cli, "create");
+    let others = [
+        "--plaintext-secrets".to_owned(),
+        format!("--plaintext-secrets --bucket {bucket}"),
+    ];
+    let others = others.map(|options| {
+        let other = Repository::folder();
+        other.run(&old.cli, &format!("create {options}"));
+        other
+    });
     let token = old.client().write("p0", "late", None, "v").token;
     let after = cursors();
 
@@ -145,30 +159,38 @@ fn a_whole_restore_into_another_cluster_is_a_loss_only_for_those_who_have_seen_m
             let mut subscriber = client.watch(&[query, ("last_event_id", id)]);
             subscriber.until("ready");
             assert_eq!(subscriber.reasons, [reason], "{query:?}");
+            assert_eq!(subscriber.is_foreign, code == "InvalidRequest", "{query:?}");
         }
         check_error(&client.poll_range("p0", poll), 400, code);
     };
 
+    check(&before, "lost", "InvalidRequest");
     restore("--prefix p1");
     check(&before, "lost", "InvalidRequest");
 
     // This item is kept in the place of the backup's.
     client.write("p0", "0", None, "other");
     restore("");
-    check(&before, "lost", "InvalidRequest");
+    check(&before, "lost", "SeenMarkerLost");
 
-    // This backup lacks the key that opens stamps.
-    of_one_bucket.run(
-        &new.cli,
-        &format!("restore --bucket {bucket} --yes --mode replace"),
-    );
-    check(&before, "lost", "InvalidRequest");
+    // A restore that finds nothing to write stores no origin, so each of these gets an item to write.
+    for repository in [&repository, &others[0], &others[1]] {
+        client.write("p0", "0", None, "other");
+        repository.run(
+            &new.cli,
+            &format!("restore --bucket {bucket} --yes --mode replace"),
+        );
+        check(&before, "expired", "SeenMarkerExpired");
+        check(&after, "lost", "SeenMarkerLost");
+    }
 
-    // A restore that finds nothing to write stores no origin either.
+    // A later incomplete restore does not take the history away.
     client.write("p0", "0", None, "other");
-    restore("--mode replace");
+    client
+        .delete("p1", "0", Some(&client.read("p1", "0").token))
+        .expect(204);
+    restore("");
     check(&before, "expired", "SeenMarkerExpired");
-    check(&after, "lost", "SeenMarkerLost");
     client.put("p0", "late", Some(&token), "v").expect(400);
 }
 

@@ -21,6 +21,8 @@ pub struct Subscriber {
     pub events: Vec<String>,
     /// The reason of each reset of this stream.
     pub reasons: Vec<String>,
+    /// Whether a reset has said that the event id is from another bucket or cluster.
+    pub is_foreign: bool,
     /// The length of the lines that were read.
     pub bytes: usize,
 }
@@ -103,6 +105,7 @@ impl Subscriber {
             last_id: None,
             events,
             reasons: Vec::new(),
+            is_foreign: false,
             bytes: 0,
         })
     }
@@ -201,6 +204,7 @@ impl Subscriber {
             }
             "reset" => {
                 self.reasons.push(text(&data["reason"]));
+                self.is_foreign |= data["foreign"] == true;
                 self.copy
                     .retain(|(pk, _), _| data["pk"].as_str().is_some_and(|dropped| dropped != pk));
                 format!("reset {}", data["pk"].as_str().unwrap_or("*"))

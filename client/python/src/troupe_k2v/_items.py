@@ -144,6 +144,10 @@ class Reset:
     """
     cursor: str | None
     kind: Literal["reset"] = "reset"
+    is_foreign: bool = False
+    """Whether the reason is `"lost"` because the cursor is from another bucket or cluster. Your items may belong to
+    that other store, so do not write them back.
+    """
 
 
 @dataclass(frozen=True)

@@ -129,7 +129,8 @@ def _change(name: bytes, data: bytes, cursor: str | None) -> Change | None:
         return ItemChanged(wire.listed_item(entry["pk"], entry), cursor)
     if name == b"reset":
         body = json.loads(data)
-        return Reset(body["pk"], body["reason"] if body.get("reason") in ("new", "expired") else "lost", cursor)
+        reason = body["reason"] if body.get("reason") in ("new", "expired") else "lost"
+        return Reset(body["pk"], reason, cursor, is_foreign=body.get("foreign") is True)
     if name == b"prune":
         body = json.loads(data)
         keep = base64.b64decode(body["keep"], validate=True)

@@ -573,7 +573,7 @@ impl Scenario {
                 is_whole,
                 is_continuous,
                 has_secrets,
-                has_history: has_secrets && settings.buckets.is_empty(),
+                has_secret_marker_keys: has_secrets && settings.buckets.is_empty(),
                 key: settings.key,
             };
             self.check_secrecy(&point).await;
@@ -591,7 +591,14 @@ impl Scenario {
         let manifest = point.manifest;
         let name = Name::Catalog(manifest.run, manifest.contents);
         let catalog: Catalog = self.reader(point.key).get(name).await.unwrap();
-        assert_eq!(catalog.marker_keys.is_some(), point.has_history);
+        let control = self.sites[0].service.control.snapshot();
+        let secret = control.token_key.marker_keys();
+        let expected = if point.has_secret_marker_keys {
+            secret.clone()
+        } else {
+            secret.portable()
+        };
+        assert_eq!(catalog.marker_keys, Some(expected));
         assert_eq!(catalog.keys.len(), point.state.keys.len());
         for key in &catalog.keys {
             let mut held = point.held.iter().map(|id| &point.state.buckets[id]);

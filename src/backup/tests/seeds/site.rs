@@ -522,6 +522,7 @@ impl Site {
 
             let local_names = bucket.local_aliases.iter();
             let origin = self.service.replicas.origin(id, usize::MAX).await.unwrap();
+            let origin = origin.filter(|origin| !origin.backup.history.is_empty());
             let plain = Bucket {
                 names: bucket
                     .global_aliases

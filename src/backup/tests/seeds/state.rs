@@ -65,7 +65,7 @@ pub(super) struct Point {
     pub(super) is_whole: bool,
     pub(super) is_continuous: bool,
     pub(super) has_secrets: bool,
-    pub(super) has_history: bool,
+    pub(super) has_secret_marker_keys: bool,
     /// The number of the key to which it is encrypted.
     pub(super) key: Option<usize>,
 }
@@ -218,7 +218,6 @@ impl Restoration<'_> {
         let is_foreign = !self.is_same_cluster;
         let is_filtered = self.options.partitions != PartitionFilter::All;
         let warnings = [
-            (is_foreign && !self.points[0].has_history, "for a loss"),
             (is_foreign && self.bucket.is_some(), "of another cluster"),
             (
                 is_filtered && parts.iter().any(is_recreated),
@@ -424,7 +423,7 @@ impl Restoration<'_> {
         let (counts, listed) = self.restore_items(part.mode, &wanted, &mut bucket.items);
         let is_in_place = self.is_same_cluster && id == part.source;
         let is_complete = self.options.partitions == PartitionFilter::All && counts.kept == 0;
-        if self.points[0].has_history && is_complete && !is_in_place {
+        if is_complete && !is_in_place {
             bucket.origin = Some(part.source);
             result.effects.push("a history is adopted");
         }

@@ -25,7 +25,7 @@ use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
 use troupe_causality::{SeenMarker, TokenKey};
 use troupe_control::layout::ShardSet;
 use troupe_data_plane::BucketOrigin;
-use troupe_polls::feed::{BucketFeed, BucketPosition, FeedEvent};
+use troupe_polls::feed::{BucketFeed, BucketPosition, FeedEvent, ResetReason};
 use troupe_shard::{LogId, LogPosition};
 
 const PURPOSE: &str = "event id";
@@ -65,6 +65,11 @@ impl BucketEvents {
             position = origin.and_then(|origin| translate(&origin, &prefix, last_id));
         }
 
+        let without_position = match position {
+            _ if last_id.is_empty() => ResetReason::New,
+            Some(_) => ResetReason::Lost,
+            None => ResetReason::Foreign,
+        };
         let position = position.unwrap_or_default();
         Ok(Rendered {
             feed: service.replicas.bucket_feed(bucket, prefix, position),
@@ -76,7 +81,7 @@ impl BucketEvents {
                 hasher: RandomState::new(),
                 sent: Vec::new(),
             },
-            has_id: !last_id.is_empty(),
+            without_position,
         })
     }
 }

@@ -47,6 +47,7 @@ pub(super) fn push_event<P>(out: &mut Vec<u8>, event: &FeedEvent<'_, P>, tokens:
                 ResetReason::New => br#","reason":"new"}"#,
                 ResetReason::Expired => br#","reason":"expired"}"#,
                 ResetReason::Lost => br#","reason":"lost"}"#,
+                ResetReason::Foreign => br#","reason":"lost","foreign":true}"#,
             });
         }
         FeedEvent::Prune {

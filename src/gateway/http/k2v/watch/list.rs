@@ -19,7 +19,9 @@ use crate::http::k2v::service::{Admitted, Service};
 use troupe_base::ids::{BucketId, Partition, PartitionHash};
 use troupe_causality::{HistoryStamp, MarkerKeys, SeenMarker, TokenKey};
 use troupe_data_plane::BucketOrigin;
-use troupe_polls::feed::{FeedEvent, PartitionPosition, PartitionPositions, PartitionsFeed, Stage};
+use troupe_polls::feed::{
+    FeedEvent, PartitionPosition, PartitionPositions, PartitionsFeed, ResetReason, Stage,
+};
 
 const PURPOSE: &str = "stamp of";
 
@@ -27,6 +29,7 @@ const PURPOSE: &str = "stamp of";
 #[derive(Debug)]
 pub struct ListEventIds {
     tokens: TokenKey,
+    bucket: BucketId,
     /// A hash of the bucket. History stamps are sealed with it, so they are invalid for any other
     /// bucket.
     scope: PartitionHash,
@@ -38,6 +41,7 @@ impl ListEventIds {
     pub fn new(tokens: TokenKey, bucket: BucketId) -> ListEventIds {
         ListEventIds {
             tokens,
+            bucket,
             scope: scope(PURPOSE, bucket, ""),
         }
     }
@@ -57,21 +61,37 @@ impl ListEventIds {
     /// from before the bucket was restored from a backup.
     ///
     /// If a history stamp in the id cannot be verified, all partitions start from the beginning,
-    /// because that stamp could belong to any of them.
+    /// because that stamp could belong to any of them. The second result is the reason of the reset
+    /// that the client gets if no partition has a position.
     pub(super) async fn resume(
         &self,
         service: &Service,
         request: &Admitted<'_>,
         partitions: &[Partition],
         id: &str,
-    ) -> Result<Vec<PartitionPosition>, ApiError> {
-        let mut positions = self.open_id(partitions, id, None);
-        if positions.is_none()
-            && let Some(origin) = service.origin(request).await?
-        {
-            positions = self.open_id(partitions, id, Some(&origin));
+    ) -> Result<(Vec<PartitionPosition>, ResetReason), ApiError> {
+        let unknown = || vec![PartitionPosition::default(); partitions.len()];
+        if id.is_empty() {
+            return Ok((unknown(), ResetReason::New));
         }
-        Ok(positions.unwrap_or_else(|| vec![PartitionPosition::default(); partitions.len()]))
+        if let Some(positions) = self.open_id(partitions, id, None)
+            && positions.iter().any(|it| it.stage != Stage::Unknown)
+        {
+            return Ok((positions, ResetReason::Lost));
+        }
+
+        let origin = service.origin(request).await?;
+        let is_known = is_issued_by(self.tokens.marker_keys(), self.bucket, partitions, id)
+            || origin.as_ref().is_some_and(|BucketOrigin { backup, .. }| {
+                is_issued_by(&backup.marker_keys, backup.bucket, partitions, id)
+            });
+        let reason = if is_known {
+            ResetReason::Lost
+        } else {
+            ResetReason::Foreign
+        };
+        let positions = self.open_id(partitions, id, origin.as_ref());
+        Ok((positions.unwrap_or_else(unknown), reason))
     }
 
     /// Decodes the event id `id` into a position for each of `partitions`. Returns `None` if the id
@@ -199,6 +219,28 @@ impl IdGroup<'_> {
     }
 }
 
+/// Returns whether the cursor in the event id `id` was issued for `bucket` by the cluster with these
+/// `keys`. Only the first group counts, because a client may have appended stamps from anywhere.
+fn is_issued_by(keys: &MarkerKeys, bucket: BucketId, partitions: &[Partition], id: &str) -> bool {
+    let (stamp, rest) = id.split_once('.').unwrap_or((id, ""));
+    let Some(stamps) = open_stamps(keys, scope(PURPOSE, bucket, ""), stamp) else {
+        return false;
+    };
+
+    // The id of a reset has no stamp, so only its positions show who has issued it.
+    let mut positions = rest.split('.').take_while(|part| !part.starts_with('~'));
+    let hashes = partitions
+        .iter()
+        .map(|it| Partition::new(bucket, it.key.clone()).hash);
+    let hashes: Vec<_> = hashes.collect();
+    let is_position = |part| {
+        hashes
+            .iter()
+            .any(|hash| open_position(keys, *hash, part).is_some())
+    };
+    !stamps.is_empty() || positions.any(is_position)
+}
+
 /// Returns an empty position. It serves as a placeholder in an event id, to associate a history
 /// stamp with a partition.
 fn without_cursor() -> PartitionPosition {
@@ -308,6 +350,33 @@ mod tests {
         let other = ListEventIds::new(TokenKey::new(&[9; 32]), BucketId([2; 32]));
         let parts = [other, ids()].map(|it| it.of_stamp(partitions()[0].hash, stamp_of(3, 1)));
         assert_eq!(open(&parts.join(".")), None);
+    }
+
+    #[test]
+    fn the_first_group_decides_who_has_issued_an_id_even_if_it_has_no_stamp() {
+        let id_of = |key, bucket, stamps| {
+            let bucket = BucketId([bucket; 32]);
+            let hash = Partition::new(bucket, partitions()[0].key.clone()).hash;
+            let position = PartitionPosition {
+                stamps,
+                ..without_cursor()
+            };
+            ListEventIds::new(TokenKey::new(&[key; 32]), bucket).seal_id(&[(hash, position)])
+        };
+        let is_own =
+            |id: &str| is_issued_by(ids().tokens.marker_keys(), ids().bucket, &partitions(), id);
+
+        for stamps in [vec![], vec![stamp_of(3, 1)]] {
+            let own = id_of(1, 2, stamps.clone());
+            for foreign in [
+                id_of(9, 2, stamps.clone()),
+                id_of(1, 9, stamps.clone()),
+                "~".to_owned(),
+            ] {
+                assert!(is_own(&own) && is_own(&format!("{own}.{foreign}")));
+                assert!(!is_own(&foreign) && !is_own(&format!("{foreign}.{own}")));
+            }
+        }
     }
 
     proptest! {

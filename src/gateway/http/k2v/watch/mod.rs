@@ -83,8 +83,9 @@ pub(super) async fn serve(
     }
 
     let events = ListEventIds::new(request.control.token_key.clone(), request.grant.bucket());
-    let positions = match events.resume(service, request, &partitions, last_id).await {
-        Ok(positions) => positions,
+    let resumed = events.resume(service, request, &partitions, last_id).await;
+    let (positions, without_position) = match resumed {
+        Ok(resumed) => resumed,
         Err(error) => return Ok(CallResult::Now(stream::fail(request, &error))),
     };
     let watched: Vec<_> = partitions.into_iter().zip(positions).collect();
@@ -102,7 +103,7 @@ pub(super) async fn serve(
             .replicas
             .partitions_feed(layout_changes, watched, query.prune),
         events,
-        has_id: !last_id.is_empty(),
+        without_position,
     };
     let response = stream::respond(service, request, source);
     Ok(CallResult::Now(share.into_iter().fold(response, hold)))

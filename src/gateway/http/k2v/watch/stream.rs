@@ -44,10 +44,8 @@ pub(super) trait Render: Send + Unpin + 'static {
 pub(super) struct Rendered<R: Render> {
     pub(super) feed: R::Feed,
     pub(super) events: R,
-    /// Whether the client sent an event id. If the feed cannot use any part of that id, it comes
-    /// from another cluster or bucket, and the `reset` event gets the reason `lost` instead of
-    /// `new`.
-    pub(super) has_id: bool,
+    /// The reason that the client is told if the feed has no position to resume from.
+    pub(super) without_position: ResetReason,
 }
 
 impl<R: Render> Pages for Rendered<R> {
@@ -59,13 +57,11 @@ impl<R: Render> Pages for Rendered<R> {
         let Rendered {
             feed,
             events,
-            has_id,
+            without_position,
         } = self;
         let mut emit = |mut event: FeedEvent<'_, _>| {
-            if let FeedEvent::Reset(None, reason @ ResetReason::New, _) = &mut event
-                && *has_id
-            {
-                *reason = ResetReason::Lost;
+            if let FeedEvent::Reset(None, reason @ ResetReason::New, _) = &mut event {
+                *reason = *without_position;
             }
             events.push(out, event);
         };
