@@ -11,13 +11,14 @@ export interface LocalItem extends Content {
 
 /**
  * The common ancestor of the local and the remote version in a three-way merge. Its `exists` is
- * false if both sides created the item, or if `isUnknown` is true.
+ * false if both sides created the item.
  */
 export interface MergeBase extends Content {
   /**
-   * Whether the base is missing only because this device cannot know it. This happens for
-   * concurrent values that were created elsewhere, and after the server has lost writes. The local
-   * and the remote version may then contain the same earlier edits.
+   * Whether this device cannot know the base. This happens for concurrent values that were created
+   * elsewhere, and sometimes after the server has lost writes. The local and the remote version may
+   * then contain the same earlier edits. Reading the values of an unknown base, or `exists`, throws
+   * `Conflict` with the code `UnknownBase`.
    */
   readonly isUnknown: boolean
 }
@@ -66,7 +67,7 @@ export interface SyncStatus {
   /**
    * The error of the last attempt to sync if that attempt failed, or else the error of the last
    * rejected item. The code is one of the server's, or `Contended`, `CorsBlocked`, `DeviceFull`,
-   * `StorageUnavailable`, `Undeliverable` or `Closed`.
+   * `StorageUnavailable`, `Undeliverable`, `UnknownStore` or `Closed`.
    */
   readonly error: SyncError | undefined
   /**
@@ -106,8 +107,8 @@ export interface LocalCopyOptions {
   /**
    * Resolves a conflict, and returns the item's new value or `DELETE`. It is called if both this
    * device and the server have changed an item since `base`, even to the same value. `exists` is
-   * false for a side that deleted the item. `base.exists` is false for a new item, and if
-   * `base.isUnknown`.
+   * false for a side that deleted the item. `base.exists` is false for a new item. Reading `base`
+   * throws if `base.isUnknown`.
    *
    * The function may be async. Local reads and edits continue while it runs, but the local copy
    * receives no changes. If the user edits the item meanwhile, the function is called again.
@@ -254,6 +255,16 @@ export class LocalCopy extends EventTarget {
    * code `Unsent`. `status.refused` lists these edits.
    */
   sync(options?: CallOptions): Promise<void>
+  /**
+   * Resolves the error `UnknownStore` by uploading the local copy's items to the bucket that it now
+   * reaches.
+   *
+   * A local copy syncs only with the bucket that it first synced with, or one that was restored
+   * from that bucket. After this call, it merges its items with the other bucket's items, and
+   * belongs to that bucket. To start over instead, call `erase`. Throws `InvalidRequest` unless
+   * `status.error` has the code `UnknownStore`.
+   */
+  acceptStore(): Promise<void>
   /**
    * Closes the local copy in this tab. Later calls throw `InvalidRequest` with the code `Closed`.
    * Unsent edits remain on disk.

@@ -18,6 +18,7 @@ import { randomName, toBase64 } from './src/encoding.js'
 import { Conflict, Denied, InvalidRequest, K2VError, Unavailable } from './src/errors.js'
 import { Disk } from './src/local-copy/disk.js'
 import { Editor } from './src/local-copy/editor.js'
+import { forgetStore } from './src/local-copy/history.js'
 import { KeyRange } from './src/local-copy/key-range.js'
 import { Leadership } from './src/local-copy/leadership.js'
 import { FAREWELL_TIMEOUT_MS, RECEIPT_UNUSED_MIN_SECONDS } from './src/local-copy/limits.js'
@@ -184,6 +185,19 @@ export class LocalCopy extends EventTarget {
       if (error) throw errorOf(error)
       return checkAccepted(this.#disk.state.refused)
     }
+  }
+
+  async acceptStore() {
+    checkCount('acceptStore', arguments, 0)
+    if (this.#status.error?.code !== 'UnknownStore') {
+      const rule = 'acceptStore is only for a local copy whose status has the error UnknownStore'
+      throw new InvalidRequest(rule)
+    }
+    await this.#disk.write((step) => {
+      forgetStore(step)
+      // This ends the receiver's backoff.
+      step.state.asked++
+    })
   }
 
   close() {

@@ -47,9 +47,13 @@ class Cluster:
         self.k2v_ports = [self.reserve_port() for _ in range(size)]
         self.rpc_ports = [self.reserve_port() for _ in range(size)]
         self.nodes = [self.start_node(index) for index in range(size)]
-        (folder / "cors.json").write_text(json.dumps(CORS))
-        self.await_success(lambda: self.command(0, "bucket", "cors", BUCKET, "--set", str(folder / "cors.json")))
-        for index in range(size):
+        self.allow_pages()
+
+    def allow_pages(self) -> None:
+        rules = self.folder / "cors.json"
+        rules.write_text(json.dumps(CORS))
+        self.await_success(lambda: self.command(0, "bucket", "cors", BUCKET, "--set", str(rules)))
+        for index in range(len(self.nodes)):
             self.await_success(lambda index=index: self.command(index, "healthcheck") and self.has_cors(index))
 
     def reserve_port(self) -> int:

@@ -3,6 +3,7 @@
 // the server may still apply it.
 
 import { randomName } from '../encoding.js'
+import { noteReplacement } from './history.js'
 import { BATCH_LIFE_MS, RECEIPT_MAX } from './limits.js'
 import { rewind } from './position.js'
 import { lastSharedEdit, names, newReceiptKey, receiptOf } from './receipt.js'
@@ -54,6 +55,7 @@ export async function confirm(step, batch, stamp) {
   const records = await step.records(keysOf(writes))
 
   for (const [at, record] of records.entries()) {
+    noteReplacement(step, record)
     const confirmed = record.confirmed(writes[at])
     step.store(record, isInFlight ? confirmed.with({ isSent: false }) : confirmed)
     step.forgetRefusal(record.key)
@@ -93,6 +95,10 @@ export async function endByReceipt(step, batch, receipt, stamp, now) {
 
   const wasRemoved = !receipt.exists && batch.receiptEtag !== ABSENT
   const writes = await abandon(step, batch, { mayBeApplied: wasRemoved })
+  for (const record of await step.records(keysOf(writes))) {
+    step.store(record, record.with({ wasTried: true }))
+  }
+
   if (etagOf(receipt) === batch.receiptEtag) {
     step.state.doubtful.push({ ...batch, doubtfulUntil: now.getTime() + BATCH_LIFE_MS })
     step.saveWrites(batch, writes)

@@ -3,6 +3,7 @@
 //   store     key                     value
 //   items     the sort key in UTF-8   a record (record.js); indexes list unsent, unmerged and grouped items
 //   batches   a batch's id            the batch's writes, until its outcome is known
+//   history   see history.js          checkpoints and replaced values
 //   state     the state's revision    the single state object (state.js)
 //
 // So that any library can list and erase a newer database, all versions keep the store `state`, the
@@ -43,6 +44,7 @@ export class Database {
         ? request.transaction.objectStore('items')
         : createStores(request.result)
       for (const index of GROUP_INDEXES) items.createIndex(index, index)
+      request.result.createObjectStore('history')
     }
     return new Database(await resultOf(request))
   }
@@ -125,6 +127,18 @@ export class Database {
   async writes(batchId) {
     const [writes = []] = await this.#read('batches', (store) => [store.get(batchId)])
     return writes
+  }
+
+  /** Returns the value that `Step.setHistory` has stored at `key`, if any. */
+  async history(key) {
+    const [value] = await this.#read('history', (store) => [store.get(key)])
+    return value
+  }
+
+  async historyUnder(prefix) {
+    const range = IDBKeyRange.bound(prefix, `${prefix}\uffff`, false, true)
+    const [values] = await this.#read('history', (store) => [store.getAll(range)])
+    return values
   }
 
   /** Returns the first `limit` records of a `KeyRange`, in the range's direction. */
@@ -250,7 +264,7 @@ function write(handle, state, pending, durability) {
   const transaction = handle.transaction(names, 'readwrite', { durability })
   const stores = Object.fromEntries(names.map((name) => [name, transaction.objectStore(name)]))
   const { state: states, ...contents } = stores
-  const { items, batches } = contents
+  const { items, batches, history } = contents
 
   try {
     // Compare and swap: the unique index rejects the new state if a state of another revision
@@ -266,6 +280,11 @@ function write(handle, state, pending, durability) {
     for (const [id, writes] of pending.batches ?? []) {
       if (writes) batches.put(writes, id)
       else batches.delete(id)
+    }
+    if (pending.clearsHistory) history.clear()
+    for (const [key, value] of pending.history ?? []) {
+      if (value) history.put(value, key)
+      else history.delete(key)
     }
     transaction.commit()
   } catch (error) {

@@ -7,6 +7,7 @@
 import { CLOCK_SKEW_MAX_MS } from '../limits.js'
 import * as batches from './batches.js'
 import { keysOf } from './batches.js'
+import * as history from './history.js'
 import { KeyRange } from './key-range.js'
 import { STEP_MAX } from './limits.js'
 import { Merges } from './merges.js'
@@ -22,13 +23,18 @@ export class Intake {
   #merge
   #signal
   #readReceipt
+  #findIntactVersion
+  /** The result of `loadReplaced`, during the listing after a reset. */
+  #replacedAmong
 
   /**
    * Creates the intake for one watch. It stores nothing after `signal` is aborted. `readReceipt`
-   * fetches the device's receipt.
+   * fetches the device's receipt. `findIntactVersion` receives each reset, and asks the server which
+   * checkpoint it still has.
    */
-  constructor(session, merge, signal, readReceipt) {
+  constructor(session, merge, signal, { readReceipt, findIntactVersion }) {
     this.#readReceipt = readReceipt
+    this.#findIntactVersion = findIntactVersion
     this.#session = session
     this.#disk = session.disk
     this.#merge = merge
@@ -53,7 +59,7 @@ export class Intake {
   }
 
   /**
-   * Clears the base (the last known server version) of every record, as a watch's `reset` requires.
+   * Clears the bases that the server may have lost, and prepares to recognise replaced values.
    * Works in several steps, and resumes if it was interrupted. Does nothing if no reset is pending.
    */
   async forgetBases() {
@@ -62,25 +68,28 @@ export class Intake {
         const rest = KeyRange.of().after(step.state.forgettingAfter)
         const records = await step.database.page(rest, STEP_MAX.items)
         for (const record of records) {
-          if (record.base.length || record.maybeSent.length || record.deferred) {
-            step.store(record, record.withoutBase())
-          }
+          if (history.mayHaveLostBase(step.state, record)) step.store(record, record.withoutBase())
         }
         step.state.forgettingAfter = records.at(-1)?.key
       })
     }
+
+    const { state, database } = this.#disk
+    if (state.recovery) this.#replacedAmong = await history.loadReplaced(database, state.recovery)
   }
 
-  async #reset({ cursor, reason }) {
+  async #reset(reset) {
     this.isReady = this.#session.isFollowing = false
-    await this.#write(({ state }) => {
-      state.position = newPosition(cursor)
+    const intact = await this.#findIntactVersion(reset)
+
+    await this.#write(async (step) => {
+      const { state } = step
+      await history.beginRecovery(step, intact, reset.reason === 'lost')
+      state.position = newPosition(reset.cursor)
       state.progress = { received: 0, total: undefined }
       state.forgettingAfter = ''
       state.receiptEtag = ABSENT
       if (state.batch) state.batch.hasSkipped = true
-      // The server may have lost edits that the predecessor's receipt counts as sent.
-      if (reason === 'lost') state.predecessor = undefined
     })
     this.#session.report()
     await this.forgetBases()
@@ -91,18 +100,27 @@ export class Intake {
     let range = KeyRange.of().after(after ?? '')
     if (upto) range = range.upto(upto)
 
-    for (;;) {
-      const keys = keysOf(await this.#disk.database.page(range, STEP_MAX.items))
-      if (!keys.length) break
-      await this.#receive(deletions(keys.filter(isDeleted)), cursor)
-      range = range.after(keys.at(-1))
-    }
-
+    await this.#receiveDeletions(range, ({ key }) => isDeleted(key), cursor)
     const { receipt } = this.#disk.state
     await this.#receive(deletions([receipt].filter(isDeleted)), cursor, { isAll: true })
   }
 
+  async #receiveDeletions(range, isDeleted, cursor) {
+    for (;;) {
+      const records = await this.#disk.database.page(range, STEP_MAX.items)
+      if (!records.length) return
+      await this.#receive(deletions(keysOf(records.filter(isDeleted))), cursor)
+      range = range.after(records.at(-1).key)
+    }
+  }
+
   async #becomeReady({ cursor }) {
+    // The server has not lost these items. It has not listed them either, so they were deleted.
+    if (this.#disk.state.recovery?.intact >= 0) {
+      const isDeleted = (record) => history.awaitsListing(this.#disk.state, record)
+      await this.#receiveDeletions(KeyRange.of(), isDeleted, cursor)
+    }
+
     // An expired value fails a condition at once, but the watch may report the expiry late. So
     // treat contended items that are about to expire as deleted.
     const soon = (this.#session.caller.now().getTime() + CLOCK_SKEW_MAX_MS) / 1000
@@ -116,9 +134,11 @@ export class Intake {
       advance(state.position, cursor, { isReady: true })
       state.contended.clear()
       state.clockOffsetMs = this.#session.caller.now() - Date.now()
-      state.progress = undefined
+      state.progress = state.recovery = undefined
       await batches.endInheritance(step)
+      await history.takeCheckpoint(step)
     })
+    this.#replacedAmong = undefined
     this.isReady = this.#session.isFollowing = true
   }
 
@@ -153,6 +173,7 @@ export class Intake {
       if (!isLast) return
       for (const [key, item] of receipts) await this.#hear(step, key, item)
       if (isAll) advance(step.state.position, cursor)
+      if (isAll && this.isReady) await history.takeCheckpoint(step)
     })
   }
 
@@ -211,7 +232,7 @@ export class Intake {
   }
 
   #store(step, old, item, merges) {
-    const { batch, predecessor, contended, progress } = step.state
+    const { batch, predecessor, contended, progress, recovery } = step.state
     if (old.isSent) {
       batch.hasSkipped = true
       return
@@ -219,12 +240,17 @@ export class Intake {
 
     const known = predecessor ? accountFor(predecessor, old, item, this.#disk.lastEditAtOpen) : old
     const merge = (...sides) => merges.resultFor(known, sides)
-    const record = known.received(item, this.#merge && merge)
+    const loss = recovery && {
+      replaced: old.base.length ? [] : this.#replacedAmong(old.key, item),
+      mayBeSent: old.wasTried || recovery.doubtsEdits,
+    }
+    const record = known.received(item, this.#merge && merge, loss)
     if (merges.missing.has(old.key)) return
 
-    step.store(old, record)
+    const isRelisted = history.awaitsListing(step.state, old)
+    step.store(old, record, { isRelisted })
     contended.delete(old.key)
-    const hasArrived = record.base.length && !old.base.length
+    const hasArrived = record.base.length && (isRelisted || !old.base.length)
     if (progress && hasArrived) progress.received++
   }
 

@@ -188,3 +188,10 @@ export const RECEIPT_UNUSED_MIN_SECONDS = 86_400
  * item remains.
  */
 export const FAREWELL_TIMEOUT_MS = 3_000
+
+/**
+ * The number of earlier event ids that a local copy keeps, to find out how far the server was rolled
+ * back, and the number of its latest writes for which it remembers the replaced values. If a
+ * rollback brings back a value that an earlier write has replaced, that value is kept.
+ */
+export const HISTORY_MAX = { checkpoints: 64, replacements: 50_000 }

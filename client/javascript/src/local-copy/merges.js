@@ -2,6 +2,7 @@
 // merge results, and skips the items whose results are missing. These results are then computed
 // before the next step.
 
+import { Conflict } from '../errors.js'
 import { Content } from '../values.js'
 import { same, valuesOf } from './record.js'
 
@@ -54,7 +55,7 @@ export class Merges {
 
     const [base, local, remote] = folded
     return withoutConflict(base, local, remote) ??
-      this.#call(record.key, record.hasLostBase ? undefined : base, local, remote)
+      this.#call(record.key, base, local, remote)
   }
 
   async #folded(record, siblings) {
@@ -74,7 +75,22 @@ export class Merges {
   async #call(key, base, local, remote) {
     const contentOf = (v) => new Content(this.#partitionKey, { sk: key, v })
     const mergeBase = Object.assign(contentOf(base ?? []), { isUnknown: !base })
+    if (!base) forbidReads(mergeBase)
     return valuesOf(await this.#merge(mergeBase, contentOf(local), contentOf(remote)))
+  }
+}
+
+/**
+ * Makes the values of an unknown `base` throw. A function that took the base for an empty item
+ * would count shared edits twice.
+ */
+function forbidReads(base) {
+  const get = () => {
+    const what = `the base of ${JSON.stringify(base.sortKey)} is unknown`
+    throw new Conflict(`${what}: check \`base.isUnknown\` first`, { code: 'UnknownBase' })
+  }
+  for (const name of ['values', 'expires', 'hasTombstone']) {
+    Object.defineProperty(base, name, { get, enumerable: false })
   }
 }
 

@@ -56,6 +56,16 @@ export class Network {
   }
 
   /**
+   * Returns the reset with which a watch from `eventId` would begin, or undefined if the server
+   * still has everything that the id covers.
+   */
+  async resetFor(partitionKey, eventId, signal) {
+    for await (const first of this.watch([partitionKey], eventId, signal)) {
+      return first.kind === 'reset' ? first : undefined
+    }
+  }
+
+  /**
    * Waits until a watch may use a connection to catch up, and returns a function that ends this
    * turn. Aborting `signal` also ends the turn.
    */

@@ -25,7 +25,7 @@ export class OwnWatch {
     this.#network = network
     this.#endTurn = endTurn
     this.#signal = signal
-    signal.addEventListener('abort', () => this.#close())
+    signal.addEventListener('abort', () => this.close())
   }
 
   /**
@@ -34,7 +34,7 @@ export class OwnWatch {
    */
   async *changes(partitionKey, cursor) {
     this.#signal.throwIfAborted()
-    this.#listen(partitionKey, cursor).then(() => this.#close(), (error) => this.#close(error))
+    this.#listen(partitionKey, cursor).then(() => this.close(), (error) => this.close(error))
 
     for (;;) {
       await this.#condition.until(
@@ -85,10 +85,11 @@ export class OwnWatch {
 
   #closeWhenQuiet() {
     clearTimeout(this.#quietTimer)
-    this.#quietTimer = setTimeout(() => this.#close(), QUIET_BEFORE_IDLE_MS)
+    this.#quietTimer = setTimeout(() => this.close(), QUIET_BEFORE_IDLE_MS)
   }
 
-  #close(failure) {
+  /** Releases the connection. `changes` still yields what has already arrived. */
+  close(failure) {
     if (this.#over.signal.aborted) return
     this.#failure = failure
     this.#over.abort()

@@ -28,6 +28,14 @@ export function eventIdOf({ cursor, newest, stamps }) {
 }
 
 /**
+ * Returns an event id that the local copy's store has issued, even after a rewind has cleared the
+ * cursor.
+ */
+export function proofOf({ cursor, stamps }) {
+  return cursor ?? stamps[0]
+}
+
+/**
  * Records `eventId` as the newest id received, without advancing the cursor. Called when some of
  * the items before that id are stored.
  */

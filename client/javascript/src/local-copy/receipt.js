@@ -100,7 +100,7 @@ export function accountFor(receipt, stored, item, lastEdit) {
   const { isInherited } = stored
   const record = stored.with({ isInherited: false })
   const doubted = record.with({ isInDoubt: true })
-  if (record.forgotten.length) return record
+  if (record.isRecovering) return record
   if (!receipt.number) {
     const isChanged = !record.maybeSent.length && !same(item.values, record.base)
     return isInherited && isChanged ? doubted : record

@@ -3,14 +3,15 @@
 // watch of idle copies until the partition changes again.
 
 import { ENDED_CREDENTIALS } from '../call.js'
-import { Denied, Unavailable } from '../errors.js'
+import { Denied, InvalidRequest, Unavailable } from '../errors.js'
 import { backoff, pause } from '../time.js'
 import * as batches from './batches.js'
+import { findIntactVersion } from './history.js'
 import { Intake } from './intake.js'
 import { BACKOFF_MS, IDLE_MAX_MS, SHORT_LISTING_ITEMS, SILENCE_UNTIL_OFFLINE_MS } from './limits.js'
 import { Network } from './network.js'
 import { OwnWatch } from './own-watch.js'
-import { eventIdOf } from './position.js'
+import { eventIdOf, proofOf } from './position.js'
 import * as remote from './remote.js'
 
 export class Receiver {
@@ -47,7 +48,10 @@ export class Receiver {
     while (!session.signal.aborted) {
       this.#round = new AbortController()
       const { signal } = this.#round
-      this.#intake = new Intake(session, this.#merge, signal, () => this.#readReceipt(signal))
+      this.#intake = new Intake(session, this.#merge, signal, {
+        readReceipt: () => this.#readReceipt(signal),
+        findIntactVersion: (reset) => this.#findIntactVersion(reset, signal),
+      })
 
       try {
         await this.#follow(signal)
@@ -82,6 +86,9 @@ export class Receiver {
 
     const eventId = eventIdOf(session.disk.state.position)
     for await (const changes of watch.changes(session.partition.key, eventId)) {
+      refuseOtherStore(changes[0])
+      // Free the connection for the requests that find out what the server has lost.
+      if (changes[0].reason === 'lost') watch.close()
       this.#report({ isReceiving: true })
       await this.#reviewDoubtful(signal)
       await this.#intake.apply(changes)
@@ -137,10 +144,26 @@ export class Receiver {
     const { state, condition, lastEditAtOpen } = this.#session.disk
     if (!this.hasCheckedReceipt && (state.unsent || state.batch)) {
       const { receipt, stamp } = await this.#readReceipt(signal)
+      // The sender is about to ask for the outcome of the batch in flight, which only its own store
+      // knows.
+      if (state.batch && !receipt.exists) await this.#checkStore(signal)
       await this.#session.write((step) => batches.noticeCopy(step, receipt, lastEditAtOpen, stamp))
     }
     this.hasCheckedReceipt = true
     condition.notify()
+  }
+
+  async #checkStore(signal) {
+    const { partition, disk } = this.#session
+    const proof = proofOf(disk.state.position)
+    if (proof) refuseOtherStore(await this.#network.resetFor(partition.key, proof, signal))
+  }
+
+  async #findIntactVersion(reset, signal) {
+    const { partition, disk } = this.#session
+    if (reset.reason === 'new') await this.#checkStore(signal)
+    const resetFor = (eventId) => this.#network.resetFor(partition.key, eventId, signal)
+    return findIntactVersion(disk.database, resetFor)
   }
 
   /**
@@ -177,6 +200,13 @@ export class Receiver {
       // The total is only for progress reports, so the listing continues without it.
     }
   }
+}
+
+function refuseOtherStore(change) {
+  if (!change?.isForeign) return
+  const message = 'this local copy belongs to another bucket or cluster, so it syncs nothing: ' +
+    'correct the address, call `erase` to start over, or call `acceptStore` to upload its items here'
+  throw new InvalidRequest(message, { code: 'UnknownStore' })
 }
 
 /** Calls `task` after `ms`, unless `signal` is aborted first. */

@@ -39,14 +39,23 @@ export class Record {
    * If `base` has several values: for each value, the causality token that covers only that value.
    */
   tokens = []
+  /** The value of `state.versions` when the record got its base. */
+  version = 0
   /**
-   * The values that `base` had before the watch was reset, for example because the server lost
-   * writes. They are kept until the item is received or written again.
+   * The values that the server would have if it had lost no writes. Empty unless they must still be
+   * written back.
    */
   forgotten = []
+  /** Whether `forgotten` is empty because the server has lost the item's deletion. */
+  hasLostDeletion = false
 
   /** Whether the item is part of the batch in flight. */
   isSent = false
+  /**
+   * Whether the unsent edit was in a batch that got no response. A server that lost writes may have
+   * applied it.
+   */
+  wasTried = false
   /**
    * The value that was sent in a batch whose outcome cannot be determined, because the device's
    * receipt was removed.
@@ -121,8 +130,10 @@ export class Record {
     return { values: this.base, expires: this.baseExpires, etag: this.etag, tokens: this.tokens }
   }
 
-  get hasLostBase() {
-    return this.forgotten.length > 0 && !this.base.length
+  /** Whether the unsent edits, if any, were made to `forgotten` instead of `base`. */
+  get isRecovering() {
+    const isSettled = this.base.length > 0 && same(this.local, this.base)
+    return (this.forgotten.length > 0 || this.hasLostDeletion) && !isSettled
   }
 
   get isLarge() {
@@ -228,21 +239,24 @@ export class Record {
     // be uploaded.
     const isUnedited = same(this.local, this.forgotten)
     const cannotGoBack = refusal === 'AccessDenied' || (refusal && isUnedited)
-    const stored = this.forgotten.length && !cannotGoBack
-      ? { local: this.forgotten }
-      : { local: this.base, expires: latest(this.baseExpires), forgotten: [] }
+    const stored = this.isRecovering && !cannotGoBack ? { local: this.forgotten } : {
+      local: this.base,
+      expires: latest(this.baseExpires),
+      forgotten: [],
+      hasLostDeletion: false,
+    }
     return this.with({ ...stored, own: [], isInDoubt: false, edits: this.#editsWith(edit) })
   }
 
   /**
-   * Returns the record without its knowledge of the server's version, for use after the watch was
-   * reset. The server's item is then merged as if it were seen for the first time. The old base is
-   * kept in `forgotten`.
+   * Returns the record with its base moved to `forgotten`, because the server may have lost that
+   * version.
    */
   withoutBase() {
-    const { key, local, own, expires, isSent, isInDoubt, expectsMerge } = this
-    const forgotten = this.base.length ? this.base : this.forgotten
-    return new Record({ key, local, own, expires, isSent, isInDoubt, expectsMerge, forgotten })
+    const { key, local, own, expires, isSent, wasTried, isInDoubt, expectsMerge } = this
+    const forgotten = this.isRecovering ? this.forgotten : this.base
+    const flags = { isSent, wasTried, isInDoubt, expectsMerge }
+    return new Record({ key, local, own, expires, forgotten, ...flags })
   }
 
   /**
@@ -258,23 +272,45 @@ export class Record {
    * Returns the record after receiving `item`, the server's current version. `merge` is undefined
    * if the tab has no merge function. It receives the base, local and remote values, and returns
    * the merged values, or undefined to keep both sides.
+   *
+   * The options apply after the server has lost writes. `replaced` has the values of `item` that
+   * this device had replaced. `mayBeSent` means that another device may have received the unsent
+   * edit, and written it back.
    */
-  received(item, merge) {
-    const { values: remote, expires: baseExpires, etag, tokens } = item
-    const known = this.#afterMaybeSent(remote).#withoutOutlived(remote)
+  received(item, merge, { replaced = [], mayBeSent = false } = {}) {
+    const { values, expires: baseExpires, etag, tokens } = item
+    const isRecovering = this.isRecovering || replaced.length > 0
+    let remote = isRecovering ? this.#withoutLoss(values, replaced) : values
+    let known = isRecovering ? this.#basedOnForgotten() : this
+
+    known = known.#afterMaybeSent(remote).#withoutOutlived(remote)
+    if (mayBeSent && this.expectsMerge && known.#conflictsWith(remote)) {
+      // The two sides become siblings with an unknown base. Equal sides cannot, so their merge is
+      // held back instead.
+      if (same(remote, known.local)) {
+        known = known.with({ isInDoubt: true })
+      } else {
+        remote = union(without(remote, known.base), known.local)
+        known = known.rebased(known.local)
+      }
+    }
     const lacksMerge = this.expectsMerge && !merge
     if (lacksMerge && known.#conflictsWith(remote)) return this.with({ deferred: item })
 
     const record = known.#reconciled(remote, merge)
+    const keepsExpiry = record.#isSetToLast || same(without(values, remote), values)
+    const mustWriteBack = !same(values, remote) && !same(values, record.local)
     return new Record({
       key: this.key,
       local: record.local,
       own: record.own,
-      expires: record.#isSetToLast || !remote.length ? record.expires : latest(baseExpires),
-      base: remote,
+      expires: keepsExpiry ? record.expires : latest(baseExpires),
+      base: values,
       baseExpires,
       etag,
       tokens,
+      forgotten: mustWriteBack ? remote : [],
+      hasLostDeletion: mustWriteBack && !remote.length,
       isInDoubt: record.isInDoubt,
       expectsMerge: record.expectsMerge,
       conflict: record.knowsBaseOf(record.local) || record.knowsBaseOf(remote)
@@ -323,6 +359,8 @@ export class Record {
       baseExpires: base.map(expiryOf),
       tokens: [],
       forgotten: [],
+      hasLostDeletion: false,
+      wasTried: false,
       deferred: undefined,
       edits: this.edits.slice(-1),
     })
@@ -352,15 +390,26 @@ export class Record {
     return this.differs ? this.received(this.deferred) : this.reverted(edit)
   }
 
-  #isChangedTo(remote) {
-    const { base, local, forgotten } = this
-    const hasOutlastedLoss = forgotten.length && (same(remote, forgotten) || same(remote, local))
-    return !same(remote, base) && !hasOutlastedLoss
+  #basedOnForgotten() {
+    const base = this.forgotten
+    return this.with({ base, baseExpires: base.map((value) => this.expiryOf(value)) })
+  }
+
+  /**
+   * Returns the values that the server would have instead of `remote` if it had lost no writes. The
+   * lost values become siblings of any value that is new to this device, because their order is
+   * unknown.
+   */
+  #withoutLoss(remote, replaced) {
+    const { local, base, forgotten } = this
+    const current = without(remote, without([...replaced, ...base], forgotten))
+    const hasAllLocalValues = local.length && !without(local, current).length
+    return hasAllLocalValues ? current : union(current, without(forgotten, base))
   }
 
   #conflictsWith(remote) {
     const isDeletedByBoth = !this.local.length && !remote.length
-    return this.differs && this.#isChangedTo(remote) && !isDeletedByBoth
+    return this.differs && !same(remote, this.base) && !isDeletedByBoth
   }
 
   #afterMaybeSent(remote) {
@@ -391,7 +440,7 @@ export class Record {
    * values.
    */
   #reconciled(remote, merge) {
-    if (!this.#isChangedTo(remote) && !this.#hasOnlySiblings) return this
+    if (same(remote, this.base) && !this.#hasOnlySiblings) return this
 
     const { base, local, own } = this
     const merged = merge?.(base, local, remote)
@@ -405,7 +454,7 @@ export class Record {
 
     // The server does not record the base of concurrent values, so keep it here for a later
     // `merge`.
-    const hasBase = base.length <= 1 && !this.hasLostBase
+    const hasBase = base.length <= 1
     const keepsBoth = local.length === 1 && remote.length === 1 && kept.length === 2
     const conflict = hasBase && keepsBoth ? [base, local, remote] : this.conflict
     return this.with({ local: kept, conflict })

@@ -152,7 +152,7 @@ export function summaryOf({ name, code, message }) {
 }
 
 function isLackOfAccess(error) {
-  return error instanceof Denied || error?.code === 'NoCredentials'
+  return error instanceof Denied || ['NoCredentials', 'UnknownStore'].includes(error?.code)
 }
 
 function isOutage(error) {

@@ -6,6 +6,12 @@ import { newPosition } from './position.js'
 import { newReceiptKey } from './receipt.js'
 import { ABSENT } from './record.js'
 
+/**
+ * The counters of history.js: how many times a record has got a new base, the version of the newest
+ * checkpoint, and the number of writes for which the replaced values were noted.
+ */
+const NO_HISTORY = { versions: 0, checkpointed: -1, replacements: 0 }
+
 export function newState(revision) {
   return {
     /** The version of this state, which every committed step increments. */
@@ -35,6 +41,9 @@ export function newState(revision) {
      * key remain to be cleared. Undefined if no reset is in progress.
      */
     forgettingAfter: undefined,
+    /** The `Recovery` of history.js, during the listing after a watch was reset. */
+    recovery: undefined,
+    ...NO_HISTORY,
     /**
      * How far the server's clock was ahead of this device's clock when the local copy last caught
      * up.
@@ -98,5 +107,5 @@ export function newState(revision) {
  */
 export function upgraded({ overtaken, ...state }) {
   // The first libraries that wrote version 1 had another name for `contended`.
-  return { contended: overtaken, receiptNumber: state.batches, ...state }
+  return { ...NO_HISTORY, contended: overtaken, receiptNumber: state.batches, ...state }
 }

@@ -14,6 +14,7 @@ export const HELD_BACK = {
 const SETTLED = {
   since: 0,
   own: [],
+  wasTried: false,
   isInDoubt: false,
   isInherited: false,
   expectsMerge: false,
@@ -37,10 +38,10 @@ export class Step {
   /** The sort keys of the items whose values, expiry or `isUnsent` this step has changed. */
   changed = new Set()
   /**
-   * The writes to commit: records by sort key, and the writes of batches by batch id. An undefined
-   * value deletes the entry.
+   * The writes to commit: records by sort key, the writes of batches by batch id, and the entries of
+   * history.js. An undefined value deletes the entry.
    */
-  pending = { items: new Map(), batches: new Map() }
+  pending = { items: new Map(), batches: new Map(), history: new Map(), clearsHistory: false }
   /** A cache of the records that this step has read or stored, by sort key. */
   #records = new Map()
 
@@ -60,15 +61,19 @@ export class Step {
     return keys.map((key) => this.#records.get(key))
   }
 
-  /** Replaces the record `old`, and returns `record` with the bookkeeping fields that it gets. */
-  store(old, record) {
+  /**
+   * Replaces the record `old`, and returns `record` with the bookkeeping fields that it gets. It gets
+   * the next version if its base differs, or with `isRelisted`.
+   */
+  store(old, record, { isRelisted = false } = {}) {
     const { key, isUnsent } = record
     const hasNewValues = !same(record.local, old.local)
     const changedAt = hasNewValues ? this.revision : old.changedAt
+    const version = isRelisted || !same(record.base, old.base) ? ++this.state.versions : old.version
     const group = record.group || old.group
     record = isUnsent
-      ? record.with({ since: old.since || ++this.state.lastEdit, group, changedAt })
-      : record.with({ ...SETTLED, changedAt })
+      ? record.with({ since: old.since || ++this.state.lastEdit, group, changedAt, version })
+      : record.with({ ...SETTLED, changedAt, version })
     this.state.unsent += isUnsent - old.isUnsent
 
     const hasNewDetails = record.expires !== old.expires || isUnsent !== old.isUnsent
@@ -122,6 +127,14 @@ export class Step {
   forgetRefusal(key) {
     this.state.blocked.delete(key)
     if (this.state.refused.delete(key)) this.state.refusalChanges++
+  }
+
+  setHistory(key, value) {
+    this.pending.history.set(key, value)
+  }
+
+  clearHistory() {
+    this.pending.clearsHistory = true
   }
 
   saveWrites(batch, writes) {

@@ -4,7 +4,7 @@ from ._arguments import DELETE, NEVER, Delete
 from ._asyncio import AsyncBucket, AsyncHeldLock, AsyncJob, AsyncLock, AsyncPartition, AsyncQueue, AsyncRateLimit
 from ._blocking import Bucket, HeldLock, Job, Lock, Partition, Queue, RateLimit
 from ._copy.local_copy import LocalCopy, LocalItem
-from ._copy.receiver import MergeBase
+from ._copy.merge_base import MergeBase
 from ._copy.status import SyncError, SyncProgress, SyncStatus
 from ._copy.stored import StoredCopy
 from ._errors import (

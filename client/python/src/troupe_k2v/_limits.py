@@ -380,6 +380,14 @@ COPY_ITEM_EDITS_MAX = 8
 earliest edits and the latest edit are kept.
 """
 
+COPY_CHECKPOINTS_MAX = 64
+"""The maximum number of earlier event ids that a `LocalCopy` keeps, to find out how far the server was rolled back."""
+
+COPY_REPLACEMENTS_MAX = 50_000
+"""The number of its latest writes for which a `LocalCopy` remembers the replaced values, in about 100 bytes each. If a
+rollback brings back a value that an earlier write has replaced, that value is kept.
+"""
+
 COPY_STEP_ITEMS = 200
 """The maximum number of items that a long `LocalCopy` task handles per SQLite transaction. The application's calls can
 run between these transactions.

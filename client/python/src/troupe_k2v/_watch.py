@@ -129,8 +129,9 @@ def _change(name: bytes, data: bytes, cursor: str | None) -> Change | None:
         return ItemChanged(wire.listed_item(entry["pk"], entry), cursor)
     if name == b"reset":
         body = json.loads(data)
-        reason = body["reason"] if body.get("reason") in ("new", "expired") else "lost"
-        return Reset(body["pk"], reason, cursor, is_foreign=body.get("foreign") is True)
+        reason = body.get("reason")
+        is_foreign = body.get("foreign") is True
+        return Reset(body["pk"], reason if reason in ("new", "expired") else "lost", cursor, is_foreign=is_foreign)
     if name == b"prune":
         body = json.loads(data)
         keep = base64.b64decode(body["keep"], validate=True)

@@ -26,7 +26,7 @@ export let copy
 const wordsOf = (item) => [...new Set(item.texts().flatMap((text) => text.split(' ')))].sort()
 
 async function merge(base, local, remote) {
-  merges.push([base, local, remote].map((side) => side.text() ?? null))
+  merges.push([base, local, remote].map((side) => (side.isUnknown ? null : side.text() ?? null)))
   // Long enough for an IndexedDB transaction to end, or as long as a scenario wants.
   await mergeGate
   await new Promise((resolve) => setTimeout(resolve, mergeSeconds * 1000))
@@ -35,7 +35,9 @@ async function merge(base, local, remote) {
   const isExact = local.sortKey.startsWith('exact')
   if (isExact && base.isUnknown) return 'no base'
   if (local.sortKey === 'count' || isExact) return local.json(0) + remote.json(0) - base.json(0)
-  const [old, ours, others] = [base, local, remote].map(wordsOf)
+  const [old, ours, others] = [base, local, remote].map((
+    side,
+  ) => (side.isUnknown ? [] : wordsOf(side)))
   const stays = (word) => !old.includes(word) || (ours.includes(word) && others.includes(word))
   return [...new Set([...ours, ...others])].filter(stays).sort().join(' ') || DELETE
 }
@@ -145,6 +147,8 @@ const application = {
   },
 
   delete: (key) => copy.delete(key),
+
+  acceptStore: () => copy.acceptStore(),
 
   openWithoutUser: () => LocalCopy.open(partition, {}),
 

@@ -91,7 +91,7 @@ class Application:
             self.announcements.append([len(keys), status.progress and vars(status.progress)])
 
     def merge(self, base, local, remote):
-        self.merges.append([side.text() for side in (base, local, remote)])
+        self.merges.append([None if base.is_unknown else base.text(), local.text(), remote.text()])
         self.merge_gate.wait()
         time.sleep(self.merge_seconds)
 
@@ -101,7 +101,8 @@ class Application:
             return "no base"
         if local.sort_key == "count" or local.sort_key.startswith("exact"):
             return local.json(0) + remote.json(0) - base.json(0)
-        old, ours, others = map(words_of, (base, local, remote))
+        old = set() if base.is_unknown else words_of(base)
+        ours, others = words_of(local), words_of(remote)
         return " ".join(sorted((ours & others) | (ours | others) - old)) or DELETE
 
     def holdMerges(self):
@@ -206,6 +207,9 @@ class Application:
 
     def revert(self, key):
         self.copy.revert(key)
+
+    def acceptStore(self):
+        self.copy.accept_store()
 
     def entries(self):
         return {key: sorted(value.decode() for value in item.values) for key, item in self.copy.entries()}

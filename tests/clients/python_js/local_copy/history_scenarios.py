@@ -3,11 +3,13 @@
 A device must reload its data if, and only if, it has seen a write that the server has lost.
 """
 
+from itertools import product
+
 from troupe_k2v import Write
 
 from .catalogue import for_each_kind, in_a_browser, with_both_kinds
 from .devices import Device
-from .store import User, wait_until
+from .store import WAIT_SECONDS_MAX, User, wait_until
 from .scenarios import interrupt
 
 
@@ -140,7 +142,10 @@ def an_item_that_was_stored_during_the_merge_of_another_outlasts_a_rollback(user
 @for_each_kind
 def an_item_that_arrived_before_the_cursor_was_set_back_outlasts_a_rollback(user: User, kind) -> None:
     device = kind()
+    device.call("count")
     interrupt(device, "reset", "count")
+    [receipt] = user.partition.keys(prefix="~copy/")
+    etag = user.partition.get(receipt).etag
     user.store.take_images()
     device.link.write_fault = lambda _: "reset"
     device.link.set_up(True)
@@ -153,10 +158,10 @@ def an_item_that_arrived_before_the_cursor_was_set_back_outlasts_a_rollback(user
     device.link.filter_events = lambda _: b""
     device.link.write_fault = lambda _: None
     device.link.set_up(True)
-    wait_until("the cancellation is stored", lambda: [*user.partition.keys(prefix="~copy/")])
+    wait_until("the cancellation is stored", lambda: user.partition.get(receipt).etag != etag)
     watches = len(device.link.watched)
     wait_until("it watches again", lambda: len(device.link.watched) > watches + 1)
-    assert come_back(device) == user.items() == {"count": ["1"], "theirs": ["x"]}
+    assert come_back(device) == user.items() == {"count": ["2"], "theirs": ["x"]}
 
 
 @for_each_kind
@@ -227,3 +232,170 @@ def collected_deletions_spare_their_neighbours_and_unsent_edits(user: User, kind
     device.call("set", {"000": device.call("read", "000")[0]})
     assert device.sync() == user.items()
     assert user.items()["000"] == ["new"] and len(user.items()) == 217
+
+
+def losses(user: User) -> list[tuple]:
+    """The ways to save the store and go back to that state. A restore changes all ETags, and a rollback does not."""
+    store = user.store
+    return [(store.take_images, store.roll_back), (store.back_up, store.restore_into_new_cluster)]
+
+
+@for_each_kind
+def a_copy_sends_nothing_to_another_store_until_the_application_accepts_it(user: User, kind) -> None:
+    user.partition.set_many({"private": "x", "deleted": "x"})
+    device = kind()
+    device.sync()
+    assert device.call("acceptStore") == "InvalidRequest"
+    interrupt(device, "lose", "count")
+    device.call("set", {"unsent": "x", "deleted": None})
+    items = device.call("entries")
+
+    def meet_another_store() -> None:
+        go_offline(device)
+        user.store.replace_cluster()
+        user.partition.set_many({"junk": "x", "deleted": "x"})
+        device.link.set_up(True)
+        assert device.call("sync", WAIT_SECONDS_MAX) == device.call("status")["error"] == "UnknownStore"
+        assert device.call("entries") == items
+        assert [*user.partition.keys()] == ["deleted", "junk"]
+
+    # Its own store has applied the batch in flight, which the other store cannot know.
+    meet_another_store()
+    user.store.bring_back_cluster()
+    assert come_back(device) == user.items() == items
+
+    meet_another_store()
+    assert device.call("acceptStore") is None
+    assert device.sync() == user.items() == {**items, "junk": ["x"], "deleted": ["x"]}
+
+
+@with_both_kinds
+def a_move_to_a_new_cluster_changes_nothing_on_the_devices(user: User, *kinds) -> None:
+    user.partition.set_many({"deleted": "old", "edited": "old", "count": "100"})
+    devices = [kind() for kind in kinds]
+    for device in devices:
+        device.sync()
+        device.link.set_up(False)
+        device.call("count")
+    user.partition.delete("deleted")
+    user.partition.set_many({"edited": "new", "count": "110"})
+
+    user.store.back_up()
+    user.store.restore_into_new_cluster()
+    for device in devices:
+        assert come_back(device) == user.items()
+        assert b"event: reset" not in device.link.events
+    assert user.items() == {"count": ["112"], "edited": ["new"]}
+
+
+@for_each_kind
+def a_merge_that_reads_an_unknown_base_leaves_siblings(user: User, kind) -> None:
+    for value in ("100", "110"):
+        user.partition.insert("count", value)
+    assert kind().sync() == user.items() == {"count": ["100", "110"]}
+
+
+@for_each_kind
+def a_device_keeps_its_own_deletions_and_edits_through_a_loss(user: User, kind) -> None:
+    for (save, go_back), syncs_first in product(losses(user), (True, False)):
+        user.partition.delete_range(all=True)
+        user.partition.set_many({"deleted": "old", "edited": "old", "count": "100"})
+        if not syncs_first:
+            save()
+            user.partition.set("deleted", "old")
+        device = kind()
+        device.sync()
+        if syncs_first:
+            save()
+
+        for text in ("newer", "newest"):
+            device.sync()
+            device.call("set", {"deleted": None, "edited": text})
+            device.call("count")
+        device.sync()
+        go_offline(device)
+        device.call("count")
+
+        go_back()
+        assert come_back(device) == user.items() == {"count": ["103"], "edited": ["newest"]}
+        device.link.set_up(False)
+
+
+@with_both_kinds
+def a_loss_does_not_undo_what_others_have_done_since(user: User, *kinds) -> None:
+    for (save, go_back), kind in product(losses(user), kinds):
+        user.partition.delete_range(all=True)
+        user.partition.set_many({"deleted": "x", "edited": "old", "switch": "on", "again": "x", "count": "100"})
+        device = kind(merge=None)
+        device.sync()
+        device.call("set", {"switch": "off", "again": None})
+        device.sync()
+        save()
+        for _ in range(2):
+            device.call("count")
+            device.sync()
+        go_offline(device)
+
+        # Three of these values equal one that the device has replaced.
+        go_back()
+        user.partition.delete("deleted")
+        since = {"edited": "new", "switch": "on", "again": "x", "count": "101"}
+        user.partition.set_many(since)
+        expected = {key: [value] for key, value in since.items()} | {"count": ["101", "102"]}
+        assert come_back(device) == user.items() == expected
+        device.link.set_up(False)
+
+
+@for_each_kind
+def a_rollback_undoes_the_mistake_of_a_back_end(user: User, kind) -> None:
+    user.partition.set_many({"deleted": "right", "edited": "right"})
+    device = kind(merge=None)
+    device.sync()
+    user.store.take_images()
+    user.partition.delete("deleted")
+    user.partition.set("edited", "wrong")
+    device.sync()
+    go_offline(device)
+
+    user.store.roll_back()
+    assert come_back(device) == user.items() == {"deleted": ["right"], "edited": ["right", "wrong"]}
+
+
+@with_both_kinds
+def equal_unsent_edits_both_count_after_a_loss(user: User, *kinds) -> None:
+    user.partition.set("count", "100")
+    user.store.take_images()
+    user.partition.set("lost", "x")
+    devices = [kind() for kind in kinds * 2]
+    for device in devices:
+        device.sync()
+        go_offline(device)
+
+    for pair in (devices[:2], devices[:1:-1]):
+        user.store.roll_back()
+        for device in pair:
+            device.call("count")
+            come_back(device)
+            device.link.set_up(False)
+        assert user.items()["count"] == ["102"]
+
+
+@with_both_kinds
+def an_edit_that_another_device_may_have_written_back_is_held_back(user: User, *kinds) -> None:
+    for first, second in (kinds, kinds[::-1]):
+        user.partition.delete_range(all=True)
+        user.store.take_images()
+        user.partition.set("count", "100")
+        sender, other = first(), second()
+        interrupt(sender, "lose", "count")
+        wait_until("the batch is applied", lambda: user.items() == {"count": ["101"]})
+        other.sync()
+        go_offline(other)
+
+        user.store.roll_back()
+        come_back(other)
+        sender.link.set_up(True)
+        wait_until("it is held back", lambda: sender.call("status")["refused"] == {"count": "MaybeSent"})
+        assert user.items() == {"count": ["101"]}
+        for device in (sender, other):
+            device.link.set_up(False)

@@ -3,14 +3,19 @@
 The values of three items are sets of words, and no word is added twice. One item counts edits. One item cannot be
 merged: each of its values is a single new word, and an edit removes all words that it has seen. Every third seed has no
 `merge` function, and treats all items in that way. Nodes are restarted and moved. With odd seeds they are also rolled
-back: to snapshots (seeds 1, 5, …), or in place and without their knowledge (seeds 3, 7, …).
+back: to snapshots (seeds 1, 5, …), or in place and without their knowledge (seeds 3, 7, …). With seeds 2, 6,
+…, the data moves to a new cluster without a loss, and later the devices meet an unrelated cluster.
 
 Edits are also saved long after their reads, pairs of items are set together, and a device's file is copied to a second
 device, which is then used beside the first.
 
 At the end, the devices and the server must have the same data, including every word that no device removed. Unless the
 server was rolled back, they must contain no removed word, the count must be exact, and no device may have received
-`lost`, and the server must never have half of a pair.
+`lost` from its own cluster, and the server must never have half of a pair. After a rollback the count must not be too
+high.
+
+With seeds 3, 5, 11, 13, …, all devices sync before the snapshot, and before and after each rollback. The count must
+then be exact despite the rollbacks, and no removed word may return unless `merge` has joined it in without a base.
 """
 
 import random
@@ -21,7 +26,7 @@ from contextlib import suppress
 from troupe_k2v import K2VError
 
 from .devices import Device
-from .store import User, wait_until
+from .store import WAIT_SECONDS_MAX, User, wait_until
 
 KEYS = "abc"
 FAULT_ODDS = 0.15
@@ -56,7 +61,9 @@ WEIGHTS = {
 class RandomRun:
     """The methods that `WEIGHTS` names are its steps."""
 
-    def __init__(self, user: User, devices: list[Device], rng: random.Random, merges: bool, kinds: list) -> None:
+    def __init__(
+        self, user: User, devices: list[Device], rng: random.Random, merges: bool, kinds: list, is_exact: bool
+    ) -> None:
         self.kinds = kinds
         self.forms = []
         self.pairs = self.accepted_pairs = 0
@@ -65,6 +72,7 @@ class RandomRun:
         self.devices = devices
         self.rng = rng
         self.merges = merges
+        self.is_exact = is_exact
         self.added, self.removed, self.inserted = set(), set(), set()
         self.counted = 0
 
@@ -108,8 +116,10 @@ class RandomRun:
 
     def count(self, device: Device) -> None:
         if self.merges:
-            assert device.call("count") is None
-            self.counted += 1
+            # After a rollback the count can have siblings, because `merge` cannot add without a base.
+            error = device.call("count")
+            assert error is None or (error == "Conflict" and not self.is_exact), error
+            self.counted += error is None
 
     def open_form(self, device: Device) -> None:
         key = self.rng.choice([*KEYS, "count"] if self.merges else KEYS)
@@ -268,6 +278,35 @@ class RandomRun:
     def move_node(self, _: Device) -> None:
         self.user.store.move(self.rng.randrange(len(self.user.store.nodes)))
 
+    def move_cluster(self) -> None:
+        for device in self.devices:
+            self.go_down(device)
+        self.user.store.restart(0)
+        self.user.store.back_up()
+        self.user.store.restore_into_new_cluster()
+
+    def visit_another_cluster(self) -> None:
+        """The devices are started with the wrong address, whatever they have in flight."""
+        for device in self.devices:
+            self.go_down(device)
+            device.restart()
+        self.user.store.replace_cluster()
+
+        for device in self.devices:
+            events, device.link.odds, device.link.trap = device.link.events, 0, None
+            device.link.set_up(True)
+            assert device.call("sync", WAIT_SECONDS_MAX) == "UnknownStore"
+            self.go_down(device)
+            device.link.events, device.link.odds = events, FAULT_ODDS
+        assert not [*self.user.partition.keys()], "a device has written to another cluster"
+        self.user.store.bring_back_cluster()
+
+    def settle(self) -> None:
+        self.withdraw_rejected_pairs()
+        converge(self.user, self.devices)
+        for device in self.devices:
+            device.link.odds = FAULT_ODDS
+
 
 def play(user: User, python, javascript, seed: int, steps: int = 90) -> None:
     rng, restores = random.Random(seed), seed % 2 == 1
@@ -278,8 +317,12 @@ def play(user: User, python, javascript, seed: int, steps: int = 90) -> None:
     go_back = user.store.roll_back if is_in_place else user.store.restore
     merges = seed % 3 != 0
     devices = [kind(merge="words" if merges else None) for kind in (python, javascript) * 2]
-    random_run = RandomRun(user, devices, rng, merges, [python, javascript] * 2)
+    is_settled, moves = seed % 8 in (3, 5), seed % 4 == 2
+    random_run = RandomRun(user, devices, rng, merges, [python, javascript] * 2, is_exact=is_settled or not restores)
     for device in devices:
+        # A device belongs to the first cluster that it syncs with.
+        if moves:
+            device.sync()
         device.link.random.seed(rng.random())
         device.link.odds = FAULT_ODDS
     snapshot_at, *restores_at = sorted(rng.sample(range(steps), rng.choice([2, 3])))
@@ -291,14 +334,24 @@ def play(user: User, python, javascript, seed: int, steps: int = 90) -> None:
         getattr(random_run, name)(device)
         if not restores:
             random_run.check_pairs()
+        if is_settled and step in (snapshot_at, *restores_at):
+            random_run.settle()
         if restores and step == snapshot_at:
             save()
         if restores and step in restores_at:
             user.log.append("restore")
             go_back()
+            if is_settled:
+                random_run.settle()
+        if moves and step == snapshot_at:
+            random_run.move_cluster()
+        if moves and step in restores_at:
+            random_run.visit_another_cluster()
         time.sleep(rng.random() * 0.05)
 
     random_run.withdraw_rejected_pairs()
+    if not random_run.is_exact:
+        discard_doubtful_counts(devices)
     items = converge(user, devices)
     pair_items = sum(key.startswith("pair") for key in items)
     assert pair_items == 2 * random_run.accepted_pairs, f"{random_run.accepted_pairs} pairs left {pair_items} items"
@@ -308,13 +361,25 @@ def play(user: User, python, javascript, seed: int, steps: int = 90) -> None:
     assert not lost, f"words were lost: {lost}"
     if random_run.merges:
         assert all(len(items.get(key, [])) <= 1 for key in KEYS), f"siblings are left: {items}"
-    if not restores:
-        assert not words & random_run.removed, f"removed words are back: {words & random_run.removed}"
+    assert max(map(int, count)) <= random_run.counted, f"{random_run.counted} edits were counted as {count}"
+    if random_run.is_exact:
+        back = random_run.removed & ({*items.get("unmergeable", [])} if restores and merges else words)
+        assert not back, f"removed words are back: {back}"
         assert count == [str(random_run.counted)], f"{random_run.counted} edits were counted as {count}"
     events = b"".join(device.link.events for device in devices)
     assert restores or b'"lost"' not in events, "a device was told of a loss that did not happen"
     seen = {name: events.count(name.encode()) for name in ("event: prune", '"lost"', '"new"')}
     print(f"{len(random_run.added)} words, {len(random_run.removed)} removed, {random_run.counted} counted; {seen}")
+
+
+def discard_doubtful_counts(devices: list[Device]) -> None:
+    """A device cannot tell whether the server's count equals its own because another device has written it back."""
+    for device in devices:
+        device.link.odds, device.link.trap = 0, None
+        device.link.set_up(True)
+        device.call("sync", WAIT_SECONDS_MAX)
+        if device.call("status")["refused"] == {"count": "MaybeSent"}:
+            device.call("revert", "count")
 
 
 def converge(user: User, devices: list[Device]) -> dict[str, list[str]]:

@@ -77,6 +77,37 @@ class Store(Cluster):
         self.nodes = [self.start_node(index) for index in range(len(self.nodes))]
         self.await_success(self.serves)
 
+    def back_up(self) -> None:
+        """Makes a backup with default settings, which has no secrets."""
+        shutil.rmtree(self.folder / "backup", ignore_errors=True)
+        assert self.command(0, "backup", "create", str(self.folder / "backup"))
+
+    def restore_into_new_cluster(self) -> None:
+        self.replace_cluster()
+        assert self.command(0, "backup", "restore", str(self.folder / "backup"), "--yes")
+
+    def replace_cluster(self) -> None:
+        """Starts an empty cluster at the same addresses, with the same access key and bucket name."""
+        for index in range(len(self.nodes)):
+            shutil.rmtree(self.folder / f"{index}.former", ignore_errors=True)
+        self.swap_folders()
+        self.allow_pages()
+
+    def bring_back_cluster(self) -> None:
+        self.swap_folders()
+        self.await_success(self.serves)
+
+    def swap_folders(self) -> None:
+        for index, node in enumerate(self.nodes):
+            node.kill()
+            node.wait()
+            folder, former = self.folder / str(index), self.folder / f"{index}.former"
+            aside = folder.rename(self.folder / "aside")
+            if former.exists():
+                former.rename(folder)
+            aside.rename(former)
+        self.nodes = [self.start_node(index) for index in range(len(self.nodes))]
+
     def move(self, index: int) -> None:
         """Stops a node, and starts it on a copy of its folder."""
         self.nodes[index].terminate()

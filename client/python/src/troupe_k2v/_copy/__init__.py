@@ -10,7 +10,7 @@ docs/design/local-copies.md explains the rules, which the JavaScript client shar
 
 The modules are:
 
-* `local_copy` and `status`: the public API.
+* `local_copy`, `merge_base` and `status`: the public API.
 * `seen`: what the application has read.
 * `record` and `receipt`: the rules for one item and for the receipt. Neither does any I/O.
 * `disk`, `step` and `state`: the SQLite file, one transaction on it, and the sync state stored with the items.
@@ -18,6 +18,7 @@ The modules are:
 * `syncer`: the background thread. It runs a `receiver` and a `sender` concurrently, which share a `session`.
 * `planner` and `batches`: choose the items of a batch, and record its result.
 * `groups`: keeps the edits of one `set_many` together.
+* `history`: checkpoints and replaced values, for the recovery after the server has lost writes.
 * `shared_stream`: one watch for all idle local copies of a bucket.
 * `remote`: the other requests to the server.
 """

@@ -10,6 +10,7 @@ from dataclasses import replace
 
 from .. import _limits as limits
 from .._items import Item
+from .history import note_replacement
 from .receipt import Receipt, new_receipt_key
 from .record import ABSENT, ItemWrite, Record, etag_of
 from .state import Batch, State
@@ -55,6 +56,7 @@ def confirm(step: Step, batch: Batch, stamp: str) -> list[ItemWrite]:
     writes = _remove(step, batch)
     for write in writes:
         record = step.record(write.key)
+        note_replacement(step, record)
         confirmed = record.confirmed(write)
         step.store(record, replace(confirmed, is_sent=False) if is_in_flight else confirmed)
         step.forget_refusal(write.key)
@@ -94,6 +96,10 @@ def end_by_receipt(step: Step, batch: Batch, receipt: Item, stamp: str, now: flo
 
     was_removed = not receipt and batch.receipt_etag != ABSENT
     writes = abandon(step, batch, may_be_applied=was_removed)
+    for write in writes:
+        record = step.record(write.key)
+        step.store(record, replace(record, was_tried=True))
+
     if etag_of(receipt) == batch.receipt_etag:
         step.state.doubtful.append(replace(batch, doubtful_until=now + limits.COPY_BATCH_LIFE))
         step.save_writes(batch, writes)

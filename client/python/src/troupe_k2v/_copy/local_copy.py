@@ -21,7 +21,7 @@ from .._blocking import Partition
 from .._errors import Conflict, InvalidRequest
 from .._items import Content, Value, encode_text
 from .._partition import BasePartition
-from . import groups, remote, stored
+from . import groups, history, remote, stored
 from .disk import Disk
 from .receipt import RECEIPTS
 from .receiver import Merge, merger
@@ -87,9 +87,9 @@ class LocalCopy:
         `InvalidRequest` with the code `NewerVersion`. `list_all` and `erase_all` accept files of all versions.
 
         `merge(base, local, remote)` returns the new value of an item that has changed both locally and on the server,
-        even to the same value. A side that deleted the item has `exists == False`. So does `base` if the item is new,
-        or if `base.is_unknown` is true. The base is unknown for siblings that were created elsewhere, and after the
-        server has lost writes.
+        even to the same value. A side that deleted the item has `exists == False`. So does `base` if the item is new.
+        The base is unknown for siblings that were created elsewhere, and sometimes after the server has lost writes.
+        Reading it then raises, so check `base.is_unknown` first if the function can do without a base.
 
         Without `merge`, both values are kept as siblings, and a value wins over a deletion. The same happens if `merge`
         raises, and the exception is logged. If the item is edited while `merge` runs, `merge` is called again. Siblings
@@ -314,6 +314,21 @@ class LocalCopy:
                 raise error_of(result.error)
             _check_accepted(self.status)
             return True
+
+    def accept_store(self) -> None:
+        """Resolves the error `UnknownStore` by uploading the local copy's items to the bucket that it now reaches.
+
+        A local copy syncs only with the bucket that it first synced with, or one that was restored from that bucket.
+        After this call, it merges its items with the other bucket's items, and belongs to that bucket. To start over
+        instead, call `erase`. Raises `InvalidRequest` unless `status.error` has the code `UnknownStore`.
+        """
+        with self._disk.step() as step:
+            error = step.state.health.error
+            if not error or error.code != "UnknownStore":
+                raise InvalidRequest("accept_store is only for a local copy whose status has the error UnknownStore")
+            history.forget_store(step)
+            # This ends the receiver's backoff.
+            step.state.asked += 1
 
     def close(self) -> None:
         """Closes the local copy. Unsent edits stay in the file. Later calls raise `InvalidRequest` with the code

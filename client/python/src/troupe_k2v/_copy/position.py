@@ -32,6 +32,11 @@ class Position:
         parts = dict.fromkeys([self.cursor, self.newest, *self.stamps])
         return self.cursor and ".".join(filter(None, parts))
 
+    @property
+    def proof(self) -> str | None:
+        """An event id that the local copy's store has issued, even after a rewind has cleared the cursor."""
+        return self.cursor or next(iter(self.stamps), None)
+
     def see(self, event_id: str | None) -> None:
         """Records that some of the items up to the watch event `event_id` are being saved. Does not move the cursor."""
         if event_id != self.event_id:

@@ -111,7 +111,7 @@ class Receipt:
         is_inherited = record.is_inherited
         record = replace(record, is_inherited=False)
         doubted = replace(record, is_in_doubt=True)
-        if record.forgotten:
+        if record.is_recovering:
             return record
         if not self.number:
             return doubted if is_inherited and not record.maybe_sent and item.values != record.base else record

@@ -4,7 +4,8 @@ import asyncio
 import time
 from collections.abc import Callable
 from contextlib import aclosing, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
+from functools import partial
 from itertools import groupby
 from typing import TypeAlias
 
@@ -12,28 +13,16 @@ from .. import _limits as limits
 from .. import _wire as wire
 from .._arguments import Delete
 from .._calls import backoff
-from .._errors import Denied, K2VError, Unavailable
+from .._errors import Denied, InvalidRequest, K2VError, Unavailable
 from .._items import Change, Content, CursorMoved, Item, ItemChanged, Prune, Ready, Reset, Value
-from . import batches, remote, shared_stream
+from . import batches, history, remote, shared_stream
+from .merge_base import MergeBase, UnknownBase
 from .position import Position
 from .receipt import RECEIPTS, Receipt
 from .record import ABSENT, MergeValues, Record, RemoteItem, Values, etag_of, values_of
 from .session import Session
 from .status import SyncProgress
 from .step import KeyRange, Step
-
-
-@dataclass(frozen=True)
-class MergeBase(Content):
-    """The common ancestor of the two sides of a conflict, as passed to `merge`. `exists` is false if both sides created
-    the item.
-    """
-
-    is_unknown: bool
-    """Whether the ancestor is empty only because this device cannot know it. The two sides may then share earlier
-    edits.
-    """
-
 
 Merge: TypeAlias = Callable[[MergeBase, Content, Content], Value | Delete]
 
@@ -47,7 +36,8 @@ def merger(merge: Merge | None, partition_key: str, key: str) -> MergeValues | N
 
     def call(base: Values | None, *sides: Values) -> Values:
         old, ours, others = (wire.content(partition_key, {"sk": key, "v": side}) for side in (base or [], *sides))
-        return values_of(merge(MergeBase(**vars(old), is_unknown=base is None), ours, others))
+        ancestor = UnknownBase(partition_key, key) if base is None else MergeBase(**vars(old), is_unknown=False)
+        return values_of(merge(ancestor, ours, others))
 
     return call
 
@@ -76,6 +66,7 @@ class Receiver:
         self._has_asked_total = False
         self._has_merged_backlog = False
         self._idle_at = 0.0
+        self._replaced: history.Replaced | None = None
 
     async def run(self) -> None:
         while True:
@@ -140,10 +131,17 @@ class Receiver:
         state = self._disk.state
         if not self.has_checked_receipt and (state.unsent or state.batch):
             receipt, stamp = await remote.read_receipt(self._partition, state.receipt)
+            # The sender is about to ask for the outcome of the batch in flight, which only its own store knows.
+            if state.batch and not receipt:
+                await self._check_store()
             with self._disk.step() as step:
                 batches.notice_copy(step, receipt, self._disk.last_edit_at_open, stamp)
         self.has_checked_receipt = True
         self._session.signal.notify()
+
+    async def _check_store(self) -> None:
+        if proof := self._disk.state.position.proof:
+            _refuse_other_store(await remote.reset_for(self._partition, proof))
 
     async def _follow(self) -> None:
         """Starts a watch, and applies its changes to the local copy.
@@ -155,6 +153,7 @@ class Receiver:
         listening = asyncio.create_task(self._listen(inbox))
         try:
             while changes := await self._next_changes(inbox):
+                _refuse_other_store(changes[0])
                 self._report(is_receiving=True)
                 if await self._is_doubtful_batch_applied():
                     self.is_ready = False
@@ -246,26 +245,49 @@ class Receiver:
     async def _reset(self, reset: Reset) -> None:
         self.is_ready = self._session.is_following = self._has_asked_total = False
         self.has_skipped = True
+        if reset.reason == "new":
+            await self._check_store()
+        intact = await self._find_intact_version()
+
         with self._disk.step() as step:
+            history.begin_recovery(step, intact, is_loss=reset.reason == "lost")
             state = step.state
             state.position = Position(reset.cursor)
             state.progress = SyncProgress(0, None)
             state.forgetting_after = ""
             state.receipt_etag = ABSENT
-            # The server may have lost edits that the predecessor's receipt counts as sent.
-            if reset.reason == "lost":
-                state.predecessor = None
         await self._forget_bases()
 
+    async def _find_intact_version(self) -> int:
+        """Returns the version of the newest checkpoint that the server still has, or -1, by a binary search."""
+        with self._disk.step(writes=False) as step:
+            candidates = [*history.event_ids(step).items()]
+
+        intact = -1
+        while candidates:
+            middle = len(candidates) // 2
+            version, event_id = candidates[middle]
+            reset = await remote.reset_for(self._partition, event_id)
+            if not reset:
+                intact = version
+            # A checkpoint is foreign if it is older than the bucket's origin, so a later checkpoint may be intact.
+            candidates = candidates[:middle] if reset and not reset.is_foreign else candidates[middle + 1 :]
+        return intact
+
     async def _forget_bases(self) -> None:
+        """Clears the bases that the server may have lost, and prepares to recognise replaced values in its listing."""
         while (after := self._disk.state.forgetting_after) is not None:
             with self._disk.step() as step:
                 records = step.page(KeyRange().above(after))
                 for record in records:
-                    if record.base or record.maybe_sent or record.deferred:
+                    if history.may_have_lost_base(step.state, record):
                         step.store(record, record.without_base())
                 step.state.forgetting_after = records[-1].key if records else None
             await asyncio.sleep(limits.COPY_STEP_DELAY)
+
+        if recovery := self._disk.state.recovery:
+            with self._disk.step(writes=False) as step:
+                self._replaced = history.Replaced(step, recovery)
 
     async def _prune(self, prune: Prune) -> None:
         self.is_ready = False
@@ -273,18 +295,24 @@ class Receiver:
         if prune._upto is not None:
             keys = keys.at_most(prune._upto)
 
+        await self._receive_deletions(keys, lambda record: prune.is_deleted(record.key), prune)
+        await self._receive(dict.fromkeys(filter(prune.is_deleted, [self._disk.state.receipt])), prune, is_all=True)
+
+    async def _receive_deletions(self, keys: KeyRange, is_deleted: Callable[[Record], bool], event: Change) -> None:
         while True:
             with self._disk.step(writes=False) as step:
-                page = [record.key for record in step.page(keys)]
+                page = step.page(keys)
             if not page:
-                break
-            await self._receive(dict.fromkeys(filter(prune.is_deleted, page)), prune)
+                return
+            await self._receive({record.key: None for record in page if is_deleted(record)}, event)
             await asyncio.sleep(limits.COPY_STEP_DELAY)
-            keys = keys.above(page[-1])
-
-        await self._receive(dict.fromkeys(filter(prune.is_deleted, [step.state.receipt])), prune, is_all=True)
+            keys = keys.above(page[-1].key)
 
     async def _become_ready(self, ready: Ready) -> None:
+        # The server has not lost these items. It has not listed them either, so they were deleted.
+        if (recovery := self._disk.state.recovery) and recovery.intact >= 0:
+            await self._receive_deletions(KeyRange(), partial(history.awaits_listing, self._disk.state), ready)
+
         # An expired value fails a write condition immediately, but the watch may report the expiry late. Treat such
         # items as deleted.
         soon = self._partition._caller.node_time() + limits.CLOCK_ERROR_MAX
@@ -300,8 +328,9 @@ class Receiver:
             state.position.advance(ready.cursor, is_ready=True)
             state.contended = []
             state.clock_offset = round(self._partition._caller.node_time() - time.time())
-            state.progress = None
+            state.progress = state.recovery = self._replaced = None
             batches.end_inheritance(step)
+            history.take_checkpoint(step)
         self.is_ready = self._session.is_following = True
 
     async def _merge_backlog(self) -> None:
@@ -331,6 +360,8 @@ class Receiver:
                 self._hear(step, receipts)
                 if is_all:
                     step.state.position.advance(last.cursor)
+                if is_all and self.is_ready:
+                    history.take_checkpoint(step)
 
         remote_items = {key: RemoteItem.of(item) for key, item in items.items()}
         if self._has_conflicts(remote_items):
@@ -388,7 +419,12 @@ class Receiver:
     def _merged(self, record: Record, item: RemoteItem) -> Record:
         if predecessor := self._disk.state.predecessor:
             record = predecessor.account_for(record, item, self._disk.last_edit_at_open)
-        return record.received(item, merger(self._merge, self._partition.key, record.key))
+        merge = merger(self._merge, self._partition.key, record.key)
+        if not (recovery := self._disk.state.recovery):
+            return record.received(item, merge)
+
+        replaced = self._replaced.among(record.key, item) if self._replaced and not record.base else []
+        return record.received(item, merge, replaced, may_be_sent=record.was_tried or recovery.doubts_edits)
 
     def _store(self, step: Step, merged: list[tuple[Record, Record]]) -> list[str]:
         """Saves each (old, new) pair in `merged` whose record still equals `old`, and updates the sync progress.
@@ -399,9 +435,10 @@ class Receiver:
         arrivals = 0
         for old, new in merged:
             if step.record(old.key) == old:
-                step.store(old, new)
+                is_relisted = history.awaits_listing(step.state, old)
+                step.store(old, new, is_relisted=is_relisted)
                 stored.add(old.key)
-                arrivals += bool(new.base) and not old.base
+                arrivals += bool(new.base) and (is_relisted or not old.base)
 
         state = step.state
         state.contended = [key for key in state.contended if key not in stored]
@@ -420,3 +457,10 @@ class Receiver:
             elif not batches.notice_copy(step, item, self._disk.last_edit_at_open):
                 batches.notice_removal(step, item)
                 state.receipt_etag = etag_of(item)
+
+
+def _refuse_other_store(change: Change | None) -> None:
+    if isinstance(change, Reset) and change.is_foreign:
+        problem = "this local copy belongs to another bucket or cluster, so it syncs nothing"
+        advice = "correct the address, call `erase` to start over, or call `accept_store` to upload its items here"
+        raise InvalidRequest(f"{problem}: {advice}", code="UnknownStore")

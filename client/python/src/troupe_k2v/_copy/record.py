@@ -107,11 +107,17 @@ class Record:
     etag: str = ABSENT
     tokens: list[str] = field(default_factory=list)
     """One causality token per value in `base`, which covers only that value. Empty unless `base` has several values."""
+    version: int = 0
+    """The value of `State.versions` when the record got its base."""
     forgotten: Values = field(default_factory=list)
-    """The server's values as last known before a watch reset, for example because the server lost writes."""
+    """The values that the server would have if it had lost no writes. Empty unless they must still be written back."""
+    has_lost_deletion: bool = False
+    """Whether `forgotten` is empty because the server has lost the item's deletion."""
 
     is_sent: bool = False
     """Whether the item is in the batch in flight."""
+    was_tried: bool = False
+    """Whether the unsent edit was in a batch that got no response. A server that lost writes may have applied it."""
     maybe_sent: Values = field(default_factory=list)
     """The value sent in a batch whose outcome cannot be determined, because the device's receipt was deleted from the
     server.
@@ -160,6 +166,12 @@ class Record:
     @property
     def is_sendable(self) -> bool:
         return self.differs and not self.is_in_doubt and not self.deferred
+
+    @property
+    def is_recovering(self) -> bool:
+        """Whether the unsent edits, if any, were made to `forgotten` instead of `base`."""
+        is_settled = bool(self.base) and self.local == self.base
+        return (bool(self.forgotten) or self.has_lost_deletion) and not is_settled
 
     @property
     def unmerged(self) -> RemoteItem | None:
@@ -254,19 +266,17 @@ class Record:
         # This may be the last copy of a value that the server has lost. Keep it, unless it cannot be written back.
         is_unedited = self.local == self.forgotten
         cannot_go_back = refusal == "AccessDenied" or (refusal and is_unedited)
-        if self.forgotten and not cannot_go_back:
+        if self.is_recovering and not cannot_go_back:
             stored = replace(self, local=self.forgotten)
         else:
-            stored = replace(self, local=self.base, expires=latest(self.base_expires), forgotten=[])
+            expires = latest(self.base_expires)
+            stored = replace(self, local=self.base, expires=expires, forgotten=[], has_lost_deletion=False)
         return replace(stored, own=[], is_in_doubt=False, edits=self._edits_with(edit))
 
     def without_base(self) -> "Record":
-        """Returns the record with its merge base moved to `forgotten`, after a watch reset such as when the server has
-        lost writes.
-
-        The local values are then merged with the server's item as if the two had never been synced.
-        """
-        record = Record(self.key, self.local, self.own, self.expires, forgotten=self.base or self.forgotten)
+        """Returns the record with its base moved to `forgotten`, because the server may have lost that version."""
+        forgotten = self.forgotten if self.is_recovering else self.base
+        record = Record(self.key, self.local, self.own, self.expires, forgotten=forgotten, was_tried=self.was_tried)
         return replace(record, is_sent=self.is_sent, is_in_doubt=self.is_in_doubt, expects_merge=self.expects_merge)
 
     def rebased(self, sent: Values) -> Self:
@@ -275,28 +285,43 @@ class Record:
         """
         return replace(self, base=sent, base_expires=[self.expires] * len(sent), own=without(self.own, sent))
 
-    def received(self, item: RemoteItem, merge: MergeValues | None) -> "Record":
+    def received(
+        self, item: RemoteItem, merge: MergeValues | None, replaced: Values | None = None, *, may_be_sent: bool = False
+    ) -> "Record":
         """Returns the record after receiving the server's current `item`, which is merged with any local edit.
 
         If the conflict needs a merge function and `merge` is `None`, only saves `item` in `deferred`.
+
+        The other parameters apply after the server has lost writes. `replaced` has the values that this device had
+        replaced. `may_be_sent` means that another device may have received the unsent edit, and written it back.
         """
-        remote = item.values
-        known = self._after_maybe_sent(remote)._without_outlived(remote)
+        known, remote = self, item.values
+        if self.is_recovering or replaced:
+            known = replace(self, base=self.forgotten, base_expires=[*map(self.expiry_of, self.forgotten)])
+            remote = self._without_loss(item.values, replaced or [])
+
+        known = known._after_maybe_sent(remote)._without_outlived(remote)
+        if may_be_sent and self.expects_merge and known._conflicts_with(remote):
+            known, remote = known._doubting_edit(remote)
         lacks_merge = self.expects_merge and not merge
         if lacks_merge and known._conflicts_with(remote):
             return replace(self, deferred=item)
 
         record = known._reconciled(remote, merge)
         is_set_to_last = bool(record.own) and record.expires is None
+        keeps_expiry = is_set_to_last or without(item.values, remote) == item.values
+        must_write_back = item.values not in (remote, record.local)
         return Record(
             self.key,
             record.local,
             record.own,
-            expires=record.expires if is_set_to_last or not remote else latest(item.expires),
-            base=remote,
+            expires=record.expires if keeps_expiry else latest(item.expires),
+            base=item.values,
             base_expires=item.expires,
             etag=item.etag,
             tokens=item.tokens,
+            forgotten=remote if must_write_back else [],
+            has_lost_deletion=must_write_back and not remote,
             is_in_doubt=record.is_in_doubt,
             expects_merge=record.expects_merge,
             conflict=record.conflict if record._conflict_siblings() in (record.local, remote) else [],
@@ -340,6 +365,8 @@ class Record:
             base_expires=[expiries[value] for value in base],
             tokens=[],
             forgotten=[],
+            has_lost_deletion=False,
+            was_tried=False,
             deferred=None,
             edits=self.edits[-1:],
         )
@@ -355,20 +382,31 @@ class Record:
             return self
         return self.received(self.deferred, None) if self.differs else self.reverted(edit)
 
-    def _has_lost_base(self) -> bool:
-        return bool(self.forgotten) and not self.base
+    def _without_loss(self, remote: Values, replaced: Values) -> Values:
+        """Returns the values that the server would have instead of `remote` if it had lost no writes.
+
+        The lost values become siblings of any value that is new to this device, because their order is unknown.
+        """
+        current = without(remote, without([*replaced, *self.base], self.forgotten))
+        has_all_local_values = bool(self.local) and not without(self.local, current)
+        return current if has_all_local_values else sorted({*current, *without(self.forgotten, self.base)})
+
+    def _doubting_edit(self, remote: Values) -> tuple["Record", Values]:
+        """Returns the record and the remote values to merge, if `remote` may already include the unsent edit.
+
+        The two sides become siblings with an unknown base. Equal sides cannot, so their merge is held back instead.
+        """
+        if remote == self.local:
+            return replace(self, is_in_doubt=True), remote
+        return self.rebased(self.local), sorted({*without(remote, self.base), *self.local})
 
     def _has_only_siblings(self) -> bool:
         """Returns whether the server has several concurrent values for the item, and there is no unsent local edit."""
         return len(self.base) > 1 and not self.is_unsent
 
-    def _is_changed_to(self, remote: Values) -> bool:
-        has_outlasted_loss = bool(self.forgotten) and remote in (self.forgotten, self.local)
-        return remote != self.base and not has_outlasted_loss
-
     def _conflicts_with(self, remote: Values) -> bool:
         is_deleted_by_both = not self.local and not remote
-        return self.differs and self._is_changed_to(remote) and not is_deleted_by_both
+        return self.differs and remote != self.base and not is_deleted_by_both
 
     def _after_maybe_sent(self, remote: Values) -> Self:
         if not self.maybe_sent or remote == self.base:
@@ -396,7 +434,7 @@ class Record:
 
         Conflicts are resolved with `merge`. If it is `None` or raises, both sides' values are kept as siblings.
         """
-        if not self._is_changed_to(remote) and not self._has_only_siblings():
+        if remote == self.base and not self._has_only_siblings():
             return self
 
         if merge:
@@ -411,7 +449,7 @@ class Record:
         local = sorted({*without(remote, dropped), *added, *self.own})
 
         # The server does not record the common ancestor of siblings, so save it here for a later `merge`.
-        has_base = len(self.base) <= 1 and not self._has_lost_base()
+        has_base = len(self.base) <= 1
         keeps_both = len(self.local) == len(remote) == 1 and len(local) == 2
         conflict = [self.base, self.local, remote] if has_base and keeps_both else self.conflict
         return replace(self, local=local, conflict=conflict)
@@ -423,7 +461,7 @@ class Record:
         if others == old or not (ours or others):
             return ours
         # Merge even if both sides are equal: two devices that each add 1 have made two edits.
-        return merge(None if self._has_lost_base() else old, ours, others)
+        return merge(old, ours, others)
 
     def _folded(self, siblings: Values, merge: MergeValues) -> Values:
         if self.conflict and siblings == self._conflict_siblings():

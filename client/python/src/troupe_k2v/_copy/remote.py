@@ -2,7 +2,7 @@
 
 import base64
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from dataclasses import replace
 from typing import NoReturn
 
@@ -13,7 +13,7 @@ from .._blocking import Partition
 from .._calls import Answer, Call, Safety
 from .._effects import Steps, Stream
 from .._errors import K2VError, PreconditionFailed
-from .._items import Change, Item, Write
+from .._items import Change, Item, Reset, Write
 from .._partition import BasePartition
 from .._watch import follow
 from .receipt import RECEIPTS, Receipt
@@ -37,6 +37,15 @@ def watch(
         raise error
 
     return follow(partition._caller, {"partitions": keys}, cursor, True, fail, on_bytes)
+
+
+async def reset_for(partition: BasePartition, event_id: str) -> Reset | None:
+    """Returns the `Reset` with which a watch from `event_id` would begin, or `None` if the server still has everything
+    that the id covers.
+    """
+    async with aclosing(watch(partition, [partition.key], event_id)) as changes:
+        first = await anext(changes)
+    return first if isinstance(first, Reset) else None
 
 
 @as_method

@@ -142,7 +142,9 @@ class Session:
 
 
 def _is_lack_of_access(error: Exception | None) -> bool:
-    return isinstance(error, Denied) or (isinstance(error, K2VError) and error.code == "NoCredentials")
+    return isinstance(error, Denied) or (
+        isinstance(error, K2VError) and error.code in ("NoCredentials", "UnknownStore")
+    )
 
 
 def _is_outage(error: Exception) -> bool:

@@ -53,6 +53,18 @@ class Batch:
 
 
 @dataclass(frozen=True)
+class Recovery:
+    """What the server still has of the local copy's past, during the listing after a watch reset."""
+
+    intact: int = -1
+    """The newest version that the server is known to have. A record with a later version loses its base."""
+    common: int = -1
+    """The version of the checkpoint that is closest to the server's state."""
+    doubts_edits: bool = False
+    """Whether any unsent edit may have been sent, because the file was restored from a backup."""
+
+
+@dataclass(frozen=True)
 class Health:
     """The sync health that the syncing process publishes to other processes. The fields mean the same as in
     `SyncStatus`.
@@ -90,6 +102,13 @@ class State:
     """The progress of clearing the items' merge bases after a watch reset: items after this key remain. `None` when
     done.
     """
+    recovery: Recovery | None = None
+    versions: int = 0
+    """The number of times that a record has got a new base. See `history`."""
+    checkpointed: int = -1
+    """The version of the newest checkpoint."""
+    replacements: int = 0
+    """The number of writes for which the replaced values were noted."""
     clock_offset: int = 0
     """The most recent estimate of how many seconds the cluster's clock is ahead of this device's clock."""
 
@@ -163,6 +182,7 @@ class State:
         parts = {"progress": SyncProgress, "batch": Batch, "predecessor": Receipt, "failure": SyncError}
         for name, kind in parts.items():
             fields[name] = fields[name] and kind(**fields[name])
+        fields["recovery"] = (recovery := fields.get("recovery")) and Recovery(**recovery)
         fields["position"] = Position(**fields["position"])
         fields["doubtful"] = [Batch(**batch) for batch in fields["doubtful"]]
 

@@ -54,8 +54,8 @@ class SyncStatus:
     error: SyncError | None
     """The error of the last sync attempt if it failed, or otherwise the most recent error in `refused`.
 
-    Besides the server's error codes, there are `DeviceFull`, and `Contended` while an edit keeps losing to concurrent
-    writes.
+    Besides the server's error codes, there are `DeviceFull`, `UnknownStore` (see `LocalCopy.accept_store`), and
+    `Contended` while an edit keeps losing to concurrent writes.
     """
     progress: SyncProgress | None
     """The progress of a full listing of the partition, or `None` if no listing is pending.

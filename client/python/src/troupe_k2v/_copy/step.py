@@ -6,7 +6,7 @@ import sqlite3
 from collections.abc import Generator, Iterator
 from contextlib import closing
 from dataclasses import astuple, dataclass, replace
-from typing import Self
+from typing import Any, Self
 
 from .. import _limits as limits
 from .._items import encode_text
@@ -38,6 +38,10 @@ GROUPS_SCHEMA = [
 HELD_BACK = SyncError(
     "Conflict", "HeldBack", "this edit waits for an edit of the same `set_many` that was rejected or is held back"
 )
+
+HISTORY = "troupe_k2v_history"
+"""The table for the module `history`. Its first write creates it, so that an older file opens on a full disk."""
+
 MAYBE_SENT = SyncError(
     "Conflict", "MaybeSent", "the server may already have an edit of this item: check it, and then set or revert it"
 )
@@ -106,25 +110,34 @@ class Step:
                     break
         return records
 
-    def store(self, old: Record, new: Record) -> Record:
-        """Replaces the record `old` with `new`, and returns `new` with the bookkeeping fields that this method sets."""
+    def store(self, old: Record, new: Record, *, is_relisted: bool = False) -> Record:
+        """Replaces the record `old` with `new`, and returns `new` with the bookkeeping fields that this method sets.
+
+        `new` gets the next version if its base differs, or if `is_relisted` is set.
+        """
+        has_new_version = is_relisted or new.base != old.base
+        self.state.versions += has_new_version
+        version = self.state.versions if has_new_version else old.version
+
         was_unsent = old.is_unsent
         is_unsent = new.is_unsent
         changed_at = old.changed_at if new.local == old.local else self.state.item_changes + 1
         if is_unsent:
             since = old.since or self.next_edit_number()
-            new = replace(new, since=since, group=new.group or old.group, changed_at=changed_at)
+            new = replace(new, since=since, group=new.group or old.group, changed_at=changed_at, version=version)
         else:
             new = replace(
                 new,
                 since=0,
                 own=[],
+                was_tried=False,
                 is_in_doubt=False,
                 is_inherited=False,
                 expects_merge=False,
                 edits=[],
                 group=0,
                 changed_at=changed_at,
+                version=version,
             )
         self.state.unsent += is_unsent - was_unsent
 
@@ -224,6 +237,30 @@ class Step:
         [text] = self._execute("SELECT json FROM batches WHERE id = ?", [batch.id]).fetchone()
         self._execute("DELETE FROM batches WHERE id = ?", [batch.id])
         return [ItemWrite(*write) for write in json.loads(text)]
+
+    def history(self, key: str) -> Any:
+        """Returns the JSON value that `set_history` has stored at `key`, or `None`."""
+        return next(iter(self._history_where("key = ?", key)), None)
+
+    def history_under(self, prefix: str) -> list[Any]:
+        return self._history_where("key GLOB ? || '*'", prefix)
+
+    def set_history(self, key: str, value: object) -> None:
+        """Stores `value` as JSON, or removes `key` if `value` is `None`."""
+        self._execute(f"CREATE TABLE IF NOT EXISTS {HISTORY} (key TEXT PRIMARY KEY, json TEXT NOT NULL) WITHOUT ROWID")
+        if value is None:
+            self._execute(f"DELETE FROM {HISTORY} WHERE key = ?", [key])
+        else:
+            self._execute(f"REPLACE INTO {HISTORY} VALUES (?, ?)", [key, json.dumps(value)])
+
+    def clear_history(self) -> None:
+        self._execute(f"DROP TABLE IF EXISTS {HISTORY}")
+
+    def _history_where(self, condition: str, parameter: str) -> list[Any]:
+        if not self._execute("SELECT 1 FROM sqlite_master WHERE name = ?", [HISTORY]).fetchone():
+            return []
+        rows = self._execute(f"SELECT json FROM {HISTORY} WHERE {condition}", [parameter])
+        return [json.loads(text) for (text,) in rows]
 
     def erase(self) -> None:
         """Empties the local copy's tables, but not tables that the application has added."""

@@ -75,6 +75,8 @@ class Partition:
     key: str
     rows: dict[str, Row] = field(default_factory=dict)
     history: list[int] = field(default_factory=lambda: [0])
+    lost: set[int] = field(default_factory=set)
+    """The serials that rollbacks have removed from `history`. A stamp that is in neither is another store's."""
     collected: int = 0
     """A cursor before this serial has expired."""
     collected_keys: list[str] = field(default_factory=list)
@@ -111,6 +113,16 @@ class Partition:
 
     def copy(self) -> "Partition":
         return replace(self, rows={**self.rows}, history=[*self.history])
+
+    def go_back_to(self, image: "Partition") -> None:
+        vars(self).update(vars(image.copy()), lost={*self.lost, *self.history})
+
+    def rewrite(self) -> None:
+        """Writes all values anew, as a restore from a backup does. Their ETags change, and all cursors expire."""
+        rows, self.rows = self.rows, {}
+        for key, row in rows.items():
+            self.commit([{"sk": key, "v": each.value, "expires": each.expires} for each in row.live()])
+        self.collect()
 
     def get(self, key: str) -> Item:
         return _wire.listed_item(self.key, self.row(key).entry(key))
@@ -278,6 +290,7 @@ class Feed:
                 stamps.append(int(part.split(":")[1]))
 
         self._reset = None
+        self._is_foreign = bool(stamps) and stamps[0] not in partition.lost and stamps[0] not in partition.history
         if not cursors:
             self._reset = "new"
         elif not {*stamps} <= {*partition.history}:
@@ -294,8 +307,8 @@ class Feed:
             return self._changes_with_prunes()
 
         self._serial = 0
-        reset = event("reset", {"pk": self._partition.key, "reason": self._reset or "expired"}, self.event_id())
-        return [reset, *self.changes(with_tombstones=False)]
+        reset = {"pk": self._partition.key, "reason": self._reset or "expired", "foreign": self._is_foreign}
+        return [event("reset", reset, self.event_id()), *self.changes(with_tombstones=False)]
 
     def changes(self, *, with_tombstones: bool = True) -> list[str]:
         """The stamp comes before the items, and the cursor after them."""
@@ -346,19 +359,36 @@ class Store:
         """A watch ends when this changes."""
         self.has_cors_rule = True
         self._image: dict[str, Partition] = {}
+        self._former: dict[str, dict] = {}
 
     def take_images(self) -> None:
         self._image = {key: partition.copy() for key, partition in self.bucket.partitions.items()}
 
     def roll_back(self) -> None:
         for key, partition in self.bucket.partitions.items():
-            vars(partition).update(vars(self._image.get(key, Partition(key)).copy()))
+            partition.go_back_to(self._image.get(key, Partition(key)))
         self.bucket.outcomes.clear()
         self.restart(0)
 
     def restore(self) -> None:
         self.roll_back()
         self.bucket.revoke("")
+
+    def restore_into_new_cluster(self) -> None:
+        self.restore()
+        for partition in self.bucket.partitions.values():
+            partition.rewrite()
+
+    def replace_cluster(self) -> None:
+        self._former = {key: {**vars(partition)} for key, partition in self.bucket.partitions.items()}
+        for key, partition in self.bucket.partitions.items():
+            vars(partition).update(vars(Partition(key, history=[next(_serials)])))
+        self.restart(0)
+
+    def bring_back_cluster(self) -> None:
+        for key, fields in self._former.items():
+            vars(self.bucket[key]).update(fields)
+        self.restart(0)
 
     def restart(self, _: int) -> None:
         self.starts += 1
@@ -369,7 +399,7 @@ class Store:
     def keep_cursors(self, _) -> None:
         """Here they expire only at `await_collection`."""
 
-    snapshot = take_images
+    snapshot = back_up = take_images
     move = restart
 
 

@@ -52,18 +52,18 @@ const changes = {
     return outcome ? record.editedConcurrently(outcome, edit, now, { hasMerge }) : record
   },
 
-  async received(record, item, hasMerge) {
+  async received(record, item, hasMerge, replaced, mayBeSent) {
     const merges = new Merges('', merge)
     const mergeValues = hasMerge ? (...sides) => merges.resultFor(record, sides) : undefined
-    record.received(item, mergeValues)
+    record.received(item, mergeValues, { replaced, mayBeSent })
     await merges.run()
-    return record.received(item, mergeValues)
+    return record.received(item, mergeValues, { replaced, mayBeSent })
   },
 }
 
 /** As `merge` of twin_scenarios.py. */
 function merge(base, local, remote) {
-  const letters = [base, local, remote].map((side) => side.text() ?? (side.isUnknown ? '?' : '-'))
+  const letters = [base, local, remote].map((side) => (side.isUnknown ? '?' : side.text() ?? '-'))
   const digest = letters.reduce((sum, letter, at) => sum + (at + 1) * letter.charCodeAt(0), 0) % 7
   if (digest === 6) throw new Error('this merge fails')
   return 'abcde'[digest] ?? DELETE

@@ -5,6 +5,7 @@ import time
 
 from ..catalogue import for_each_kind
 from ..devices import Device
+from ..history_scenarios import come_back, go_offline
 from ..store import User, wait_until
 from ..scenarios import interrupt
 from . import clock
@@ -827,7 +828,8 @@ def a_device_from_a_backup_notices_if_the_store_loses_the_receipt_that_it_has_re
     user.store.roll_back()
     user.partition.set("count", "10")
     device.link.any_fault = lambda _: None
-    assert device.sync() == user.items() == {"count": ["11"]}
+    # The 10 may include the 1, if another device has written that back.
+    assert device.sync() == user.items() == {"count": ["1", "10"]}
 
 
 @for_each_kind
@@ -961,4 +963,29 @@ def a_loss_ends_the_doubt_about_a_batch_whose_receipt_was_removed(user: User, ki
     user.partition.set("count", "10")
     device.link.any_fault = lambda exchange: "watch" in exchange.query and time.sleep(1)
     device.link.set_up(True)
-    assert device.sync() == user.items() == {"count": ["11"], "lost": ["x"], "other": ["x"]}
+    assert device.sync() == user.items() == {"count": ["1", "10"], "lost": ["x"], "other": ["x"]}
+
+
+@for_each_kind
+def a_busy_day_does_not_displace_the_checkpoint_of_the_night_before(user: User, kind) -> None:
+    def work(edits: int) -> None:
+        for _ in range(edits):
+            device.call("count")
+            device.sync()
+
+    device = kind(merge=None)
+    work(30)
+    user.partition.set("deleted", "x")
+    work(1)
+    go_offline(device)
+    user.store.back_up()
+    clock.skip(8 * 3600)
+    device.link.set_up(True)
+    work(100)
+    go_offline(device)
+
+    user.store.restore_into_new_cluster()
+    user.partition.delete("deleted")
+    watches = len(device.link.watched)
+    assert come_back(device) == user.items() == {"count": ["131"]}
+    assert len(device.link.watched) - watches < 15

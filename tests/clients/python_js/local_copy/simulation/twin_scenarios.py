@@ -36,7 +36,7 @@ def both_languages_change_a_record_alike(_: User, __, javascript) -> None:
     assert_agree(javascript(), "record", cases)
 
     # The walks must reach the rare states.
-    rare = ["forgotten", "maybeSent", "isInDoubt", "deferred", "conflict"]
+    rare = ["forgotten", "hasLostDeletion", "maybeSent", "isInDoubt", "deferred", "conflict"]
     reached = Counter((case["name"], state) for case, _ in cases for state in rare if case["before"].get(state))
     for name in ("edited", "reverted", "withoutBase", "received"):
         assert all(reached[name, state] >= 3 for state in rare), reached
@@ -225,7 +225,10 @@ class RecordWalk:
             return self.send()
         item = remote_item(record.base, record.local, record.forgotten or record.maybe_sent)
         has_merge = random.random() < 0.4
-        return self.take(record.received(item, merge if has_merge else None), "received", item, has_merge)
+        replaced = [value for value in item.values if not record.base and random.random() < 0.4]
+        may_be_sent = random.random() < 0.1
+        after = record.received(item, merge if has_merge else None, replaced, may_be_sent=may_be_sent)
+        return self.take(after, "received", item, has_merge, replaced, may_be_sent)
 
     def send(self):
         """Begins a batch, or ends it. An abandoned one may still be applied later."""
@@ -238,7 +241,7 @@ class RecordWalk:
             return case
 
         if record.is_sent:
-            self.record = replace(record, is_sent=False, maybe_sent=self.write.values)
+            self.record = replace(record, is_sent=False, was_tried=True, maybe_sent=self.write.values)
         elif record.is_sendable and can_write(record):
             self.write = record.next_write()
             self.record = replace(record, is_sent=True, maybe_sent=[])
@@ -273,6 +276,7 @@ class Days:
         "restore": 2,
         "take_images": 1,
         "roll_back": 1.5,
+        "restore_into_new_cluster": 1,
         "collect": 1,
         "remove_receipts": 1,
         "let_a_day_pass": 1.5,
@@ -293,7 +297,7 @@ class Days:
         for name in random.choices([*self.WEIGHTS], [*self.WEIGHTS.values()], k=steps):
             seed = random.random()
             self.log.append(name)
-            is_for_both = name in ("take_images", "roll_back", "let_a_day_pass")
+            is_for_both = name in ("take_images", "roll_back", "restore_into_new_cluster", "let_a_day_pass")
             for device in self.devices[:1] if is_for_both else self.devices:
                 getattr(self, name)(device, random.Random(seed))
 
@@ -368,6 +372,9 @@ class Days:
 
     def roll_back(self, *_) -> None:
         self.store.roll_back()
+
+    def restore_into_new_cluster(self, *_) -> None:
+        self.store.restore_into_new_cluster()
 
     def collect(self, device: Device, _) -> None:
         device.user.await_collection()
