@@ -168,9 +168,14 @@ fn a_whole_restore_into_another_cluster_is_a_loss_only_for_those_who_have_seen_m
     restore("--prefix p1");
     check(&before, "lost", "InvalidRequest");
 
-    // This item is kept in the place of the backup's.
-    client.write("p0", "0", None, "other");
-    restore("");
+    // One item is kept in the place of the backup's, and another is added.
+    let restore_in_part = || {
+        client.write("p0", "0", None, "other");
+        let token = client.read("p1", "0").token;
+        client.delete("p1", "0", Some(&token)).expect(204);
+        restore("");
+    };
+    restore_in_part();
     check(&before, "lost", "SeenMarkerLost");
 
     // A restore that finds nothing to write stores no origin, so each of these gets an item to write.
@@ -185,11 +190,7 @@ fn a_whole_restore_into_another_cluster_is_a_loss_only_for_those_who_have_seen_m
     }
 
     // A later incomplete restore does not take the history away.
-    client.write("p0", "0", None, "other");
-    client
-        .delete("p1", "0", Some(&client.read("p1", "0").token))
-        .expect(204);
-    restore("");
+    restore_in_part();
     check(&before, "expired", "SeenMarkerExpired");
     client.put("p0", "late", Some(&token), "v").expect(400);
 }
