@@ -92,7 +92,7 @@ def a_merge_that_a_later_release_adds_gets_the_old_siblings_once(user: User, kin
 
     for device in devices:
         reopen(device, merge="words")
-    merged = {"count": ["3"], "unmergeable": ["1", "2"], **{key: ["1 2"] for key in keys}}
+    merged = {"count": ["1", "2"], "unmergeable": ["1", "2"], **{key: ["1 2"] for key in keys}}
     for device in devices:
         assert device.sync() == user.items() == merged
 
@@ -143,10 +143,11 @@ def a_tab_with_a_merge_leads_whether_it_was_opened_first_or_last(user: User, kin
     assert device.sync() == user.items() == {"count": ["111"]}
 
     device.kill(device.tabs.pop(1))
-    user.partition.insert("count", "1000")
-    assert device.sync() == {"count": ["1000", "111"]}
+    for value in "12":
+        user.partition.insert("words", value)
+    assert device.sync()["words"] == ["1", "2"]
     device.open()
-    assert device.sync() == user.items() == {"count": ["1111"]}
+    assert device.sync() == user.items() == {"count": ["111"], "words": ["1 2"]}
 
 
 @for_each_kind

@@ -156,10 +156,10 @@ def a_signed_out_tab_interrupts_no_other_and_sync_gives_it_a_new_chance(user: Us
     assert watching_keys(device) == viewer[-1:]
 
     for value in "12":
-        user.partition.insert("count", value)
+        user.partition.insert("words", value)
     limits.clear()
     assert device.call("sync", 3, tab=0) is True
-    assert user.items() == {"count": ["3"]}
+    assert user.items() == {"words": ["1 2"]}
 
 
 @for_each_kind
@@ -481,8 +481,8 @@ def sync_does_not_take_the_answer_of_a_leader_that_can_do_less(user: User, kind)
     for turns in range(2, 8):
         device.call("close", tab=0)
         device.sync()
-        user.partition.set("count", "1")
-        user.partition.insert("count", "2")
+        user.partition.set("words", "1")
+        user.partition.insert("words", "2")
         device.open_copy(tab=0)
 
         device.freeze(device.tabs[0], turns)
@@ -490,7 +490,7 @@ def sync_does_not_take_the_answer_of_a_leader_that_can_do_less(user: User, kind)
         time.sleep(5)
         device.freeze(device.tabs[0], math.inf)
         syncing.join()
-    assert results == [(True, {"count": ["3"]})] * 6
+    assert results == [(True, {"words": ["1 2"]})] * 6
 
 
 @in_a_browser
