@@ -66,6 +66,7 @@ without_tests() { # FILE...
 # Sets $tsc to conda-forge's TypeScript. The `tsc` on the path remains Debian's older version, which checks that the
 # client's declarations also work there.
 provide_typescript() {
-    tsc=$shared/conda-typescript/bin/tsc
+    # The script in `bin` works only in an activated environment.
+    tsc=$shared/conda-typescript/lib/node_modules/typescript/bin/tsc
     locked conda once typescript micromamba create --quiet --yes --prefix "$shared/conda-typescript" --channel conda-forge typescript
 }
