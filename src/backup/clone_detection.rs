@@ -6,20 +6,30 @@
 //! cloned, and a cluster that was rolled back also lacks the later numbers. So if a manifest has a
 //! higher number than the cluster has recorded for that run, the manifest comes from a diverged
 //! history.
+//!
+//! The numbers do not show which of two histories is the original. A continuous backup that is
+//! running therefore has precedence: the module `continuous` keeps a clone from starting another,
+//! and [`check`] lets it carry on after a clone's one-off backup.
 
 use crate::cluster::Cluster;
-use crate::cluster::request::Request;
 use crate::error::BackupError;
 use crate::limits::{HISTORY_BACKUPS_MAX, HISTORY_SPAN};
-use crate::record::encode;
-use crate::repository::Repository;
 use crate::repository::claim::{ClaimRights, Marker};
 use crate::repository::names::{Manifest, ManifestBody, Name, RunId};
+use crate::repository::{Repository, intact};
 use futures_util::{StreamExt, TryStreamExt};
-use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::future::ready;
 use troupe_base::ids::{ClusterId, NodeId};
+
+/// The right of a backup run to carry on after it has found the backup of a clone.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Precedence {
+    None,
+    /// The run is a continuous backup that has already written a manifest, so it was using the
+    /// repository before the clone's backup. It passes over one-off backups.
+    Established,
+}
 
 /// [Claims](Repository::check_claim) a repository for the backups of the cluster `id`. `shipper` is
 /// the node that runs the continuous backup, or `None` for a command.
@@ -36,15 +46,8 @@ pub(crate) async fn claim(
     shipper: Option<NodeId>,
     rights: ClaimRights,
 ) -> Result<Marker, BackupError> {
-    let run_of = |user: Option<NodeId>| {
-        let digest = Sha256::digest(encode(&(id, user, repository.location.absolute())));
-        RunId(u64::from_be_bytes(std::array::from_fn(|at| digest[at])))
-    };
-
-    let recorded: Option<u64> = cluster
-        .ask(Request::RecordedSequenceNumber(run_of(shipper)))
-        .await?;
-    let is_unused = recorded == Some(0);
+    let run_of = |user: Option<NodeId>| RunId::of(&(id, user, repository.location.absolute()));
+    let is_unused = cluster.recorded(run_of(shipper)).await? == Some(0);
     let rights = ClaimRights {
         may_begin: is_unused || rights.may_begin,
         ..rights
@@ -53,7 +56,7 @@ pub(crate) async fn claim(
     // A clone may have changed the repository's key. Supplying a different key would not help in
     // that case, so report the clone instead of the key error.
     if let Ok(_) | Err(BackupError::OtherKey(_) | BackupError::WouldBePlaintext) = claimed {
-        check(cluster, repository).await?;
+        check(cluster, repository, Precedence::None).await?;
     }
     let marker = claimed?;
 
@@ -64,12 +67,7 @@ pub(crate) async fn claim(
         // Continue even if the cluster cannot record the location, because a cluster with failing
         // disks needs the backup most.
         for user in [None, shipper] {
-            let _: bool = cluster
-                .ask(Request::RecordSequenceNumber {
-                    run: run_of(user),
-                    number: 1,
-                })
-                .await?;
+            cluster.record(run_of(user), 1).await?;
         }
     }
     Ok(marker)
@@ -81,9 +79,13 @@ pub(crate) async fn claim(
 /// If such a backup exists, writes the `fork` marker so that restores can warn about it, and fails
 /// with `BackupError::Diverged`. Backups that were written with a different key are checked too,
 /// because a key change would otherwise hide them.
+///
+/// If `precedence` lets the caller pass over the backup, records that in the cluster instead of
+/// failing, so that the cluster's other and later runs pass over it too.
 pub(crate) async fn check(
     cluster: Cluster<'_>,
     repository: &Repository,
+    precedence: Precedence,
 ) -> Result<Option<Manifest>, BackupError> {
     let mut newest = None;
     let is_recent = |manifest: &Manifest| {
@@ -110,15 +112,31 @@ pub(crate) async fn check(
         };
         known_runs.insert(manifest.run);
 
-        if is_unknown(cluster, manifest, &body).await? {
-            if let Err(error) = mark_fork(repository).await {
-                log::warn!(
-                    "cannot mark the repository as forked, so restores will not warn that a clone \
-                     has used it: {error}"
-                );
-            }
+        if !is_unknown(cluster, manifest, &body).await? {
+            continue;
+        }
+        let passed_over = RunId::of(&("passed over", manifest.run));
+        if cluster.recorded(passed_over).await? > Some(0) {
+            continue;
+        }
+
+        if let Err(error) = mark_fork(repository).await {
+            log::warn!(
+                "cannot mark the repository as forked, so restores will not warn that a clone \
+                 has used it: {error}"
+            );
+        }
+        let may_pass_over = precedence == Precedence::Established
+            && intact(repository.contents(manifest).await)?.is_some_and(|it| it.shipper.is_none());
+        if !may_pass_over {
             return Err(BackupError::Diverged(repository.location.to_string()));
         }
+        log::warn!(
+            "the backup of {} in {} was made by a clone of this cluster",
+            manifest.time,
+            repository.location
+        );
+        cluster.record(passed_over, 1).await?;
     }
     Ok(newest)
 }
@@ -138,8 +156,6 @@ pub(crate) async fn is_unknown(
     manifest: Manifest,
     body: &ManifestBody,
 ) -> Result<bool, BackupError> {
-    let recorded: Option<u64> = cluster
-        .ask(Request::RecordedSequenceNumber(manifest.run))
-        .await?;
+    let recorded = cluster.recorded(manifest.run).await?;
     Ok(recorded.is_some_and(|recorded| recorded < body.recorded))
 }

@@ -4,11 +4,16 @@
 //! A node becomes the shipper unless another node that it can reach holds a shipping lease in the
 //! repository. Two simultaneous shippers only waste work, because their runs are independent. When
 //! they see each other's leases, the node with the higher id stops.
+//!
+//! A node that has just started cannot tell whether it was moved or cloned. If it finds a lease
+//! whose holder it has never reached, it waits: after a move the lease goes stale, whereas the
+//! original of a clone renews it.
 
 use crate::capture::{BackupOptions, BackupRun, CreatedBackup};
-use crate::clone_detection;
+use crate::clone_detection::{self, Precedence};
 use crate::cluster::Cluster;
 use crate::cluster::node::BackupService;
+use crate::directory_id::DirectoryId;
 use crate::error::BackupError;
 use crate::limits::{LATE_AGE, LATE_LAG, STANDBY_INTERVAL, STANDBY_LOOK};
 use crate::meter::Meter;
@@ -19,6 +24,7 @@ use crate::repository::lease::{Lease, Leases, Purpose};
 use crate::repository::location::RepositoryLocation;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -31,6 +37,7 @@ use troupe_base::job::Progress;
 /// another node runs it.
 pub struct ContinuousBackup {
     pub service: BackupService,
+    pub directory: DirectoryId,
     pub location: RepositoryLocation,
     pub recipient: Option<Recipient>,
     pub options: BackupOptions,
@@ -57,6 +64,16 @@ pub struct BackupStatus {
     /// The error that ended this node's last attempt to run the continuous backup. Cleared when
     /// this node completes a backup or finds that another node runs the continuous backup.
     pub failure: Option<String>,
+}
+
+/// What a node remembers from one attempt to run the continuous backup to the next.
+#[derive(Default)]
+struct Memory {
+    /// The nodes that this process has been connected to. If such a node disappears, it has failed,
+    /// and this node may take over at once.
+    reached: BTreeSet<NodeId>,
+    /// Whether a run has found a damaged object, on which no further backup may build.
+    must_rescan: bool,
 }
 
 impl BackupStatus {
@@ -95,11 +112,14 @@ impl ContinuousBackup {
     /// dropped. Retries after failures. Compression and encryption use much CPU time, so run the
     /// future on a dedicated thread.
     pub fn run(self) -> LocalBoxFuture<'static, ()> {
+        let mut memory = Memory::default();
         Box::pin(job::repeat(async move || {
             // Skip the attempt if the node has no role or cannot reach its peers. Both conditions
             // are reported elsewhere.
             if self.service.membership().is_ok() {
-                let ended = AssertUnwindSafe(self.take_turn()).catch_unwind().await;
+                let ended = AssertUnwindSafe(self.take_turn(&mut memory))
+                    .catch_unwind()
+                    .await;
                 let failure = match &ended {
                     Ok(ended) => ended.as_ref().err().map(ToString::to_string),
                     Err(_) => Some(
@@ -121,7 +141,7 @@ impl ContinuousBackup {
         }))
     }
 
-    async fn take_turn(&self) -> Result<(), BackupError> {
+    async fn take_turn(&self, memory: &mut Memory) -> Result<(), BackupError> {
         let ContinuousBackup {
             service,
             options,
@@ -139,9 +159,9 @@ impl ContinuousBackup {
             options.rights(),
         )
         .await?;
-        self.stand_by(&repository).await?;
+        self.stand_by(&repository, &mut memory.reached).await?;
 
-        let leases = &Leases::new(&repository);
+        let leases = &Leases::of_run(&repository, self.directory.new_run());
         let meter = &Meter::default();
         let is_outranked = |others: &[Lease]| {
             self.other_shipper(others)
@@ -167,8 +187,10 @@ impl ContinuousBackup {
                 meter,
                 interval: *interval,
                 shipper,
+                may_resume: !memory.must_rescan,
             };
             let report = &mut |backup: CreatedBackup| {
+                memory.must_rescan = false;
                 let newest = Some(Instant::now());
                 let complete_until = self.by_own_clock(backup.complete_until).or(newest);
                 let mut status = status.lock();
@@ -193,7 +215,9 @@ impl ContinuousBackup {
                 () = outranked => Ok(()),
             }
         };
-        leases.keep_during(ship).await
+        let ended = leases.keep_during(ship).await;
+        memory.must_rescan |= ended.as_ref().is_err_and(|error| error.object().is_some());
+        ended
     }
 
     /// Waits until no other reachable node holds the lease for the continuous backup.
@@ -201,14 +225,26 @@ impl ContinuousBackup {
     /// Checks the repository at growing intervals, and updates the backup status each time. Between
     /// checks, only watches the connection to the node that holds the lease, and checks again early
     /// if that node becomes unreachable.
-    async fn stand_by(&self, repository: &Repository) -> Result<(), BackupError> {
+    async fn stand_by(
+        &self,
+        repository: &Repository,
+        reached: &mut BTreeSet<NodeId>,
+    ) -> Result<(), BackupError> {
         let ContinuousBackup {
             service, status, ..
         } = self;
         let leases = Leases::new(repository);
         let mut pause = STANDBY_INTERVAL;
         loop {
-            let newest = clone_detection::check(Cluster(service), repository).await?;
+            let nodes = service.membership().map_or_default(|(_, nodes)| nodes);
+            reached.extend(
+                nodes
+                    .into_iter()
+                    .filter(|node| service.replicas.reaches(*node)),
+            );
+
+            let newest =
+                clone_detection::check(Cluster(service), repository, Precedence::None).await?;
             // A standby node that has missed a key change should report the error now, before it
             // has to take over.
             repository.confirm_claim().await?;
@@ -219,9 +255,16 @@ impl ContinuousBackup {
             leases.observe().await?;
             let mut in_force = leases.active.take();
             if self.other_shipper(&in_force).is_none() {
-                in_force = leases.in_force().await?;
+                (_, in_force) = leases.in_force().await?;
             }
             let shipper = self.other_shipper(&in_force);
+            let has_strangers = in_force.iter().any(|it| self.is_stranger(it, reached));
+            if shipper.is_none()
+                && has_strangers
+                && !self.outlasts_strangers(&leases, reached).await?
+            {
+                continue;
+            }
 
             // Remove the leases of this node's earlier runs, which would otherwise block other
             // nodes and prunes until they expire.
@@ -236,6 +279,7 @@ impl ContinuousBackup {
             let Some(shipper) = shipper else {
                 return Ok(());
             };
+            reached.insert(shipper);
             status.lock().shipper = Some(shipper);
             status.lock().failure = None;
 
@@ -245,6 +289,48 @@ impl ContinuousBackup {
                 sleep(standby_interval()).await;
             }
         }
+    }
+
+    /// Returns whether `lease` may belong to the continuous backup of a cluster of which this
+    /// cluster is a clone. `reached` is [`Memory::reached`].
+    fn is_stranger(&self, lease: &Lease, reached: &BTreeSet<NodeId>) -> bool {
+        match lease.purpose {
+            Purpose::Ship(node) if node == self.service.node => {
+                DirectoryId::of_run(lease.run) != self.directory
+            }
+            Purpose::Ship(node) => !reached.contains(&node),
+            Purpose::Scan | Purpose::Prune => false,
+        }
+    }
+
+    /// Waits until the leases of [strangers](Self::is_stranger) have gone stale, and returns `true`.
+    /// Returns `false` as soon as another node renews such a lease.
+    ///
+    /// Fails with `BackupError::Diverged` if a lease is renewed under this node's own id, which
+    /// proves that the node runs twice.
+    async fn outlasts_strangers(
+        &self,
+        leases: &Leases<'_>,
+        reached: &BTreeSet<NodeId>,
+    ) -> Result<bool, BackupError> {
+        log::info!(
+            "waiting to see whether another process still ships the continuous backup to {}",
+            self.location
+        );
+        let Some(renewed) = leases
+            .await_renewal(|it| self.is_stranger(it, reached))
+            .await?
+        else {
+            return Ok(true);
+        };
+        if renewed.purpose != Purpose::Ship(self.service.node) {
+            return Ok(false);
+        }
+
+        // Forget the run, so that all nodes of this cluster treat its backups as a clone's from now
+        // on, even while the other process is stopped.
+        Cluster(&self.service).record(renewed.run, 0).await?;
+        Err(BackupError::Diverged(self.location.to_string()))
     }
 
     /// Returns the lowest id of any other reachable node that holds a lease for the continuous

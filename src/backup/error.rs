@@ -36,6 +36,10 @@ pub enum BackupError {
          AWS_ENDPOINT_URL and AWS_REGION. For the role of an EC2 instance, set AWS_METADATA_ENDPOINT=http://169.254.169.254"
     )]
     NoCredentials,
+    #[error("the credentials for the S3 repository are incomplete: {0} is missing or empty")]
+    IncompleteCredentials(&'static str),
+    #[error("AWS_CA_BUNDLE names the file {}, which cannot be used: {reason}", .path.display())]
+    CaBundle { path: PathBuf, reason: String },
     #[error(
         "the repository belongs to the user with id {0}, who could not use what root adds to it: \
          run the command as that user, or name a new folder"
@@ -159,6 +163,39 @@ pub enum BackupError {
         "without --bucket, everything is restored into a new and empty cluster, but {0}: name a bucket with --bucket"
     )]
     NotEmpty(String),
+    #[error(
+        "the bucket `{0}` is in use, and a restore of all of it brings back everything that users have deleted since \
+         the backup: select the affected partitions with --partition or --prefix, or confirm with `--mode missing`, \
+         `--mode replace` or `--mode exact`"
+    )]
+    ModeNeeded(String),
+    #[error(
+        "the bucket `{0}` has items that are not from this backup. If applications wrote them before the restore, they \
+         started from an empty bucket, so counters and unique names are wrong: stop the applications, and restore with \
+         `--mode exact`, which discards these writes. `--mode replace` overwrites only the items that are in the backup, \
+         and `--mode missing` keeps all"
+    )]
+    WrittenBeforeRestore(String),
+    #[error(
+        "applications wrote to the bucket `{bucket}` while it was incomplete, so {items} of its items were not restored: \
+         stop the applications, and restore again with `--mode exact`, which discards their writes"
+    )]
+    WrittenDuringRestore { bucket: String, items: u64 },
+    #[error(
+        "this cluster does not remember the backup of {time}: either a clone of the cluster made it, or the cluster was \
+         rolled back. To restore it anyway, use `--at {time}`{}",
+        .own.map_or_default(|own| format!(". For the cluster's own backup before it, use `--at {own}`"))
+    )]
+    ForeignBackup {
+        time: BackupTime,
+        own: Option<BackupTime>,
+    },
+    #[error(
+        "two copies of the cluster have used this repository, so the backup of {0} may be of either: inspect it with \
+         `--at {0} --bucket NAME --into NEW`, and then give --at the exact time of the right backup, from \
+         `troupe backup list`"
+    )]
+    Forked(BackupTime),
     #[error("--into creates a new bucket, and the name `{0}` is taken: choose another name")]
     NameTaken(String),
     #[error(

@@ -14,7 +14,8 @@
 //! | `capture` | scans buckets, follows their change logs, and writes one manifest per backup |
 //! | `continuous` | runs the continuous backup on one node at a time |
 //! | `monitor` | warns if the continuous backup has stopped because no running node is configured for it |
-//! | `clone_detection` | detects that a clone of the cluster writes to the same repository |
+//! | `clone_detection`, `directory_id` | detect that a clone of the cluster writes to the same repository |
+//! | `data_loss` | remembers an accepted loss of data, so that a restore selects a backup from before it |
 //! | `restore` | merges a backup's objects into one sorted stream, and writes the stream to a cluster |
 //! | `verify`, `prune` | check a repository and delete old backups, without access to the cluster |
 //!
@@ -27,6 +28,8 @@ mod catalog;
 mod clone_detection;
 mod cluster;
 mod continuous;
+mod data_loss;
+mod directory_id;
 mod error;
 pub mod limits;
 mod meter;
@@ -45,6 +48,7 @@ pub use cluster::node::BackupService;
 pub use cluster::request::{BackupRequest, ChangedItem, RestoreCounts, RestoreMode};
 pub use cluster::{Cluster, ClusterAccess};
 pub use continuous::{BackupStatus, ContinuousBackup};
+pub use directory_id::DirectoryId;
 pub use error::BackupError;
 pub use meter::{Meter, MeterReading};
 pub use monitor::{BackupMonitor, BackupStopped};

@@ -63,10 +63,24 @@ pub(crate) const SORT_BYTES_MAX: usize = if cfg!(test) { 2 << 10 } else { 24 << 
 /// for a node to restart.
 pub(crate) const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a failed request to an S3 object store is retried.
+/// How long a request is retried while an S3 object store refuses connections or reports errors.
 pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The timeout for a single request to a node or to an S3 object store.
+/// How long an S3 object store may be silent before a request times out. This allows for the queues
+/// of a saturated home link, and lets a lease be renewed at the second attempt before it lapses.
+pub(crate) const STORE_SILENCE: Duration = Duration::from_secs(20);
+
+/// How often a request to an S3 object store is sent if it times out or its connection breaks.
+pub(crate) const STORE_ATTEMPTS_MAX: u32 = 4;
+
+/// The rate of the slowest uplink on which no upload times out, which is 256 kbit/s. A lower value
+/// would delay the retry of an upload that gets no answer.
+pub(crate) const UPLOAD_BYTES_PER_SECOND_MIN: usize = 32_000;
+
+/// The maximum size of the file that `AWS_CA_BUNDLE` names. A system's whole bundle has 0.2 MiB.
+pub(crate) const CA_BUNDLE_BYTES_MAX: u64 = 4 << 20;
+
+/// The timeout for a single request to a node, and for a deletion in an S3 object store.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The delay before a request is retried, or before a blocking lease is checked again.
@@ -118,6 +132,18 @@ pub(crate) const HEARTBEAT: Duration = Duration::from_secs(110);
 /// The delay limits the cost of these checks, because S3 providers charge for each lookup.
 pub(crate) const VERIFICATION_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The number of bytes of reused chunks that the scans of one backup always read and check. A small
+/// cluster is therefore checked completely, which takes about four minutes at 1 Mbit/s.
+pub(crate) const AUDIT_SCAN_BYTES: u64 = if cfg!(test) { 64 << 10 } else { 32 << 20 };
+
+/// The number of daily scans after which every reused chunk has been read and checked. It is a
+/// prime, so that weekly scans reach every chunk too.
+pub(crate) const AUDIT_DAYS: u64 = 29;
+
+/// The average rate at which a continuous backup reads its change objects and its catalog to check
+/// them. This amounts to at most 2.7 GB per month.
+pub(crate) const AUDIT_BYTES_PER_SECOND: u64 = 1 << 10;
+
 /// How far back from the newest backup clone detection checks manifests. A backup run performs this
 /// check once per [`HEARTBEAT`].
 pub(crate) const HISTORY_SPAN: Duration = HEARTBEAT.saturating_mul(2);
@@ -155,6 +181,11 @@ pub(crate) const STANDBY_LOOK: Duration = Duration::from_secs(120);
 /// see each other.
 pub(crate) const LEASE_RENEWAL: Range<Duration> = Duration::from_secs(4)..Duration::from_secs(60);
 
+/// How long a lease of the continuous backup must go without a renewal before a node replaces a
+/// holder that may be the original of a clone. It exceeds the longest delay in [`LEASE_RENEWAL`] by
+/// the time for a renewal on a slow link.
+pub(crate) const LEASE_SILENCE: Duration = Duration::from_secs(80);
+
 /// How long a process relies on its repository lease after the last renewal. After that, the
 /// operation fails with `BackupError::LeaseLapsed`.
 pub(crate) const LEASE_VALIDITY: Duration = Duration::from_secs(115);
@@ -174,6 +205,13 @@ pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);
 /// The maximum number of ids that a restore tries when it creates a bucket. Each earlier restore of
 /// the bucket under the same name has used up one id.
 pub(crate) const BUCKET_IDS_MAX: u32 = if cfg!(test) { 100 } else { 10_000 };
+
+/// How long the acceptance of a loss of data waits for the cluster to record its time.
+pub(crate) const LOSS_RECORD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// For how long after an accepted loss of data a restore without `--at` prefers a backup from
+/// before the loss. Later, that backup would bring back too many items that were deleted since.
+pub(crate) const LOSS_RECOVERY_SPAN: Duration = Duration::from_secs(7 * 86_400);
 
 /// The maximum number of items per bucket that a restore plan lists by key. Further items are only
 /// counted.

@@ -18,3 +18,14 @@ pub(crate) fn path_of_open_folder(opened: &File, path: &Path) -> PathBuf {
     }
     PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()))
 }
+
+/// Returns a text that differs between machines, and between two boots of one machine.
+///
+/// The portable code returns `None`. It therefore tells a copy of a directory from the original,
+/// but not a clone of the whole disk.
+pub(crate) fn boot_id() -> Option<String> {
+    if IS_PORTABLE {
+        return None;
+    }
+    std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()
+}

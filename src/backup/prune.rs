@@ -38,6 +38,9 @@ pub struct Pruned {
     pub deleted_backups: u64,
     /// The total size of the deleted objects in bytes, not counting manifests.
     pub deleted_bytes: u64,
+    /// Whether the repository is in an S3 bucket that keeps the old versions of deleted objects.
+    /// The prune then only hides objects, and a lifecycle rule has to remove them.
+    pub versioned: bool,
 }
 
 /// The repository objects that a prune must keep, because a remaining backup or a running backup
@@ -131,7 +134,12 @@ pub fn prune<'a>(
             }
             Ok(pruned)
         };
-        leases.keep_during(work).await
+        let pruned = leases.keep_during(work).await?;
+        let versioned = leases.is_storage_versioned().await?;
+        Ok(Pruned {
+            versioned,
+            ..pruned
+        })
     })
 }
 

@@ -98,6 +98,9 @@ buckets and keys, so that a deleted key is valid again.
 The command also revokes all temporary credentials, because revocations may be missing.
 Accept the loss?";
 
+const RESTORE_ADVICE: &str = "If you have a backup, run `troupe backup restore REPOSITORY --bucket NAME --mode missing` \
+    for each bucket now. It uses the last backup before this loss.";
+
 pub(super) async fn run(
     client: &Client,
     args: &RepairArgs,
@@ -119,7 +122,7 @@ pub(super) async fn run(
             confirm(args.yes, DATA_LOSS_WARNING)?;
             let accepted: AcceptDataLossResponse = client.post("AcceptDataLoss", &[], &()).await?;
             let mut text = match &accepted.was_waiting {
-                Some(reason) => format!("The wait is over. It was: {reason}."),
+                Some(reason) => format!("The wait is over. It was: {reason}.\n{RESTORE_ADVICE}"),
                 None => {
                     "This node votes in reads already: there was nothing to wait for.".to_owned()
                 }

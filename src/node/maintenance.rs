@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use tokio::runtime::Handle;
 use troupe_backup::{
     BackupError, BackupMonitor, BackupOptions, BackupService, BackupStatus, ContinuousBackup,
-    Recipient, RepositoryLocation,
+    DirectoryId, Recipient, RepositoryLocation,
 };
 use troupe_base::ids::NodeId;
 use troupe_base::job::{Progress, Stop};
@@ -59,8 +59,9 @@ impl Maintenance {
         let backup_monitor = BackupMonitor::new(backup_service.clone(), backup.is_some());
         actix_rt::spawn(until_stopped(backup_monitor.clone().run(), stop.clone()));
         let backup_stop = Stop::default();
+        let directory = DirectoryId::of(&config.metadata_dir);
         let backup = backup
-            .map(|backup| backup.start(backup_service.clone(), backup_stop.clone()))
+            .map(|backup| backup.start(backup_service.clone(), directory, backup_stop.clone()))
             .transpose()?;
 
         let garage = GarageService::new(control.clone());
@@ -145,6 +146,7 @@ impl BackupSettings {
     pub(super) fn start(
         self,
         service: BackupService,
+        directory: DirectoryId,
         stop: Stop,
     ) -> Result<Progress<BackupStatus>, NodeError> {
         let BackupSettings {
@@ -155,6 +157,7 @@ impl BackupSettings {
         let status = Progress::new(BackupStatus::starting());
         let backup = ContinuousBackup {
             service,
+            directory,
             location,
             recipient,
             options: BackupOptions {

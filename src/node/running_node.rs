@@ -106,7 +106,13 @@ impl RunningNode for NodeParts {
     fn accept_data_loss(&self, now: WallMs) -> BoxFuture<'_, Result<Option<String>, ControlError>> {
         Box::pin(async move {
             let warning = jobs::data_loss_warning(&self.engine);
+            let backups = self.maintenance.backup_service.clone();
+            let time = backups.now();
             self.engine.data_loss.accept(now).await?;
+            if warning.is_some() {
+                // Reads and writes of items must run on a local task.
+                let _ = actix_rt::spawn(async move { backups.record_data_loss(time).await }).await;
+            }
             Ok(warning)
         })
     }

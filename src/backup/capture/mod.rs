@@ -11,18 +11,19 @@
 //! manifests. A new continuous run resumes from the newest manifest, and scans only the buckets
 //! whose change logs no longer reach back to that manifest.
 
+mod audit;
 mod changes;
 mod scan;
 
 use super::catalog::{BucketEntry, Catalog};
-use super::clone_detection;
+use super::clone_detection::{self, Precedence};
 use super::cluster::Cluster;
 use super::cluster::request::{Description, Request};
 use super::error::BackupError;
 use super::limits::{
     FAILURES_MAX, FOLLOW_INTERVAL, HEARTBEAT, IDLE_SEQUENCE_NUMBER_INTERVAL, INHERITED_RUNS_MAX,
     ITEM_BYTES_FIXED, OBJECT_BYTES, OMIT_AFTER, REQUESTS_MAX, RESCAN_BYTES_MIN, RETRY_BACKOFF,
-    SPAN_GAP, VERIFICATION_INTERVAL,
+    SPAN_GAP,
 };
 use super::meter::Meter;
 use super::record::BackupTime;
@@ -33,6 +34,7 @@ use super::repository::names::{
 };
 use super::repository::order::PointInTime;
 use super::repository::{Repository, intact};
+use audit::{ChunkAudit, verify_periodically};
 use changes::{ChangeReader, ChangeWriter};
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -41,7 +43,6 @@ use scan::Scanner;
 use serde::Serialize;
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::pin::pin;
 use std::time::Duration;
@@ -127,6 +128,7 @@ pub fn create<'a>(
                 meter,
                 interval: Duration::ZERO,
                 shipper: None,
+                may_resume: false,
             };
             leases
                 .keep_during(run.capture(&mut ControlFlow::Break))
@@ -154,7 +156,7 @@ pub fn create<'a>(
 async fn may_be_superseded(leases: &Leases<'_>) -> Result<bool, BackupError> {
     // Check the leases before the manifests, because a run releases its leases only after it has
     // written its manifest.
-    let others = leases.in_force().await?;
+    let (_, others) = leases.in_force().await?;
     let newest = leases.repository.newest(PointInTime::END).await?;
 
     let is_another_running = others.iter().any(|lease| lease.purpose != Purpose::Prune);
@@ -174,6 +176,8 @@ pub(crate) struct BackupRun<'a> {
     pub(crate) interval: Duration,
     /// The node that runs the continuous backup, or `None` for a one-off backup.
     pub(crate) shipper: Option<NodeId>,
+    /// Whether the run may build on the newest continuous backup instead of scanning all buckets.
+    pub(crate) may_resume: bool,
 }
 
 struct RunState<'a> {
@@ -233,7 +237,7 @@ impl<'a> BackupRun<'a> {
         // Take the lease before writing the first object, so that a prune sees this run.
         self.leases.take(Purpose::Scan).await?;
         let writer = ChangeWriter::new(self.leases.repository, self.leases.run);
-        let (buckets, hidden_upto_ms) = if self.shipper.is_some() {
+        let (buckets, hidden_upto_ms) = if self.may_resume {
             self.resume(&writer).await?
         } else {
             (BTreeMap::new(), 0)
@@ -367,6 +371,7 @@ impl<'a> BackupRun<'a> {
         let buckets = orders.iter().map(|order| order.bucket).collect();
         meter.begin("Reading items", cluster.ask(Request::Count(buckets)).await?);
 
+        let audit = &ChunkAudit::new(leases.repository);
         for ScanOrder {
             bucket,
             day,
@@ -379,13 +384,15 @@ impl<'a> BackupRun<'a> {
             let scanner = Scanner {
                 cluster,
                 repository: leases.repository,
+                audit,
                 meter,
                 bucket,
+                day,
             };
             tokio::select! {
                 biased;
                 () = done.closed() => {}
-                scan = scanner.scan(day, first_changes) => { let _ = done.send(scan?); }
+                scan = scanner.scan(first_changes) => { let _ = done.send(scan?); }
             }
         }
 
@@ -743,7 +750,16 @@ impl RunState<'_> {
             // The interval starts short and grows, so that two clones that start at the same time
             // soon detect each other.
             self.next_check = Instant::now() + self.started.elapsed().min(HEARTBEAT);
-            let newest = clone_detection::check(cluster, leases.repository).await?;
+            let precedence = match self.written {
+                Some(_) => Precedence::Established,
+                None => Precedence::None,
+            };
+            let newest = clone_detection::check(cluster, leases.repository, precedence).await?;
+            // After another run's backup, record a number even if nothing has changed. If that run
+            // was a clone's, the clone then sees that it has diverged.
+            if newest.is_some_and(|newest| newest.run != leases.run) {
+                self.recorded = None;
+            }
             self.predecessor = self.predecessor.max(newest);
         }
         self.predecessor = self.predecessor.max(Some(manifest));
@@ -754,11 +770,7 @@ impl RunState<'_> {
                 .is_none_or(|at| at.elapsed() > IDLE_SEQUENCE_NUMBER_INTERVAL)
         {
             self.sequence_number += 1;
-            let note = Request::RecordSequenceNumber {
-                run: manifest.run,
-                number: self.sequence_number,
-            };
-            if cluster.ask(note).await? {
+            if cluster.record(manifest.run, self.sequence_number).await? {
                 body.recorded = self.sequence_number;
                 self.recorded = Some(Instant::now());
             }
@@ -890,28 +902,6 @@ impl BucketState {
     }
 }
 
-/// Periodically checks that every object of the `newest` backup still exists in the repository.
-///
-/// Runs until an object is missing or the repository fails, and returns that error, which ends the
-/// run. The next run cannot resume from a backup with a missing object, so it rescans all buckets.
-async fn verify_periodically(
-    repository: &Repository,
-    newest: &Cell<Option<Manifest>>,
-) -> Result<Infallible, BackupError> {
-    loop {
-        sleep(HEARTBEAT).await;
-        let Some(manifest) = newest.get() else {
-            continue;
-        };
-        match repository.check_complete(manifest).await {
-            Ok(objects) => sleep(VERIFICATION_INTERVAL.mul_f64(objects as f64)).await,
-            Err(error) if repository.has(Name::Manifest(manifest)).await? => return Err(error),
-            // The backup has been pruned in the meantime.
-            Err(_) => {}
-        }
-    }
-}
-
 fn selected(catalog: &Catalog, options: &BackupOptions) -> Result<Vec<BucketId>, BackupError> {
     let named = |name: &String| {
         catalog
@@ -928,35 +918,4 @@ fn selected(catalog: &Catalog, options: &BackupOptions) -> Result<Vec<BucketId>,
         .iter()
         .filter(|bucket| named.is_empty() || named.contains(bucket));
     Ok(buckets.map(|bucket| bucket.id).collect())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::Retention;
-    use crate::tests::repository_of_two_backups;
-
-    #[tokio::test(start_paused = true)]
-    async fn the_audit_passes_over_a_pruned_backup_and_goes_on_with_the_next() {
-        let repository = repository_of_two_backups().await;
-        let manifests: Vec<Manifest> = repository.manifests().try_collect().await.unwrap();
-        let [newer, older]: [Manifest; 2] = manifests.try_into().unwrap();
-        let newest = Cell::new(Some(older));
-        let mut verify_periodically = pin!(verify_periodically(&repository, &newest));
-
-        let retention = Retention {
-            keep: Duration::ZERO,
-            thin: None,
-        };
-        let pruned = crate::prune(&repository, retention, false, &Meter::default()).await;
-        assert_eq!(pruned.unwrap().deleted_backups, 1);
-        let ended = timeout(2 * HEARTBEAT, &mut verify_periodically).await;
-        assert!(ended.is_err(), "{ended:?}");
-
-        newest.set(Some(newer));
-        let lost = Name::Catalog(newer.run, newer.contents);
-        repository.delete(&[lost]).await.unwrap();
-        let ended = timeout(2 * HEARTBEAT, verify_periodically).await.unwrap();
-        assert!(matches!(ended, Err(BackupError::Missing(_))), "{ended:?}");
-    }
 }

@@ -8,6 +8,7 @@
 //! items, without an earlier manifest and without the private key. A large partition is split in
 //! the same way by sort key, and its id identifies an object that lists its chunks.
 
+use super::audit::ChunkAudit;
 use crate::cluster::Cluster;
 use crate::cluster::request::{Keys, ListedPartition};
 use crate::error::BackupError;
@@ -30,8 +31,11 @@ use troupe_base::ids::{BucketId, PartitionKey};
 pub(super) struct Scanner<'a> {
     pub(super) cluster: Cluster<'a>,
     pub(super) repository: &'a Repository,
+    pub(super) audit: &'a ChunkAudit<'a>,
     pub(super) meter: &'a Meter,
     pub(super) bucket: BucketId,
+    /// The UTC day on which the scan was requested.
+    pub(super) day: u64,
 }
 
 /// Identifies the state of a partition by its key, its digest and its number of items. The count is
@@ -39,7 +43,7 @@ pub(super) struct Scanner<'a> {
 type Version = (PartitionKey, u64, u64);
 
 impl Scanner<'_> {
-    pub(super) async fn scan(&self, day: u64, first_changes: u64) -> Result<Scan, BackupError> {
+    pub(super) async fn scan(&self, first_changes: u64) -> Result<Scan, BackupError> {
         let reads = &Semaphore::new(REQUESTS_MAX);
         let mut items = 0;
         let mut bytes = 0;
@@ -66,10 +70,11 @@ impl Scanner<'_> {
         let id = self.put_ids(self.id("base", &baseline), &baseline).await?;
         // Check the chunks, because the disk may have been swapped during the scan. Later checks
         // before a manifest look up only the baseline, not its chunks.
-        self.check_present(&baseline.chunks).await?;
+        let chunks = baseline.chunks.iter().copied().map(Name::Items);
+        self.repository.check_present(chunks).await?;
         Ok(Scan {
             baseline: id,
-            day,
+            day: self.day,
             inherited: Vec::new(),
             first_changes,
             items,
@@ -103,7 +108,7 @@ impl Scanner<'_> {
     }
 
     /// Looks up a group of partitions in the repository, and returns the ids of its objects.
-    /// Returns `None` if an object is missing, or if the replicas disagree on a partition's digest.
+    /// Returns `None` if an object is missing or damaged, or if the replicas disagree on a partition's digest.
     async fn find(&self, group: &[ListedPartition]) -> Result<Option<Baseline>, BackupError> {
         let version = |partition: &ListedPartition| {
             Some((partition.key.clone(), partition.digest?, partition.items))
@@ -114,7 +119,7 @@ impl Scanner<'_> {
 
         let chunk = self.id("group", &versions);
         let list = self.id("list", &versions);
-        let found = if self.repository.has(Name::Items(chunk)).await? {
+        let found = if self.audit.is_reusable(chunk, self.day).await? {
             Baseline {
                 chunks: vec![chunk],
                 lists: Vec::new(),
@@ -123,7 +128,7 @@ impl Scanner<'_> {
             .repository
             .get_if_intact::<Vec<ObjectId>>(Name::Items(list))
             .await?
-            && intact(self.check_present(&chunks).await)?.is_some()
+            && self.audit.are_reusable(&chunks, self.day).await?
         {
             Baseline {
                 chunks,
@@ -136,12 +141,6 @@ impl Scanner<'_> {
         self.meter
             .advance(group.iter().map(|partition| partition.items).sum());
         Ok(Some(found))
-    }
-
-    async fn check_present(&self, chunks: &[ObjectId]) -> Result<(), BackupError> {
-        self.repository
-            .check_present(chunks.iter().copied().map(Name::Items))
-            .await
     }
 
     /// Reads the items of a group of partitions from the cluster, uploads them as chunks, and
@@ -211,7 +210,7 @@ impl Scanner<'_> {
     }
 
     async fn put_chunk(&self, id: ObjectId, records: &[Record]) -> Result<ObjectId, BackupError> {
-        if !self.repository.has(Name::Items(id)).await? {
+        if !self.audit.is_reusable(id, self.day).await? {
             self.repository
                 .put_private(Name::Items(id), &records)
                 .await?;

@@ -7,6 +7,7 @@ mod write;
 use super::error::BackupError;
 use super::limits::{CLUSTER_TIMEOUT, REQUEST_TIMEOUT, RETRY_BACKOFF};
 use super::record::{Record, decode};
+use super::repository::names::RunId;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{Stream, TryStreamExt, stream};
 use request::{BackupRequest, Description, ItemsPage, Keys, ListedPartition, Request};
@@ -55,6 +56,18 @@ impl<'a> Cluster<'a> {
 
     pub(crate) async fn describe(self, with_secrets: bool) -> Result<Description, BackupError> {
         self.ask(Request::Describe { with_secrets }).await
+    }
+
+    /// Records `number` for `run` in the cluster. Returns whether a write quorum has stored it.
+    pub(crate) async fn record(self, run: RunId, number: u64) -> Result<bool, BackupError> {
+        self.ask(Request::RecordSequenceNumber { run, number })
+            .await
+    }
+
+    /// Returns the number that is recorded for `run`, which is zero if there is none. Returns
+    /// `None` if too few replicas respond to be certain.
+    pub(crate) async fn recorded(self, run: RunId) -> Result<Option<u64>, BackupError> {
+        self.ask(Request::RecordedSequenceNumber(run)).await
     }
 
     /// Streams the non-empty partitions of `bucket` whose keys begin with `prefix`, in ascending

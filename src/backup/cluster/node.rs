@@ -70,7 +70,7 @@ impl BackupService {
 
     /// Returns a lower bound of the cluster time: the latest time that a majority of the nodes'
     /// clocks have reached.
-    pub(crate) fn now(&self) -> BackupTime {
+    pub fn now(&self) -> BackupTime {
         BackupTime(self.replicas.time().now().earliest.0)
     }
 
@@ -200,7 +200,11 @@ impl BackupService {
         })
     }
 
-    async fn record_sequence_number(&self, run: RunId, number: u64) -> Result<(), BackupError> {
+    pub(crate) async fn record_sequence_number(
+        &self,
+        run: RunId,
+        number: u64,
+    ) -> Result<(), BackupError> {
         let (partition, sort_key) = sequence_number_key(run).ok_or(BackupError::Protocol)?;
         let values = vec![Some(RecordValue {
             bytes: encode(&number),

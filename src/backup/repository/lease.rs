@@ -11,8 +11,9 @@
 
 use super::Repository;
 use super::names::RunId;
+use super::storage::Storage;
 use crate::error::BackupError;
-use crate::limits::{LEASE_EXPIRY, LEASE_RENEWAL, LEASE_VALIDITY};
+use crate::limits::{LEASE_EXPIRY, LEASE_RENEWAL, LEASE_SILENCE, LEASE_VALIDITY, STANDBY_INTERVAL};
 use crate::record::BackupTime;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -57,10 +58,14 @@ pub(crate) struct Leases<'r> {
 
 impl<'r> Leases<'r> {
     pub(crate) fn new(repository: &'r Repository) -> Leases<'r> {
+        Leases::of_run(repository, RunId(rand::random()))
+    }
+
+    pub(crate) fn of_run(repository: &'r Repository, run: RunId) -> Leases<'r> {
         let renewed = Cell::new((Instant::now(), BackupTime::now()));
         Leases {
             repository,
-            run: RunId(rand::random()),
+            run,
             held: Mutex::default(),
             renewed,
             observed: RefCell::default(),
@@ -117,12 +122,42 @@ impl<'r> Leases<'r> {
         Ok((now, in_force))
     }
 
-    /// Returns the unexpired leases of other runs. Briefly takes a scan lease and then releases it,
-    /// because writing an object is the only way to read the storage's clock.
-    pub(crate) async fn in_force(&self) -> Result<Vec<Lease>, BackupError> {
+    /// Returns the current time by the storage's clock, and the unexpired leases of other runs.
+    /// Briefly takes a scan lease and then releases it, because writing an object is the only way
+    /// to read the storage's clock.
+    pub(crate) async fn in_force(&self) -> Result<(BackupTime, Vec<Lease>), BackupError> {
         let taken = self.take(Purpose::Scan).await;
         self.release(Purpose::Scan).await;
-        Ok(taken?.1)
+        taken
+    }
+
+    /// Finds out whether a process still holds a lease that `selects` accepts. Returns such a lease
+    /// as soon as it is written or renewed, or `None` once all of them have gone without a renewal
+    /// for `LEASE_SILENCE`.
+    pub(crate) async fn await_renewal(
+        &self,
+        selects: impl Fn(&Lease) -> bool,
+    ) -> Result<Option<Lease>, BackupError> {
+        let (since, leases) = self.in_force().await?;
+        let last_renewal = leases
+            .iter()
+            .filter(|it| selects(it))
+            .map(|it| it.renewed)
+            .max();
+        let Some(last_renewal) = last_renewal else {
+            return Ok(None);
+        };
+
+        let deadline = Instant::now() + LEASE_SILENCE.saturating_sub(since.since(last_renewal));
+        while Instant::now() < deadline {
+            sleep(STANDBY_INTERVAL).await;
+            let is_renewed = |lease: &Lease| lease.renewed > since && !leases.contains(lease);
+            let mut listed = self.list().await?.into_iter();
+            if let Some(renewed) = listed.find(|it| selects(it) && is_renewed(it)) {
+                return Ok(Some(renewed));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the leases of all runs, including expired leases, and stores in [`Leases::active`]
@@ -186,6 +221,17 @@ impl<'r> Leases<'r> {
                 })
             });
         Ok(leases.collect())
+    }
+
+    /// Returns whether the repository is in an S3 bucket that keeps deleted objects. The object
+    /// that is written to find out is this run's prune lease, because a lease expires if it is left
+    /// behind. The run must not hold that lease.
+    pub(crate) async fn is_storage_versioned(&self) -> Result<bool, BackupError> {
+        let Storage::Objects(store) = &self.repository.storage else {
+            return Ok(false);
+        };
+        let is_versioned = store.is_versioned(&path(self.run, Purpose::Prune)).await;
+        is_versioned.map_err(|error| self.repository.location.failure(error))
     }
 
     pub(crate) async fn remove(&self, run: RunId, purpose: Purpose) -> Result<(), BackupError> {

@@ -1,23 +1,10 @@
+use super::s3::{self, S3Settings};
 use super::storage::{Storage, create_folder};
 use crate::error::BackupError;
-use crate::limits::{REQUEST_TIMEOUT, RETRY_BACKOFF, STORE_TIMEOUT};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::prefix::PrefixStore;
-use object_store::{BackoffConfig, ClientConfigKey, RetryConfig};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::{fmt, fs, io};
-
-/// The S3 settings that provide credentials. At least one must be set, because otherwise
-/// `object_store` would query a cloud's instance metadata endpoint, which may not exist.
-const CREDENTIAL_SOURCES: [AmazonS3ConfigKey; 5] = [
-    AmazonS3ConfigKey::AccessKeyId,
-    AmazonS3ConfigKey::WebIdentityTokenFile,
-    AmazonS3ConfigKey::ContainerCredentialsRelativeUri,
-    AmazonS3ConfigKey::ContainerCredentialsFullUri,
-    AmazonS3ConfigKey::MetadataEndpoint,
-];
 
 /// Where a backup repository is stored: in a local directory or in an S3 object store.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -74,58 +61,11 @@ impl RepositoryLocation {
         match self {
             RepositoryLocation::Folder(path) => Ok(Storage::folder(path.clone())),
             RepositoryLocation::S3 { bucket, prefix } => {
-                troupe_transport::crypto::install_provider();
-
-                let builder = AmazonS3Builder::from_env();
-                let endpoint = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint]
-                    .iter()
-                    .find_map(|key| builder.get_config_value(key));
-                let is_plaintext = endpoint
-                    .as_ref()
-                    .is_some_and(|url| url.starts_with("http://"));
-                let is_malformed = endpoint.is_some_and(|url| {
-                    let is_http = is_plaintext || url.starts_with("https://");
-                    !is_http || url.contains('@') || url.parse::<http::Uri>().is_err()
-                });
-                if is_malformed {
-                    return Err(BackupError::Endpoint);
-                }
-                if CREDENTIAL_SOURCES
-                    .iter()
-                    .all(|key| builder.get_config_value(key).is_none())
-                {
-                    return Err(BackupError::NoCredentials);
-                }
-
-                let backoff = BackoffConfig {
-                    max_backoff: 4 * RETRY_BACKOFF,
-                    ..BackoffConfig::default()
-                };
-                let store = builder
-                    .with_bucket_name(bucket)
-                    .with_allow_http(is_plaintext)
-                    // Not every S3 object store supports bulk deletion.
-                    .with_disable_bulk_delete(true)
-                    // A minimal container has no CA certificates, and plaintext HTTP needs none.
-                    .with_config(
-                        AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates),
-                        is_plaintext.to_string(),
-                    )
-                    .with_config(
-                        AmazonS3ConfigKey::Client(ClientConfigKey::Timeout),
-                        format!("{}s", REQUEST_TIMEOUT.as_secs()),
-                    )
-                    .with_retry(RetryConfig {
-                        backoff,
-                        max_retries: usize::MAX,
-                        retry_timeout: STORE_TIMEOUT,
-                    })
-                    .build()
+                let settings = S3Settings::from_env()?;
+                let store = settings
+                    .connect(bucket, prefix)
                     .map_err(|error| self.failure(error.into()))?;
-                Ok(Storage::Objects(Box::new(PrefixStore::new(
-                    store,
-                    prefix.clone(),
-                ))))
+                Ok(Storage::Objects(store))
             }
         }
     }
@@ -135,10 +75,7 @@ impl RepositoryLocation {
             RepositoryLocation::Folder(_) => {
                 "Check the path, its permissions, and that its disk is mounted and has room"
             }
-            RepositoryLocation::S3 { .. } => {
-                "Check AWS_ENDPOINT_URL, AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and that the S3 bucket \
-                 exists and has room"
-            }
+            RepositoryLocation::S3 { .. } => s3::advice(&source),
         };
         BackupError::Store {
             location: self.to_string(),

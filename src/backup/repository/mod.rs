@@ -7,6 +7,7 @@ pub(crate) mod location;
 pub(crate) mod names;
 mod object;
 pub(crate) mod order;
+pub(crate) mod s3;
 pub(crate) mod storage;
 
 use super::error::BackupError;
@@ -240,6 +241,22 @@ impl Repository {
     /// Downloads, checks, decrypts and decompresses the object `name`, and returns its content.
     pub(crate) async fn content(&self, name: Name) -> Result<Vec<u8>, BackupError> {
         self.unpack(name, &self.download(name).await?)
+    }
+
+    /// Downloads the object `name`, checks it without decrypting it, and returns its stored size.
+    ///
+    /// A file that exists but cannot be read counts as damaged, because that is how a disk reports
+    /// a bad sector, and how Btrfs and ZFS report a flipped bit.
+    pub(crate) async fn check_intact(&self, name: Name) -> Result<u64, BackupError> {
+        let is_folder = matches!(self.storage, Storage::Folder(_));
+        let object = match self.download(name).await {
+            Err(BackupError::Store { .. }) if is_folder && self.has(name).await? => {
+                return Err(BackupError::Damaged(name.to_string()));
+            }
+            object => object?,
+        };
+        self.authentic_body(name, &object)?;
+        Ok(object.len() as u64)
     }
 
     async fn download(&self, name: Name) -> Result<Vec<u8>, BackupError> {

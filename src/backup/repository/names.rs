@@ -46,7 +46,7 @@ pub(crate) enum Name {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct ObjectId([u8; 16]);
 
-/// The random id of a backup run or a prune.
+/// The random id of a backup run or a prune. See also [`crate::DirectoryId`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct RunId(pub(crate) u64);
 
@@ -158,6 +158,20 @@ impl ObjectId {
     pub(crate) fn of(value: &impl Serialize) -> ObjectId {
         let hash = Sha256::digest(encode(value));
         ObjectId(std::array::from_fn(|at| hash[at]))
+    }
+
+    /// Returns a number below `modulus`. Ids are spread evenly over these numbers.
+    pub(crate) fn residue(self, modulus: u64) -> u64 {
+        (u128::from_be_bytes(self.0) % u128::from(modulus)) as u64
+    }
+}
+
+impl RunId {
+    /// Derives an id from `value`. The cluster stores the backups' other notes under such ids, next
+    /// to the manifest sequence numbers of real runs.
+    pub(crate) fn of(value: &impl Serialize) -> RunId {
+        let hash = Sha256::digest(encode(value));
+        RunId(u64::from_be_bytes(std::array::from_fn(|at| hash[at])))
     }
 }
 

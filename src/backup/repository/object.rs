@@ -142,7 +142,11 @@ impl Repository {
     /// Checks an object's checksum, format version, authentication tag and cluster id, and returns
     /// its body. The tag is not checked if the repository was opened without keys, or for the
     /// `repository` object. If no cluster id is expected yet, remembers the object's cluster id.
-    fn authentic_body<'o>(&self, name: Name, object: &'o [u8]) -> Result<&'o [u8], BackupError> {
+    pub(super) fn authentic_body<'o>(
+        &self,
+        name: Name,
+        object: &'o [u8],
+    ) -> Result<&'o [u8], BackupError> {
         let (origin, body) = self.intact_body(name, object)?;
         let has_keys = self.keys.is_some() || self.recipient.is_some();
         let needs_tag = has_keys && name != Name::Repository;

@@ -5,10 +5,10 @@
 //! file, and works through that file descriptor. No descriptor stays open between operations, so
 //! that the disk can be unmounted.
 
+use super::s3::S3Store;
 use crate::limits::OBJECT_BYTES_MAX;
 use crate::platform::path_of_open_folder;
 use crate::record::BackupTime;
-use object_store::{ObjectStore, ObjectStoreExt};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ const MARKER: &str = "repository";
 /// disappeared.
 pub(crate) enum Storage {
     Folder(Arc<Folder>),
-    Objects(Box<dyn ObjectStore>),
+    Objects(S3Store),
 }
 
 pub(crate) struct Folder {
@@ -53,7 +53,7 @@ impl Storage {
     /// except that empty files, such as leases, are not synced.
     pub(super) async fn put(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
         match self {
-            Storage::Objects(store) => Ok(store.put(&name.into(), bytes.into()).await.map(drop)?),
+            Storage::Objects(store) => store.put(name, bytes).await.map(drop),
             Storage::Folder(folder) => {
                 let new_marker = (name == MARKER).then(|| bytes.clone());
                 let write = move |root: &Path, name: &str| match write(root, name, &bytes) {
@@ -76,21 +76,14 @@ impl Storage {
     /// empty data, which then fails the checksum.
     pub(super) async fn get(&self, name: &str) -> io::Result<Vec<u8>> {
         match self {
-            Storage::Objects(store) => {
-                let object = store.get(&name.into()).await?;
-                Ok(if object.meta.size > OBJECT_BYTES_MAX {
-                    Vec::new()
-                } else {
-                    object.bytes().await?.into()
-                })
-            }
+            Storage::Objects(store) => store.get(name).await,
             Storage::Folder(folder) => folder.run(name, read).await,
         }
     }
 
     pub(super) async fn look_up(&self, name: &str) -> io::Result<()> {
         match self {
-            Storage::Objects(store) => Ok(store.head(&name.into()).await.map(drop)?),
+            Storage::Objects(store) => store.look_up(name).await,
             Storage::Folder(folder) => {
                 folder
                     .run(name, |root, name| root.join(name).metadata().map(drop))
@@ -101,7 +94,7 @@ impl Storage {
 
     pub(super) async fn delete(&self, name: &str) -> io::Result<()> {
         match self {
-            Storage::Objects(store) => Ok(store.delete(&name.into()).await?),
+            Storage::Objects(store) => store.delete(name).await,
             Storage::Folder(folder) => folder.run(name, delete).await,
         }
     }
@@ -112,7 +105,7 @@ impl Storage {
             Storage::Folder(folder) => return folder.run(name, list).await,
         };
 
-        let listed = store.list_with_delimiter(Some(&name.into())).await?;
+        let listed = store.list(name).await?;
         let folders = listed.common_prefixes.into_iter().map(|path| (path, None));
         let objects = listed.objects.into_iter().map(|object| {
             let written = BackupTime(

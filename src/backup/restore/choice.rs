@@ -4,6 +4,8 @@ use super::RestoreOptions;
 use super::damage::{MissingExtent, MissingPart, skip_if_damaged};
 use super::salvage::{backup_without_manifest, catalog_of_names};
 use crate::catalog::{BucketEntry, Catalog};
+use crate::cluster::request::RestoreMode;
+use crate::data_loss::DataLoss;
 use crate::error::BackupError;
 use crate::record::BackupTime;
 use crate::repository::Repository;
@@ -78,6 +80,33 @@ pub(super) async fn locate(
         }));
     }
     Ok((PointInTime::among(&matches, at), warnings))
+}
+
+/// Returns the position just before `loss` if the restore should use a backup from there, because
+/// the newer backups, up to the time `newest`, lack the lost items.
+///
+/// This applies only if the operator gave no time, and the restore only adds missing items to the
+/// bucket itself. In the other modes, an older backup would roll back more than was asked for.
+pub(super) async fn before_loss(
+    repository: &Repository,
+    options: &RestoreOptions,
+    present: &Catalog,
+    loss: Option<DataLoss>,
+    newest: BackupTime,
+) -> Result<Option<PointInTime>, BackupError> {
+    let only_adds = options.mode.is_none_or(|mode| mode == RestoreMode::Missing);
+    let may_go_back = only_adds && options.at.is_none() && options.into.is_none();
+    let Some(loss) = loss.filter(|loss| may_go_back && loss.time < newest) else {
+        return Ok(None);
+    };
+
+    let until = PointInTime::among(&repository.matches(loss.time).await?, loss.time);
+    match choose(repository, options, until, present, loss.time).await {
+        // The bucket is newer than the loss, or its earlier backups have been pruned.
+        Err(BackupError::NoBackup { .. } | BackupError::NotInBackup { .. }) => Ok(None),
+        // Any other error is reported when the backup is selected.
+        _ => Ok(Some(until)),
+    }
 }
 
 /// Returns the newest backup at or before `until` that contains the bucket named in `options`, or

@@ -7,10 +7,15 @@
 //! ```
 //!
 //! With [`RestoreOptions::skips_damaged`], the first pass also decides which objects are skipped.
-//! The module `damage` describes the rules.
+//! The module `damage` describes the rules. The module `live` has the rules for buckets that
+//! clients are using, `access` restores keys and permissions, and `items` runs the two passes.
 
+mod access;
 mod choice;
 mod damage;
+mod items;
+mod live;
+mod provenance;
 mod salvage;
 mod sorter;
 mod source;
@@ -19,34 +24,31 @@ mod target;
 pub use damage::{KeyBound, KeyGap, MissingExtent, MissingPart};
 pub use source::PartitionFilter;
 
-use super::catalog::{BucketEntry, Catalog, GrantEntry, KeyEntry};
-use super::clone_detection;
+use super::catalog::{BucketEntry, Catalog, KeyEntry};
 use super::cluster::Cluster;
-use super::cluster::request::{
-    ChangedItem, Description, Keys, Request, RestoreCounts, RestoreMode,
-};
+use super::cluster::request::{ChangedItem, Description, Request, RestoreCounts, RestoreMode};
+use super::data_loss::DataLoss;
 use super::error::BackupError;
-use super::limits::{DOWNLOADS_MAX, LISTED_ITEMS_MAX, MESSAGE_BYTES, REQUESTS_MAX};
 use super::meter::Meter;
-use super::record::{BackupTime, Record};
-use super::repository::names::{Backup, Manifest, Name};
+use super::record::BackupTime;
+use super::repository::Repository;
+use super::repository::names::{Backup, Name};
 use super::repository::order::PointInTime;
-use super::repository::{Repository, intact};
-use choice::{Choice, choose, locate, with_nearest_times};
+use choice::{Choice, before_loss, choose, locate, with_nearest_times};
 use damage::{skip_if_damaged, time_range};
+use futures_util::TryStreamExt;
 use futures_util::future::LocalBoxFuture;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use items::Pass;
+use live::Usage;
 use serde::Serialize;
-use sorter::{Entry, Sorter};
-use source::{BucketObjects, ItemState, Records, SkippedChunks};
-use std::collections::BTreeSet;
+use sorter::Sorter;
+use source::{BucketObjects, SkippedChunks};
 use std::future::ready;
 use std::time::Duration;
 use target::{Target, TargetState};
 use troupe_base::ids::BucketId;
-use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_causality::MarkerKeys;
-use troupe_control::{Alias, Permissions};
+use troupe_control::Alias;
 use troupe_data_plane::{BackupHistory, ClusterHistory};
 
 const NEWER_BUCKETS: &str =
@@ -55,18 +57,6 @@ const NEWER_BUCKETS: &str =
 const NO_MARKER_KEYS: &str = "Release 0.1.0 made this backup without secrets or with --bucket, so local copies will not \
      recognise the restored buckets, and will stop syncing until their applications accept them. \
      For a planned move, finalise the upgrade and make a new backup.";
-
-const SIGNED_OUT: &str = "Temporary credentials from before the restore are refused, in all buckets \
-    of the keys that it restores.";
-
-const NO_REVOKED_ACCESS: &str = "--restore-revoked-access has no effect: only a deleted bucket or a whole \
-    cluster gets permissions from a backup. `troupe bucket allow` gives them.";
-
-const FORKED: &str = "Two copies of the cluster have used this repository, and this backup may be of either. Check that \
-                      it is the right one, with --dry-run or --into.";
-
-const FOREIGN: &str = "This cluster does not remember the backup: either a clone of the cluster made it, or the \
-     cluster was rolled back to an earlier state.";
 
 /// Selects the backup and the data to restore, and how existing data is treated.
 #[derive(Clone, Debug)]
@@ -79,10 +69,14 @@ pub struct RestoreOptions {
     /// permissions on the new bucket.
     pub into: Option<Alias>,
     /// Restore the newest backup that was made at or before this time. `None` selects the newest
-    /// backup.
+    /// backup, or the last backup before a recent loss of data if only missing items are restored.
     pub at: Option<RestoreTime>,
-    /// How to treat the items that already exist in the cluster.
-    pub mode: RestoreMode,
+    /// How to treat the items that already exist in the cluster. `None` means
+    /// [`RestoreMode::Missing`], but is rejected for a whole bucket that clients have been using.
+    pub mode: Option<RestoreMode>,
+    /// Whether to restore expiring items and jobs into a bucket that clients have been using,
+    /// although they may have been closed or finished since the backup.
+    pub restores_expiring_and_jobs: bool,
     /// Whether to restore access keys and permissions as they are in the backup, even if they were
     /// revoked later.
     pub restores_revoked_access: bool,
@@ -115,6 +109,10 @@ pub struct RestoreReport {
     /// restore at `time` would not know that later writes are missing, and would overwrite them.
     #[serde(skip)]
     pub selected_time: BackupTime,
+    /// Whether the restore has passed over newer backups because they were made after the cluster
+    /// had lost data.
+    #[serde(skip)]
+    pub is_before_loss: bool,
     pub buckets: Vec<RestoredBucket>,
     /// The ids of the access keys that the restore creates.
     pub keys: Vec<String>,
@@ -139,7 +137,10 @@ pub struct RestoredBucket {
     /// The number of added items that may be outdated, because a write in a skipped part of the
     /// backup may have changed or deleted them.
     pub possibly_stale: u64,
-    /// The first [`LISTED_ITEMS_MAX`] items that the restore plans to write.
+    /// The number of expiring items and jobs that are not restored, because clients may have closed
+    /// or finished them since the backup.
+    pub left_out: u64,
+    /// The first [`crate::limits::LISTED_ITEMS_MAX`] items that the restore plans to write.
     pub listed: Vec<ChangedItem>,
 }
 
@@ -168,6 +169,8 @@ pub struct Restore<'a> {
     /// contains them. See [`BackupHistory`].
     marker_keys: Option<MarkerKeys>,
     history: ClusterHistory,
+    /// The recent loss of data from which the selected bucket has not been restored yet.
+    loss: Option<DataLoss>,
     sorter: Sorter,
     report: RestoreReport,
 }
@@ -176,18 +179,8 @@ pub struct Restore<'a> {
 struct Part {
     target: Target,
     mode: RestoreMode,
+    usage: Usage,
     objects: BucketObjects,
-}
-
-/// The result of one pass (planning or writing) over the items of a bucket.
-#[derive(Default)]
-struct Pass {
-    counts: RestoreCounts,
-    /// The number of added items that a skipped write may have changed or deleted. See
-    /// [`RestoredBucket::possibly_stale`].
-    possibly_stale: u64,
-    listed: Vec<ChangedItem>,
-    skipped: Vec<SkippedChunks>,
 }
 
 impl<'a> Restore<'a> {
@@ -220,6 +213,15 @@ impl<'a> Restore<'a> {
             let newest_backup = newest.map_or(now, |newest| newest.time);
             let (until, warnings) = locate(repository, at, now, newest_backup).await?;
 
+            let bucket = options.bucket.as_ref().and_then(|name| present.named(name));
+            let loss = match bucket {
+                Some(bucket) => DataLoss::pending(cluster, bucket.id, now).await?,
+                None => None,
+            };
+            let before_loss =
+                before_loss(repository, options, &present, loss, newest_backup).await?;
+            let until = before_loss.unwrap_or(until);
+
             let planned = async {
                 let Choice {
                     backup,
@@ -235,6 +237,7 @@ impl<'a> Restore<'a> {
                     time: backup.manifest.time,
                     requested_time,
                     selected_time,
+                    is_before_loss: before_loss.is_some(),
                     buckets: Vec::new(),
                     keys: Vec::new(),
                     grants: Vec::new(),
@@ -258,16 +261,18 @@ impl<'a> Restore<'a> {
                         current: backup.body.current_history.clone(),
                         past: catalog.past_history.clone(),
                     },
+                    loss,
                     sorter: Sorter::default(),
                     report,
                 };
 
+                restore.check_provenance(&backup).await?;
                 restore.prepare(&backup, catalog, lacks_last_writes).await?;
 
                 if options.bucket.is_none() && has_newer_buckets {
                     restore.report.warnings.push(NEWER_BUCKETS.to_owned());
                 }
-                restore.warn_of_source(&backup).await?;
+                restore.warn_of_source();
                 Ok(restore)
             };
 
@@ -294,44 +299,26 @@ impl<'a> Restore<'a> {
     ///
     /// # Errors
     /// Returns a [`BackupError`] on failure. The restore may then be partly applied, and it is safe
-    /// to plan and apply the same restore again.
+    /// to plan and apply the same restore again. Changes nothing if [`Restore::check_mode`] fails.
     pub fn apply(mut self) -> LocalBoxFuture<'a, Result<RestoreReport, BackupError>> {
         Box::pin(async move {
+            self.check_mode()?;
             self.meter.begin(
                 "Restoring items",
                 self.meter.read().map_or(0, |compared| compared.done),
             );
 
-            for key in &self.keys {
-                let is_created: bool = self.cluster.ask(Request::CreateKey(key.clone())).await?;
-                if !is_created {
-                    self.report.keys.retain(|id| *id != key.id);
-                    self.report
-                        .grants
-                        .retain(|grant| grant.split(' ').next() != Some(&key.id));
-                    self.report.warnings.push(stays_deleted(key));
-                }
-            }
-
-            // Restrict the keys before granting any permission, so that revoked credentials never
-            // work.
-            for key in &self.restricted_keys {
-                self.cluster
-                    .ask::<bool>(Request::RestrictKey {
-                        key: key.clone(),
-                        newest_backup_ms: self.newest_backup.0,
-                        issued_ahead_ms: self.issued_ahead_ms,
-                    })
-                    .await?;
-            }
+            self.restore_keys().await?;
 
             for (at, part) in self.parts.iter().enumerate() {
                 let id = part.target.open(self.cluster, &self.present).await?;
-                let pass = self.write(part, id, false).await;
+                let pass = self.write(part, id, part.mode, false).await;
                 let pass = pass.map_err(BackupError::with_advice_to_skip)?;
                 self.report.buckets[at].items = pass.counts;
                 self.report.buckets[at].possibly_stale = pass.possibly_stale;
-                self.adopt_history(part, id, pass.counts).await?;
+                self.report.buckets[at].left_out = pass.left_out;
+                self.adopt_history(part, id, &pass).await?;
+                self.settle_loss(part, id).await?;
 
                 // A bucket that is in use keeps its current permissions, so that restoring its
                 // items does not bring back a revoked permission.
@@ -350,8 +337,22 @@ impl<'a> Restore<'a> {
                     }
                 }
             }
+            self.check_no_writes_meanwhile()?;
             Ok(self.report)
         })
+    }
+
+    /// Records that the bucket `id` has been restored from the recent loss of data, if the restore
+    /// has covered the whole bucket with a complete backup from before the loss.
+    async fn settle_loss(&self, part: &Part, id: BucketId) -> Result<(), BackupError> {
+        let is_whole =
+            self.options.partitions == PartitionFilter::All && part.objects.is_complete();
+        match self.loss {
+            Some(loss) if is_whole && loss.bucket == id && self.report.time <= loss.time => {
+                loss.settle(self.cluster).await
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Makes the restored bucket `id` adopt the backup's commit history, so that it recognizes the
@@ -365,7 +366,7 @@ impl<'a> Restore<'a> {
         &self,
         part: &Part,
         id: BucketId,
-        counts: RestoreCounts,
+        pass: &Pass,
     ) -> Result<(), BackupError> {
         let has_all_partitions = self.options.partitions == PartitionFilter::All;
         let Some(marker_keys) = self.marker_keys.clone().filter(|_| has_all_partitions) else {
@@ -378,7 +379,7 @@ impl<'a> Restore<'a> {
             return Ok(());
         }
 
-        let is_whole = counts.kept == 0 && part.objects.is_complete();
+        let is_whole = pass.counts.kept == 0 && pass.left_out == 0 && part.objects.is_complete();
         let backup = BackupHistory {
             bucket: source,
             marker_keys,
@@ -399,7 +400,7 @@ impl<'a> Restore<'a> {
     async fn prepare(
         &mut self,
         backup: &Backup,
-        mut catalog: Catalog,
+        catalog: Catalog,
         lacks_last_writes: bool,
     ) -> Result<(), BackupError> {
         let Restore {
@@ -447,12 +448,14 @@ impl<'a> Restore<'a> {
                 None => BucketObjects::without_baseline(scan.baseline),
             };
             objects.last_unknown_changes = lacks_last_writes.then_some(usize::MAX);
+            let usage = self.usage_of(target.state).await?;
             self.parts.push(Part {
                 target,
+                usage,
                 mode: if is_private {
                     RestoreMode::Exact
                 } else {
-                    options.mode
+                    options.mode.unwrap_or(RestoreMode::Missing)
                 },
                 objects,
             });
@@ -461,36 +464,20 @@ impl<'a> Restore<'a> {
             self.check_empty().await?;
         }
 
-        // Keys and permissions are restored only with a whole cluster, or with a bucket that was
-        // deleted.
-        let is_recreated =
-            options.into.is_none() && self.parts.iter().any(|part| part.target.is_new());
-        if options.bucket.is_none() || is_recreated {
-            if options.restores_revoked_access {
-                self.warn_of_kept_expirations(&catalog.keys);
-            } else {
-                self.keep_revoked(&mut catalog, backup.manifest).await?;
-            }
-            self.learn_issued_ahead().await?;
-            let deleted = self.cluster.ask(Request::DeletedKeys).await?;
-            self.plan_keys(catalog.keys, &deleted);
-            self.plan_grants();
-        } else if options.restores_revoked_access {
-            self.report.warnings.push(NO_REVOKED_ACCESS.to_owned());
-        }
+        self.plan_access(catalog, backup.manifest).await?;
         self.warn_of_side_effects();
 
         self.sort_present_keys().await?;
         self.sort_changes(backup).await?;
+        self.resolve_usage(records).await?;
 
         // A dry run reads every object that the restore needs, and counts the changes.
         meter.begin("Comparing items", records);
         for at in 0..self.parts.len() {
             let part = &self.parts[at];
             // If the bucket does not exist yet, compare with the id zero, which no bucket has.
-            let pass = self
-                .write(part, part.target.id().unwrap_or(BucketId([0; 32])), true)
-                .await?;
+            let id = part.target.id().unwrap_or(BucketId([0; 32]));
+            let pass = self.write(part, id, part.mode, true).await?;
             let existing = part
                 .target
                 .id()
@@ -501,6 +488,7 @@ impl<'a> Restore<'a> {
                 new: part.target.is_new(),
                 items: pass.counts,
                 possibly_stale: pass.possibly_stale,
+                left_out: pass.left_out,
                 listed: pass.listed,
             };
             self.record_skipped(at, &bucket.name, pass.skipped, backup)
@@ -552,213 +540,12 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
-    /// Raises `issued_ahead_ms` to the value in the newest backup's catalog, if that catalog is
-    /// readable.
-    ///
-    /// Temporary credentials that were issued after the selected backup must be revoked too, even
-    /// with `--restore-revoked-access`.
-    async fn learn_issued_ahead(&mut self) -> Result<(), BackupError> {
-        let Some(newest) = self.repository.newest(PointInTime::END).await? else {
-            return Ok(());
-        };
-        let name = Name::Catalog(newest.run, newest.contents);
-        let catalog = match self.repository.get_if_intact::<Catalog>(name).await {
-            Err(BackupError::NoIdentity) => None,
-            read => read?,
-        };
-        let ahead_ms = catalog.and_then(|catalog| catalog.issued_ahead_ms);
-        self.issued_ahead_ms = self.issued_ahead_ms.max(ahead_ms);
-        Ok(())
-    }
-
-    /// Removes from the planned access keys and grants all access that was revoked after the backup
-    /// `chosen`, and adds warnings about it to the report. A restore rolls back items, but not
-    /// revocations.
-    ///
-    /// Access counts as revoked if:
-    ///
-    /// * the newest backups that follow `chosen` lack it, regardless of their times,
-    /// * the bucket lacked it when the bucket was deleted in this cluster, or
-    /// * this cluster has explicitly denied it on the existing bucket.
-    async fn keep_revoked(
-        &mut self,
-        catalog: &mut Catalog,
-        chosen: Manifest,
-    ) -> Result<(), BackupError> {
-        let keys = catalog.keys.clone();
-        let newest = self.restrict_to_later_backups(catalog, chosen).await?;
-
-        let mut revoked: BTreeSet<&str> = keys
-            .iter()
-            .filter(|key| !catalog.keys.contains(key))
-            .map(|key| key.id.as_str())
-            .collect();
-        for (Part { target, .. }, source) in self.parts.iter_mut().zip(&catalog.buckets) {
-            let former: Option<Vec<GrantEntry>> = self
-                .cluster
-                .ask(Request::FormerGrants(source.clone()))
-                .await?;
-            if let Some(former) = former {
-                target.settings.restrict_grants(&former);
-            }
-
-            let denied: Vec<(String, Permissions)> = self
-                .cluster
-                .ask(Request::Denied(source.clone(), target.id()))
-                .await?;
-            for (key, permissions) in denied {
-                target.settings.take_away(&key, permissions);
-            }
-
-            let grants = &mut target.settings.grants;
-            grants.retain(|grant| catalog.keys.iter().any(|key| key.id == grant.key));
-            revoked.extend(
-                source
-                    .grants
-                    .iter()
-                    .filter(|grant| !grants.contains(grant))
-                    .map(|grant| grant.key.as_str()),
-            );
-        }
-
-        self.report.warnings.extend(revoked.into_iter().map(|key| {
-            format!("The key {key} has lost access since the backup, and does not regain it without --restore-revoked-access.")
-        }));
-
-        // A restore into the cluster that was backed up changes no access key, so limits are
-        // lowered only in a different cluster.
-        if let Some(newest) = newest.filter(|_| !self.is_same_cluster) {
-            let throttled = catalog.throttle_keys(&newest);
-            self.report.warnings.extend(throttled.into_iter().map(|key| {
-                format!("The key {key} got lower limits after the backup, and returns with those. `troupe key set` changes them.")
-            }));
-        }
-        Ok(())
-    }
-
-    /// Restricts the access keys in `catalog`, and the planned grants, to the access that later
-    /// backups still contain. Returns the newest readable catalog after `chosen`, if there is one.
-    ///
-    /// Reads the backups after `chosen`, newest first, until it has found the latest state of the
-    /// keys and of each restored bucket's grants.
-    async fn restrict_to_later_backups(
-        &mut self,
-        catalog: &mut Catalog,
-        chosen: Manifest,
-    ) -> Result<Option<Catalog>, BackupError> {
-        let repository = self.repository;
-        let mut newest = None;
-        let mut pending: Vec<&mut BucketEntry> = self
-            .parts
-            .iter_mut()
-            .map(|part| &mut part.target.settings)
-            .collect();
-        let mut seen = BTreeSet::from([(chosen.run, chosen.contents)]);
-        let mut unread = None;
-
-        let mut manifests = repository.written_manifests(PointInTime::END);
-        while !(newest.is_some() && pending.is_empty())
-            && let Some(manifest) = manifests
-                .try_next()
-                .await?
-                .filter(|manifest| *manifest > chosen)
-        {
-            if seen.contains(&(manifest.run, manifest.contents)) {
-                continue;
-            }
-
-            // Authenticate the manifest too, because a forged manifest could present an old catalog
-            // as the newest.
-            let read = async {
-                repository.content(Name::Manifest(manifest)).await?;
-                repository
-                    .get::<Catalog>(Name::Catalog(manifest.run, manifest.contents))
-                    .await
-            };
-            let later = match read.await {
-                Err(BackupError::NoIdentity) => return Err(BackupError::RevocationsEncrypted),
-                read => intact(read)?,
-            };
-            let Some(later) = later else {
-                unread.get_or_insert(manifest.time);
-                continue;
-            };
-            seen.insert((manifest.run, manifest.contents));
-
-            pending.retain_mut(|bucket| {
-                let same = later
-                    .bucket(bucket.id)
-                    .or_else(|| later.named(&bucket.name()));
-                if let Some(same) = same {
-                    bucket.restrict_grants(&same.grants);
-                }
-                same.is_none()
-            });
-            if newest.is_none() {
-                catalog.restrict_keys(&later);
-                newest = Some(later);
-            }
-        }
-
-        self.report.warnings.extend(unread.map(|time| {
-            format!("The backup of {time} cannot be read: what it revokes may return.")
-        }));
-        Ok(newest)
-    }
-
-    /// Adds a warning for each of `keys` that exists in the cluster with an earlier expiration time
-    /// than in the backup. The earlier time remains, because a restore never lifts a restriction of
-    /// an existing key.
-    fn warn_of_kept_expirations(&mut self, keys: &[KeyEntry]) {
-        for key in keys {
-            let present = self.present.keys.iter().find(|it| it.id == key.id);
-            if let Some(expires_ms) = present.and_then(|it| it.expiry_before(key.expires_ms)) {
-                self.report.warnings.push(format!(
-                    "The key {} keeps its expiration: {}. `troupe key set` changes it.",
-                    key.id,
-                    BackupTime(expires_ms)
-                ));
-            }
-        }
-    }
-
-    fn plan_grants(&mut self) {
-        for Part { target, .. } in &self.parts {
-            let held = target
-                .id()
-                .and_then(|id| self.present.bucket(id))
-                .map_or(&[][..], |bucket| &bucket.grants);
-
-            // A permission that the key already has stays unchanged, including its prefix.
-            let mut lacking = target.settings.clone();
-            for grant in held {
-                lacking.take_away(&grant.key, grant.permissions);
-            }
-
-            for grant in &lacking.grants {
-                let mut keys = self.present.keys.iter().chain(&self.keys);
-                if keys.any(|key| key.id == grant.key) {
-                    let name = target.settings.name();
-                    self.report.grants.push(format!(
-                        "{} on {name}: {}",
-                        grant.key,
-                        grant.describe()
-                    ));
-                }
-            }
-        }
-    }
-
-    async fn warn_of_source(&mut self, backup: &Backup) -> Result<(), BackupError> {
-        // Ask the cluster too: unlike the `fork` marker, its sequence numbers cannot be deleted
-        // from the repository.
-        if self.is_same_cluster
-            && clone_detection::is_unknown(self.cluster, backup.manifest, &backup.body).await?
-        {
-            self.report.warnings.push(FOREIGN.to_owned());
-        }
-        if self.repository.has(Name::Fork).await? {
-            self.report.warnings.push(FORKED.to_owned());
+    fn warn_of_source(&mut self) {
+        if let Some(loss) = self.loss.filter(|loss| loss.time < self.report.time) {
+            self.report.warnings.push(format!(
+                "This backup lacks the items that the cluster lost before {0}. To restore them, use `--at {0}`.",
+                loss.time
+            ));
         }
         let is_settings = |missing: &MissingPart| matches!(missing.extent, MissingExtent::Settings);
         let has_catalog = !self.report.missing.iter().any(is_settings);
@@ -770,7 +557,6 @@ impl<'a> Restore<'a> {
                 .warnings
                 .push("The backup is of another cluster than this one.".to_owned());
         }
-        Ok(())
     }
 
     /// Checks that the cluster is empty enough for a restore of all buckets, and fails with
@@ -836,51 +622,6 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
-    fn plan_keys(&mut self, keys: Vec<KeyEntry>, deleted: &BTreeSet<String>) {
-        if !self.is_same_cluster {
-            self.restricted_keys.clone_from(&keys);
-        }
-        for key in &self.restricted_keys {
-            let present = self
-                .present
-                .keys
-                .iter()
-                .find(|present| present.id == key.id);
-            if let Some(expires_ms) =
-                present.and_then(|present| key.expiry_before(present.expires_ms))
-            {
-                self.report.warnings.push(format!(
-                    "The key {} gets its expiration from the backup: {}. `troupe key set` changes it.",
-                    key.id,
-                    BackupTime(expires_ms)
-                ));
-            }
-        }
-
-        // If the cluster that was backed up lacks a key, the key must have been deleted.
-        for key in keys
-            .into_iter()
-            .filter(|key| self.present.keys.iter().all(|present| present.id != key.id))
-        {
-            if self.is_same_cluster || deleted.contains(&key.id) {
-                self.report.warnings.push(stays_deleted(&key));
-            } else if key.secret.is_some() {
-                self.report.keys.push(key.id.clone());
-                self.keys.push(key);
-            } else {
-                self.report.warnings.push(format!(
-                    "The backup lacks the secret of the key {0} ({1:?}). To restore its permissions, run `troupe key import \
-                     {0} SECRET` before the restore.",
-                    key.id, key.name
-                ));
-            }
-        }
-
-        if !self.restricted_keys.is_empty() {
-            self.report.warnings.push(SIGNED_OUT.to_owned());
-        }
-    }
-
     fn warn_of_side_effects(&mut self) {
         let RestoreOptions {
             partitions, into, ..
@@ -906,191 +647,4 @@ impl<'a> Restore<'a> {
             }
         }
     }
-
-    /// For each bucket that is restored with [`RestoreMode::Exact`], adds a deletion of every
-    /// existing item to the sorter. The deletion takes effect only if the backup lacks the item.
-    ///
-    /// An item that is created after this listing is not deleted, unless the backup contains a
-    /// deletion of its key.
-    async fn sort_present_keys(&mut self) -> Result<(), BackupError> {
-        let filter = &self.options.partitions;
-        for part in self
-            .parts
-            .iter()
-            .filter(|part| part.mode == RestoreMode::Exact)
-        {
-            let Some(id) = part.target.id() else { continue };
-            self.meter.begin(
-                "Listing the cluster's items",
-                self.cluster.ask(Request::Count(vec![id])).await?,
-            );
-
-            let partitions = self
-                .cluster
-                .partitions(id, filter.prefix())
-                .try_take_while(|listed| ready(Ok(filter.admits(&listed.key))));
-            let mut reads = partitions
-                .map_ok(|listed| (listed.key, Keys::After(None)))
-                .try_chunks(PAGE_ITEMS_MAX);
-
-            // Add each key as a deletion, which takes effect unless the backup contains the item.
-            while let Some(reads) = reads.try_next().await.map_err(|failure| failure.1)? {
-                let add = async |record: Record, _| {
-                    if record.is_deleted() {
-                        return Ok(());
-                    }
-                    self.meter.advance(1);
-                    let entry = Entry {
-                        record: Record {
-                            values: Vec::new(),
-                            ..record
-                        },
-                        change_position: None,
-                    };
-                    self.sorter
-                        .push(part.target.settings.id, entry)
-                        .map_err(BackupError::TemporaryFile)
-                };
-                self.cluster.read(id, &reads, add).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Reads the change objects of all restored buckets into the sorter, and records the objects
-    /// that are skipped because of damage.
-    async fn sort_changes(&mut self, backup: &Backup) -> Result<(), BackupError> {
-        let buckets: Vec<_> = self
-            .parts
-            .iter()
-            .enumerate()
-            .filter_map(|(at, part)| Some((at, backup.bucket(part.target.settings.id)?)))
-            .collect();
-        let repository = self.repository;
-        let may_skip = self.options.skips_damaged;
-        self.meter.begin(
-            "Reading changes",
-            buckets.iter().map(|(_, it)| it.change_count()).sum(),
-        );
-
-        let names = buckets.iter().flat_map(|(at, bucket)| {
-            let names = bucket.changes().enumerate();
-            names.map(|(position, name)| (*at, position, name))
-        });
-        let download = async |(at, position, name)| {
-            skip_if_damaged(repository.get::<Vec<Record>>(name).await, may_skip)
-                .map(|changes| (at, position, name, changes))
-        };
-        let mut downloads = stream::iter(names).map(download).buffered(DOWNLOADS_MAX);
-
-        while let Some((at, position, name, changes)) = downloads.try_next().await? {
-            self.meter.advance(1);
-            let Part {
-                target, objects, ..
-            } = &mut self.parts[at];
-            let Some(changes) = changes else {
-                objects.skipped_changes.push(name);
-                objects.last_unknown_changes = objects.last_unknown_changes.max(Some(position));
-                continue;
-            };
-
-            for record in changes
-                .into_iter()
-                .filter(|record| self.options.partitions.admits(&record.partition))
-            {
-                let entry = Entry {
-                    record,
-                    change_position: Some(position),
-                };
-                self.sorter
-                    .push(target.settings.id, entry)
-                    .map_err(BackupError::TemporaryFile)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Restores the backed-up items of `part` into `bucket`, or only compares them with the
-    /// bucket's items if `is_dry_run` is set.
-    async fn write(
-        &self,
-        part: &Part,
-        bucket: BucketId,
-        is_dry_run: bool,
-    ) -> Result<Pass, BackupError> {
-        let overlay = self.sorter.entries(part.target.settings.id);
-        let mut source = Records::new(
-            self.repository,
-            &self.options.partitions,
-            &part.objects,
-            overlay.map_err(BackupError::TemporaryFile)?,
-            is_dry_run && self.options.skips_damaged,
-        );
-
-        let pages = stream::try_unfold(&mut source, |source| async move {
-            let mut certain = Vec::new();
-            let mut stale = Vec::new();
-            let mut bytes = 0;
-            while certain.len() + stale.len() < PAGE_ITEMS_MAX
-                && bytes < MESSAGE_BYTES
-                && let Some(state) = source.next().await?
-            {
-                let (record, records, may_delete) = match state {
-                    ItemState::Certain(it) => (it, &mut certain, part.mode == RestoreMode::Exact),
-                    ItemState::PossiblyStale(it) => (it, &mut stale, false),
-                };
-                if may_delete || !record.is_deleted() {
-                    bytes += record.weight();
-                    records.push(record);
-                }
-            }
-
-            let count = certain.len() + stale.len();
-            self.meter.advance(count as u64);
-            let batches = [(certain, false), (stale, true)]
-                .into_iter()
-                .filter(|(records, _)| !records.is_empty())
-                .map(Ok::<_, BackupError>);
-            Ok::<_, BackupError>((count > 0).then_some((stream::iter(batches), source)))
-        });
-
-        let send = async |(records, is_stale)| {
-            let request = Request::Write {
-                bucket,
-                // A possibly stale item must not overwrite an existing item.
-                mode: if is_stale {
-                    RestoreMode::Missing
-                } else {
-                    part.mode
-                },
-                is_dry_run,
-                records,
-            };
-            let (counts, changed): (RestoreCounts, Vec<ChangedItem>) =
-                self.cluster.ask(request).await?;
-            Ok((counts, changed, is_stale))
-        };
-        let answers = pages.try_flatten().map_ok(send).try_buffered(REQUESTS_MAX);
-
-        let mut pass = Pass::default();
-        let add = |(counts, changed, is_stale): (RestoreCounts, Vec<ChangedItem>, bool)| {
-            pass.counts += counts;
-            if is_stale {
-                pass.possibly_stale += counts.added;
-            }
-            let room = LISTED_ITEMS_MAX - pass.listed.len();
-            pass.listed.extend(changed.into_iter().take(room));
-            ready(Ok(()))
-        };
-        answers.try_for_each(add).await?;
-        pass.skipped = source.skipped;
-        Ok(pass)
-    }
-}
-
-fn stays_deleted(key: &KeyEntry) -> String {
-    format!(
-        "The key {} ({:?}) was deleted in this cluster, and stays deleted.",
-        key.id, key.name
-    )
 }

@@ -125,8 +125,9 @@ fn options(bucket: Option<&str>, at: BackupTime) -> RestoreOptions {
         partitions: PartitionFilter::All,
         into: None,
         at: Some(RestoreTime::At(at)),
-        mode: RestoreMode::Missing,
+        mode: Some(RestoreMode::Missing),
         restores_revoked_access: false,
+        restores_expiring_and_jobs: false,
         skips_damaged: false,
     }
 }

@@ -66,8 +66,9 @@ async fn planned(world: &World, at: BackupTime) -> RestoreReport {
         partitions: PartitionFilter::All,
         into: None,
         at: Some(RestoreTime::At(at)),
-        mode: RestoreMode::Missing,
+        mode: Some(RestoreMode::Missing),
         restores_revoked_access: false,
+        restores_expiring_and_jobs: false,
         skips_damaged: false,
     };
     let target = Model::new(0);

@@ -92,8 +92,9 @@ fn skipping() -> RestoreOptions {
         partitions: PartitionFilter::All,
         into: None,
         at: None,
-        mode: RestoreMode::Exact,
+        mode: Some(RestoreMode::Exact),
         restores_revoked_access: false,
+        restores_expiring_and_jobs: false,
         skips_damaged: true,
     }
 }

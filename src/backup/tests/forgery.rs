@@ -193,10 +193,11 @@ async fn a_backup_of_a_copy_that_is_brought_in_is_noticed_by_the_restore_and_by_
     for name in names(&copy).await {
         forge(&world, name, &read(&copy, name).await).await;
     }
-    let (_, report) = world
-        .restore(&world.cluster, None, crate::PartitionFilter::All)
-        .await
-        .unwrap();
+    let restore = |at| world.restore(&world.cluster, at, crate::PartitionFilter::All);
+    let Err(BackupError::ForeignBackup { time, .. }) = restore(None).await else {
+        panic!("the backup of the copy was restored");
+    };
+    let (_, report) = restore(Some(time)).await.unwrap();
     assert!(report.warnings.concat().contains("does not remember"));
     assert!(matches!(
         world.create().await,
@@ -223,7 +224,11 @@ async fn forged_leases_and_marks_change_no_restore() {
             .await
             .unwrap();
     }
-    assert_eq!(world.restored(None).await.unwrap(), genuine);
+    // The mark of a fork only makes the operator name the backup.
+    let Err(BackupError::Forked(newest)) = world.restored(None).await else {
+        panic!("the mark of the fork was ignored");
+    };
+    assert_eq!(world.restored(Some(newest)).await.unwrap(), genuine);
     let found = world.verify().await;
     assert!(found.errors.is_empty() && found.forked);
 }

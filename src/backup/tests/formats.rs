@@ -1,26 +1,20 @@
 use super::model::{BUCKET, key};
-use super::world::{IDENTITY, private_keys, recipient};
+use super::world::{IDENTITY, private_keys, recipient, slow};
 use crate::catalog::{BucketEntry, Catalog, GrantEntry, KeyEntry};
 use crate::record::{Record, RecordValue, encode};
 use crate::repository::names::{
     Contents, Followed, Manifest, ManifestBody, Name, ObjectId, RunId, Scan,
 };
-use crate::repository::storage::Storage;
 use crate::{BackupError, BackupTime, PrivateKeys, Recipient, Repository, RepositoryLocation};
-use object_store::memory::InMemory;
 use proptest::prelude::*;
 use sha2::{Digest, Sha256};
+use std::sync::Arc;
 use troupe_base::ids::{ClusterId, NodeId, PartitionKey};
 use troupe_control::{CorsRule, Limits, Permissions, Quotas};
 use troupe_shard::{LogId, LogPosition};
 
 fn repository(keys: Option<PrivateKeys>, recipient: Option<Recipient>) -> Repository {
-    let repository = Repository::new(
-        Storage::Objects(Box::new(InMemory::new())),
-        "s3://memory".parse().unwrap(),
-        keys,
-        recipient,
-    );
+    let repository = slow(&Arc::default(), keys, recipient);
     repository.cluster.set(Some(ClusterId([7; 32])));
     repository
 }

@@ -11,8 +11,9 @@ use troupe_base::clock::{WallMs, simulate_clocks};
 
 /// The warnings of a restore of the newest backup into this cluster.
 async fn warnings(world: &World) -> String {
+    let newest = world.times().await[0];
     world
-        .restore(&world.cluster, None, PartitionFilter::All)
+        .restore(&world.cluster, Some(newest), PartitionFilter::All)
         .await
         .unwrap()
         .1
@@ -39,7 +40,16 @@ async fn the_later_writer_stops_and_every_restore_is_warned() {
             back_up(&later, is_later_continuous).await,
             Err(BackupError::Diverged(_))
         ));
-        assert_eq!(first.restored(None).await.unwrap(), first.cluster.items());
+        // Only the cluster itself can tell that the newest backup is its own.
+        let Err(BackupError::Forked(newest)) = first.restored(None).await else {
+            panic!("another cluster has restored from a forked repository");
+        };
+        assert_eq!(
+            first.restored(Some(newest)).await.unwrap(),
+            first.cluster.items()
+        );
+        let in_place = first.restore(&first.cluster, None, PartitionFilter::All);
+        assert_eq!(in_place.await.unwrap().1.time, newest);
         assert!(first.verify().await.forked && warnings(&first).await.contains("Two copies"));
         back_up(&first, is_first_continuous).await.unwrap();
     }
@@ -58,18 +68,47 @@ async fn a_copy_that_was_made_during_a_run_does_not_know_the_rest_of_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_notices_a_backup_that_a_copy_has_put_between_its_own() {
-    let original = filled(2);
-    let intrude = async {
-        sleep(Duration::from_secs(150)).await;
-        original.copy().create().await.unwrap();
-        original.cluster.set(key(1, 1), None);
-    };
-    assert!(matches!(
-        tokio::join!(original.ship(400), intrude).0,
-        Err(BackupError::Diverged(_))
-    ));
-    assert!(original.verify().await.forked);
+async fn a_continuous_backup_outlasts_a_single_backup_of_a_copy_but_not_a_continuous_one() {
+    for (is_busy, is_continuous) in [(false, false), (true, false), (true, true)] {
+        let original = filled(2);
+        let intrude = async {
+            sleep(Duration::from_secs(150)).await;
+            let copy = original.copy();
+            copy.cluster.set(key(9, 9), Some(b"test data".to_vec()));
+            let foreign = match is_continuous {
+                true => copy.ship(1).await.unwrap().time,
+                false => copy.create().await.unwrap().time,
+            };
+            let refused = original.restore(&original.cluster, None, PartitionFilter::All);
+            let Err(BackupError::ForeignBackup { time, own }) = refused.await else {
+                panic!("the backup of the copy was restored");
+            };
+            assert_eq!(time, foreign);
+            assert_eq!(
+                original.restored(own).await.unwrap(),
+                original.cluster.items()
+            );
+
+            if is_busy {
+                original.cluster.set(key(1, 1), None);
+            }
+            copy
+        };
+        let (shipped, copy) = tokio::join!(original.ship(300), intrude);
+        assert!(original.verify().await.forked);
+        if is_continuous {
+            assert!(matches!(shipped, Err(BackupError::Diverged(_))));
+            continue;
+        }
+
+        shipped.unwrap();
+        assert!(matches!(copy.create().await, Err(BackupError::Diverged(_))));
+        let time = original.create().await.unwrap().time;
+        assert_eq!(
+            original.restored(Some(time)).await.unwrap(),
+            original.cluster.items()
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -32,7 +32,7 @@ async fn a_lease_is_in_force_within_three_minutes_of_the_stores_time_and_is_then
         file.set_modified(if is_past { now - span } else { now + span })
             .unwrap();
 
-        let others = Leases::new(&world.repository).in_force().await.unwrap();
+        let (_, others) = Leases::new(&world.repository).in_force().await.unwrap();
         assert_eq!(
             (others.len() == 1, path.exists()),
             (is_in_force, is_in_force),

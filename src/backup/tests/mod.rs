@@ -4,18 +4,22 @@
 mod access;
 mod claims;
 mod clocks;
+mod clones;
 mod damage;
 mod disks;
 mod forgery;
 mod formats;
 mod histories;
 mod leases;
+mod live;
 mod model;
 mod needs;
 mod nodes;
 mod races;
 mod repository;
+mod reuse;
 mod runs;
+mod s3;
 mod seeds;
 mod world;
 

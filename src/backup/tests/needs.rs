@@ -286,8 +286,9 @@ async fn each_mode_sends_only_the_chosen_partitions_and_only_an_exact_one_delete
                 partitions: filter.clone(),
                 into: None,
                 at: None,
-                mode,
+                mode: Some(mode),
                 restores_revoked_access: false,
+                restores_expiring_and_jobs: false,
                 skips_damaged: false,
             };
             let plan = Restore::plan(Cluster(&target), &world.repository, &options, &world.meter);
@@ -348,8 +349,9 @@ async fn a_bucket_is_taken_from_the_newest_backup_that_holds_it_unless_it_was_de
             partitions: PartitionFilter::All,
             into: None,
             at: None,
-            mode: RestoreMode::Missing,
+            mode: Some(RestoreMode::Missing),
             restores_revoked_access: false,
+            restores_expiring_and_jobs: false,
             skips_damaged: false,
         };
         let target = Model::new(0);

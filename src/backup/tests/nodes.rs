@@ -8,8 +8,8 @@ use crate::record::{Record, RecordValue, encode};
 use crate::repository::names::RunId;
 use crate::{
     BackupError, BackupOptions, BackupRequest, BackupService, BackupStatus, ChangedItem, Cluster,
-    ClusterAccess, ContinuousBackup, Meter, PartitionFilter, Repository, RepositoryLocation,
-    Restore, RestoreCounts, RestoreMode, RestoreOptions,
+    ClusterAccess, ContinuousBackup, DirectoryId, Meter, PartitionFilter, Repository,
+    RepositoryLocation, Restore, RestoreCounts, RestoreMode, RestoreOptions,
 };
 use futures_util::future::join_all;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use troupe_control::{Command, ControlError, Limits, Permissions, Quotas};
 use troupe_data_plane::{BackupHistory, ClusterHistory};
 use troupe_in_memory_cluster::{BUCKET, Node, until, with_nodes};
 
-fn service(node: &Node) -> BackupService {
+pub(super) fn service(node: &Node) -> BackupService {
     BackupService {
         node: node.id,
         replicas: node.replicas.clone(),
@@ -29,7 +29,7 @@ fn service(node: &Node) -> BackupService {
     }
 }
 
-async fn create_mail(node: &Node) {
+pub(super) async fn create_mail(node: &Node) {
     let command = Command::CreateBucket {
         id: BUCKET,
         global_alias: "mail".parse().ok(),
@@ -391,8 +391,9 @@ fn a_copy_whose_restore_was_interrupted_keeps_nothing_of_another_time_or_selecti
             partitions: PartitionFilter::All,
             into: "copy".parse().ok(),
             at: None,
-            mode: RestoreMode::Missing,
+            mode: Some(RestoreMode::Missing),
             restores_revoked_access: false,
+            restores_expiring_and_jobs: false,
             skips_damaged: false,
         };
         let of_another_user = RestoreOptions {
@@ -443,8 +444,9 @@ fn a_denial_on_a_restored_bucket_outlasts_its_renaming_and_another_restore() {
             partitions: PartitionFilter::All,
             into: None,
             at: None,
-            mode: RestoreMode::Missing,
+            mode: Some(RestoreMode::Missing),
             restores_revoked_access: false,
+            restores_expiring_and_jobs: false,
             skips_damaged: false,
         };
         let restore = async || {
@@ -522,8 +524,9 @@ fn a_restore_by_id_finds_a_bucket_whose_only_global_name_has_gone_to_another() {
             partitions: PartitionFilter::All,
             into: None,
             at: None,
-            mode: RestoreMode::Exact,
+            mode: Some(RestoreMode::Exact),
             restores_revoked_access: false,
+            restores_expiring_and_jobs: false,
             skips_damaged: false,
         };
         let plan = Restore::plan(Cluster(&service), &repository, &options, &meter);
@@ -550,8 +553,9 @@ fn one_node_ships_and_another_takes_over_when_that_is_cut_off() {
         .unwrap();
 
         // The first node was killed while it scanned.
+        let run = DirectoryId::of(folder.path()).new_run();
         let left = [first.node.to_string(), "scan".to_owned()]
-            .map(|purpose| folder.path().join(format!("lease-{}-{purpose}", RunId(1))));
+            .map(|purpose| folder.path().join(format!("lease-{run}-{purpose}")));
         left.iter()
             .for_each(|path| std::fs::write(path, "").unwrap());
 
@@ -559,6 +563,7 @@ fn one_node_ships_and_another_takes_over_when_that_is_cut_off() {
         let runs = cluster.nodes.iter().zip(&statuses).map(|(node, status)| {
             let backup = ContinuousBackup {
                 service: service(node),
+                directory: DirectoryId::of(folder.path()),
                 location: location.clone(),
                 recipient: None,
                 options: BackupOptions::default(),
@@ -604,6 +609,7 @@ fn a_node_ships_with_its_settings_and_reports_a_repository_that_refuses_them() {
             let status = Progress::new(BackupStatus::starting());
             let backup = ContinuousBackup {
                 service: service(node),
+                directory: DirectoryId::of(folder.path()),
                 location: location.clone(),
                 recipient,
                 options: BackupOptions {

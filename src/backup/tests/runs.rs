@@ -281,8 +281,9 @@ fn everything(at: RestoreTime, restores_revoked_access: bool) -> RestoreOptions 
         partitions: PartitionFilter::All,
         into: None,
         at: Some(at),
-        mode: RestoreMode::Missing,
+        mode: Some(RestoreMode::Missing),
         restores_revoked_access,
+        restores_expiring_and_jobs: false,
         skips_damaged: false,
     }
 }

@@ -4,6 +4,7 @@ use super::model::{Items, Model};
 use crate::capture::BackupRun;
 use crate::repository::claim::{ClaimRights, Marker};
 use crate::repository::lease::{Leases, Purpose};
+use crate::repository::s3::S3Store;
 use crate::repository::storage::Storage;
 use crate::{
     BackupError, BackupOptions, BackupTime, Cluster, CreatedBackup, Meter, PartitionFilter,
@@ -113,6 +114,7 @@ impl World {
             meter,
             interval: Duration::from_secs(1),
             shipper: Some(NODE),
+            may_resume: true,
         };
         let on_backup = &mut |backup| {
             count -= 1;
@@ -138,8 +140,9 @@ impl World {
             into: None,
             at: at.map(RestoreTime::At),
             restores_revoked_access: false,
+            restores_expiring_and_jobs: false,
             skips_damaged: false,
-            mode: RestoreMode::Exact,
+            mode: Some(RestoreMode::Exact),
         };
         let done = Restore::plan(Cluster(target), &self.repository, &options, &self.meter)
             .await?
@@ -240,8 +243,9 @@ pub(super) fn delayed(
         wait_put_per_call: delay,
         ..ThrottleConfig::default()
     };
+    let store = Arc::new(ThrottledStore::new(Arc::clone(store), delays));
     Repository::new(
-        Storage::Objects(Box::new(ThrottledStore::new(Arc::clone(store), delays))),
+        Storage::Objects(S3Store::new(store.clone(), store)),
         "s3://memory".parse().unwrap(),
         keys,
         recipient,

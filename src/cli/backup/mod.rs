@@ -179,7 +179,13 @@ async fn restore(
         ))
         .await?;
     let plan = restore.report();
-    let text = text::planned(plan, &options, args.dry_run);
+    let mut text = text::planned(plan, &options, args.dry_run);
+    match restore.check_mode() {
+        Err(error) if args.dry_run => {
+            text += &format!("\nWithout --dry-run, this is refused: {error}.")
+        }
+        checked => checked?,
+    }
     let incomplete = (!plan.missing.is_empty()).then_some(CliError::IncompleteRestore);
 
     let has_work = options.bucket.is_none()
@@ -190,7 +196,7 @@ async fn restore(
     let is_empty = plan
         .buckets
         .iter()
-        .all(|bucket| bucket.items == RestoreCounts::default());
+        .all(|bucket| bucket.items == RestoreCounts::default() && bucket.left_out == 0);
     if options.partitions != PartitionFilter::All && is_empty {
         let reason = "the backup has no item in these partitions: check the key, or choose an earlier backup with --at";
         let failure = incomplete.unwrap_or(CliError::BadBackups(reason));
@@ -342,12 +348,17 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "NAME", requires = "bucket")]
     into: Option<Alias>,
     /// Use the newest backup made at or before this time: 2030-01-31T12:00:00Z, or "20m ago"
-    /// [default: the newest]
+    /// [default: the newest, or the last before a recent `accept-data-loss`]
     #[arg(long, value_name = "TIME", value_parser = time)]
     at: Option<RestoreTime>,
-    /// How to treat the items that are already in the cluster
-    #[arg(long, default_value = "missing")]
-    mode: Mode,
+    /// How to treat the items that are already in the cluster; required for a whole bucket that is
+    /// in use, and otherwise `missing` by default
+    #[arg(long)]
+    mode: Option<Mode>,
+    /// Also restore expiring items and jobs into a bucket that is in use, which reopens ended
+    /// sessions and released locks, and runs finished jobs again
+    #[arg(long, requires = "bucket", conflicts_with = "into")]
+    restore_expiring_and_jobs: bool,
     /// Also restore keys and permissions that were revoked after the backup was made
     #[arg(long, conflicts_with = "into")]
     restore_revoked_access: bool,
@@ -367,12 +378,11 @@ pub(crate) struct RestoreArgs {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Mode {
-    /// Write only the items that are deleted or absent, including released locks and closed
-    /// sessions
+    /// Write only the items that are deleted or absent, including those that users have deleted
     Missing,
     /// Also overwrite the items that differ, which resets counters to their values in the backup
     Replace,
-    /// Also delete the items that are not in the backup
+    /// Also delete the items that are not in the backup, and roll back expiring items and jobs
     Exact,
 }
 
@@ -390,11 +400,12 @@ impl RestoreArgs {
             at: self.at,
             restores_revoked_access: self.restore_revoked_access,
             skips_damaged: self.skip_damaged,
-            mode: match self.mode {
+            restores_expiring_and_jobs: self.restore_expiring_and_jobs,
+            mode: self.mode.map(|mode| match mode {
                 Mode::Missing => RestoreMode::Missing,
                 Mode::Replace => RestoreMode::Replace,
                 Mode::Exact => RestoreMode::Exact,
-            },
+            }),
         }
     }
 }

@@ -183,9 +183,16 @@ pub(super) fn pruned(pruned: &Pruned, is_dry_run: bool) -> String {
         .map_or_default(|time| format!(", the oldest of {time}"));
     let deleted = counted(pruned.deleted_backups, "backup");
     let kept = counted(pruned.kept_backups, "backup");
+    let bytes = Bytes(pruned.deleted_bytes);
+    if !pruned.versioned {
+        return format!("{verb} {deleted} and {bytes} of objects. That leaves {kept}{oldest}.");
+    }
+
+    let verb = if is_dry_run { "Would hide" } else { "Hid" };
     format!(
-        "{verb} {deleted} and {} of objects. That leaves {kept}{oldest}.",
-        Bytes(pruned.deleted_bytes)
+        "{verb} {deleted} and {bytes} of objects. That leaves {kept}{oldest}.\n\
+         The S3 bucket keeps old versions, so a prune frees no space and erases no data. That needs a lifecycle rule \
+         that expires noncurrent versions (at Backblaze: \"Keep only the last version of the file\")."
     )
 }
 
@@ -196,6 +203,11 @@ pub(super) fn planned(plan: &RestoreReport, options: &RestoreOptions, lists_item
             format!(
                 "in place of the unreadable backup of {}",
                 plan.selected_time
+            )
+        }
+        _ if plan.is_before_loss => {
+            format!(
+                "the last before the cluster lost data, {distance} old; --at chooses another one"
             )
         }
         Some(_) => format!("{distance} before the time that you gave"),
@@ -253,6 +265,7 @@ pub(super) fn planned(plan: &RestoreReport, options: &RestoreOptions, lists_item
     }
 
     text += &missing(plan);
+    text += &left_out(plan);
     let lacks =
         |is_kind: fn(&MissingExtent) -> bool| plan.missing.iter().any(|part| is_kind(&part.extent));
     let lacks_writes = lacks(|extent| matches!(extent, MissingExtent::Writes { .. }));
@@ -291,7 +304,30 @@ pub(super) fn restored(done: &RestoreReport, options: &RestoreOptions) -> String
             "No key may use the new bucket yet: `troupe bucket allow {name} --read --key KEY`.\n"
         );
     }
-    text + &missing(done) + &done.warnings.join("\n")
+    if sum.kept > 0 {
+        text += &format!(
+            "Kept {} with other values than in the backup.\n",
+            counted(sum.kept, "item")
+        );
+    }
+    text + &missing(done) + &left_out(done) + &done.warnings.join("\n")
+}
+
+/// Says how many expiring items and jobs a restore leaves out, if there are any.
+fn left_out(report: &RestoreReport) -> String {
+    match report
+        .buckets
+        .iter()
+        .map(|bucket| bucket.left_out)
+        .sum::<u64>()
+    {
+        0 => String::new(),
+        count => format!(
+            "Expiring items and jobs are left out ({}), so that ended sessions stay ended and finished jobs do not \
+             run again. --restore-expiring-and-jobs restores them too.\n",
+            counted(count, "item")
+        ),
+    }
 }
 
 /// Lists the parts of the backup that a restore skips, and explains the effect on the items.

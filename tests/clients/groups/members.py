@@ -150,7 +150,7 @@ class Members(unittest.TestCase):
         self.ann.call("delete_group", group=party)
         self.stranger.call("sign-out")
         entries.delete("e/1")
-        troupe("backup", "restore", repository, "--bucket", backend.kv.name, "--yes")
+        troupe("backup", "restore", repository, "--bucket", backend.kv.name, "--mode", "missing", "--yes")
 
         self.assertTrue(entries.get("e/1"))
         self.assertEqual(self.bob.call("account")["groups"], {})

@@ -141,7 +141,8 @@ def no_file_of_a_node_keeps_a_value(cluster: Cluster, backend: SimpleNamespace, 
 
     # The default restore brings back the items, but not the account.
     assert backend.delete_account("eve") > 0
-    assert cluster.command(0, "backup", "restore", str(cluster.folder / "backups"), "--bucket", BUCKET, "--yes")
+    repository = str(cluster.folder / "backups")
+    assert cluster.command(0, "backup", "restore", repository, "--bucket", BUCKET, "--mode", "missing", "--yes")
     assert kv["u/eve/notes"].get("0") and backend.accounts.get("eve").text() == "deleted"
 
     # While the clocks are untrusted, an expired value is hidden from the deletion, but stays in the store.

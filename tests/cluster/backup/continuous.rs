@@ -3,7 +3,7 @@ use serde_json::json;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use troupe_harness::{Cluster, binary, faketime, wait_for_text, wait_until};
+use troupe_harness::{BUCKET, Cluster, binary, faketime, wait_for_text, wait_until};
 
 pub(super) fn the_shipper(cluster: &Cluster) -> usize {
     wait_until("one node ships", || {
@@ -186,7 +186,12 @@ fn a_copy_of_a_cluster_writes_no_backup_after_those_of_the_original_but_one_old_
         });
     });
     for repository in [continuous, nightly] {
-        assert_eq!(repository.restored(&cluster, 0, ""), stored);
+        let restore = format!("restore --bucket {BUCKET} --dry-run");
+        repository.refuses(&cli, &restore, "does not remember");
+        let spans = repository.run(&cli, "list");
+        let newest = text(&spans.as_array().unwrap().last().unwrap()["to"]);
+        let at = format!("--at {newest}");
+        assert_eq!(repository.restored(&cluster, 0, &at), stored);
         repository.refuses(&cli, "verify", "two copies");
     }
 }

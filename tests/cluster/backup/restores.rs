@@ -173,7 +173,9 @@ fn a_whole_restore_into_another_cluster_is_a_loss_only_for_those_who_have_seen_m
         client.write("p0", "0", None, "other");
         let token = client.read("p1", "0").token;
         client.delete("p1", "0", Some(&token)).expect(204);
-        restore("");
+        let whole = format!("restore --bucket {bucket} --yes");
+        repository.refuses(&new.cli, &whole, "not from this backup");
+        restore("--mode missing");
     };
     restore_in_part();
     check(&before, "lost", "SeenMarkerLost");
@@ -233,7 +235,16 @@ fn each_mode_changes_what_it_announces_and_subscribers_see_it() {
     let listed = [("0", "add"), ("1", "change"), ("3", "delete")]
         .map(|(sk, action)| json!({ "partitionKey": "p1", "sortKey": sk, "action": action }));
     assert_eq!(plan["buckets"][0]["listed"], json!(listed));
-    repository.refuses(cli, &format!("restore --bucket {}", node.bucket), "--yes");
+    repository.refuses(
+        cli,
+        &format!("restore --bucket {} --yes", node.bucket),
+        "--mode missing",
+    );
+    repository.refuses(
+        cli,
+        &format!("restore --bucket {} --mode missing", node.bucket),
+        "--yes",
+    );
     repository.refuses(
         cli,
         &format!("restore --bucket {0} --into {0} --yes", node.bucket),
@@ -248,6 +259,31 @@ fn each_mode_changes_what_it_announces_and_subscribers_see_it() {
     assert_eq!(restore("--mode exact --yes"), [0, 0, 2]);
     assert_eq!(items(&client), before);
     subscriber.until_equal(&client.contents());
+}
+
+#[test]
+fn a_closed_session_is_left_out_and_reported_unless_the_operator_asks_for_it() {
+    let node = Node::dev();
+    let repository = Repository::folder();
+    let client = node.client();
+    let session = json!([{ "pk": "sessions", "sk": "ann", "v": "", "expires": now_s() + 9_000 }]);
+    client.insert_batch(&session).expect(204);
+    repository.run(&node.cli, "create");
+    client
+        .delete_batch(&json!([{ "partitionKey": "sessions" }]))
+        .expect(200);
+
+    let restore = format!(
+        "restore --bucket {} --partition sessions --yes",
+        node.bucket
+    );
+    assert_eq!(
+        repository.run(&node.cli, &restore)["buckets"][0]["leftOut"],
+        1
+    );
+    assert!(items(&client).is_empty());
+    repository.run(&node.cli, &format!("{restore} --restore-expiring-and-jobs"));
+    assert_eq!(items(&client).len(), 1);
 }
 
 #[test]
@@ -278,7 +314,8 @@ fn a_deleted_bucket_returns_by_undelete_or_from_a_backup_but_a_revoked_permissio
                 cluster.client(2).in_bucket("mine").index(&[])
             });
         }
-        repository.run(cli, "restore --bucket mail --yes");
+        let mode = if is_undeleted { "--mode exact" } else { "" };
+        repository.run(cli, &format!("restore --bucket mail --yes {mode}"));
         assert_eq!((items(&client), settings(&admin, "mail")), before);
     }
     assert!(
@@ -289,7 +326,7 @@ fn a_deleted_bucket_returns_by_undelete_or_from_a_backup_but_a_revoked_permissio
     empty();
     admin.deny(&admin.bucket_id("mail"), &cluster.credentials, &["write"]);
     assert_eq!(
-        written(&repository.run(cli, "restore --bucket mail --yes")),
+        written(&repository.run(cli, "restore --bucket mail --mode missing --yes")),
         [3, 0, 0]
     );
     client.put("p0", "x", None, "v").expect(403);

@@ -1,15 +1,16 @@
 //! Damages random objects of a backup, and restores it with `--skip-damaged`.
 
 use super::state::{Items, Point, unexpired};
-use super::{MODES, Scenario};
+use super::{MODES, Scenario, Settings};
+use crate::limits::AUDIT_SCAN_BYTES;
 use crate::repository::names::{Baseline, Name};
 use crate::tests::damage::{Fault, contains};
 use crate::{
-    BackupError, BackupTime, Cluster, Meter, MissingExtent, PartitionFilter, Restore, RestoreMode,
-    RestoreOptions, RestoreReport, RestoreTime,
+    BackupError, BackupOptions, BackupTime, Cluster, Meter, MissingExtent, PartitionFilter,
+    Restore, RestoreMode, RestoreOptions, RestoreReport, RestoreTime,
 };
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use troupe_base::ids::{BucketId, PartitionKey};
 
@@ -44,8 +45,9 @@ impl Scenario {
             },
             into: copy.parse().ok().filter(|_| in_place.is_none()),
             at: Some(RestoreTime::At(point.manifest.time)),
-            mode: site.pick(&MODES),
+            mode: Some(site.pick(&MODES)),
             restores_revoked_access: false,
+            restores_expiring_and_jobs: true,
             skips_damaged: true,
         };
 
@@ -93,6 +95,46 @@ impl Scenario {
             state.buckets.remove(&target).unwrap().items,
         ];
         check_items(&options, &report, &items.map(unexpired));
+    }
+
+    /// Damages chunks of a new backup, and checks that the next backup does not depend on them.
+    pub(super) async fn back_up_over_damage(&mut self) {
+        let site = Rc::clone(&self.sites[0]);
+        let key = self.keys.len().checked_sub(1);
+        let repository = self
+            .place
+            .open(None, key.map(|key| self.keys[key].0.clone()));
+        let options = BackupOptions::default();
+        let meter = Meter::default();
+        self.settings[0] = Settings {
+            key,
+            ..Settings::default()
+        };
+        let create = || crate::create(Cluster(&*site), &repository, &options, &meter);
+        create().await.unwrap();
+
+        let manifest = self.manifests().await.pop().unwrap();
+        let mut names = repository.needed(manifest).await.unwrap();
+        names.retain(|name| matches!(name, Name::Items(_)));
+        let mut stored_bytes = 0;
+        for name in &names {
+            stored_bytes += self.place.read(*name).await.len() as u64;
+        }
+        // In a larger repository, each scan checks only a part. A chunk may be read twice.
+        if names.is_empty() || 2 * stored_bytes > AUDIT_SCAN_BYTES {
+            return;
+        }
+
+        for name in BTreeSet::from([site.pick(&names), site.pick(&names)]) {
+            let bytes = self.place.read(name).await;
+            let damaged = site
+                .pick(&Fault::ALL)
+                .applied(&bytes, site.below(usize::MAX));
+            self.place.replace(name, damaged).await;
+        }
+        create().await.unwrap();
+        self.check_newest(Some(manifest)).await;
+        self.effects.insert("a damaged chunk is replaced");
     }
 
     /// Damages up to three objects that bucket `id` of `point` needs. Returns their intact bytes.
@@ -144,7 +186,7 @@ fn check_items(
             PartitionFilter::One(partition) => key.0 == partition.as_str(),
             PartitionFilter::Prefix(prefix) => key.0.starts_with(prefix.as_str()),
         };
-        let complete = match options.mode {
+        let complete = match options.mode.unwrap() {
             _ if !is_chosen => before.get(key),
             RestoreMode::Missing => before.get(key).or(backed_up.get(key)),
             RestoreMode::Replace => backed_up.get(key).or(before.get(key)),

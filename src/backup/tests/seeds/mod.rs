@@ -12,6 +12,7 @@
 //!   no later write.
 //! * A restore that skips damaged objects reports everything that is missing, and harms no live
 //!   item.
+//! * A backup that follows damage to a small repository's chunks can be restored.
 //!
 //! `TROUPE_TEST_SEED` sets the first seed, and `TROUPE_TEST_BACKUP_SEEDS` the number of seeds.
 //! Backup keys and run ids do not depend on the seed, so a replay may need several tries.
@@ -66,7 +67,9 @@ const MODES: [RestoreMode; 3] = [
 const THREADS: usize = 7;
 
 /// The test fails unless each of these has happened.
-const EFFECTS: [&str; 20] = [
+const EFFECTS: [&str; 22] = [
+    "an item is left out",
+    "a damaged chunk is replaced",
     "a single backup",
     "a continuous backup",
     "a backup of some buckets",
@@ -90,7 +93,9 @@ const EFFECTS: [&str; 20] = [
 ];
 
 /// A whole run must also have these, which a few seeds may lack.
-const RARE_EFFECTS: [&str; 13] = [
+const RARE_EFFECTS: [&str; 15] = [
+    "is in use",
+    "not from this backup",
     "a copy of this cluster writes",
     "holds the backups of another cluster",
     "encrypted to another key",
@@ -218,6 +223,7 @@ async fn run(seed: u64) -> BTreeSet<&'static str> {
     for _ in 0..tried(4, 2) {
         scenario.restore_from_damage().await;
     }
+    scenario.back_up_over_damage().await;
     scenario.effects
 }
 
@@ -638,8 +644,9 @@ impl Scenario {
                 partitions: PartitionFilter::All,
                 into: "check".parse().ok(),
                 at: Some(RestoreTime::At(point.manifest.time)),
-                mode: RestoreMode::Missing,
+                mode: Some(RestoreMode::Missing),
                 restores_revoked_access: false,
+                restores_expiring_and_jobs: false,
                 skips_damaged: false,
             };
             let sink = Sink(site, RefCell::default());
@@ -827,11 +834,12 @@ impl Scenario {
             bucket: (!is_all).then(|| dice.pick(&names)),
             partitions,
             restores_revoked_access: into.is_none() && dice.one_in(4),
+            restores_expiring_and_jobs: into.is_none() && !is_all && dice.one_in(4),
             skips_damaged: false,
             into,
             at: (!dice.one_in(5))
                 .then(|| RestoreTime::At(BackupTime(point.manifest.time.0 + dice.pick(&[0, 9])))),
-            mode: dice.pick(&MODES),
+            mode: Some(dice.pick(&MODES)),
         }
     }
 
@@ -890,6 +898,7 @@ impl Scenario {
                 options,
                 present: &present,
                 is_same_cluster,
+                is_forked: self.is_forked,
             };
             Ok((self.points[place].manifest.time, restoration.result()?))
         };
@@ -920,7 +929,7 @@ impl Scenario {
         // The modes differ only in a bucket that exists, and a plan costs less than a step.
         let mut effects = expected.effects.clone();
         let is_any_in_use = expected.buckets.iter().any(|(is_new, ..)| !is_new);
-        for mode in MODES {
+        for mode in MODES.map(Some).into_iter().chain([None]) {
             if is_any_in_use && mode != options.mode {
                 let options = RestoreOptions {
                     mode,
@@ -928,7 +937,18 @@ impl Scenario {
                 };
                 let other = Restore::plan(Cluster(site), &repository, &options, &meter).await;
                 let (_, expected) = expect(&options).unwrap();
-                self.check_report(other.unwrap().report(), &expected);
+                let other = other.unwrap();
+                self.check_report(other.report(), &expected);
+                match expected.lacks_mode {
+                    // The site refuses all writes, so this error also shows that none was tried.
+                    Some(refusal) => {
+                        let error = other.apply().await.unwrap_err().to_string();
+                        assert!(error.contains(refusal), "{refusal}: {error}");
+                    }
+                    None => other.check_mode().unwrap(),
+                }
+                effects.extend(expected.lacks_mode);
+                effects.extend(expected.effects.iter().filter(|it| it.contains("left out")));
                 effects.extend(effects_on_items(&expected));
             }
         }
@@ -1012,6 +1032,8 @@ impl Scenario {
             )
         });
         assert_eq!(buckets.collect::<Vec<_>>(), expected.buckets);
+        let left_out = report.buckets.iter().map(|bucket| bucket.left_out);
+        assert_eq!(left_out.collect::<Vec<_>>(), expected.left_out);
         assert_eq!(report.keys, expected.created_keys);
 
         let warnings = report.warnings.concat();

@@ -61,6 +61,7 @@ impl Shipper {
                 meter: &Meter::default(),
                 interval,
                 shipper: Some(node.service.node),
+                may_resume: true,
             };
             let on_backup = &mut |backup: CreatedBackup| {
                 node.site.end_round();

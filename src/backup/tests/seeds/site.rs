@@ -452,7 +452,10 @@ impl Site {
         is_blind: bool,
     ) {
         let replicas = &self.service.replicas;
-        let sort_key = format!("{}{number}", self.circumstances.sort_prefix);
+        let sort_key = match number {
+            2 => "~job/0000000000300/000000000012c/2L/mail".to_owned(),
+            _ => format!("{}{number}", self.circumstances.sort_prefix),
+        };
         let sort_key = SortKey::new(&sort_key).unwrap();
 
         let mut context = Context::default();

@@ -4,7 +4,7 @@
 use crate::catalog::BucketEntry;
 use crate::limits::LISTED_ITEMS_MAX;
 use crate::repository::names::Manifest;
-use crate::{BackupTime, PartitionFilter, RestoreCounts, RestoreMode, RestoreOptions};
+use crate::{BackupTime, PartitionFilter, RestoreCounts, RestoreMode, RestoreOptions, RestoreTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::rc::Rc;
@@ -80,6 +80,10 @@ pub(super) struct RunResult {
     /// Whether `--bucket` creates one that has no name in the backup. If that is interrupted, a
     /// second run takes the bucket for finished, as the reference warns.
     pub(super) creates_a_nameless_bucket: bool,
+    /// For each bucket, the number of expiring items and jobs that are left out.
+    pub(super) left_out: Vec<u64>,
+    /// A part of the error if the restore can be planned, but is refused for lack of a mode.
+    pub(super) lacks_mode: Option<&'static str>,
     /// Parts of warnings.
     pub(super) warnings: Vec<String>,
     /// The rules that have decided something.
@@ -166,6 +170,8 @@ pub(super) struct Restoration<'a> {
     pub(super) options: &'a RestoreOptions,
     pub(super) present: &'a State,
     pub(super) is_same_cluster: bool,
+    /// Whether the repository is marked as used by two copies of the cluster.
+    pub(super) is_forked: bool,
 }
 
 /// One bucket of the backup, and where it goes.
@@ -182,6 +188,11 @@ struct Part {
 impl Restoration<'_> {
     /// The error is a part of the refusal's text.
     pub(super) fn result(&self) -> Result<RunResult, &'static str> {
+        let is_exact = self.options.at == Some(RestoreTime::At(self.points[0].manifest.time));
+        if self.is_forked && !self.is_same_cluster && !is_exact {
+            return Err("two copies of the cluster");
+        }
+
         let sources = self.points[0].held.iter().copied();
         let sources = sources.filter(|id| self.bucket.is_none_or(|chosen| chosen == *id));
         let mut parts: Vec<Part> = sources.map(|id| self.part(id)).collect::<Result<_, _>>()?;
@@ -253,7 +264,7 @@ impl Restoration<'_> {
                 settings,
                 existing: None,
                 is_new: true,
-                mode: self.options.mode,
+                mode: self.options.mode.unwrap_or(RestoreMode::Missing),
             });
         }
 
@@ -295,7 +306,7 @@ impl Restoration<'_> {
             is_new: existing.is_none() || unfinished.is_some(),
             mode: match is_private {
                 true => RestoreMode::Exact,
-                false => self.options.mode,
+                false => self.options.mode.unwrap_or(RestoreMode::Missing),
             },
         })
     }
@@ -420,9 +431,29 @@ impl Restoration<'_> {
             result.effects.push("an item differs only in some siblings");
         }
 
-        let (counts, listed) = self.restore_items(part.mode, &wanted, &mut bucket.items);
+        let is_whole = self.options.partitions == PartitionFilter::All;
+        let is_of_client = |(key, values)| !is_whole || wanted.get(key) != Some(values);
+        let is_live =
+            !part.is_new && (self.is_same_cluster || bucket.items.iter().any(is_of_client));
+        if is_live && is_whole && self.options.mode.is_none() {
+            result.lacks_mode = Some(match self.is_same_cluster {
+                true => "is in use",
+                false => "not from this backup",
+            });
+        }
+        let leaves_out = is_live
+            && part.mode != RestoreMode::Exact
+            && self.bucket.is_some()
+            && !self.options.restores_expiring_and_jobs;
+
+        let (counts, listed, left_out) =
+            self.restore_items(part.mode, leaves_out, &wanted, &mut bucket.items);
+        result.left_out.push(left_out);
+        result
+            .effects
+            .extend((left_out > 0).then_some("an item is left out"));
         let is_in_place = self.is_same_cluster && id == part.source;
-        let is_complete = self.options.partitions == PartitionFilter::All && counts.kept == 0;
+        let is_complete = is_whole && counts.kept == 0 && left_out == 0;
         if is_complete && !is_in_place {
             bucket.origin = Some(part.source);
             result.effects.push("a history is adopted");
@@ -439,9 +470,10 @@ impl Restoration<'_> {
     fn restore_items(
         &self,
         mode: RestoreMode,
+        leaves_out: bool,
         wanted: &Items,
         items: &mut Items,
-    ) -> (RestoreCounts, Vec<[String; 3]>) {
+    ) -> (RestoreCounts, Vec<[String; 3]>, u64) {
         let mut keys: BTreeSet<_> = wanted.keys().chain(items.keys()).cloned().collect();
         keys.retain(|(partition, _)| match &self.options.partitions {
             PartitionFilter::All => true,
@@ -451,6 +483,7 @@ impl Restoration<'_> {
 
         let mut counts = RestoreCounts::default();
         let mut listed = Vec::new();
+        let mut left_out = 0;
         for key in keys {
             let (count, action) = match (wanted.get(&key), items.get(&key)) {
                 (_, None) => (&mut counts.added, Some("add")),
@@ -460,6 +493,14 @@ impl Restoration<'_> {
                 _ if mode == RestoreMode::Missing => (&mut counts.kept, None),
                 _ => (&mut counts.changed, Some("change")),
             };
+            let mut values = wanted.get(&key).into_iter().flatten().flatten();
+            let is_transient =
+                values.any(|(_, expiry)| expiry.is_some()) || key.1.starts_with("~job/");
+            if leaves_out && is_transient && action.is_some() {
+                left_out += 1;
+                continue;
+            }
+
             *count += 1;
             if let Some(action) = action {
                 items.remove(&key);
@@ -468,7 +509,7 @@ impl Restoration<'_> {
             }
         }
         listed.truncate(LISTED_ITEMS_MAX);
-        (counts, listed)
+        (counts, listed, left_out)
     }
 
     fn is_used(&self, id: BucketId) -> bool {

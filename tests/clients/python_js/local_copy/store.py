@@ -84,7 +84,8 @@ class Store(Cluster):
 
     def restore_into_new_cluster(self) -> None:
         self.replace_cluster()
-        assert self.command(0, "backup", "restore", str(self.folder / "backup"), "--yes")
+        # Devices that are online may already have written to the new cluster.
+        assert self.command(0, "backup", "restore", str(self.folder / "backup"), "--mode", "missing", "--yes")
 
     def replace_cluster(self) -> None:
         """Starts an empty cluster at the same addresses, with the same access key and bucket name."""

@@ -87,7 +87,7 @@ def a_default_restore_readmits_nobody(site: Site) -> None:
 
     endings = [("ann", "unshare"), ("ann", "delete"), ("an", "leave")]
     assert [call(*ending, title) for ending, title in zip(endings, titles)] == [200] * 3
-    run("troupe", "backup", "restore", repository, "--bucket", "notes", "--yes")
+    run("troupe", "backup", "restore", repository, "--bucket", "notes", "--mode", "missing", "--yes")
 
     for title in titles:
         assert [call("an", "accept", title), call("an", "credentials", title)] == [403, 403], title
