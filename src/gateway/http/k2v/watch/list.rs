@@ -82,8 +82,14 @@ impl ListEventIds {
 
         let origin = service.origin(request).await?;
         let is_known = is_issued_by(self.tokens.marker_keys(), self.bucket, partitions, id)
-            || origin.as_ref().is_some_and(|BucketOrigin { backup, .. }| {
-                is_issued_by(&backup.marker_keys, backup.bucket, partitions, id)
+            || origin.as_ref().is_some_and(|origin| {
+                let former: Vec<_> = partitions.iter().map(|it| origin.partition(it)).collect();
+                is_issued_by(
+                    &origin.backup.marker_keys,
+                    origin.backup.bucket,
+                    &former,
+                    id,
+                )
             });
         let reason = if is_known {
             ResetReason::Lost
@@ -219,8 +225,9 @@ impl IdGroup<'_> {
     }
 }
 
-/// Returns whether the cursor in the event id `id` was issued for `bucket` by the cluster with these
-/// `keys`. Only the first group counts, because a client may have appended stamps from anywhere.
+/// Returns whether the cursor in the event id `id` was issued for `bucket`, which has these
+/// `partitions`, by the cluster with these `keys`. Only the first group counts, because a client may
+/// have appended stamps from anywhere.
 fn is_issued_by(keys: &MarkerKeys, bucket: BucketId, partitions: &[Partition], id: &str) -> bool {
     let (stamp, rest) = id.split_once('.').unwrap_or((id, ""));
     let Some(stamps) = open_stamps(keys, scope(PURPOSE, bucket, ""), stamp) else {
@@ -229,14 +236,9 @@ fn is_issued_by(keys: &MarkerKeys, bucket: BucketId, partitions: &[Partition], i
 
     // The id of a reset has no stamp, so only its positions show who has issued it.
     let mut positions = rest.split('.').take_while(|part| !part.starts_with('~'));
-    let hashes = partitions
-        .iter()
-        .map(|it| Partition::new(bucket, it.key.clone()).hash);
-    let hashes: Vec<_> = hashes.collect();
     let is_position = |part| {
-        hashes
-            .iter()
-            .any(|hash| open_position(keys, *hash, part).is_some())
+        let opens = |it: &Partition| open_position(keys, it.hash, part).is_some();
+        partitions.iter().any(opens)
     };
     !stamps.is_empty() || positions.any(is_position)
 }
