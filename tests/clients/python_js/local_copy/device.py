@@ -15,6 +15,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import troupe_k2v
 from troupe_k2v import DELETE, Bucket, Credentials, K2VError, LocalCopy
+from troupe_k2v._copy.step import KeyRange
 
 
 def words_of(item) -> set[str]:
@@ -84,8 +85,9 @@ class Application:
             assert hasattr(troupe_k2v, status.error.name), f"the copy has a bug: {status.error}"
             self.errors.add(status.error.code)
         if keys is None:
-            with suppress(K2VError):
-                self.changed |= {key for key, _ in copy.entries()}
+            # A listing with `entries` would count as the application's read, on which its next edit is based.
+            with suppress(K2VError), copy._disk.step(writes=False) as step:
+                self.changed |= {record.key for record in step.page(KeyRange()) if record.local}
         elif keys:
             self.changed |= keys
             self.announcements.append([len(keys), status.progress and vars(status.progress)])
