@@ -27,6 +27,7 @@ import { ABSENT, without } from './record.js'
  * @property {string[]} maybeSent
  * @property {string} etag
  * @property {number} version
+ * @property {number} firstVersion
  * @property {boolean} isSent
  * @property {object} [deferred]
  *
@@ -81,14 +82,14 @@ export async function loadReplaced(database, { common }) {
  * @param {Step} step
  * @param {StoredRecord} record
  */
-export function noteReplacement(step, { key, local, base, forgotten, etag, version }) {
+export function noteReplacement(step, { key, local, base, forgotten, etag, firstVersion }) {
   /** @type {string[]} */
   const values = without([...base, ...forgotten], local)
   if (!values.length) return
 
   const { state } = step
   step.setHistory(`replaced/${state.replacements++ % HISTORY_MAX.replacements}`, {
-    oldVersion: version,
+    oldVersion: firstVersion,
     newVersion: state.versions + 1,
     etag: hash(key, etag),
     values: values.map((value) => hash(key, value)),

@@ -41,6 +41,8 @@ export class Record {
   tokens = []
   /** The value of `state.versions` when the record got its base. */
   version = 0
+  /** The earliest `version` since which each base has kept a value of the base before it. */
+  firstVersion = 0
   /**
    * The values that the server would have if it had lost no writes. Empty unless they must still be
    * written back.

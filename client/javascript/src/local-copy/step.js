@@ -70,10 +70,18 @@ export class Step {
     const hasNewValues = !same(record.local, old.local)
     const changedAt = hasNewValues ? this.revision : old.changedAt
     const version = isRelisted || !same(record.base, old.base) ? ++this.state.versions : old.version
+    const keepsAValue = record.base.some((value) => old.base.includes(value))
+    const firstVersion = keepsAValue ? old.firstVersion : version
     const group = record.group || old.group
     record = isUnsent
-      ? record.with({ since: old.since || ++this.state.lastEdit, group, changedAt, version })
-      : record.with({ ...SETTLED, changedAt, version })
+      ? record.with({
+        since: old.since || ++this.state.lastEdit,
+        group,
+        changedAt,
+        version,
+        firstVersion,
+      })
+      : record.with({ ...SETTLED, changedAt, version, firstVersion })
     this.state.unsent += isUnsent - old.isUnsent
 
     const hasNewDetails = record.expires !== old.expires || isUnsent !== old.isUnsent

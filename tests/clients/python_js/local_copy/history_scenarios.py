@@ -399,3 +399,24 @@ def an_edit_that_another_device_may_have_written_back_is_held_back(user: User, *
         assert user.items() == {"count": ["101"]}
         for device in (sender, other):
             device.link.set_up(False)
+
+
+@with_both_kinds
+def a_replaced_value_goes_again_although_another_device_has_returned_first(user: User, *kinds) -> None:
+    for first, second in (kinds, kinds[::-1]):
+        user.partition.set("note", "old")
+        editor, other = first(merge=None), second(merge=None)
+        editor.sync()
+        user.store.take_images()
+        user.partition.insert("note", "sibling")
+        editor.sync()
+        editor.call("set", {"note": "new"})
+        for device in (editor, other):
+            device.sync()
+            go_offline(device)
+
+        user.store.roll_back()
+        assert come_back(other) == {"note": ["new", "old"]}
+        assert come_back(editor) == user.items() == {"note": ["new"]}
+        for device in (editor, other):
+            device.link.set_up(False)

@@ -64,7 +64,7 @@ def note_replacement(step: Step, record: Record) -> None:
 
     state = step.state
     hashes = [_hash(record.key, value) for value in values]
-    replacement = Replacement(record.version, state.versions + 1, _hash(record.key, record.etag), hashes)
+    replacement = Replacement(record.first_version, state.versions + 1, _hash(record.key, record.etag), hashes)
     step.set_history(f"replaced/{state.replacements % limits.COPY_REPLACEMENTS_MAX}", replacement)
     state.replacements += 1
 

@@ -109,6 +109,8 @@ class Record:
     """One causality token per value in `base`, which covers only that value. Empty unless `base` has several values."""
     version: int = 0
     """The value of `State.versions` when the record got its base."""
+    first_version: int = 0
+    """The earliest `version` since which each base has kept a value of the base before it."""
     forgotten: Values = field(default_factory=list)
     """The values that the server would have if it had lost no writes. Empty unless they must still be written back."""
     has_lost_deletion: bool = False

@@ -118,13 +118,18 @@ class Step:
         has_new_version = is_relisted or new.base != old.base
         self.state.versions += has_new_version
         version = self.state.versions if has_new_version else old.version
+        keeps_a_value = any(value in old.base for value in new.base)
+        first_version = old.first_version if keeps_a_value else version
 
         was_unsent = old.is_unsent
         is_unsent = new.is_unsent
         changed_at = old.changed_at if new.local == old.local else self.state.item_changes + 1
         if is_unsent:
             since = old.since or self.next_edit_number()
-            new = replace(new, since=since, group=new.group or old.group, changed_at=changed_at, version=version)
+            group = new.group or old.group
+            new = replace(
+                new, since=since, group=group, changed_at=changed_at, version=version, first_version=first_version
+            )
         else:
             new = replace(
                 new,
@@ -138,6 +143,7 @@ class Step:
                 group=0,
                 changed_at=changed_at,
                 version=version,
+                first_version=first_version,
             )
         self.state.unsent += is_unsent - was_unsent
 
