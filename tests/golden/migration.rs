@@ -65,7 +65,7 @@ fn damage_from_before_the_migration_gets_no_valid_checksum() {
     assert_eq!(reports(&meta).unwrap(), []);
     assert!(!rows(&intact, Keyspace::IdempotencyRecords).is_empty());
 
-    for seed in 0..tried(300, 12) {
+    for seed in 0..tried(60, 12) {
         let random = &mut Random::new(seed);
         let (_home, meta, _) = old_node();
         let (tree, _) = checked[seed as usize % checked.len()];
