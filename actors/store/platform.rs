@@ -11,7 +11,7 @@
 
 use heed::{Env, WithoutTls};
 #[cfg(target_os = "linux")]
-use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
+use rustix::fs::{Advice, FallocateFlags, Mode, OFlags, fadvise, fallocate, open};
 use rustix::io::Errno;
 use std::fs::File;
 use std::num::NonZeroU64;
@@ -62,16 +62,33 @@ pub(crate) fn preallocate(file: &File, offset: u64, bytes: u64) -> Result<(), Er
     Err(Errno::OPNOTSUPP)
 }
 
-/// Extends an empty file to a length of `bytes`, and allocates disk blocks for all of it.
+/// Allocates disk blocks for a part of the file, and extends the file to the end of that part.
 ///
 /// # Errors
 /// As for [`preallocate`].
-pub(crate) fn allocate(file: &File, bytes: u64) -> Result<(), Errno> {
+pub(crate) fn allocate(file: &File, offset: u64, bytes: u64) -> Result<(), Errno> {
     #[cfg(target_os = "linux")]
     if !IS_PORTABLE {
-        return fallocate(file, FallocateFlags::empty(), 0, bytes);
+        return fallocate(file, FallocateFlags::empty(), offset, bytes);
     }
     Err(Errno::OPNOTSUPP)
+}
+
+/// Opens a file for reads that bypass the page cache. Their offsets, lengths and buffers must be
+/// aligned to the device's blocks. Returns `None` if the system does not support such reads.
+pub(crate) fn open_direct(path: &std::path::Path) -> Option<File> {
+    #[cfg(target_os = "linux")]
+    if !IS_PORTABLE {
+        let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC;
+        return open(path, flags, Mode::empty()).ok().map(File::from);
+    }
+    None
+}
+
+/// Returns whether an operation failed because the disk is full or a quota is exhausted.
+pub(crate) fn is_lack_of_space(error: &std::io::Error) -> bool {
+    use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+    matches!(error.kind(), StorageFull | QuotaExceeded)
 }
 
 /// Returns whether an I/O error means that the disk or the file system cannot return the stored

@@ -63,6 +63,12 @@ pub trait Tree: Send + Sync + 'static {
     /// rows have been applied to the tree.
     fn release_space(&self) {}
 
+    /// Frees a part of the disk space that is reserved for deletions. Returns `false` if no such
+    /// space is left.
+    fn release_reserve(&self) -> bool {
+        false
+    }
+
     /// Returns the current [`Epoch`], which was started or resumed when the tree was opened.
     fn epoch(&self) -> Epoch;
 

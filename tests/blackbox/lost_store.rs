@@ -75,7 +75,7 @@ fn a_store_that_the_node_may_not_read_is_neither_lost_nor_damaged() {
         assert!(said.ends_with("with `chown -R`"), "{name}: {said}");
     };
 
-    for name in ["", "db", "db/data.mdb", "db/lock.mdb"] {
+    for name in ["", "db", "db/data.mdb", "db/in-use"] {
         check_denied(name);
     }
 

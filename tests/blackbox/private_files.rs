@@ -90,7 +90,7 @@ fn only_the_owner_of_a_folder_opens_it() {
     );
 
     let victim = home.write("victim", "of root");
-    let lock = dir.join("store/db/lock.mdb");
+    let lock = dir.join("store/db/in-use");
     fs::remove_file(&lock).unwrap();
     symlink(&victim, &lock).unwrap();
     assert!(!new_cluster_as(0).is_success());

@@ -54,7 +54,8 @@ pub const SALVAGE_REPORT_LINES_MAX: usize = 100_000;
 pub const SALVAGE_LOG_LINES_MAX: usize = 50;
 
 /// The maximum number of damaged stores whose files a node keeps. If the store is damaged once more
-/// before the node has recovered, the node stops instead of filling a failing disk with copies.
+/// before the node has recovered, the latest files are deleted, so that copies do not fill the
+/// disk.
 pub const DAMAGED_STORES_MAX: usize = 3;
 
 /// The rate at which the background page check reads the store, in bytes per second: 100 GB in

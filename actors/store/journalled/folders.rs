@@ -112,10 +112,11 @@ impl NodeStore {
     }
 
     /// Replaces the store of the stopped node in `home` with an empty store. The old files move to
-    /// a directory `damaged-N`, with `reason` as their [report](salvage::reports). To its peers,
-    /// the node then looks as if it had a new disk.
+    /// a directory `damaged-N`, with `reason` as their [report](salvage::reports). They are deleted
+    /// if the disk has no room for both stores. To its peers, the node then looks as if it had a
+    /// new disk.
     ///
-    /// Call this only after [`OpenError::Unusable`], and only if other replicas have all the data.
+    /// Call this only if the store cannot be salvaged, and other replicas have all the data.
     ///
     /// # Errors
     /// [`OpenError`]. The old store is then still in place.

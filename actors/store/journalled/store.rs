@@ -396,10 +396,15 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             return self.timelines.commit_in_one_step(change, commit);
         }
 
-        let mut record = RecordBuilder::with_capacity(rows_bytes);
-        journalled().for_each(|row| record.push(&row));
-        let mut writer = self.wait_for_space(rows_bytes)?;
-        let record = self.append(&mut writer, record, rows_bytes)?;
+        let (mut writer, record) = loop {
+            let mut record = RecordBuilder::with_capacity(rows_bytes);
+            journalled().for_each(|row| record.push(&row));
+            let mut writer = self.wait_for_space(rows_bytes)?;
+            match self.append(&mut writer, record, rows_bytes) {
+                Err(CommitError::DiskFull) if !group.grows && self.tree.release_reserve() => {}
+                appended => break (writer, appended?),
+            }
+        };
         // Record the change before any snapshot can see its rows, so that a history stamp covers
         // everything that was read before the stamp was taken.
         if let Some(change) = change {
@@ -472,7 +477,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             Ok(Some(appended)) => appended,
             Ok(None) => return Err(writer.mark_broken(FailureCause::JournalSpace)),
             // A copy-on-write file system may need free space even to overwrite blocks.
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+            Err(error) if crate::platform::is_lack_of_space(&error) => {
                 return Err(CommitError::DiskFull);
             }
             Err(error) => return Err(writer.mark_broken(FailureCause::Journal(error))),

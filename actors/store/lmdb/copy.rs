@@ -74,10 +74,8 @@ pub(crate) fn copy_rows(
 
     // The lock files are only needed by this process. They are recreated when the copy is opened.
     drop(in_use);
-    ["lock.mdb", "in-use"]
-        .iter()
-        .try_for_each(|name| fs::remove_file(dir.join(name)))
-        .map_err(io)?;
+    let _ = fs::remove_file(dir.join(super::databases::LOCK_FILE));
+    fs::remove_file(dir.join("in-use")).map_err(io)?;
     sync_dir(dir).map_err(io)?;
     Ok(())
 }

@@ -1,15 +1,24 @@
 //! The named LMDB databases of an environment, one for each keyspace.
 
+use super::data_file;
 use super::error::OpenError;
 use crate::Epoch;
 use crate::keys::environment;
 use crate::rows::Keyspace;
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Database, Env, EnvFlags, EnvOpenOptions, WithoutTls};
-use std::fs::{File, TryLockError};
-use std::io::ErrorKind;
+use std::fs::{self, File, Permissions, TryLockError};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
+use tempfile::TempDir;
 use troupe_base::limits::STORE_READERS_MAX;
+
+/// The name of LMDB's lock file. It is beside `data.mdb` only on a system without `/dev/shm`.
+pub(super) const LOCK_FILE: &str = "lock.mdb";
+
+/// The size of LMDB's lock file, which has 64 bytes for each reader and a small header.
+const LOCK_FILE_BYTES: usize = 64 * STORE_READERS_MAX as usize + 4096;
 
 /// The LMDB database that stores one keyspace.
 pub(super) type RowTable<'e> = Database<'e, Bytes, Bytes>;
@@ -104,13 +113,16 @@ pub(super) fn open_environment(dir: &Path, map_size: usize) -> Result<Env<Withou
     open.max_dbs(Keyspace::ALL.len() as u32)
         .max_readers(STORE_READERS_MAX);
 
+    let in_memory = link_from_memory(dir);
+    let path = in_memory.as_ref().map_or(dir, TempDir::path);
+
     // SAFETY: A memory map is sound as long as no other process changes the mapped file. This
     // process already holds the directory's lock (`lock_folder`), so no other Troupe process maps
     // or writes `data.mdb`. LMDB itself only writes pages that no reader can reach, and coordinates
-    // this through its own lock file, which is always enabled (`NO_LOCK` is never set). Within this
-    // process, heed refuses to open the same directory twice. `NO_READ_AHEAD` is only advice to the
-    // kernel.
-    let opened = unsafe { open.flags(EnvFlags::NO_READ_AHEAD).open(dir) };
+    // this through its own lock file, which is always enabled (`NO_LOCK` is never set). The
+    // directory's lock also excludes a second opening in this process. `NO_READ_AHEAD` is only
+    // advice to the kernel.
+    let opened = unsafe { open.flags(EnvFlags::NO_READ_AHEAD).open(path) };
 
     opened.map_err(|error| match error {
         heed::Error::Io(cause) if cause.kind() == ErrorKind::OutOfMemory => {
@@ -123,19 +135,20 @@ pub(super) fn open_environment(dir: &Path, map_size: usize) -> Result<Env<Withou
     })
 }
 
-/// Releases the LMDB read transactions of processes that have died, such as a killed `mdb_copy`.
-/// Such transactions would prevent LMDB from reusing freed pages, and the map would eventually fill
-/// up.
-pub(super) fn clear_stale_readers(env: &Env<WithoutTls>, dir: &Path) {
-    match env.clear_stale_readers() {
-        Ok(0) => {}
-        Ok(count) => log::info!(
-            "{}: released {count} snapshots of dead processes",
-            dir.display()
-        ),
-        Err(error) => log::warn!(
-            "{}: cannot check for snapshots of dead processes: {error}",
-            dir.display()
-        ),
-    }
+/// Creates a temporary directory in memory with LMDB's lock file and a link to `data.mdb` in `dir`.
+/// The directory can be removed once LMDB has opened it.
+///
+/// LMDB writes its lock file through a memory map. On a disk, such a write raises SIGBUS if the
+/// block is unreadable, or if a copy-on-write file system is full.
+fn link_from_memory(dir: &Path) -> io::Result<TempDir> {
+    let folder = tempfile::Builder::new()
+        .prefix("troupe-")
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir_in("/dev/shm")?;
+    let data = std::path::absolute(dir.join(data_file::NAME))?;
+    symlink(data, folder.path().join(data_file::NAME))?;
+
+    // Allocate the file now, because its memory may be exhausted later.
+    fs::write(folder.path().join(LOCK_FILE), vec![0; LOCK_FILE_BYTES])?;
+    Ok(folder)
 }

@@ -14,14 +14,14 @@
 //! |---|---|
 //! | `page`, `checksum_file` | the formats of `data.mdb` and `data.sums` |
 //! | `page_map`, `cursor`, `snapshot` | verified reads |
-//! | `page_cache`, `read_ahead` | reads of pages that are not in memory |
+//! | `page_cache`, `read_ahead`, `device` | reads of pages that are not in memory, or that must come from the disk |
 //! | `environment`, `guarded_txn`, `commit_check`, `packing` | verified commits |
 //! | `stored_files`, `tree` | opening the files, and the [`Tree`](crate::tree::Tree) |
 //! | `data_file`, `reserve` | disk space |
 //! | `copy`, `compact`, `destination`, `replacement` | on-disk snapshots and compaction |
 //! | `damage_record`, `remains`, `checksum_rebuild` | recording damage, and reading damaged files |
 //!
-//! Besides `data.mdb`, `data.sums` and LMDB's `lock.mdb`, the directory contains `in-use` (locked
+//! Besides `data.mdb` and `data.sums`, the directory contains `in-use` (locked
 //! by the process that has the environment open), `reserve` (space for deletions on a full disk)
 //! and the files of `damage_record`. After a clean shutdown it also contains the marker file
 //! `closed-cleanly` (see `integrity/shutdown_marker.rs`).
@@ -36,6 +36,7 @@ mod damage_record;
 pub(crate) mod data_file;
 pub(crate) mod databases;
 mod destination;
+mod device;
 mod environment;
 mod error;
 mod guarded_txn;

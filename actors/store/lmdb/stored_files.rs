@@ -9,13 +9,13 @@ use super::checksum_file::{
 };
 use super::commit_check::for_each_child;
 use super::cursor::Cursor;
-use super::data_file;
 use super::error::{OpenError, Unusable};
 use super::page::{
     KeyBounds, Link, META_PAGES, Meta, PAGE_SIZES, Page, TreeId, TreeRecord, free_pages,
 };
 use super::page_map::{PageMap, Pages};
 use super::page_set::PageSet;
+use super::{data_file, device};
 use crate::keys::environment::{self, FORMAT_KEY};
 use crate::keys::name_of;
 use crate::migration::{FORMER_IDEMPOTENCY_NAME, WITHOUT_CHECKSUMS};
@@ -25,7 +25,6 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use troupe_base::format::{FormatVersion, SUPPORTED};
 use troupe_base::limits::PAGE_CHECK_STEP_BYTES;
@@ -250,7 +249,7 @@ fn read_live_pages(pages: Pages<'_>, meta: &Meta) -> Result<PageSet, Damage> {
 /// Reads the meta page `number`. Returns `None` if it is missing, unreadable or malformed.
 pub(super) fn read_meta(data: &File, page_bytes: usize, number: u64) -> io::Result<Option<Meta>> {
     let mut page = [0; Meta::PAGE_PREFIX_BYTES];
-    match data.read_exact_at(&mut page, number * page_bytes as u64) {
+    match device::read_exact_at(data, &mut page, number * page_bytes as u64) {
         Ok(()) => Ok(Meta::decode_page(&page)),
         Err(error) if is_lost(&error) => Ok(None),
         Err(error) => Err(error),
@@ -282,7 +281,7 @@ pub(super) fn read_page_states(
 ) -> io::Result<Vec<PageState>> {
     let page_bytes = map.page_bytes();
     let mut bytes = vec![0; (pages.end - pages.start) as usize * page_bytes];
-    match data.read_exact_at(&mut bytes, pages.start * page_bytes as u64) {
+    match device::read_exact_at(data, &mut bytes, pages.start * page_bytes as u64) {
         Ok(()) => {
             let state = |(page, bytes)| match map.checksums().identify(page, bytes) {
                 Some(tag) => PageState::Intact(tag),
@@ -421,7 +420,7 @@ pub(super) fn map_unverified(data: &File, meta: &Meta) -> io::Result<PageMap> {
     let mut bytes = vec![0; meta.page_bytes()];
     let mut unreadable = BTreeSet::new();
     for page in 0..map.count() {
-        match data.read_exact_at(&mut bytes, page * meta.page_bytes() as u64) {
+        match device::read_exact_at(data, &mut bytes, page * meta.page_bytes() as u64) {
             Err(error) if is_lost(&error) => _ = unreadable.insert(page),
             read => read?,
         }

@@ -12,17 +12,16 @@
 
 use super::{Losses, SalvageError, check_essential_rows};
 use crate::journal::JournalHeader;
-use crate::journal::disk::DiskFile;
+use crate::journal::disk::{self, DiskFile};
 use crate::journalled::{StoreOptions, files_folder, marks, store_folder};
 use crate::lmdb::databases::lock_folder;
 use crate::lmdb::replacement::remove_folder;
 use crate::lmdb::{self, LmdbOptions, LmdbTree, OpenError, Remains, Unusable, data_file, reserve};
 use crate::{CommitError, Damage, migration};
-use rustix::fs::statvfs;
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
-use troupe_base::limits::{DAMAGED_STORES_MAX, SALVAGE_LOG_LINES_MAX};
+use troupe_base::limits::{DAMAGED_STORES_MAX, SALVAGE_LOG_LINES_MAX, STORE_RESERVE_BYTES_MAX};
 use troupe_base::whole_file::{self, sync_dir};
 
 const SALVAGING: &str = "salvaging";
@@ -71,19 +70,23 @@ pub fn reports(home: &Path) -> io::Result<Vec<SalvageReport>> {
 }
 
 /// Deletes the files that were kept from damaged stores, but keeps the salvage reports. Call this
-/// only after all lost data has been recovered from the other replicas.
+/// only if the new store and the other replicas together have all intact rows of those files.
 ///
 /// # Errors
 /// Returns the I/O error if a file cannot be listed or removed. The call can safely be retried.
 pub fn remove_damaged_files(home: &Path) -> io::Result<()> {
-    for (_, dir) in damaged_folders(home)? {
-        for entry in fs::read_dir(&dir)? {
-            let entry = entry?;
-            if entry.file_type()?.is_dir() {
-                fs::remove_dir_all(entry.path())?;
-            } else if entry.file_name() != REPORT {
-                fs::remove_file(entry.path())?;
-            }
+    let folders = damaged_folders(home)?;
+    folders.iter().try_for_each(|(_, dir)| remove_files(dir))
+}
+
+/// Deletes everything in the directory of a damaged store except its report.
+fn remove_files(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            fs::remove_dir_all(entry.path())?;
+        } else if entry.file_name() != REPORT {
+            fs::remove_file(entry.path())?;
         }
     }
     Ok(())
@@ -163,36 +166,48 @@ pub(crate) fn salvage(
     Ok(())
 }
 
-/// Replaces the store with an empty store. The old files are kept in a directory `damaged-N`, with
-/// a report that states `reason`.
+/// Replaces the store with an empty store. A directory `damaged-N` gets a report that states
+/// `reason`, and also the old files if the disk has room for them.
 pub(crate) fn replace_with_empty(
     home: &Path,
     options: &StoreOptions,
     reason: &str,
 ) -> Result<(), OpenError> {
-    let _in_use = lock_folder(&files_folder(home))?;
-    stage(home, |staged| create_tree(staged, options, None).map(drop))?;
+    let dir = files_folder(home);
+    let _in_use = lock_folder(&dir)?;
+    stage(home, |staged| {
+        // If the old store has filled the disk, the new store might never fit. Keep the old store.
+        let needed_bytes = 2 * reserve::size_in(&dir).unwrap_or(0);
+        if !reserve::has_room(&dir, needed_bytes) {
+            return Err(SalvageError::NoSpace { needed_bytes });
+        }
+        create_tree(staged, options, None).map(drop)
+    })?;
     let report = format!("The store was replaced with an empty one: {reason}\n");
     commit(home, &report)
 }
 
 /// Calls `write` to create a new store in the directory [`SALVAGING`], and removes that directory
-/// if `write` fails. Fails without calling `write` if the files of [`DAMAGED_STORES_MAX`] damaged
-/// stores are still kept.
+/// if `write` fails. First deletes the files of the latest damaged store, if more than
+/// [`DAMAGED_STORES_MAX`] would otherwise be kept.
 fn stage<T>(
     home: &Path,
     write: impl FnOnce(&Path) -> Result<T, SalvageError>,
 ) -> Result<T, OpenError> {
     let dir = files_folder(home);
     let staged = store_folder(home).join(SALVAGING);
-    let kept = reports(home).map_err(|source| OpenError::io(home, source))?;
-    let kept = kept.iter().filter(|report| report.has_files).count();
+    let io = |source| OpenError::io(home, source);
+    let earlier = reports(home).map_err(io)?;
+    let kept = earlier.iter().filter(|report| report.has_files);
+    for report in kept.skip(DAMAGED_STORES_MAX - 1) {
+        remove_files(&report.dir).map_err(io)?;
+    }
 
-    let written = match kept {
-        DAMAGED_STORES_MAX.. => Err(SalvageError::Repeated(kept)),
-        _ => write(&staged),
-    };
-    written.map_err(|cause| {
+    // Free the damaged store's disk reserve. It is only needed for deletions, and this store will
+    // not be written again.
+    let _ = fs::remove_file(dir.join(reserve::NAME));
+
+    write(&staged).map_err(|cause| {
         // If the removal fails, it is retried when the store is next opened.
         let _ = remove_folder(&staged);
         match cause {
@@ -217,12 +232,8 @@ fn copy_store(
     let journal = header.map(|header| DiskFile::open_with(dir, header));
     let journal = journal.transpose()?;
 
-    // Free the damaged store's disk reserve. It is only needed for deletions, and this store will
-    // not be written again.
-    let _ = fs::remove_file(dir.join(reserve::NAME));
     let needed_bytes = remains.used_bytes() + header.map_or(0, |header| header.capacity);
-    let free_bytes = statvfs(dir).map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-    if free_bytes.is_ok_and(|free_bytes| free_bytes < needed_bytes) {
+    if !reserve::has_room(dir, needed_bytes) {
         return Err(SalvageError::NoSpace { needed_bytes });
     }
 
@@ -306,15 +317,57 @@ fn install(home: &Path) -> io::Result<()> {
         }
         let number = damaged_folders(home)?.last().map_or(0, |(last, _)| *last) + 1;
         let kept = store.join(format!("{DAMAGED_PREFIX}{number}"));
-        fs::rename(&files, &kept)?;
+        move_folder(&files, &kept)?;
         sync_dir(&store)?;
         log::warn!(
             "the damaged files and a report are kept in {}",
             kept.display()
         );
     }
+
+    // An empty store has no journal yet.
+    if !fs::exists(salvaged.join(disk::NAME))? {
+        make_room_for_refill(home)?;
+    }
     fs::rename(&salvaged, &files)?;
     sync_dir(&store)
+}
+
+/// Renames a directory. Moves its entries one by one if the directory itself cannot be renamed, as
+/// in a lower layer of overlayfs.
+fn move_folder(from: &Path, to: &Path) -> io::Result<()> {
+    match fs::rename(from, to) {
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {}
+        renamed => return renamed,
+    }
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let name = entry?.file_name();
+        move_folder(&from.join(&name), &to.join(&name))?;
+    }
+    sync_dir(to)?;
+    fs::remove_dir(from)
+}
+
+/// Deletes the files of the damaged stores unless the disk also has room for a new store that is as
+/// large as the latest damaged store.
+fn make_room_for_refill(home: &Path) -> io::Result<()> {
+    let Some((_, latest)) = damaged_folders(home)?.pop() else {
+        return Ok(());
+    };
+    let mut needed_bytes = 2 * STORE_RESERVE_BYTES_MAX;
+    for entry in fs::read_dir(&latest)? {
+        needed_bytes = needed_bytes.saturating_add(entry?.metadata()?.len());
+    }
+    if reserve::has_room(&latest, needed_bytes) {
+        return Ok(());
+    }
+    log::warn!("the damaged files are deleted, because the new store needs their space");
+    remove_damaged_files(home)?;
+
+    // While any file is left beside the report, the node knows that it has yet to recover.
+    let _ = File::create(latest.join("files-deleted"));
+    Ok(())
 }
 
 /// Returns the number and path of each directory `damaged-N`, in ascending order.

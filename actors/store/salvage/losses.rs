@@ -74,13 +74,15 @@ impl Losses {
     /// count and digest of each segment, so a shard has lost nothing if the digests of its `copied`
     /// items match the summary. `journalled` contains the summary changes from the journal, or is
     /// `None` if the store has no complete summary.
+    ///
+    /// Returns whether the summary gives no reason to suspect that a copied item is outdated.
     pub(super) fn add_missing_items(
         &mut self,
         view: &impl RowView,
         gaps: &[Gap],
         journalled: Option<&SummaryChange>,
         copied: &SegmentDigests,
-    ) -> Result<(), StoreError> {
+    ) -> Result<bool, StoreError> {
         let mut in_gaps_but_matching = Vec::new();
         let mut is_summary_reliable = true;
         for shard in ShardIndex::all() {
@@ -105,7 +107,7 @@ impl Losses {
         if !is_summary_reliable {
             self.shards.extend(in_gaps_but_matching);
         }
-        Ok(())
+        Ok(is_summary_reliable && journalled.is_some())
     }
 
     /// Adds a report line for each partition that has lost items in one of the `gaps`. `view` is
@@ -257,7 +259,7 @@ fn has_items_of(gap: &Gap, shard: ShardIndex) -> bool {
     gap.overlaps(Keyspace::Items, &items.low, items.high.as_deref())
 }
 
-fn has_metadata_of(gap: &Gap, shard: ShardIndex) -> bool {
+pub(super) fn has_metadata_of(gap: &Gap, shard: ShardIndex) -> bool {
     gap.contains(Keyspace::Shards, &shards::key(shard))
         || gap.contains(Keyspace::Shards, &shards::register_key(shard))
 }

@@ -81,13 +81,6 @@ pub enum SalvageError {
         "its copy needs {needed_bytes} bytes of free space: free that much, and start the node again"
     )]
     NoSpace { needed_bytes: u64 },
-    /// The store was damaged repeatedly before the node had recovered from the earlier salvages.
-    /// The value is the number of damaged stores whose files are still kept.
-    #[error(
-        "the files of {0} earlier salvages are still kept in the directories `damaged-*`, so the \
-         disk keeps failing: replace it. To try once more, move those directories elsewhere"
-    )]
-    Repeated(usize),
 }
 
 impl Gap {
@@ -166,9 +159,18 @@ pub fn copy(
     }
 
     let journalled_sums = has_summary(&view, gaps)?.then_some(&journalled_sums);
-    losses.add_missing_items(&view, gaps, journalled_sums, &digests)?;
+    let matches_summary = losses.add_missing_items(&view, gaps, journalled_sums, &digests)?;
     losses.describe_gaps_of_items(&view, gaps, &names, &destination.view()?)?;
     losses.add_gaps_of_other_rows(gaps);
+
+    // A clock must not be added to an outdated item, because it would cover the newer values.
+    let has_checksums = environment::read_format(&view)? != migration::WITHOUT_CHECKSUMS;
+    if matches_summary && has_checksums && losses.journal_gap().is_none() {
+        let has_clock = |shard: &_| !gaps.iter().any(|gap| losses::has_metadata_of(gap, *shard));
+        for shard in losses.shards().filter(has_clock) {
+            items::fill_contexts(&view, &names, shard, destination, &digests)?;
+        }
+    }
     mark_shards(&losses, destination)?;
 
     destination.apply(&mut std::iter::once(summary::completion_row().change()))?;

@@ -5,7 +5,7 @@ use crate::source::Source;
 const UNFINISHED: &[&str] = &["todo!", "unimplemented!", "dbg!"];
 
 /// The modules that may use `unsafe`, which is needed to open and map the store's files.
-const UNSAFE_ALLOWED: &[&str] = &["actors/store/lmdb/", "actors/store/tests/stale_reader.rs"];
+const UNSAFE_ALLOWED: &[&str] = &["actors/store/lmdb/"];
 
 pub(crate) fn rule(source: &Source) -> Vec<String> {
     let mut complaints = Vec::new();

@@ -22,7 +22,8 @@ use super::checksum_file::{self, ChecksumFile, ChecksumTable, Header, digest_of}
 use super::commit_check::{CommitCheck, PageChanges};
 use super::cursor::Cursor;
 use super::data_file::{self, DataFile};
-use super::databases::{Databases, clear_stale_readers, open_environment};
+use super::databases::{Databases, open_environment};
+use super::device;
 use super::error::{OpenError, WriteError};
 use super::guarded_txn::GuardedTxn;
 use super::page::{Link, META_PAGES, Meta, PAGE_SIZES, TreeId, TreeRecord};
@@ -59,6 +60,8 @@ pub(super) struct Environment {
     /// A handle to `data.mdb` for reads that use system calls instead of a memory map, so that an
     /// unreadable sector causes an error instead of SIGBUS.
     data: File,
+    /// A handle to `data.mdb` for reads that bypass the page cache.
+    device: File,
     file: DataFile,
     reserve: DiskReserve,
     map_bytes: u64,
@@ -157,7 +160,6 @@ impl Environment {
 
         let lmdb = |source| OpenError::lmdb(dir, source);
         let env = open_environment(dir, map_size)?;
-        clear_stale_readers(&env, dir);
         let pin = env.clone().static_read_txn().map_err(lmdb)?;
         if pin.id() as u64 != header.meta.transaction() {
             // If another process has LMDB's lock file open, that file still contains the id of the
@@ -189,6 +191,7 @@ impl Environment {
             map_bytes: env.info().map_size as u64,
             env,
             data,
+            device: device::open(&dir.join(data_file::NAME)).map_err(io)?,
             file: DataFile::open(dir).map_err(io)?,
             reserve,
             dir: dir.to_path_buf(),
@@ -229,8 +232,22 @@ impl Environment {
     /// checksums durable.
     ///
     /// The net effect of `write` must be exactly `changes`, because the commit is checked against
-    /// that list. `write` may use any sequence of operations to achieve this.
+    /// that list. `write` may use any sequence of operations to achieve this. While the disk is
+    /// full, the transaction is repeated with one more slice of the disk reserve.
     pub(super) fn commit(
+        &self,
+        changes: &[RowChange<'_>],
+        mut write: impl FnMut(&mut GuardedTxn<'_, '_>) -> Result<(), WriteError>,
+    ) -> Result<(), WriteError> {
+        loop {
+            match self.try_commit(changes, &mut write) {
+                Err(WriteError::DiskFull) if self.reserve.release() => {}
+                result => return result,
+            }
+        }
+    }
+
+    fn try_commit(
         &self,
         changes: &[RowChange<'_>],
         write: impl FnOnce(&mut GuardedTxn<'_, '_>) -> Result<(), WriteError>,
@@ -261,21 +278,21 @@ impl Environment {
         self.seal(&mut writer, changes)
     }
 
-    /// Verifies the checksums of the pages in use within the range `pages`, reading them with
-    /// system calls. Also compares the checksums of that range in `data.sums` with the table in
+    /// Verifies the checksums of the pages in use within the range `pages`, reading them from
+    /// the device. Also compares the checksums of that range in `data.sums` with the table in
     /// memory, and repairs the file where they differ. Blocks commits while it runs.
     pub(super) fn verify_pages(&self, pages: Range<u64>) -> Result<(), WriteError> {
         let writer = lock(&self.writer);
         let sealed = self.sealed();
         let pages = pages.start..pages.end.min(sealed.pages());
         if pages.start < META_PAGES {
-            self.verify_meta_page(&sealed)?;
+            verify_meta_page(&self.device, &sealed)?;
         }
 
         let mut live = pages.clone().filter(|page| writer.live.contains(*page));
         if let Some(first) = live.next() {
             let used = first..live.next_back().unwrap_or(first) + 1;
-            let states = read_page_states(&self.data, &sealed.map, used.clone())?;
+            let states = read_page_states(&self.device, &sealed.map, used.clone())?;
             for (page, state) in used.zip(states) {
                 let fault = match state {
                     PageState::Mismatching => "fails its checksum",
@@ -295,12 +312,6 @@ impl Environment {
     /// afterwards.
     pub(super) fn restore_checksum_file(&self) -> io::Result<()> {
         self.restore_checksums(&lock(&self.writer), 0..self.sealed().pages())
-    }
-
-    /// Releases the LMDB read transactions of other processes that have died, so that the pages
-    /// they pinned can be reused.
-    pub(super) fn clear_stale_readers(&self) {
-        clear_stale_readers(&self.env, &self.dir);
     }
 
     fn restore_checksums(&self, writer: &Writer, pages: Range<u64>) -> io::Result<()> {
@@ -332,11 +343,10 @@ impl Environment {
         let checksums = &mut writer.checksums;
         let wanted = pages + CHECKSUM_FILE_HEADROOM_PAGES;
         match checksums.extend_to(&before.header, before.map.checksums(), wanted) {
-            Err(error) if DiskReserve::is_lack_of_space(&error) => {
+            Err(error) if platform::is_lack_of_space(&error) => {
                 if checksums.covers(pages) {
                     return Ok(());
                 }
-                self.reserve.release();
                 Err(WriteError::DiskFull)
             }
             result => Ok(result?),
@@ -346,21 +356,12 @@ impl Environment {
     /// Verifies the pages that LMDB reads in every transaction: the meta page, the main tree and
     /// the free list.
     fn verify_own_trees(&self, sealed: &SealedCommit) -> Result<(), WriteError> {
-        self.verify_meta_page(sealed)?;
+        verify_meta_page(&self.data, sealed)?;
         let pages = sealed.map.pages();
         for tree in [TreeId::Main, TreeId::FreeList] {
             for row in Cursor::all(pages, sealed.tree(tree).root) {
                 pages.value(&row?.value()?)?;
             }
-        }
-        Ok(())
-    }
-
-    fn verify_meta_page(&self, sealed: &SealedCommit) -> Result<(), WriteError> {
-        let meta = sealed.header.meta;
-        let number = meta.transaction() % META_PAGES;
-        if read_meta(&self.data, meta.page_bytes(), number)? != Some(meta) {
-            return Err(Damage::new("a meta page of `data.mdb` has changed").into());
         }
         Ok(())
     }
@@ -441,8 +442,8 @@ impl Environment {
             .ok_or_else(|| Damage::new("a commit has written a wrong meta page").into())
     }
 
-    /// Converts the error of a failed LMDB commit. If the disk is full, releases the disk reserve
-    /// and returns [`WriteError::DiskFull`], provided that LMDB still accepts write transactions.
+    /// Converts the error of a failed LMDB commit. If the disk is full, returns
+    /// [`WriteError::DiskFull`], provided that LMDB still accepts write transactions.
     ///
     /// The environment remains usable even if the disk filled up during the sync, because no meta
     /// page refers to the failed transaction's pages, and every earlier transaction was synced
@@ -451,7 +452,6 @@ impl Environment {
         if !self.reserve.is_disk_full(&error) {
             return error.into();
         }
-        self.reserve.release();
         // If writing the meta page failed, LMDB refuses all further write transactions.
         match self.env.write_txn() {
             Ok(_) => WriteError::DiskFull,
@@ -509,6 +509,15 @@ pub(super) fn used_bytes(meta: &Meta, trees: &KeyspaceTrees) -> u64 {
     pages.saturating_mul(meta.page_bytes() as u64)
 }
 
+fn verify_meta_page(data: &File, sealed: &SealedCommit) -> Result<(), WriteError> {
+    let meta = sealed.header.meta;
+    let number = meta.transaction() % META_PAGES;
+    if read_meta(data, meta.page_bytes(), number)? != Some(meta) {
+        return Err(Damage::new("a meta page of `data.mdb` has changed").into());
+    }
+    Ok(())
+}
+
 /// Durably rolls `data.mdb` back to the sealed commit that `header` describes. Overwrites the other
 /// meta page, so that LMDB cannot select a newer commit whose checksums were never made durable.
 /// Returns the opened `data.mdb`.
@@ -531,7 +540,11 @@ fn return_to_sealed_commit(
     let number = (transaction + 1) % META_PAGES;
     let older = header.meta.with_transaction(transaction.saturating_sub(1));
     let offset = number * header.meta.page_bytes() as u64;
-    data.write_all_at(&older.encode_page(number), offset)?;
+
+    // Write the whole page. To write a part, the kernel would read the page, which may fail.
+    let mut page = older.encode_page(number).to_vec();
+    page.resize(header.meta.page_bytes(), 0);
+    data.write_all_at(&page, offset)?;
     data.sync_data()?;
     Ok(data)
 }

@@ -11,7 +11,7 @@ use super::environment::Environment;
 use super::error::{OpenError, WriteError};
 use super::page::TreeId;
 use super::page_cache::PageCache;
-use super::reserve::map_reserve_bytes;
+use super::reserve::{DiskReserve, map_reserve_bytes};
 use super::snapshot::LmdbSnapshot;
 use super::stored_files::{StoredFiles, Verification, check_stored_format};
 use super::{packing, replacement};
@@ -100,6 +100,14 @@ impl LmdbTree {
         }
         check_stored_format(dir)?;
         let compactor = Compactor::new(dir).map_err(io)?;
+        DiskReserve::find(dir).map_err(io)?.make_room_for_start();
+
+        // On overlayfs, the first opening for writing copies the file to the upper layer. A memory
+        // map from before that would not show later commits.
+        let for_writing = fs::File::options()
+            .write(true)
+            .open(dir.join(data_file::NAME));
+        drop(for_writing.map_err(io)?);
         let data_file = shutdown_marker::file_identity(dir).ok();
 
         let env = Environment::open(dir, read_files(dir)?, options.map_size)?;
@@ -257,10 +265,8 @@ impl LmdbTree {
 
         match &written {
             Ok(()) => self.cache.committed(),
-            // Release the pages that dead processes have pinned, so that a retry can use them.
-            Err(WriteError::MapFull) => self.env.clear_stale_readers(),
             Err(WriteError::Damaged(damage)) => self.damage.record(damage),
-            Err(WriteError::DiskFull | WriteError::Failed(_)) => {}
+            Err(WriteError::MapFull | WriteError::DiskFull | WriteError::Failed(_)) => {}
         }
         written
     }
@@ -421,6 +427,10 @@ impl Tree for LmdbTree {
         }
     }
 
+    fn release_reserve(&self) -> bool {
+        self.env.reserve().release()
+    }
+
     fn epoch(&self) -> Epoch {
         self.epoch
     }
@@ -516,12 +526,7 @@ fn begin_epoch(
         environment_row(EPOCH_KEY, Some(&encoded)),
     ];
     rows.extend(raising.iter().map(OwnedRow::change));
-    let commit = || env.commit(&rows, |txn| packing::apply(txn, &rows));
-    let committed = match commit() {
-        // The failed commit has released the disk reserve, so a retry may succeed.
-        Err(WriteError::DiskFull) => commit(),
-        committed => committed,
-    };
+    let committed = env.commit(&rows, |txn| packing::apply(txn, &rows));
     committed.map_err(|error| error.at(dir))?;
     Ok(epoch)
 }

@@ -11,9 +11,7 @@ use troupe_base::limits::{DAMAGED_STORES_MAX, UNCLEAN_STARTS_MAX};
 use troupe_store::Snapshot;
 use troupe_store::journalled::NodeStore;
 use troupe_store::lmdb::{OpenError, Unusable};
-use troupe_store::salvage::{
-    RebuildResult, SalvageError, rebuild_checksums, remove_damaged_files, reports,
-};
+use troupe_store::salvage::{RebuildResult, rebuild_checksums, remove_damaged_files, reports};
 use troupe_test_fakes::pages::{Fault, MAIN_TREE, damage};
 use troupe_test_fakes::random::Random;
 
@@ -338,20 +336,14 @@ fn a_disk_that_keeps_failing_is_not_filled_with_copies() {
     let random = &mut Random::new(1);
     let (home, acknowledged) = stopped_node(random);
     let home = home.path();
-    for _ in 0..DAMAGED_STORES_MAX {
+    for _ in 0..DAMAGED_STORES_MAX + 2 {
         damage_an_item(home, random);
         acknowledged.check_salvaged(&open_repaired(home).unwrap());
     }
 
-    damage_an_item(home, random);
-    let error = open_repaired(home).unwrap_err();
-    let OpenError::NotSalvaged { cause, .. } = &error else {
-        panic!("{error}");
-    };
-    assert!(matches!(cause, SalvageError::Repeated(_)), "{error}");
-
-    remove_damaged_files(home).unwrap();
-    acknowledged.check_salvaged(&open_repaired(home).unwrap());
+    let reports = reports(home).unwrap();
+    let have_files: Vec<bool> = reports.iter().map(|report| report.has_files).collect();
+    assert_eq!(have_files, [true, true, false, false, true]);
 }
 
 /// An unreadable sector ends the process with SIGBUS before it can record the damage.

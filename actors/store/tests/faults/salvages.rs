@@ -87,6 +87,10 @@ fn check_bound_of_loss(missing: &Missing, injected: &Injected, report: &str) {
         );
     }
 
+    if !has("shards") && !has("environment") {
+        assert_eq!(missing.contexts, 0);
+    }
+
     // Only lost metadata and outcomes mark a shard that has all its items.
     if !has("shards") && !has("idempotency") && !has("environment") {
         let shards = missing

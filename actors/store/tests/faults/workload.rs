@@ -66,6 +66,8 @@ pub(crate) struct Acknowledged {
 #[derive(Debug)]
 pub(crate) struct Missing {
     pub(crate) items: Vec<(String, String)>,
+    /// The number of items in marked shards whose context lacks the old shard clock.
+    pub(crate) contexts: usize,
     pub(crate) marked_shards: BTreeSet<ShardIndex>,
 }
 
@@ -118,6 +120,7 @@ impl Acknowledged {
             |shard| matches!(snapshot.shard_meta(shard), Err(StoreError::Corrupt { .. }));
         let mut missing = Missing {
             items: Vec::new(),
+            contexts: 0,
             marked_shards: ShardIndex::all()
                 .filter(|shard| is_marked(*shard))
                 .collect(),
@@ -133,6 +136,15 @@ impl Acknowledged {
                 missing.items.push((name.clone(), sort_key.clone()));
                 continue;
             };
+
+            // A marked shard has no clock, so its items must record what they have overwritten.
+            let shard = partition(name).shard();
+            let mut filled = item.clone();
+            if let Some(meta) = self.metadata.get(&shard).filter(|_| is_marked(shard)) {
+                filled.fill(&meta.clock);
+            }
+            missing.contexts += usize::from(found.item != filled);
+            let item = if found.item == filled { &filled } else { item };
             assert!(
                 (found.changed, &found.item) == (*changed, item),
                 "{name} {sort_key}"
@@ -234,7 +246,8 @@ impl Acknowledged {
     }
 
     fn change_shard(&mut self, shard: ShardIndex, random: &mut Random) -> [Write; 3] {
-        let meta = ShardMeta::new(Epoch(1), vec![WriterId(random.next())], self.time);
+        let mut meta = ShardMeta::new(Epoch(1), vec![WriterId(random.next())], self.time);
+        meta.clock.raise(WriterId(8), self.time);
         let register = vec![random.next() as u8; 100];
         let id = TransactionId {
             time_ms: self.time,

@@ -264,11 +264,10 @@ fn a_store_opens_on_a_disk_that_others_filled() {
     // Nothing is left but the reserve.
     let filler = disk.0.path().join("stranger");
     assert!(std::fs::write(&filler, vec![1; 8 << 20]).is_err());
+    let reserve_bytes = || std::fs::metadata(dir.join("reserve")).unwrap().len();
+    let before = reserve_bytes();
     let store = store_over(LmdbTree::open(&dir, &options(2)).unwrap()).unwrap();
-    assert!(
-        !dir.join("reserve").exists(),
-        "opening did not use the reserve"
-    );
+    assert!(reserve_bytes() < before, "opening did not use the reserve");
     assert_eq!(
         fill(&store, &mut Model::default(), 0),
         CommitError::DiskFull
