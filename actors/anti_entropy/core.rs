@@ -169,6 +169,9 @@ impl AntiEntropyCore {
     pub(crate) fn progress(&self, now_ms: u64, replica: &dyn LocalReplica) -> AntiEntropyProgress {
         let count =
             |is: fn(&TrackedShard) -> bool| self.shards.values().filter(|shard| is(shard)).count();
+        let exhausted = |(index, shard): (&ShardIndex, &TrackedShard)| {
+            Some((*index, shard.catch_up.exhausted(self.me, &shard.view)?))
+        };
         let (never_compared, oldest) = self.schedule.ages();
         AntiEntropyProgress {
             now_ms,
@@ -178,6 +181,7 @@ impl AntiEntropyCore {
             held: count(|shard| shard.catch_up.task() != ShardTask::NotHeld),
             receiving: count(|shard| urgency(Some(shard)) == Urgency::Receiving),
             recovering: count(|shard| urgency(Some(shard)) == Urgency::Recovering),
+            exhausted: self.shards.iter().filter_map(exhausted).collect(),
             dropping: count(|shard| shard.catch_up.task() == ShardTask::Remove),
             never_compared,
             oldest_ms: oldest.map_or(0, |oldest| now_ms.saturating_sub(oldest)),
@@ -475,6 +479,7 @@ impl AntiEntropyCore {
         let with = Counterpart {
             peer,
             is_in_sync: theirs.is_in_sync,
+            is_recovering: theirs.wants_register,
             began,
         };
         let transition = shard
@@ -726,6 +731,7 @@ impl AntiEntropyCore {
                 clock,
                 register,
                 idempotency_records_upto_ms,
+                wants_register: urgency(self.shards.get(&shard)) == Urgency::Recovering,
                 ..own.clone()
             }));
 

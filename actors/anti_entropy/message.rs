@@ -62,7 +62,8 @@ pub struct ComparisonSide {
     /// finished (chosen and stored at a majority) before `digest` was read.
     pub finished: u64,
     /// Whether the initiator requests the responder's Paxos register, because the initiator is
-    /// catching up after a layout change or data loss.
+    /// catching up after a layout change or data loss. A responder sets the flag to say that it is
+    /// recovering from a data loss, which a responder of version 0.1.0 never does.
     pub wants_register: bool,
     /// The responder's Paxos register for the shard, if the initiator requested it and the response
     /// has room for it.

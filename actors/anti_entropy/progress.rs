@@ -40,6 +40,10 @@ pub struct AntiEntropyProgress {
     pub receiving: usize,
     /// The number of shards that are recovering from data loss.
     pub recovering: usize,
+    /// The shards that have lost rows and have fetched all that their other replicas still have,
+    /// but cannot finish because some of those replicas are recovering too. Each shard comes with
+    /// its loss count at the time of the comparisons.
+    pub exhausted: Vec<(ShardIndex, troupe_shard::LossCount)>,
     /// The number of shards whose rows are being removed, because the layout no longer assigns them
     /// to this node.
     pub dropping: usize,

@@ -242,6 +242,7 @@ impl Engine {
             Arc::clone(replicas.router()),
             entropy.clone(),
         ));
+        actix_rt::spawn(data_loss.clone().accept_shared_losses(entropy.clone()));
         actix_rt::spawn(quotas.keep_refreshing(replicas.clone()));
 
         // The services that handle peers' requests.

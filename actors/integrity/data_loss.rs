@@ -8,6 +8,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use troupe_anti_entropy::AntiEntropy;
 use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::IDEMPOTENCY_KEY_AHEAD_MS_MAX;
@@ -19,7 +20,7 @@ use troupe_membership::Message;
 use troupe_membership::incarnation::actor::{CommitPositions, IncarnationParts, OpenedIncarnation};
 use troupe_membership::incarnation::{DataState, IncarnationHandle, LocalShards};
 use troupe_quorum::router::Router;
-use troupe_shard::{PollError, Shards, Transition, Votes};
+use troupe_shard::{LossCount, PollError, Shards, Transition, Votes};
 use troupe_store::Write;
 use troupe_store::committer::{Owner, PersistError};
 use troupe_store::idempotency::{ForgottenIds, IdempotencyRecords};
@@ -31,6 +32,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The interval at which a node that has lost data retries fetching its peers' commit histories.
 const ADOPTION_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The interval at which a node with lost rows checks whether only other recovering replicas delay
+/// its recovery. Anti-entropy publishes its progress about this often.
+const SHARED_LOSS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The maximum number of shards that are notified concurrently.
 const NOTIFICATIONS_MAX: usize = 64;
@@ -252,6 +257,72 @@ impl DataLossStatus {
     /// Returns an error if one of these first steps could not be stored. The loss is then not
     /// accepted.
     pub async fn accept(&self, now: WallMs) -> Result<(), ControlError> {
+        // The commit history of a rolled-back store already shows the loss. The history of a
+        // salvaged store does not, so the loss must be recorded there.
+        let is_intact = self.is_intact();
+        let recovering = self.recovering();
+        let has_lost_rows = |shard: &ShardIndex| {
+            self.shards.status(*shard).is_clockless() || (is_intact && recovering.contains(*shard))
+        };
+        let damaged: ShardSet = ShardIndex::all().filter(has_lost_rows).collect();
+        self.record_loss(&damaged, now).await?;
+
+        self.incarnation.trust().await;
+        self.control.accept_lost_promises().await;
+        Ok(())
+    }
+
+    /// Ends the recovery of shards that have lost rows while another of their replicas is
+    /// recovering too, once they have fetched all that the replicas still have. Never returns.
+    ///
+    /// Each of the two replicas would otherwise wait for the other. A write that only these two
+    /// stored, and that both have lost, is gone. No replica can tell whether there was such a
+    /// write, so the loss is recorded as in [`DataLossStatus::accept`].
+    pub async fn accept_shared_losses(self, entropy: AntiEntropy) {
+        let mut statuses = self.shards.status_changes();
+        let is_clockless = |shard| self.shards.status(shard).is_clockless();
+        let is_current = |(shard, losses): &&(ShardIndex, LossCount)| {
+            is_clockless(*shard) && self.shards.status(*shard).losses == *losses
+        };
+        loop {
+            statuses
+                .wait_for(|| ShardIndex::all().any(is_clockless))
+                .await;
+            tokio::time::sleep(SHARED_LOSS_INTERVAL).await;
+
+            let progress = entropy.progress();
+            let current = || progress.exhausted.iter().filter(is_current).map(|it| it.0);
+            let shards: ShardSet = current().collect();
+            if shards.is_empty() {
+                continue;
+            }
+            let now = self.shards.time().now().estimate;
+            if let Err(error) = self.record_loss(&shards, now).await {
+                log::debug!("the possible loss cannot be recorded yet: {error}");
+                continue;
+            }
+
+            log::error!(
+                "{} shards have lost rows on this node and on another node at the same time, and \
+                 were repaired from what all replicas still had. A write is lost if only these \
+                 nodes had stored it and both have lost it",
+                shards.len()
+            );
+            let recorded = current().filter(|shard| shards.contains(*shard)).collect();
+            self.transition(recorded, Transition::LossAccepted).await;
+        }
+    }
+
+    /// Returns whether peers have confirmed that this node's store is neither new nor rolled back.
+    /// Single shards may still have lost rows.
+    pub fn is_intact(&self) -> bool {
+        self.incarnation.status().data == DataState::Intact
+    }
+
+    /// Protects clients from a possible loss of writes. Revokes all temporary credentials issued up
+    /// to `now`, because revocations are stored as items. For the `damaged` shards, also records
+    /// the loss in the commit history and marks the idempotency keys as forgotten.
+    async fn record_loss(&self, damaged: &ShardSet, now: WallMs) -> Result<(), ControlError> {
         if self.control.snapshot().layout.is_assigned() {
             self.control
                 .change(Command::RevokeAll {
@@ -260,22 +331,10 @@ impl DataLossStatus {
                 })
                 .await?;
         }
-
-        // The commit history of a rolled-back store already shows the loss. The history of a
-        // salvaged store does not, so the loss must be recorded there.
-        let is_intact = self.incarnation.status().data == DataState::Intact;
-        let recovering = self.recovering();
-        let has_lost_rows = |shard: &ShardIndex| {
-            self.shards.status(*shard).is_clockless() || (is_intact && recovering.contains(*shard))
-        };
-        let damaged: ShardSet = ShardIndex::all().filter(has_lost_rows).collect();
         if !damaged.is_empty() {
-            self.router.history().forget(&damaged).await?;
-            self.forget_idempotency_keys(&damaged).await?;
+            self.router.history().forget(damaged).await?;
+            self.forget_idempotency_keys(damaged).await?;
         }
-
-        self.incarnation.trust().await;
-        self.control.accept_lost_promises().await;
         Ok(())
     }
 

@@ -6,7 +6,7 @@
 //! | the store was copied, and may therefore be outdated | [`store_identity`], [`lost_revocations`] | at startup | Users are signed out, unless peers confirm that the store is up to date. |
 //! | a rollback that no peer can detect | [`lost_revocations`] | when a client's cursor refers to a commit that the store lacks | Users are signed out. |
 //! | the disk was rolled back or emptied | [`data_loss`] | when peers respond | The shards fetch their items again before they count towards quorums. The node also copies its peers' commit histories ([`adoption`]). |
-//! | a damaged page that no request reads | `page_check`, and a scrub ([`repair`]) | after each start, and at an operator's request | The node [salvages](troupe_store::salvage) its store, and the shards that lost rows recover from their other replicas. |
+//! | a damaged page that no request reads | `page_check`, and a scrub ([`repair`]) | after each start, every week, and at an operator's request | The node [salvages](troupe_store::salvage) its store, and the shards that lost rows recover from their other replicas. |
 //! | a partition has a wrong item or byte count | [`repair`], using a [`recount`] of each partition | at an operator's request | The counters are corrected. If items are missing, the shard is repaired from its other replicas. |
 //!
 //! Users are signed out, by revoking all temporary credentials, because an outdated store may lack

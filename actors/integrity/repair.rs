@@ -89,7 +89,8 @@ impl Repairs {
     /// Creates the handle, and starts the background check of all pages. Resumes a repair that was
     /// running when the node last stopped.
     pub fn start(parts: RepairParts) -> Repairs {
-        let check = page_check::run(Arc::clone(&parts.store), parts.stop.clone());
+        let store = Arc::clone(&parts.store);
+        let check = page_check::run(store, page_check::INTERVAL, parts.stop.clone());
         parts.runtime.spawn(check);
 
         let repairs = Repairs(Arc::new(RepairsInner {

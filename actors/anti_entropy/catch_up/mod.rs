@@ -54,6 +54,8 @@ pub(crate) struct Counterpart {
     pub(crate) peer: NodeId,
     /// Whether the peer's replica was in sync when the comparison began.
     pub(crate) is_in_sync: bool,
+    /// Whether the peer's replica was itself recovering from a data loss.
+    pub(crate) is_recovering: bool,
     /// When the comparison began, in this node's logical time.
     pub(crate) began: u64,
 }
@@ -68,6 +70,9 @@ pub(crate) struct CatchUp {
     /// The peers with which a qualifying comparison has finished for the current `task` and
     /// `target`.
     compared: BTreeSet<NodeId>,
+    /// The peers with which a comparison has finished since the latest data loss, but that were
+    /// recovering themselves.
+    compared_recovering: BTreeSet<NodeId>,
     /// The shard's count of data losses when the current catch-up began. It is sent with
     /// `CaughtUp`, which the shard rejects if it has lost data again since.
     losses: LossCount,
@@ -99,6 +104,7 @@ impl CatchUp {
             task,
             target: None,
             compared: BTreeSet::new(),
+            compared_recovering: BTreeSet::new(),
             losses,
             since: 0,
             has_row: status.is_some(),
@@ -130,6 +136,23 @@ impl CatchUp {
     pub(crate) fn waits_for(&self, peer: NodeId, me: NodeId, view: &ShardView) -> bool {
         self.awaited(me, view)
             .is_some_and(|(nodes, _)| nodes.contains(&peer) && !self.compared.contains(&peer))
+    }
+
+    /// Returns the shard's loss count if the replica has lost rows, has fetched everything that the
+    /// other replicas still have, and now waits only for peers that are recovering too. Such a wait
+    /// would never end.
+    ///
+    /// At least half of the peers must have been in sync. Otherwise the lost rows may well have had
+    /// no other copy, and an operator must decide.
+    pub(crate) fn exhausted(&self, me: NodeId, view: &ShardView) -> Option<LossCount> {
+        if !self.is_clockless || !matches!(self.task, ShardTask::Recover(_)) {
+            return None;
+        }
+
+        let peers = view.recovery_peers(me);
+        let lacking: BTreeSet<NodeId> = peers.difference(&self.compared).copied().collect();
+        let has_all = !lacking.is_empty() && lacking.is_subset(&self.compared_recovering);
+        (has_all && 2 * lacking.len() <= peers.len()).then_some(self.losses)
     }
 
     pub(crate) fn layout_changed(&mut self, me: NodeId, view: &ShardView) -> Option<Transition> {
@@ -195,6 +218,7 @@ impl CatchUp {
         self.losses = status.losses;
         self.is_clockless = status.is_clockless();
         self.since = moment;
+        self.compared_recovering.clear();
         self.compared = BTreeSet::new();
 
         let (ShardTask::Maintain(version) | ShardTask::Recover(version)) = self.task else {
@@ -261,6 +285,7 @@ impl CatchUp {
         let Counterpart {
             peer,
             is_in_sync,
+            is_recovering,
             began,
         } = with;
         let is_recent = since.is_some_and(|since| began >= since.max(self.since));
@@ -274,6 +299,10 @@ impl CatchUp {
         };
         let counts = match self.task {
             ShardTask::Recover(_) if is_recent && is_in_sync => true,
+            ShardTask::Recover(_) if is_recent && is_recovering => {
+                self.compared_recovering.insert(peer);
+                return None;
+            }
             ShardTask::NotHeld | ShardTask::Recover(_) | ShardTask::Remove => return None,
             ShardTask::Receive | ShardTask::Maintain(_) => {
                 is_recent && (is_in_sync || self.target.is_some_and(is_oldest))

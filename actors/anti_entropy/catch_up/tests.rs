@@ -22,6 +22,7 @@ fn with(peer: u8, began: u64) -> Counterpart {
     Counterpart {
         peer: node(peer),
         is_in_sync: true,
+        is_recovering: false,
         began,
     }
 }
@@ -466,4 +467,35 @@ fn a_sole_replica_that_is_only_recovering_becomes_complete_at_once() {
     let shard = SyncState::new(ShardState::Recovering);
     let mut catch_up = CatchUp::new(Some(shard.status()));
     assert_eq!(catch_up.layout_changed(ME, &view(&[(1, &[1])])), CAUGHT_UP);
+}
+
+#[test]
+fn only_a_clockless_replica_with_enough_peers_in_sync_stops_waiting_for_recovering_peers() {
+    // Each peer is in sync (`s`), recovering (`r`), or has not verified its data yet (`v`).
+    let is_exhausted = |is_clockless: bool, peers: &str| {
+        let nodes: Vec<u8> = (1..).take(peers.len() + 1).collect();
+        let view = view(&[(1, &nodes)]);
+        let mut catch_up = match is_clockless {
+            true => clockless().1,
+            false => recovering(&view).1,
+        };
+        catch_up.layout_changed(ME, &view);
+        for (peer, state) in (2..).zip(peers.chars()) {
+            let with = Counterpart {
+                is_in_sync: state == 's',
+                is_recovering: state == 'r',
+                ..with(peer, 11)
+            };
+            assert_eq!(catch_up.compared(with, ME, &view, Some(0)), None);
+        }
+        catch_up.exhausted(ME, &view).is_some()
+    };
+
+    for peers in ["sr", "rs", "ssrr"] {
+        assert!(is_exhausted(true, peers), "{peers}");
+        assert!(!is_exhausted(false, peers), "{peers}");
+    }
+    for peers in ["", "r", "rr", "sv", "srv", "srrr"] {
+        assert!(!is_exhausted(true, peers), "{peers}");
+    }
 }

@@ -5,6 +5,7 @@ use super::world::{DELAY_MS, World, id};
 use crate::ShardTask;
 use crate::core::AntiEntropyCore;
 use crate::event::Event;
+use troupe_base::ids::ItemKey;
 use troupe_causality::Context;
 use troupe_shard::{SyncState, Transition, may_collect};
 use troupe_store::{SequenceNumber, ShardState};
@@ -48,6 +49,27 @@ impl World {
         }
         if down_ms == 0 {
             self.links_of(node, true);
+        }
+    }
+
+    /// Restarts a node without the rows that `is_lost` selects, and without its clock.
+    pub(super) fn salvage(&mut self, node: usize, is_lost: impl Fn(&ItemKey) -> bool) {
+        let replica = &mut self.nodes[node].replica;
+        replica.sync_state.lose_clock();
+        let disk = replica.disk.salvaged(is_lost);
+        self.crash(node, Some(disk), 0);
+    }
+
+    /// Ends the recoveries that wait only for each other, as the integrity checks of a node do.
+    pub(super) fn accept_shared_losses(&mut self) {
+        for node in 0..self.nodes.len() {
+            let own = &mut self.nodes[node];
+            let progress = own.core.progress(self.now_ms, &own.replica);
+            if !progress.exhausted.is_empty() {
+                own.replica.sync_state.apply(Transition::LossAccepted);
+                self.log(&format!("node {node} accepts a shared loss"));
+                self.step(node, Event::StatusChanged);
+            }
         }
     }
 

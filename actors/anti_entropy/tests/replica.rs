@@ -21,6 +21,19 @@ pub(super) struct Disk {
     writers: Vec<WriterId>,
 }
 
+impl Disk {
+    /// Returns what a salvage leaves of this disk if the rows that `is_lost` selects are damaged.
+    pub(super) fn salvaged(&self, is_lost: impl Fn(&ItemKey) -> bool) -> Disk {
+        let mut rows = self.rows.clone();
+        rows.retain(|key, _| !is_lost(key));
+        rows.values_mut().for_each(|row| row.item.fill(&self.clock));
+        Disk {
+            rows,
+            ..Disk::default()
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Row {
     pub(super) partition: Partition,

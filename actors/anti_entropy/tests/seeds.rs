@@ -1,6 +1,6 @@
 //! A randomized test of anti-entropy, in which three of four nodes are replicas of a shard.
-//! Messages are delayed, lost and duplicated; nodes crash; disks are wiped or rolled back; the
-//! layout changes. The same seed gives the same run.
+//! Messages are delayed, lost and duplicated; nodes crash; disks are wiped, rolled back or
+//! damaged; the layout changes. The same seed gives the same run.
 
 use super::clients::Clients;
 use super::replica::shard;
@@ -46,6 +46,7 @@ impl Run {
     fn step(&mut self) -> Result<(), String> {
         let ms = self.world.rng.random_range(0..40);
         self.world.pass(ms);
+        self.world.accept_shared_losses();
         self.clients.process_acks(&mut self.world);
         self.advance_layout();
         match self.world.rng.random_range(0..100) {
@@ -98,6 +99,9 @@ impl Run {
         {
             return;
         }
+        if self.world.chance(40) {
+            return self.damage_two(node);
+        }
         let image = self.world.nodes[node].image.take();
         let is_wiped = image.is_none() || self.world.chance(50);
         self.world.log(&format!(
@@ -111,6 +115,25 @@ impl Run {
         self.clients.invalidate_acks(node);
         let disk = image.filter(|_| !is_wiped).unwrap_or_default();
         self.world.crash(node, Some(disk), 0);
+    }
+
+    /// Damages the rows of some items on `first`, and the rows of all other items on a second node.
+    fn damage_two(&mut self, first: usize) {
+        let second = self.any_member();
+        if second == first || !self.world.accepts(second) || self.world.versions.len() > 1 {
+            return;
+        }
+
+        let choice: u64 = self.world.rng.random();
+        for (node, half) in [(first, 0), (second, 1)] {
+            self.world.log(&format!("node {node} is damaged"));
+            self.world.nodes[node].image = None;
+            self.clients.invalidate_acks(node);
+            self.world.salvage(node, |key| {
+                let number = key.sort_key.as_str().bytes().last().unwrap();
+                (choice >> (number % 64)) & 1 == half
+            });
+        }
     }
 
     fn change_layout(&mut self) {
@@ -170,6 +193,7 @@ impl Run {
         self.world.lost = 0;
         for _ in 0..200 {
             self.world.pass(100);
+            self.world.accept_shared_losses();
             self.clients.process_acks(&mut self.world);
             self.clients.give_up(&mut self.world, 100, None);
             self.advance_layout();

@@ -276,3 +276,34 @@ fn a_recovery_copies_records_forgotten_ids_and_the_register_although_the_digests
         .await;
     });
 }
+
+#[test]
+fn two_replicas_that_lost_rows_recover_together_and_record_the_possible_loss() {
+    with_background(3, 3, async |cluster| {
+        let shard = partition("pk").shard();
+        let request = increment(1);
+        cluster.send(0, &request).await.unwrap();
+        let knows_new_keys = |node: &Node| {
+            let id = TransactionId {
+                time_ms: request.once.as_ref().unwrap().id.time_ms,
+                hash: [9; 16],
+            };
+            let state = idempotency::lookup(&node.store.snapshot().unwrap(), shard, id);
+            state.unwrap() != IdempotencyState::Forgotten
+        };
+
+        // One replica alone recovers without a loss.
+        lose_records(&cluster.nodes[0]).await;
+        sleep(MINUTE).await;
+        assert!(cluster.nodes[0].shards.may_vote(shard));
+        assert!(cluster.nodes.iter().all(knows_new_keys));
+
+        tokio::join!(
+            lose_records(&cluster.nodes[0]),
+            lose_records(&cluster.nodes[1])
+        );
+        until(|| cluster.nodes.iter().all(|it| it.shards.may_vote(shard))).await;
+        assert_eq!(cluster.values(1, "n").await.unwrap(), ["1"]);
+        assert!(!cluster.nodes.iter().all(knows_new_keys));
+    });
+}
