@@ -191,6 +191,7 @@ impl CliError {
                 | ClientError::NotReceived
                 | ClientError::Silent,
             ) => 3,
+            CliError::RepeatedDamage { .. } => 5,
             CliError::Config(_)
             | CliError::Name(_)
             | CliError::Remote(_)

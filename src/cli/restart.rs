@@ -21,19 +21,19 @@ use troupe_node::{NodeError, StopSignals};
 const COUNT_VARIABLE: &str = "_TROUPE_DAMAGE_RESTARTS";
 
 /// The maximum number of consecutive restarts because of store damage. If the store is damaged
-/// again after that, the node exits with an error.
+/// again after that, the node exits with a code that tells its service manager not to restart it.
 const RESTARTS_MAX: u32 = 3;
 
 /// The count of consecutive restarts is reset if the store was open for at least this long before
-/// damage was found.
-const COUNT_RESET_AFTER: Duration = Duration::from_secs(600);
+/// damage was found. The background check of a large store needs hours to reach a damaged page.
+const COUNT_RESET_AFTER: Duration = Duration::from_hours(24);
 
 /// How long to wait before a restart, so that the async runtime can deliver a stop signal that has
 /// already arrived.
 const SIGNAL_DELIVERY: Duration = Duration::from_millis(10);
 
 /// Measures how long the node's store has been open. Time spent salvaging is excluded, because
-/// salvaging a large store can by itself take longer than [`COUNT_RESET_AFTER`].
+/// salvaging a large store can by itself take hours.
 #[derive(Debug, Default)]
 pub(super) struct Uptime(Cell<Option<Instant>>);
 

@@ -325,7 +325,7 @@ impl Node {
         });
 
         actix_rt::spawn(moved_back::watch(engine.clone()));
-        actix_rt::spawn(salvages.clean_up_after_recovery(engine.clone()));
+        actix_rt::spawn(salvages.clean_up_after_recovery(engine.clone(), prober.clone()));
         actix_rt::spawn(finish_abandoned_deletions(control.clone(), data.clone()));
         actix_rt::spawn(Arc::clone(&metrics.activity).keep_closing_minutes());
 

@@ -60,9 +60,15 @@ async fn open_or_replace(config: &Config) -> Result<NodeStore, NodeError> {
     let home = &config.metadata_dir;
     let options = committer::store_options(home, &config.store);
     match committer::open_store(home, &options).await {
-        Err(NodeError::Open(error @ OpenError::Unusable { .. })) => {
+        Err(NodeError::Open(
+            error @ (OpenError::Unusable { .. } | OpenError::NotSalvaged { .. }),
+        )) => {
             replacement::replace_if_peers_are_healthy(config, &options, error).await?;
             committer::open_store(home, &options).await
+        }
+        // The salvaged store is damaged too. This counts towards the limit on restarts.
+        Err(NodeError::Open(OpenError::Damaged { damage, .. })) => {
+            Err(NodeError::Damaged(damage.to_string()))
         }
         opened => opened,
     }

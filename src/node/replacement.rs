@@ -29,7 +29,7 @@ use troupe_config::Config;
 use troupe_engine::Engine;
 use troupe_store::journalled::{NodeStore, StoreOptions};
 use troupe_store::lmdb::{OpenError, Unusable};
-use troupe_transport::tcp::Tcp;
+use troupe_store::salvage::SalvageError;
 use troupe_transport::{DiskState, Services, Transport};
 
 /// The name of an empty marker file in `metadata_dir`, which is created before the store is
@@ -78,7 +78,7 @@ pub(super) async fn replace_if_peers_are_healthy(
     // Without services, the node rejects the requests of its peers, which then use other replicas.
     let tcp = BoundTransport::bind(config, &identity, Arc::new(|| DiskState::Writable))?.tcp;
     tcp.start(Services::default()).map_err(NodeError::Thread)?;
-    let confirmed = await_confirmations(&tcp, identity.node).await;
+    let confirmed = await_confirmations(&*tcp, identity.node).await;
     tcp.stop().await;
     if let Err(reason) = confirmed {
         return Err(NodeError::NotReplaced {
@@ -128,10 +128,15 @@ pub(super) fn confirm_replicas(
     for shard in ShardIndex::all().filter(|shard| layout.keeps(damaged, *shard)) {
         let mut others = layout.replica_nodes(shard);
         others.remove(&damaged);
-        if others.is_empty() {
+
+        // Every write goes to the oldest live version. A replica that only a newer version has may
+        // be waiting for the damaged node, so it need not be in sync.
+        let versions = layout.live_replicas(shard);
+        let oldest = versions.first().map_or(&[][..], |(_, nodes)| nodes);
+        if oldest.iter().all(|node| *node == damaged) {
             return Err("its layout has shards without another replica".to_owned());
         }
-        if others.contains(&own) && !engine.shards.may_vote(shard) {
+        if oldest.contains(&own) && !engine.shards.may_vote(shard) {
             return Err("some of its replicas are not in sync".to_owned());
         }
         nodes.append(&mut others);
@@ -145,8 +150,14 @@ pub(super) fn confirm_replicas(
 /// Describes the damage behind `error` for the log and the salvage report. The error's own message
 /// is not used, because its advice to the operator does not apply when the node can repair itself.
 fn cause_without_advice(error: &OpenError) -> String {
-    let OpenError::Unusable { cause, .. } = error else {
-        return error.to_string();
+    let cause = match error {
+        OpenError::Unusable { cause, .. } => cause,
+        OpenError::NotSalvaged {
+            cause: SalvageError::NoSpace { .. },
+            ..
+        } => return "the disk has no room for a copy of the damaged store".to_owned(),
+        OpenError::NotSalvaged { cause, .. } => return cause.to_string(),
+        _ => return error.to_string(),
     };
     match cause {
         Unusable::Checksums(fault) => format!("`data.sums` {fault}"),
@@ -158,7 +169,7 @@ fn cause_without_advice(error: &OpenError) -> String {
 /// Repeatedly asks the connected peers to confirm that they have this node's data, until one
 /// attempt collects all confirmations. After [`CONFIRMATION_TIMEOUT`], returns the reason why the
 /// last attempt failed.
-async fn await_confirmations(tcp: &Tcp, own: NodeId) -> Result<(), String> {
+pub(super) async fn await_confirmations(tcp: &dyn Transport, own: NodeId) -> Result<(), String> {
     let mut decision = check_confirmations(&BTreeMap::new());
     let attempts = async {
         while decision.is_err() {
@@ -173,7 +184,7 @@ async fn await_confirmations(tcp: &Tcp, own: NodeId) -> Result<(), String> {
     decision
 }
 
-async fn ask(tcp: &Tcp, peer: NodeId, own: NodeId) -> Result<LocalOtherReplicas, String> {
+async fn ask(tcp: &dyn Transport, peer: NodeId, own: NodeId) -> Result<LocalOtherReplicas, String> {
     match operator::ask(tcp, peer, &LocalCall::ConfirmReplicas { of: own }).await {
         LocalAnswer::Success(body) => {
             serde_json::from_value(body).map_err(|_| "its response is invalid".to_owned())

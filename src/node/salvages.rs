@@ -1,10 +1,13 @@
 //! Manages the old files that are left in `store/damaged-N` when a damaged store is salvaged or
 //! replaced.
 //!
-//! The node deletes these files once it has recovered. If the operator accepts a data loss instead,
-//! the files may be the last trace of the lost rows, so they are moved to `store/kept-N`, which the
-//! node never touches. In both cases the salvage report stays in `store/damaged-N`.
+//! The node deletes these files once it has recovered, or earlier if the recovery needs their
+//! space. If the operator accepts a data loss instead, the files may be the last trace of the lost
+//! rows, so they are moved to `store/kept-N`, which the node never touches. In all cases the
+//! salvage report stays in `store/damaged-N`.
 
+use super::availability::Prober;
+use super::replacement;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,6 +16,7 @@ use troupe_base::job::{self, Progress};
 use troupe_base::{blocking, lock, whole_file};
 use troupe_engine::Engine;
 use troupe_store::salvage::{self, SalvageReport};
+use troupe_transport::DiskState;
 
 /// The file name of the report in a salvage's directory, `store/damaged-N`.
 pub(super) const REPORT_FILE: &str = "report.txt";
@@ -25,7 +29,7 @@ pub(super) struct Salvages {
     /// The number of salvages that have a report.
     pub(super) count: usize,
     home: PathBuf,
-    /// The salvage directories that still contain the damaged store's files, oldest first.
+    /// The directories of the salvages since the node last recovered, oldest first.
     pending: Progress<Vec<PathBuf>>,
     /// The lock that is held while the damaged files are deleted or moved.
     changing: Arc<Mutex<()>>,
@@ -40,7 +44,7 @@ impl Salvages {
             log::warn!("cannot read the reports of earlier salvages: {error}");
             Vec::new()
         });
-        let pending = reports.iter().filter(|report| report.has_files);
+        let pending = reports.iter().skip_while(|report| !report.has_files);
         Salvages {
             count: reports.len(),
             home: home.to_owned(),
@@ -55,21 +59,21 @@ impl Salvages {
     }
 
     /// Waits until the node has recovered from the damage to its store, and then deletes the
-    /// damaged files that salvages left.
-    pub(super) async fn clean_up_after_recovery(self, engine: Engine) {
+    /// damaged files that salvages left. Deletes them earlier if the recovery needs their space.
+    pub(super) async fn clean_up_after_recovery(self, engine: Engine, prober: Prober) {
+        let mut has_files = true;
         while !has_recovered(&engine) && !self.pending().is_empty() {
+            if has_files && needs_their_space(&engine, &prober).await {
+                log::warn!("the disk is full, so the node deletes the files of its damaged store");
+                has_files = self.remove_files().await.is_err();
+            }
             job::next_second().await;
         }
         if self.pending().is_empty() {
             return;
         }
 
-        let salvages = self.clone();
-        let removed = blocking::run_or_inline(move || {
-            let _changing = lock(&salvages.changing);
-            salvage::remove_damaged_files(&salvages.home)
-        });
-        match removed.await.map_err(io::Error::other).flatten() {
+        match self.remove_files().await {
             Ok(()) => log::info!(
                 "the node has recovered from the damage to its store, and has deleted the old files"
             ),
@@ -79,6 +83,15 @@ impl Salvages {
             ),
         }
         self.pending.lock().clear();
+    }
+
+    async fn remove_files(&self) -> io::Result<()> {
+        let salvages = self.clone();
+        let removed = blocking::run_or_inline(move || {
+            let _changing = lock(&salvages.changing);
+            salvage::remove_damaged_files(&salvages.home)
+        });
+        removed.await.map_err(io::Error::other).flatten()
     }
 
     /// Moves the damaged files that salvages left to `store/kept-N` directories, which the node
@@ -95,6 +108,16 @@ impl Salvages {
         self.pending.lock().clear();
         Ok(kept)
     }
+}
+
+/// Returns whether the disk is full, and the damaged files have no intact row that exists nowhere
+/// else. A salvaged store has all those rows. For a replaced store, the peers must confirm that.
+async fn needs_their_space(engine: &Engine, prober: &Prober) -> bool {
+    if prober.disk.state() != DiskState::Full || engine.data_loss.unrecoverable_shards() > 0 {
+        return false;
+    }
+    let confirmations = replacement::await_confirmations(&*prober.rpc, prober.node);
+    engine.data_loss.is_intact() || confirmations.await.is_ok()
 }
 
 /// Returns whether the node's shards, its incarnation and its control plane are all in sync.

@@ -259,7 +259,8 @@ fn a_node_that_finds_damage_after_three_restarts_in_a_row_stops_with_advice() {
 
     damage_victim(&node.home);
     scrub(&node);
-    assert_eq!(node.process().wait().code(), Some(1), "{}", node.log());
+    assert_eq!(node.process().wait().code(), Some(5), "{}", node.log());
+    assert!(include_str!("../../deploy/troupe.service").contains("\nRestartPreventExitStatus=5\n"));
     let log = node.log();
     let last = log.lines().last().unwrap();
     assert!(

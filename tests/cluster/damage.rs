@@ -5,6 +5,7 @@ use crate::replicas::wait_until_nodes_agree;
 use serde_json::json;
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 use troupe_base::ids::{BucketId, PartitionHash, PartitionKey};
 use troupe_harness::damage::{
     ALARM, check_no_report, flip, salvage_directories, store_file, wait_for_metrics,
@@ -156,6 +157,81 @@ fn two_nodes_with_damage_in_different_shards_repair_themselves() {
     let partitions: Vec<String> = (0..PARTITIONS).map(partition_key).collect();
     wait_until_nodes_agree(&cluster, &[0, 1, 2], &partitions);
 
+    cluster.stop(0);
+    check_all_items(&cluster);
+}
+
+#[test]
+fn two_nodes_with_damage_to_different_rows_of_one_shard_repair_themselves() {
+    let mut cluster = filled();
+    for (at, item) in [(1, 0), (2, ITEMS_PER_PARTITION - 1)] {
+        cluster.stop(at);
+        let file = store_file(&meta(&cluster, at), "data.mdb");
+        flip(&file, value(7, item).as_bytes());
+    }
+
+    // Neither node can recover from the other before both have found their damage.
+    cluster.stop(0);
+    for at in 1..3 {
+        cluster.start_node_unawaited(at);
+        wait_for_metrics(&meta(&cluster, at), &[(ALARM, 1)]);
+    }
+    cluster.start_node_unawaited(0);
+    (1..3).for_each(|at| check_repaired(&mut cluster, at));
+    cluster.stop(0);
+    check_all_items(&cluster);
+}
+
+#[test]
+fn a_node_replaces_its_store_while_a_joining_node_waits_for_it() {
+    let mut cluster = filled();
+    let joining = cluster.add_node();
+    cluster.stop(1);
+    fs::remove_file(store_file(&meta(&cluster, 1), "data.sums")).unwrap();
+    cluster.command(0, &["layout", "remove", &cluster.members[2].id]);
+    let id = cluster.members[joining].id.as_str();
+    cluster.command(0, &["layout", "assign", "-z", "zone2", "-c", "1G", id]);
+    cluster.command(
+        0,
+        &["layout", "apply", "--version", "2", "--allow-down-nodes"],
+    );
+
+    cluster.start_node_unawaited(1);
+    check_repaired(&mut cluster, 1);
+    cluster.wait_for_gauge(joining, "shards_receiving", 0);
+    cluster.wait_for_gauge(joining, "items", (PARTITIONS * ITEMS_PER_PARTITION) as u64);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_node_without_room_for_a_copy_of_its_damaged_store_fetches_its_data_from_its_peers() {
+    /// A mount that ends with the test.
+    struct Mount(PathBuf);
+    impl Drop for Mount {
+        fn drop(&mut self) {
+            let _ = Command::new("umount").arg("-l").arg(&self.0).status();
+        }
+    }
+
+    let mut cluster = filled();
+    cluster.stop(1);
+    damage_partition(&cluster, 1, 7);
+
+    // Move the store to a disk with less free space than its journal takes.
+    let mount = Mount(meta(&cluster, 1).join("store"));
+    let script = r#"cp -a "$0" "$0.old"
+        mount -t tmpfs -o "size=$(($(du -sm "$0" | cut -f1) + 30))m" none "$0"
+        cp -a "$0.old/." "$0""#;
+    let moved = Command::new("sh")
+        .args(["-ec", script])
+        .arg(&mount.0)
+        .status();
+    assert!(moved.unwrap().success());
+
+    cluster.start_node_unawaited(1);
+    check_repaired(&mut cluster, 1);
+    let report = salvage_directories(&meta(&cluster, 1))[0].join("report.txt");
+    assert!(fs::read_to_string(report).unwrap().contains("no room"));
     cluster.stop(0);
     check_all_items(&cluster);
 }

@@ -1,10 +1,12 @@
 //! Status reports on lost and damaged data, and on the repairs that an operator starts.
 
 use super::{WorkerId, of_worker, worker};
+use crate::parts::NodeParts;
 use crate::salvages::{REPORT_FILE, Salvages};
 use troupe_admin::model::WorkerInfoResp;
 use troupe_admin::{AlarmKind, JobReport};
 use troupe_base::limits::SHARD_COUNT;
+use troupe_config::Bytes;
 use troupe_engine::Engine;
 use troupe_integrity::repair::{RepairKind, RepairProgress, RepairState};
 
@@ -14,7 +16,7 @@ pub(super) fn data_loss(engine: &Engine) -> JobReport {
         let advice = match engine.data_loss.unrecoverable_shards() {
             0 => {
                 "start its peers, and wait. Waiting does not help if a peer will not come back, or if a peer has lost \
-                 data of the same shards and reports this alarm too. Only in those cases, accept"
+                 data of the same shards and this alarm stays on both nodes. Only in those cases, accept"
             }
             _ => "restore a snapshot, or accept",
         };
@@ -61,6 +63,29 @@ pub(super) fn salvages(salvages: &Salvages, engine: &Engine) -> JobReport {
         ),
     };
     report.alarms.push(AlarmKind::StoreDamaged.raise(text));
+    report
+}
+
+/// Raises an alarm if the disk has no room for a salvage, and the node could not fetch its data
+/// from other nodes instead.
+pub(super) fn room_for_salvage(node: &NodeParts) -> JobReport {
+    let mut report = JobReport::default();
+    let Some(space) = node.free_space.latest() else {
+        return report;
+    };
+
+    let needed =
+        node.store.tree().stats().used_bytes + node.store.journal_stats().journal_bytes_max;
+    let layout = &node.engine.control.snapshot().layout;
+    if space.available < needed && layout.may_have_unreplicated_writes(node.prober.node) {
+        report.alarms.push(AlarmKind::DiskLow.raise(format!(
+            "the disk of this node has {} available, but a repair of its store would need {}, \
+             because no other node is certain to have its data. After damage, the node would stay \
+             down: free space on the disk",
+            Bytes(space.available),
+            Bytes(needed)
+        )));
+    }
     report
 }
 

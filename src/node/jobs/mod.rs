@@ -88,6 +88,7 @@ pub(super) fn report(node: &NodeParts) -> JobReport {
         peers::membership(&engine.membership),
         integrity::data_loss(engine),
         integrity::salvages(&node.salvages, engine),
+        integrity::room_for_salvage(node),
         backups::snapshots(&maintenance.snapshots.progress()),
         integrity::repair(maintenance.repairs.progress()),
         requests::quotas(engine),
