@@ -71,6 +71,8 @@ is_installed() { # PACKAGE
         exfat-fuse) command -v mount.exfat-fuse ;;
         exfatprogs) command -v mkfs.exfat ;;
         e2fsprogs) command -v mkfs.ext4 ;;
+        xfsprogs) command -v mkfs.xfs ;;
+        btrfs-progs) command -v mkfs.btrfs ;;
         qemu-system-x86) command -v qemu-system-x86_64 ;;
         busybox-static) command -v busybox && ! ldd "$(command -v busybox)" ;;
         libfaketime) compgen -G '/usr/lib/*/faketime/libfaketime.so.1' ;;

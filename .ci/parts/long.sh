@@ -1,7 +1,7 @@
 # Long CI: the randomized and the slow parts.
 
 # Runs the black-box and cluster tests with the time limits that the documentation guarantees, including the test that
-# waits for a minute. The machine must be otherwise idle.
+# waits for a minute, and the tests of full and damaged disks on ext4, XFS and Btrfs. The machine must be otherwise idle.
 timed() {
     binaries
     select_ignored

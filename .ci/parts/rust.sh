@@ -77,7 +77,7 @@ tests() {
 # Runs the tests that `cargo test` ignores because they are slow or have extra requirements.
 slow_tests() {
     binaries
-    select_ignored "a minute"
+    select_ignored "a minute" "XFS and Btrfs"
     # Run a fifth of the default iterations, because `simulator_sample` also covers polls and crashes. `timed` runs all
     # iterations.
     export TROUPE_TEST_POLL_ROUNDS=4000 TROUPE_TEST_FOLLOWED_WRITES=2000 TROUPE_TEST_KILLS=10
@@ -141,9 +141,9 @@ features_of() { # CARGO-TREE-ARGUMENT...
 }
 
 # Installs the requirements of the tests with `#[ignore = "needs NEED"]`. Sets $skips to `--skip` arguments for the
-# tests whose requirement cannot be met or is named by the argument, for the `long` tests, and for the test that
+# tests whose requirement cannot be met or is named by an argument, for the `long` tests, and for the test that
 # `rust_behaviours` starts.
-select_ignored() { # [NEED-TO-LEAVE-TO-LONG-CI]
+select_ignored() { # [NEED-TO-LEAVE-TO-LONG-CI [ANOTHER]]
     local need needs name names
     skips=()
     grep -rhA1 --include='*.rs' --exclude-dir={rare_faults,torture} '^ *#\[ignore = "\(needs\|long\)' actors client src tests \
@@ -151,7 +151,7 @@ select_ignored() { # [NEED-TO-LEAVE-TO-LONG-CI]
     mapfile -t needs < <(cut -d: -f1 "$scratch/ignored" | sort -u)
     for need in "${needs[@]}"; do
         mapfile -t names < <(awk -F: -v need="$need" '$1 == need { print $2 }' "$scratch/ignored")
-        if [[ $need != @("${1:-}"|long|cluster.py) ]]; then
+        if [[ $need != @("${1:-}"|"${2:-}"|long|cluster.py) ]]; then
             ! provide_need "$need" || continue
             skip "tests that need $need" "this machine cannot provide that, so ${#names[@]} tests do not run"
         fi
@@ -164,6 +164,7 @@ select_ignored() { # [NEED-TO-LEAVE-TO-LONG-CI]
 # Installs or checks one requirement of ignored tests. It succeeds for an unknown requirement, so those tests run, and
 # fail if the requirement is not met.
 provide_need() { # NEED
+    local kind
     case $1 in
         garage) provide_conda garage ;;
         jsonschema) provide_python blackbox && PATH=$(dirname "$python"):$PATH ;;
@@ -172,6 +173,9 @@ provide_need() { # NEED
         root) provide e2fsprogs && mkdir -p "$scratch/mount" && mkfs.ext4 -qF "$scratch/image" 8M >/dev/null &&
             mount -o loop "$scratch/image" "$scratch/mount" && umount "$scratch/mount" ;;
         FUSE) provide_need root && [ -w /dev/fuse ] && provide mergerfs exfat-fuse exfatprogs ntfs-3g ;;
+        "XFS and Btrfs") provide_need root && provide xfsprogs btrfs-progs && for kind in xfs btrfs overlay; do
+            grep -qw "$kind" /proc/filesystems || modprobe "$kind" || return
+        done ;;
         Debian) [ -e /var/lib/dpkg/status ] ;;
         "ext4 or XFS") mkdir -p "$built" && [ -z "$(stat -f -c %T "$scratch" "$built" | grep -vxE 'ext2/ext3|xfs')" ] ;;
     esac

@@ -12,7 +12,7 @@ use troupe_harness::{Client, Home, Node, check_error, unique, wait_for_status, w
 const VALUE_BYTES: usize = 20_000;
 
 /// Writes until the store is full, and returns how many values were acknowledged.
-fn fill_up(client: &Client, pk: &str) -> usize {
+pub(crate) fn fill_up(client: &Client, pk: &str) -> usize {
     let value = vec![b'v'; VALUE_BYTES];
     for i in 0..100_000 {
         let answer = client.put(pk, &format!("{i:06}"), None, &value).settled();
@@ -176,29 +176,40 @@ fn a_full_map_refuses_writes_and_nothing_else() {
     });
 }
 
-/// An ext4 file system on a loop device. Unlike on tmpfs, a folder needs a block there.
+/// A file system on a loop device. Unlike on tmpfs, a folder needs a block there.
 pub(crate) struct SmallDisk {
     at: PathBuf,
 }
 
 impl SmallDisk {
-    /// Mounts it at `name` in `home`, and creates it first if it is new.
+    /// Mounts a small ext4 at `name` in `home`, and creates it first if it is new.
     pub(crate) fn mount(home: &Home, name: &str) -> SmallDisk {
-        let script = r#"[ -e image ] || { truncate -s 20M image; mkfs.ext4 -q -m 0 -b 4096 image; }
+        SmallDisk::mount_as(home, name, "ext4", 20)
+    }
+
+    /// Like [`SmallDisk::mount`], for a file system of any `kind` and size.
+    pub(crate) fn mount_as(home: &Home, name: &str, kind: &str, mib: u64) -> SmallDisk {
+        let options = if kind == "ext4" { "-m 0 -b 4096" } else { "" };
+        let script = format!(
+            r#"[ -e image ] || {{ truncate -s {mib}M image; mkfs.{kind} -q {options} image; }}
             mkdir -p "$0"
-            mount -o loop image "$0""#;
+            mount -o loop image "$0""#
+        );
         let status = Command::new("sh")
-            .args(["-ec", script, name])
+            .args(["-ec", &script, name])
             .current_dir(home.path())
             .status();
         assert!(status.unwrap().success(), "only root can mount");
-        SmallDisk {
-            at: home.path().join(name),
-        }
+        SmallDisk::mounted_at(home.path().join(name))
+    }
+
+    /// Takes over an existing mount, in order to unmount it.
+    pub(crate) fn mounted_at(at: PathBuf) -> SmallDisk {
+        SmallDisk { at }
     }
 
     /// Takes every free block, as another program might.
-    fn fill(&self) {
+    pub(crate) fn fill(&self) {
         let mut file = File::options()
             .append(true)
             .create(true)
@@ -208,12 +219,15 @@ impl SmallDisk {
         // A running node frees a block whenever it replaces one of its small files.
         wait_until("no block is left", || {
             // A sync releases blocks that ext4 had set aside for the file's metadata.
-            for _ in 0..3 {
-                while file.write_all(&[1; 4096]).is_ok() {}
+            for bytes in [1 << 20, 4096, 4096, 4096] {
+                while file.write_all(&vec![1; bytes]).is_ok() {}
                 file.sync_all().unwrap();
             }
-            match std::fs::create_dir(self.at.join(unique("folder"))) {
-                Ok(()) => Err("a folder fits".to_owned()),
+            // Btrfs keeps folders and tiny files apart from the blocks of other files.
+            let folder = self.at.join(unique("folder"));
+            let write = |()| std::fs::write(folder.join("file"), [1; 4096]);
+            match std::fs::create_dir(&folder).and_then(write) {
+                Ok(()) => Err("a block fits".to_owned()),
                 Err(_) => Ok(()),
             }
         });
@@ -244,6 +258,12 @@ fn a_full_disk_refuses_writes_and_nothing_else() {
 fn a_node_starts_and_stops_on_a_disk_that_another_application_has_filled() {
     let home = Home::new();
     let disk = SmallDisk::mount(&home, "node");
+    check_starts_on_a_filled_disk(home, &disk);
+}
+
+/// Checks that a node starts and deletes items, although another application takes all free space
+/// of `disk` before each stop and each start.
+pub(crate) fn check_starts_on_a_filled_disk(home: Home, disk: &SmallDisk) {
     let mut node = Node::dev_in(home, &[]);
     node.client().fill("pk", &["0", "1", "2"]);
     for (round, end) in [Node::kill, Node::stop, Node::kill].into_iter().enumerate() {

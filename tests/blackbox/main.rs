@@ -21,6 +21,7 @@ mod dropped_polls;
 mod environment;
 mod errors;
 mod expiry;
+mod file_systems;
 mod follow;
 mod full_disk;
 mod garage_admin;
