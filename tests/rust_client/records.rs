@@ -413,7 +413,7 @@ fn an_item_that_is_no_record_ends_the_export_until_it_is_corrected() {
     }
 
     binary.ok(r#"set p b {"m":2}"#);
-    check(&binary.run(export), 0, &["resuming", "1 item will expire"]);
+    check(&binary.run(export), 0, &["1 item will expire"]);
     assert_eq!(fs::read_to_string(&file).unwrap(), "id,n,m\na,1,\nb,,2\n");
 }
 

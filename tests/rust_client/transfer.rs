@@ -2,12 +2,14 @@
 
 use crate::binary::Binary;
 use serde_json::json;
+use std::collections::HashMap;
 use std::fs;
 use std::io::Write;
 use std::path::Path;
 use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use troupe_harness::{Home, Node, shared_node, unique, wait_for_text};
+use troupe_harness::{Home, Node, base64, shared_node, unique, wait_for_text};
 
 /// Items of every sort: text, bytes, nothing, siblings, tombstones beside values, odd keys.
 fn variety(items: usize) -> String {
@@ -182,11 +184,11 @@ fn an_import_that_was_killed_goes_on_when_it_is_started_again() {
     assert_eq!(content(&binary), sorted);
 }
 
-/// Starts an export into a file and kills it when a part of it is written.
+/// Starts an export into a file and kills it when more than one partition of [`variety`] is written.
 fn kill_within(binary: &Binary, file: &Path, more: &[&str]) {
     let partial = file.with_added_extension("partial");
     let mut running = binary.start(&[&["export", "--file", file.to_str().unwrap()], more].concat());
-    while !fs::metadata(&partial).is_ok_and(|partial| partial.len() > 0) {
+    while !fs::metadata(&partial).is_ok_and(|partial| partial.len() > 250_000) {
         assert!(
             running.child.try_wait().unwrap().is_none(),
             "it was too fast to be interrupted"
@@ -239,7 +241,7 @@ fn an_export_that_was_interrupted_goes_on_and_never_mixes_with_another() {
         "what is refused changes nothing"
     );
 
-    let ran = binary.ok_args(&arguments);
+    let ran = binary.ok_args(&[arguments.as_slice(), &["--resume"]].concat());
     assert!(
         ran.err.contains("resuming the export that was started "),
         "{ran:?}"
@@ -266,6 +268,109 @@ fn an_export_that_was_interrupted_goes_on_and_never_mixes_with_another() {
         "{refused:?}"
     );
     assert_eq!(fs::metadata(&partial).unwrap().len(), 1_000);
+}
+
+#[test]
+fn the_export_after_a_failed_one_has_the_current_items() {
+    let home = Home::new();
+    let binary = Binary::shared("export-current").inside(home.path());
+    for command in [r#"set a k {"n":1}"#, "set b k {}", "set c k no-record"] {
+        binary.ok(command);
+    }
+    let export = "export --format jsonl --file out";
+    assert_eq!(binary.run(export).code, 1);
+
+    for command in [r#"set a k {"n":2}"#, "rm b k", "set c k {}", export] {
+        binary.ok(command);
+    }
+    let file = fs::read_to_string(home.path().join("out")).unwrap();
+    assert_eq!(file, "{\"n\":2}\n{}\n");
+}
+
+/// Moves money between the accounts of the partition `pk` until `is_done` is set. Some transfers
+/// close an account, or open it again.
+fn transfer_until(binary: &Binary, pk: &str, accounts: usize, is_done: &AtomicBool) {
+    let mut balances = vec![10_usize; accounts];
+    for number in (0..5_000).take_while(|_| !is_done.load(Ordering::Relaxed)) {
+        let from = number * 7 % accounts;
+        let to = (from + accounts / 2) % accounts;
+        let amount = balances[from] / (1 + number % 2);
+        balances[from] -= amount;
+        balances[to] += amount;
+
+        let ops = [from, to].map(|account| match balances[account] {
+            0 => json!({"sk": format!("{account:04}"), "delete": true}),
+            sum => json!({"sk": format!("{account:04}"), "set": base64(sum.to_string().as_bytes())}),
+        });
+        binary.ok_args(&["transact", pk, &json!(ops).to_string()]);
+    }
+}
+
+#[test]
+fn an_export_contains_each_transaction_completely_or_not_at_all() {
+    let binary = Binary::shared("export-transfers");
+    // One partition fits into a page of the server, and the other needs several pages.
+    let banks = [("few", 4), ("many", 3_000)];
+    for (pk, accounts) in banks {
+        let account = |number| json!({"pk": pk, "sk": format!("{number:04}"), "v": [base64(b"10")]});
+        let lines = (0..accounts).map(|number| format!("{}\n", account(number)));
+        let ran = binary.run_with_input(&["import"], String::from_iter(lines).as_bytes());
+        assert_eq!(ran.code, 0, "{ran:?}");
+    }
+
+    let is_done = AtomicBool::new(false);
+    let exports = std::thread::scope(|scope| {
+        for (pk, accounts) in banks {
+            let (binary, is_done) = (&binary, &is_done);
+            scope.spawn(move || transfer_until(binary, pk, accounts, is_done));
+        }
+        let commands = ["export", "export few many", "export --tombstones"];
+        let exports = Vec::from_iter(commands.repeat(3).into_iter().map(|line| binary.run(line)));
+        is_done.store(true, Ordering::Relaxed);
+        exports
+    });
+
+    let balances = (0..100_000).map(|sum: usize| (base64(sum.to_string().as_bytes()), sum));
+    let balances = HashMap::<_, _>::from_iter(balances);
+    for export in exports {
+        assert_eq!(export.code, 0, "{}", export.err);
+        let lines = export.json_lines();
+        let keys = lines.iter().map(|line| (line["pk"].as_str(), line["sk"].as_str()));
+        assert!(keys.is_sorted_by(|one, next| one < next));
+        for (pk, accounts) in banks {
+            let own = lines.iter().filter(|line| line["pk"] == pk);
+            let sums = own.filter_map(|line| Some(balances[line["v"][0].as_str()?]));
+            assert_eq!(sums.sum::<usize>(), 10 * accounts, "{pk}");
+        }
+    }
+}
+
+#[test]
+fn partitions_of_every_size_are_exported_whole_and_in_order() {
+    let binary = Binary::shared("export-sizes");
+    // More small partitions than one request takes, and among them some that only seem small,
+    // because the index counts neither deleted items nor the bytes of keys.
+    let mut lines = Vec::new();
+    for partition in 0..600 {
+        let (items, deleted, key_bytes) = match partition {
+            100 => (1_200, 0, 4),
+            200 => (1_200, 1_195, 4),
+            300 => (400, 0, 1_000),
+            _ => (2, partition % 2, 4),
+        };
+        lines.extend((0..items).map(|item| {
+            let value = if item < deleted { "null" } else { "\"b25l\"" };
+            format!("{{\"pk\":\"{partition:03}\",\"sk\":\"{item:0key_bytes$}\",\"v\":[{value}]}}\n")
+        }));
+    }
+    let ran = binary.run_with_input(&["import"], lines.concat().as_bytes());
+    assert_eq!(ran.code, 0, "{ran:?}");
+
+    assert!(binary.ok("export --tombstones").text() == lines.concat());
+    lines.retain(|line| !line.contains("null"));
+    for export in ["export", "export --no-snapshot"] {
+        assert!(binary.ok(export).text() == lines.concat(), "{export}");
+    }
 }
 
 #[test]
@@ -485,6 +590,7 @@ fn an_import_into_a_full_store_counts_what_was_acknowledged_and_no_more() {
         ran.err.contains(&format!("Lines {} to ", items + 1)),
         "{ran:?}"
     );
+    assert_eq!(binary.ok("export").json_lines().len() as u64, items);
 }
 
 #[test]

@@ -43,6 +43,17 @@ struct Run {
     subject: ExportSource,
 }
 
+/// What an export does with the files of an interrupted export.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Interrupted {
+    /// Start over if the source is the same, and otherwise fail.
+    DiscardSame,
+    /// Start over in any case.
+    DiscardAny,
+    /// Keep the completed partitions if the source is the same, and otherwise fail.
+    Resume,
+}
+
 #[derive(Debug)]
 pub(super) struct ExportFile {
     path: PathBuf,
@@ -53,48 +64,53 @@ pub(super) struct ExportFile {
     /// files.
     _run_file: File,
     lines: BufWriter<File>,
-    /// The number of lines that interrupted earlier attempts wrote to `NAME.partial`.
+    /// The number of lines that are kept from interrupted attempts.
     pub(super) lines_before: u64,
-    /// The last complete line that earlier attempts wrote. The export resumes after this item.
-    pub(super) last: Option<Line>,
+    /// The partition in which the interrupted attempt stopped. The export resumes with its first item.
+    pub(super) start: Option<String>,
 }
 
 impl ExportFile {
     /// Opens the temporary files for an export to `path`, and takes the export's file lock.
     ///
-    /// Resumes an interrupted export of the same source, unless `is_restart` is set. Fails if the
-    /// interrupted export has a different source, or if another export holds the lock.
+    /// Fails if another export holds the lock, or if `interrupted` does not allow to discard the
+    /// files of an export with a different source.
     pub(super) fn open(
         path: &Path,
         subject: ExportSource,
-        is_restart: bool,
+        interrupted: Interrupted,
     ) -> Result<Self, Failure> {
         let path = target::resolve(path)?;
         let partial = path.with_added_extension("partial");
         let run_path = partial.with_added_extension("run");
         let doing = |path: &Path| Failure::io(format!("write {}", path.display()));
         let mut run_file = lock(&run_path)?;
-        if is_restart {
-            remove(&partial).map_err(doing(&partial))?;
-        }
 
         let has_lines = fs::metadata(&partial).is_ok_and(|partial| partial.len() > 0);
-        let run = if has_lines {
-            same_run(&mut run_file, &partial, &subject).inspect_err(|_| {
+        let mut earlier = None;
+        if has_lines && interrupted != Interrupted::DiscardAny {
+            let run = same_run(&mut run_file, &partial, &subject).inspect_err(|_| {
                 // If the run file is empty, `lock` has just created it, so do not leave it behind.
                 if run_file.metadata().is_ok_and(|file| file.len() == 0) {
                     let _ = fs::remove_file(&run_path);
                 }
-            })?
-        } else {
-            new_run(&mut run_file, subject).map_err(doing(&run_path))?
+            })?;
+            earlier = Some(run);
+        }
+
+        let run = match earlier {
+            Some(run) if interrupted == Interrupted::Resume => run,
+            _ => {
+                remove(&partial).map_err(doing(&partial))?;
+                new_run(&mut run_file, subject).map_err(doing(&run_path))?
+            }
         };
 
-        // An interrupted export may have left an incomplete last line. Truncate the file to remove
-        // it.
+        // The last partition of an interrupted export may be incomplete. Remove it, because adding
+        // its remaining items now could split a transaction.
         let open = || -> io::Result<_> {
             let mut file = target::open_partial(&partial, &path)?;
-            let kept = complete_lines(&mut BufReader::new(&file))?;
+            let kept = complete_partitions(&mut BufReader::new(&file))?;
             file.set_len(kept.bytes)?;
             file.seek(SeekFrom::Start(kept.bytes))?;
             Ok((BufWriter::new(file), kept))
@@ -109,7 +125,7 @@ impl ExportFile {
             _run_file: run_file,
             lines,
             lines_before: kept.lines,
-            last: kept.last,
+            start: kept.next,
         })
     }
 
@@ -190,9 +206,7 @@ impl ExportFile {
 
         for line in serde_json::Deserializer::from_reader(lines).into_iter::<Line>() {
             let line = line.map_err(|error| reading()(error.into()))?;
-            conversion.write(&line, &mut out).inspect_err(|_| {
-                terminal.remark("The items that were read are kept. --restart reads them again.");
-            })?;
+            conversion.write(&line, &mut out)?;
         }
         conversion.finish(&mut out, terminal)?;
         out.flush()
@@ -310,35 +324,34 @@ fn sync_directory_of(path: &Path) -> io::Result<()> {
     }
 }
 
-/// The valid prefix of an interrupted export's file: its length in bytes and in lines, and its last
-/// item.
+/// The start of an interrupted export's file that contains only complete partitions: its length in
+/// bytes and in lines, and the key of the partition that follows.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct IntactPart {
     bytes: u64,
     lines: u64,
-    last: Option<Line>,
+    next: Option<String>,
 }
 
-/// Reads an interrupted export up to the first damaged line, and returns the extent of the valid
-/// part. A line is damaged if it lacks the final line feed or cannot be parsed as an item.
-fn complete_lines(reader: &mut dyn BufRead) -> io::Result<IntactPart> {
+/// Reads an interrupted export up to the first damaged line, and returns the extent of the
+/// partitions before the last one. A line is damaged if it cannot be parsed as an item.
+fn complete_partitions(reader: &mut dyn BufRead) -> io::Result<IntactPart> {
     let mut text = Vec::new();
-    let mut whole = IntactPart::default();
-    loop {
+    let mut intact = IntactPart::default();
+    let mut bytes = 0;
+    for lines in 0.. {
         text.clear();
-        let read = reader.read_until(b'\n', &mut text)?;
-        if text.last() != Some(&b'\n') {
-            return Ok(whole);
+        reader.read_until(b'\n', &mut text)?;
+        let Ok(Line { pk, .. }) = serde_json::from_slice(&text) else {
+            break;
+        };
+        if intact.next.as_ref() != Some(&pk) {
+            let next = Some(pk);
+            intact = IntactPart { bytes, lines, next };
         }
-        let Ok(line) = serde_json::from_slice(&text) else {
-            return Ok(whole);
-        };
-        whole = IntactPart {
-            bytes: whole.bytes + read as u64,
-            lines: whole.lines + 1,
-            last: Some(line),
-        };
+        bytes += text.len() as u64;
     }
+    Ok(intact)
 }
 
 #[cfg(test)]
@@ -346,15 +359,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_truncated_export_resumes_after_its_last_complete_line() {
+    fn a_truncated_export_resumes_with_the_first_item_of_its_last_partition() {
         assert_eq!(
-            complete_lines(&mut io::empty()).unwrap(),
+            complete_partitions(&mut io::empty()).unwrap(),
             IntactPart::default()
         );
-        let whole = "{\"pk\":\"p\",\"sk\":\"a\",\"v\":[null]}\n";
-        let found =
-            complete_lines(&mut format!("{whole}{{\"pk\":\"p\",\"sk\":").as_bytes()).unwrap();
-        assert_eq!((found.bytes, found.lines), (whole.len() as u64, 1));
-        assert_eq!(found.last.unwrap().sk, "a");
+        let line = |pk| format!("{{\"pk\":\"{pk}\",\"sk\":\"a\",\"v\":[null]}}\n");
+        let file = ["p", "p", "q", "q"].map(line).concat() + "{\"pk\":\"r\",\"sk\":";
+        assert_eq!(
+            complete_partitions(&mut file.as_bytes()).unwrap(),
+            IntactPart {
+                bytes: 2 * line("p").len() as u64,
+                lines: 2,
+                next: Some("q".into())
+            }
+        );
     }
 }

@@ -1,20 +1,23 @@
 //! `export`: writes a bucket's items as lossless JSON lines, or as ordinary JSON, CSV or TSV
 //! records.
 
+mod catch_up;
 mod conversion;
 mod file;
+mod partitions;
+mod snapshot;
 mod target;
 
 use self::conversion::{Conversion, RecordOptions};
-use self::file::{ExportFile, ExportSource};
+use self::file::{ExportFile, ExportSource, Interrupted};
+use self::partitions::PartitionReader;
 use crate::failure::Failure;
 use crate::output::{Line, count, key};
 use crate::session::Session;
 use crate::terminal::{self, Terminal};
 use clap::Args;
-use futures_util::TryStreamExt;
 use indicatif::ProgressBar;
-use k2v_client::{Bucket, KeyRange};
+use k2v_client::{Bucket, Entry, Item, KeyRange};
 use std::path::{Path, PathBuf};
 
 /// Export a bucket, or some partitions, as JSON, CSV or TSV
@@ -26,11 +29,12 @@ use std::path::{Path, PathBuf};
 /// An item whose value is not a single JSON object is an error. CSV and TSV have a column for every
 /// field, with an empty cell for null and JSON for nested values. All formats are UTF-8.
 ///
+/// Each partition is exported as it was at one moment, with whole transactions. A large partition
+/// needs space in TMPDIR for that.
+///
 /// With --file NAME, the export is written to NAME.partial and renamed when it is complete.
-/// NAME.partial.run records its source. An interrupted export resumes when the same command is run
-/// again. Resuming with a different bucket, server or selection is rejected, so that a file never
-/// mixes two exports. Items that were exported before the interruption are not read again; use
-/// --restart to start over.
+/// NAME.partial.run records its source. After an interruption, the same command starts over, so
+/// that all items are current.
 ///
 /// An existing NAME must be a regular file, or a symbolic link to a regular file. Its permissions
 /// are preserved.
@@ -48,12 +52,24 @@ pub(crate) struct Export {
     /// Write into this file instead of the standard output
     #[arg(short, long)]
     file: Option<PathBuf>,
-    /// Discard an interrupted export and start over
+    /// Continue an interrupted export. The partitions that it completed are not read again, however
+    /// old they are
+    #[arg(long, requires = "file", conflicts_with = "restart")]
+    resume: bool,
+    /// Discard an interrupted export even if it has another bucket, server or selection
     #[arg(long, requires = "file")]
     restart: bool,
+    /// Read each item once, without waiting for a consistent state of its partition. The export may
+    /// then contain part of a transaction
+    #[arg(long)]
+    no_snapshot: bool,
     #[command(flatten)]
     records: RecordOptions,
 }
+
+/// The number of bytes that [`weight`] adds for each value, so that a limit on the weight also limits
+/// the number of values.
+const VALUE_OVERHEAD_BYTES: usize = 32;
 
 /// A callback that receives each exported item and writes it to the output.
 type Sink<'a> = dyn FnMut(&Line) -> Result<(), Failure> + 'a;
@@ -101,29 +117,34 @@ impl Export {
             prefix: self.prefix.clone(),
             tombstones: self.tombstones,
         };
-        let mut file = ExportFile::open(path, subject, self.restart)?;
+        let interrupted = match (self.resume, self.restart) {
+            (true, _) => Interrupted::Resume,
+            (_, true) => Interrupted::DiscardAny,
+            _ => Interrupted::DiscardSame,
+        };
+        let mut file = ExportFile::open(path, subject, interrupted)?;
         if let Some(resumed) = file.resumed() {
             session.terminal.remark(&resumed);
         }
 
         let bar = self.bar(session, bucket).await?;
         bar.inc(file.lines_before);
-        let last = file.last.take();
+        let start = file.start.take();
         let conversion = Conversion::new(&self.records);
         let mut sink = |line: &Line| {
-            // Check the conversion before saving the line. An item that cannot be converted is then
-            // not saved, and a resumed export reads it again after the user has corrected it.
+            // Check the conversion now, so that the export stops in the partition of an item that
+            // cannot be converted, and a resumed export reads the corrected item.
             if let Some(conversion) = &conversion {
                 conversion.record(line)?;
             }
             file.line(line)
         };
         let exported = self
-            .export(session.terminal, bucket, &mut sink, last, &bar)
+            .export(session.terminal, bucket, &mut sink, start, &bar)
             .await;
         bar.finish_and_clear();
 
-        // Save the lines before an error too, so that the next attempt resumes after them.
+        // Save the lines before an error too, so that `--resume` can continue after them.
         file.save()?;
         match exported {
             Ok(exported) => {
@@ -136,7 +157,7 @@ impl Export {
                 if failure.is_transient() {
                     session
                         .terminal
-                        .remark("Start the same export again: it resumes where this one stopped.");
+                        .remark("Start the export again. With --resume, it keeps the completed partitions.");
                 }
                 Err(failure)
             }
@@ -158,82 +179,60 @@ impl Export {
         keys
     }
 
-    /// Passes the selected items to `sink` in key order, and returns how many were exported. To
-    /// resume an interrupted export, `last` is the last item already written, and only later items
-    /// are exported.
+    /// Passes the selected items to `sink` in key order, and returns how many were exported. A
+    /// resumed export begins with the partition `start`.
     async fn export(
         &self,
         terminal: Terminal,
         bucket: &Bucket,
         sink: &mut Sink<'_>,
-        last: Option<Line>,
+        start: Option<String>,
         bar: &ProgressBar,
     ) -> Result<u64, Failure> {
-        let mut exported = 0;
+        let mut reader = PartitionReader {
+            bucket,
+            sink: &mut |line| sink(line),
+            bar,
+            has_tombstones: self.tombstones,
+            has_receipts: self.records.is_lossless(),
+            takes_snapshots: !self.no_snapshot,
+            exported: 0,
+        };
         if self.pk.is_empty() {
             let mut range = KeyRange::all();
             range.prefix.clone_from(&self.prefix);
-            range.start = last.as_ref().map(|line| line.pk.clone());
-            let mut partitions = bucket.partitions().receipts().range(range);
-            while let Some(partition) = partitions.try_next().await? {
-                let pk = partition.partition_key;
-                exported += self
-                    .export_partition(bucket, &pk, sink, last.as_ref(), bar)
-                    .await?;
-            }
-            return Ok(exported);
+            range.start = start;
+            reader.range(range).await?;
+            return Ok(reader.exported);
         }
 
         let keys = self.partitions();
-        for pk in keys
-            .iter()
-            .filter(|pk| last.as_ref().is_none_or(|line| **pk >= line.pk))
-        {
-            let of_partition = self
-                .export_partition(bucket, pk, sink, last.as_ref(), bar)
-                .await?;
-            if of_partition == 0 && last.as_ref().is_none_or(|line| line.pk != *pk) {
+        for pk in keys.iter().filter(|pk| Some(*pk) >= start.as_ref()) {
+            let before = reader.exported;
+            reader.one(pk).await?;
+            if reader.exported == before {
                 bar.suspend(|| {
                     terminal.remark(&format!("the partition {} holds nothing", key(pk)));
                 });
             }
-            exported += of_partition;
         }
-        Ok(exported)
+        Ok(reader.exported)
     }
+}
 
-    async fn export_partition(
-        &self,
-        bucket: &Bucket,
-        pk: &str,
-        sink: &mut Sink<'_>,
-        last: Option<&Line>,
-        bar: &ProgressBar,
-    ) -> Result<u64, Failure> {
-        let mut items = bucket.items(pk);
-        if self.records.is_lossless() {
-            items = items.receipts();
-        }
-        if self.tombstones {
-            items = items.tombstones();
-        }
-        if let Some(last) = last.filter(|line| line.pk == pk) {
-            // Appending a zero byte gives the smallest key that is greater than the last exported
-            // key.
-            items = items.start(format!("{}\0", last.sk));
-        }
-
-        let mut exported = 0;
-        while let Some(entry) = items.try_next().await? {
-            // Omit causality tokens: they are useless in another bucket, and without them equal
-            // buckets give identical exports.
-            sink(&Line {
-                ct: None,
-                ..Line::new(pk, entry)
-            })?;
-            exported += 1;
-            bar.inc(1);
-        }
-        Ok(exported)
+/// Converts an item to a line of an export. Omits the causality token and the ETag: they are
+/// useless in another bucket, and without them equal buckets give identical exports.
+fn line_of(pk: &str, entry: Entry) -> Line {
+    Line {
+        ct: None,
+        etag: None,
+        ..Line::new(pk, entry)
     }
+}
+
+/// Returns the approximate size of an item with its sort key, in bytes.
+fn weight(sort_key: &str, item: &Item) -> usize {
+    let values = item.values.iter();
+    let sizes = values.map(|value| VALUE_OVERHEAD_BYTES + value.data().map_or(0, |data| data.len()));
+    sort_key.len() + sizes.sum::<usize>()
 }
